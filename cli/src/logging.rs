@@ -30,16 +30,20 @@ fn names_a_level(filter: &str) -> bool {
 
 /// Starts logging. `filter` is a level or a list like `info,torus_volume=debug`.
 pub fn start(filter: &str) -> Result<(), Failure> {
-    let invalid = |reason: &str| {
+    let mut filter = filter.to_owned();
+    if !names_a_level(&filter) {
+        output::print_error(&format!(
+            "the log filter {filter:?} names no level, so info is logged too; write a level like info, or a \
+             list like info,torus_raft=debug\n"
+        ));
+        filter = format!("info,{filter}").trim_end_matches([',', ' ']).to_owned();
+    }
+    let filter = filter.parse::<Targets>().map_err(|error| {
         Failure::usage(format!(
-            "invalid log filter {filter:?} ({reason}); write a level like info, or a list like \
+            "invalid log filter {filter:?} ({error}); write a level like info, or a list like \
              info,torus_raft=debug"
         ))
-    };
-    if !names_a_level(filter) {
-        return Err(invalid("it names no level"));
-    }
-    let filter = filter.parse::<Targets>().map_err(|error| invalid(&error.to_string()))?;
+    })?;
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| Output)
         .with_ansi(false)

@@ -44,9 +44,6 @@ fn a_file_that_cannot_be_used_is_named() {
     check_refused(&file, &[], &[], "cannot read ");
     fs::write(&file, "size = '10XB'").unwrap();
     check_refused(&file, &[], &[], "torusd.toml: line 1: invalid value '10XB' for '--size");
-    // It would be taken for the name of a module, and nothing would be logged.
-    fs::write(&file, "log = 'inof'").unwrap();
-    check_refused(&file, &[], &[], "invalid log filter \"inof\"");
 }
 
 #[test]
