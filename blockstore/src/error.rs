@@ -59,8 +59,8 @@ pub enum Error {
     /// One of the files that name the peer, its cluster or its store is damaged, or another program wrote
     /// it. Each of them can be restored from the others.
     #[error(
-        "{} is damaged, or not from Torus; if this is the data directory of a peer, delete this file, and \
-         torusd restores it", .path.display()
+        "{} is damaged, or not from Torus; if this is the data directory of a peer with blocks, delete this \
+         file, and torusd restores it", .path.display()
     )]
     Unusable { path: PathBuf },
     /// A file of another release. It was not changed.
