@@ -56,6 +56,11 @@ impl Siblings {
         }
     }
 
+    /// From now on, no connection ends another one. For a server that closes all of them itself.
+    pub fn part(&self) {
+        self.lock().clear();
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<Entry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

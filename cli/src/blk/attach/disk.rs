@@ -181,6 +181,7 @@ impl Disk {
     /// From now on, the kernel keeps its requests for the next connection. Those that it has sent are still received and
     /// answered, unless it has another one to send: then it gives up the connection (`nbd_send_cmd`).
     fn stop_receiving(&self) {
+        self.siblings.part();
         for socket in self.sockets.iter().filter_map(Weak::upgrade) {
             // It fails only if the kernel has closed the connection.
             let _ = shutdown(socket.as_raw_fd(), Shutdown::Read);
