@@ -80,7 +80,15 @@ impl Device {
         let kib = limit.map_or(MAX_REQUEST_KIB, |limit| MAX_REQUEST_KIB.min(limit));
         self.set("queue/max_sectors_kb", kib);
         let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        self.set("queue/io_timeout", resend_ms(connections, &release));
+        let resend_ms = resend_ms(connections, &release);
+        if resend_ms == RESEND_FORGETFUL_MS {
+            let release = release.trim_end();
+            warn!(
+                release,
+                "if this process is killed, I/O may hang for an hour: use Linux 5.15, or 5.19 and later"
+            );
+        }
+        self.set("queue/io_timeout", resend_ms);
     }
 
     /// Sets what would disturb later users of the device back to the default, after it was detached.
