@@ -141,19 +141,22 @@ async fn exchange(
     wait_until_empty(&others, metadata, &up, ring.version).await?;
     let mut listed = Vec::new();
     for daemon in &leaving {
-        if let Some(id) = daemon.peer() {
-            let is_lost = force == Force::LoseData && down.contains(&id);
-            let is_forgotten = match is_lost {
-                true => give_up(&others, id).await?,
-                false => forget(&others, id, ring.version).await?,
-            };
-            if !is_forgotten {
-                listed.push(daemon.clone());
-            }
+        let id = daemon.peer();
+        let lost = id.filter(|id| force == Force::LoseData && down.contains(id));
+        if lost.is_some() {
+            // The group learns new commands only when all of its members answer.
+            leave_group(&others, metadata, daemon).await?;
         }
-        let mut members = metadata.group.members.iter();
-        if let Some(member) = members.find(|member| Some(member.node.0) == daemon.id) {
-            others.administer(others.admin.remove_member(member.node)).await?;
+        let is_forgotten = match (lost, id) {
+            (Some(id), _) => give_up(&others, id).await?,
+            (None, Some(id)) => forget(&others, id, ring.version).await?,
+            (None, None) => true,
+        };
+        if !is_forgotten {
+            listed.push(daemon.clone());
+        }
+        if lost.is_none() {
+            leave_group(&others, metadata, daemon).await?;
         }
     }
     let is_leaving = |address: &Address| {
@@ -233,9 +236,25 @@ async fn give_up(cluster: &Cluster, peer: PeerId) -> Result<bool, Failure> {
     if left.await?.is_some() {
         return Ok(true);
     }
-    match cluster.attempt(Command::GiveUpPeer(peer)).await? {
-        Ok(_) | Err(Refusal::NoSuchPeer) => Ok(true),
-        Err(Refusal::Level { .. }) => Ok(false),
-        Err(refusal) => Err(refused(&refusal)),
+    let given_up = wait_for(WINDOW_TIMEOUT, async || {
+        match cluster.attempt(Command::GiveUpPeer(peer)).await? {
+            Ok(_) | Err(Refusal::NoSuchPeer) => Ok(Some(())),
+            // The dead member may just have left the group.
+            Err(Refusal::Level { .. }) => Ok(None),
+            Err(refusal) => Err(refused(&refusal)),
+        }
+    });
+    Ok(given_up.await?.is_some())
+}
+
+async fn leave_group(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    daemon: &Daemon,
+) -> Result<(), Failure> {
+    let mut members = metadata.group.members.iter();
+    if let Some(member) = members.find(|member| Some(member.node.0) == daemon.id) {
+        cluster.administer(cluster.admin.remove_member(member.node)).await?;
     }
+    Ok(())
 }
