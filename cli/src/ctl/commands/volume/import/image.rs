@@ -90,7 +90,11 @@ impl Image {
         let kind = match format {
             Some(Format::Raw) => Kind::Raw,
             Some(Format::Stream) => Kind::Stream,
-            None => Kind::detect(&head, &file, size),
+            None => match Kind::detect(&head, &file, size) {
+                // Somebody may keep a backup in the volume, as on a tape.
+                Kind::Archive(_) if is_standard(path) => Kind::Raw,
+                kind => kind,
+            },
         };
         match kind {
             Kind::Compressed { program } => {
