@@ -17,6 +17,7 @@ use super::group::Group;
 use super::overview::{Overview, Store};
 
 pub(crate) use group::no_spare_voter;
+pub(crate) use logs::exposed;
 
 /// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
 /// never change.

@@ -13,7 +13,7 @@ use super::cluster::Cluster;
 use super::metadata::Metadata as All;
 use crate::clock::now_ms;
 use crate::connection::{Connection, owner};
-use crate::failure::Failure;
+use crate::failure::{Failure, chain};
 use crate::name::SnapshotName;
 use crate::volume_key;
 
@@ -198,6 +198,25 @@ pub(crate) async fn maintain(connection: &Connection, name: &str) -> Result<Volu
         }
         opened => opened,
     }
+}
+
+/// Recovers volumes whose last user died. Until then, the end of their log stays where it is.
+pub(crate) async fn recover_left(cluster: &Cluster, volumes: &[Metadata]) -> Result<(), Failure> {
+    let connection = cluster.connect_for_blocks().await?;
+    for volume in volumes {
+        let closed = match maintain(&connection, &volume.name).await {
+            Ok(opened) => end_maintenance(&opened).await.map_err(|error| chain(&error)),
+            Err(OpenError::InUse { .. } | OpenError::NoSuchVolume { .. }) => Ok(()),
+            Err(error) => Err(chain(&error)),
+        };
+        closed.map_err(|error| {
+            Failure::failed(format!(
+                "volume {} was not closed properly, and cannot be recovered now: {error}",
+                volume.name
+            ))
+        })?;
+    }
+    Ok(())
 }
 
 /// Closes a volume after [`maintain`]. If its client has taken it back, there is nothing left to close.

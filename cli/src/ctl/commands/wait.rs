@@ -7,8 +7,9 @@ use serde_json::json;
 use crate::ctl::arguments::WaitArguments;
 use crate::ctl::cluster::{Cluster, wait_for};
 use crate::ctl::overview::Overview;
-use crate::ctl::problems::{Code, Severity, problems};
+use crate::ctl::problems::{Code, Severity, exposed, problems};
 use crate::ctl::report::Report;
+use crate::ctl::volumes::recover_left;
 use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<Report, Failure> {
@@ -16,7 +17,10 @@ pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<
     let mut reason = String::new();
     let healthy = wait_for(limit, async || {
         let found = match Overview::read(cluster).await {
-            Ok(overview) => obstacle(&overview),
+            Ok(overview) => {
+                recover_exposed(cluster, &overview).await;
+                obstacle(&overview)
+            }
             // The daemons may be starting.
             Err(failure) => Some(failure.line()),
         };
@@ -26,6 +30,19 @@ pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<
     match healthy.await? {
         Some(()) => Ok(Report::new("The cluster is healthy.\n", json!({ "health": "healthy" }))),
         None => Err(Failure::failed(format!("the cluster is not healthy yet: {reason}"))),
+    }
+}
+
+/// Moves the last writes of dead clients to all peers that they should be on. Nobody else would before the volume is
+/// opened again, perhaps never.
+async fn recover_exposed(cluster: &Cluster, overview: &Overview) {
+    let exposed = overview.store.as_ref().map(exposed).unwrap_or_default();
+    let left: Vec<_> = exposed.into_iter().filter(|it| it.lock.is_none()).cloned().collect();
+    if !left.is_empty()
+        && let Err(failure) = recover_left(cluster, &left).await
+    {
+        // The cluster is not healthy then, which says what to do.
+        tracing::debug!(error = failure.line(), "cannot recover what dead clients have left");
     }
 }
 

@@ -12,12 +12,8 @@ use crate::ctl::metadata::Metadata;
 use crate::ctl::overview::Store;
 
 pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
-    let rows = store.peers.peers.iter().filter(|row| !row.is_up() || is_full(row));
-    let unusable: BTreeSet<PeerId> = rows.filter_map(|row| row.daemon.peer()).collect();
-    let volumes = store.metadata.volumes.iter();
-    let (open, left): (Vec<_>, Vec<_>) = volumes
-        .filter(|volume| is_exposed(&store.metadata, volume, &unusable))
-        .partition(|volume| volume.lock.is_some());
+    let (open, left): (Vec<_>, Vec<_>) =
+        exposed(store).into_iter().partition(|volume| volume.lock.is_some());
     let tasks = [
         (
             open,
@@ -32,6 +28,13 @@ pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
             names.join(", ")
         ))
     })
+}
+
+pub(crate) fn exposed(store: &Store) -> Vec<&Volume> {
+    let rows = store.peers.peers.iter().filter(|row| !row.is_up() || is_full(row));
+    let unusable: BTreeSet<PeerId> = rows.filter_map(|row| row.daemon.peer()).collect();
+    let volumes = store.metadata.volumes.iter();
+    volumes.filter(|volume| is_exposed(&store.metadata, volume, &unusable)).collect()
 }
 
 /// Whether the end of the log has fewer copies than it could have without the peers `unusable`.

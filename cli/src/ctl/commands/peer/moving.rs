@@ -8,7 +8,6 @@ use tokio::time::sleep;
 use torus_blockstore::PeerId;
 use torus_distributor::Usage;
 use torus_metadata::{Peer, RingVersion};
-use torus_volume::OpenError;
 
 use super::names;
 use crate::ctl::cluster::{Cluster, now};
@@ -17,8 +16,8 @@ use crate::ctl::peers::{Statuses, statuses};
 use crate::ctl::progress::Progress;
 use crate::ctl::report::count;
 use crate::ctl::rings::change;
-use crate::ctl::volumes::{end_maintenance, maintain};
-use crate::failure::{Failure, chain};
+use crate::ctl::volumes::recover_left;
+use crate::failure::Failure;
 use crate::size::Bytes;
 use crate::{interrupt, output};
 
@@ -158,20 +157,7 @@ pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Resu
     if volumes.is_empty() {
         return Ok(is_settled);
     }
-    let connection = cluster.connect_for_blocks().await?;
-    for volume in volumes {
-        let closed = match maintain(&connection, &volume.name).await {
-            Ok(opened) => end_maintenance(&opened).await.map_err(|error| chain(&error)),
-            Err(OpenError::InUse { .. } | OpenError::NoSuchVolume { .. }) => Ok(()),
-            Err(error) => Err(chain(&error)),
-        };
-        closed.map_err(|error| {
-            Failure::failed(format!(
-                "volume {} was not closed properly, and cannot be recovered now: {error}",
-                volume.name
-            ))
-        })?;
-    }
+    recover_left(cluster, &volumes).await?;
     Ok(false)
 }
 
