@@ -68,6 +68,9 @@ pub enum PeerError {
     /// The peer is up, but the request timed out. It may still be executed.
     #[error("the request timed out")]
     TooSlow,
+    /// Its disk has failed or hangs. That is no news of its copies, which may be intact.
+    #[error("the peer cannot use its store")]
+    StoreDown,
 }
 
 /// A message from the network is invalid.

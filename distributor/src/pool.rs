@@ -109,7 +109,7 @@ impl Distributor {
             match answer.await {
                 Ok(response) => accept(response).ok_or_else(|| refused(Refusal::Invalid)),
                 Err(PeerError::Refused(refusal)) => Err(refused(refusal)),
-                Err(PeerError::NoReply | PeerError::TooSlow) => Err(PoolError::NoReply { peer }),
+                Err(_) => Err(PoolError::NoReply { peer }),
             }
         }
         .boxed()

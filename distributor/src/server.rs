@@ -120,7 +120,7 @@ impl PeerServer {
     /// The connection must wait for it before its next request, to preserve the order.
     fn dispatch(&self, request: Request, responder: Responder) -> Option<JoinHandle<()>> {
         if !self.keeper().is_usable() {
-            responder.reply(Err(Refusal::Disk));
+            responder.unusable();
             return None;
         }
         if self.inner.stop.is_cancelled() {
@@ -187,6 +187,15 @@ impl Responder {
         match self {
             Responder::Remote(reply_to) => Some(reply_to.outbox()),
             Responder::Local(_) => None,
+        }
+    }
+
+    /// Says that the store cannot be used now. That is no news of its copies, which may be intact.
+    fn unusable(self) {
+        match self {
+            // The connection is about to be closed.
+            Responder::Remote(_) => self.reply(Err(Refusal::ShuttingDown)),
+            Responder::Local(sender) => drop(sender.send(Err(PeerError::StoreDown))),
         }
     }
 

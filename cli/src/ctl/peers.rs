@@ -176,7 +176,7 @@ fn state(
         (_, _, Some(Err(PeerError::TooSlow))) => "slow",
         (_, _, Some(Err(PeerError::Refused(Refusal::WrongCluster)))) => "other cluster",
         (_, _, Some(Err(PeerError::Refused(Refusal::WrongPeer)))) => "other peer",
-        (_, _, Some(Err(PeerError::Refused(Refusal::Disk)))) => "failed",
+        (_, _, Some(Err(PeerError::StoreDown | PeerError::Refused(Refusal::Disk)))) => "failed",
         (_, _, Some(Err(PeerError::Refused(refusal)))) => return refusal.to_string(),
         // It only votes.
         (Some(_), Some(_), None) => "up",

@@ -49,6 +49,11 @@ fn health(storage: &Storage, is_removed: bool) -> Response {
             return (StatusCode::OK, "ok\n").into_response();
         }
         StoreState::Opening => "the store is not open yet\n".to_owned(),
+        StoreState::Stalled(why) => {
+            format!(
+                "the store cannot be used: {why}; check the disk, the daemon goes on when it works\n"
+            )
+        }
         StoreState::Failed(why) => {
             format!("the store failed: {why}; check the disk, then restart the daemon\n")
         }

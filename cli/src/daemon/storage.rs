@@ -13,8 +13,8 @@ use torus_blockstore::{
     PeerIdentity,
 };
 use torus_distributor::{
-    Follower, Identity, PeerServer, PeerSession, Peers, Rebalancer, Request, Response, Status,
-    TcpPeers, Volumes, refuse,
+    Follower, Identity, PeerServer, PeerSession, Peers, Rebalancer, Request, Response, Stall,
+    Status, TcpPeers, Volumes, refuse,
 };
 use torus_metadata::{
     AdminClient, Answer, Command, ConnectedUser, Error as MetadataError, GlobalMetadata,
@@ -66,6 +66,8 @@ pub(super) enum StoreState {
     Open(Status),
     /// Why it failed.
     Failed(String),
+    /// It is used again when the disk works.
+    Stalled(Stall),
 }
 
 /// A store that cannot be used. The member of the metadata group goes on without it.
@@ -207,7 +209,7 @@ impl Storage {
         };
         let keeper = open.server.keeper();
         if let Some(stall) = keeper.stall() {
-            return StoreState::Failed(stall.to_string());
+            return StoreState::Stalled(stall);
         }
         let answer = keeper.execute(Request::Status);
         match (keeper.failure(), answer) {

@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::{Connection, LinkError, Reply, Target, fail};
 use super::{Health, HealthMap};
-use crate::{PeerError, Request, Usage};
+use crate::{PeerError, Refusal, Request, Usage};
 
 /// The timeout for connecting, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -126,6 +126,7 @@ impl Connector {
                 }
             };
             let was_up = self.set_down(match &error {
+                LinkError::Refused(Refusal::Disk) => PeerError::StoreDown,
                 LinkError::Refused(refusal) => PeerError::Refused(refusal.clone()),
                 _ => PeerError::NoReply,
             });

@@ -22,7 +22,7 @@ impl Shared {
     /// Places no new blocks on a peer for a while if the error is likely to repeat.
     pub(super) fn record_failure(&self, peer: PeerId, error: &PeerError) {
         let (peers, time) = match error {
-            PeerError::TooSlow | PeerError::Refused(Refusal::Disk) => {
+            PeerError::TooSlow | PeerError::StoreDown | PeerError::Refused(Refusal::Disk) => {
                 (&self.unhealthy, FAILURE_BACKOFF)
             }
             PeerError::Refused(Refusal::Full) => (&self.full, FULL_BACKOFF),

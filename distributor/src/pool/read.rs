@@ -134,9 +134,10 @@ impl BlockRead {
     fn record_failure(&mut self, peer: PeerId, error: &PeerError) {
         let failed = match error {
             PeerError::Refused(Refusal::NoSuchBlock) => return,
-            PeerError::NoReply | PeerError::TooSlow | PeerError::Refused(Refusal::ShuttingDown) => {
-                &mut self.silent
-            }
+            PeerError::NoReply
+            | PeerError::TooSlow
+            | PeerError::StoreDown
+            | PeerError::Refused(Refusal::ShuttingDown) => &mut self.silent,
             PeerError::Refused(_) => &mut self.damaged,
         };
         failed.push(peer);

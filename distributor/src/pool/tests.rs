@@ -12,7 +12,7 @@ use torus_metadata::MetadataService;
 
 use super::Distributor;
 use crate::testing::{BLOCK_SIZE, CLUSTER, Cluster, block, eventually, peer, set_ring, volume};
-use crate::{Health, PeerError, Peers, Refusal, Request, Response, TcpPeers};
+use crate::{Health, PeerError, Peers, Request, Response, TcpPeers};
 
 fn append(epoch: u64, offset: u32, data: &'static [u8], sync: bool) -> Append {
     let data = Bytes::from_static(data).into();
@@ -173,7 +173,7 @@ async fn a_peer_with_a_failed_disk_gets_no_new_blocks() {
     // To everybody else it is as good as dead, too.
     let others = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, cluster.follower.view());
     let status = others.request(peers[0], Request::Status).await;
-    assert_eq!(status, Err(PeerError::Refused(Refusal::Disk)));
+    assert_eq!(status, Err(PeerError::StoreDown));
     let mut health = others.health();
     let is_down = health.wait_for(|health| health.get(&peers[0]) == Some(&Health::Down));
     drop(is_down.await.unwrap());
