@@ -93,7 +93,10 @@ fn may_pass(error: &OpenError) -> bool {
         | OpenError::NoSuchSnapshot { .. }
         | OpenError::Key { .. }
         | OpenError::Outdated { .. }
-        | OpenError::Journal { .. } => false,
+        | OpenError::Journal { .. }
+        // All peers answer, and no copy of a part is intact.
+        | OpenError::Load(_)
+        | OpenError::Recover(Error::Map(_) | Error::Damaged { .. }) => false,
         // The cluster does not answer, or another program has just opened it.
         _ => true,
     }
