@@ -13,7 +13,7 @@ use torus_raft::RaftNode;
 use super::core::Core;
 use super::{FormerGeneration, MemberState};
 use crate::admin::GroupStatus;
-use crate::{AdminClient, NodeId};
+use crate::{AdminClient, Answer, Client, MetadataService, NodeId, Query};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,7 +37,8 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
                 core.set_state(MemberState::Failed(Arc::new(former)));
                 return;
             }
-            let is_removed = was_removed(&node, &others);
+            let is_removed =
+                was_removed(&node, &others) && !is_registered(&core, &node, &others).await;
             if is_removed && !core.is_removed.send_replace(true) {
                 tracing::error!(
                     "this daemon was removed from the cluster and stores nothing for it any more: stop it; \
@@ -83,6 +84,17 @@ fn newer_generation(core: &Core, others: &[(String, GroupStatus)]) -> Option<For
     let (address, found) = others.iter().find(|(_, found)| found.generation > own)?;
     let (address, dir) = (address.clone(), core.options.dir.clone());
     Some(FormerGeneration { own, present: found.generation, address, dir })
+}
+
+/// Whether the cluster still counts on the blocks of this daemon. It does if only the member was removed.
+async fn is_registered(core: &Core, node: &RaftNode, others: &[(String, GroupStatus)]) -> bool {
+    let addresses = others.iter().map(|(address, _)| address.clone());
+    let client = Client::over(core.tuning.dial.clone(), addresses).with_deadline(READ_TIMEOUT);
+    let own = Some(NodeId(node.identity().node));
+    match client.query(Query::Peers).await {
+        Ok(Answer::Peers { peers, .. }) => peers.iter().any(|peer| peer.node == own),
+        _ => true,
+    }
 }
 
 /// Whether the leader of the group does not have this member. Only one that reaches a majority knows that.
