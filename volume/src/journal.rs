@@ -164,9 +164,11 @@ impl Journal {
         }
     }
 
-    /// Forgets the writes of the former process, and gets another ID. Returns whether there were any.
-    pub(crate) fn restart(&mut self, new: WriterId) -> bool {
+    /// Forgets the writes of the former process, and gets another ID and holder. Returns whether there were any.
+    pub(crate) fn restart(&mut self, new: WriterId, holder: HolderId) -> bool {
         let Range { start, end } = self.ring.range;
+        // First: no other combination of the two may be left behind.
+        self.ring.set_holder(holder);
         self.ring.owner.writer = new;
         self.ring.release(end);
         start < end

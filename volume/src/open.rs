@@ -271,7 +271,7 @@ async fn lock_again(
         }
         if !is_former {
             // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
-            let had_writes = journal.restart(new_writer());
+            let had_writes = journal.restart(new_writer(), options.holder);
             warn_of_loss(&now, had_writes);
         }
         match lock(services, &now, session, Some(journal.writer())).await {
