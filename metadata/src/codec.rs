@@ -16,7 +16,7 @@ use minicbor::{Decode, Encode};
 use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Encodes a log entry or its response. (`minicbor::decode` decodes it.)
+/// Encodes a log entry. (`minicbor::decode` decodes it.)
 #[expect(clippy::expect_used, reason = "a vector takes everything")]
 pub(crate) fn encode(value: &impl Encode<()>) -> Vec<u8> {
     // Most log entries fit, so that the vector does not grow.

@@ -13,10 +13,8 @@ use openraft::alias::{LogIdOf, SmSnapshotOf, SnapshotMetaOf, StoredMembershipOf}
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use parking_lot::Mutex;
 
-use crate::config::{
-    Command, Entry, LogId, Payload, Response, SnapshotMeta, StoredMembership, TypeConfig,
-};
-use crate::machine::{SnapshotWriter, StateMachine};
+use crate::config::{Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::machine::{Response, SnapshotWriter, StateMachine};
 use crate::snapshot::{SnapshotFile, SnapshotStore, body};
 use crate::space::Space;
 use crate::status::{is_joint, members};
@@ -54,22 +52,22 @@ impl Machine {
     }
 
     /// Applies an entry. Returns the response to a command.
-    pub(crate) fn apply_entry(&mut self, entry: Entry) -> io::Result<Vec<u8>> {
+    pub(crate) fn apply_entry(&mut self, entry: Entry) -> io::Result<Option<Response>> {
         let index = entry.log_id.index;
         let response = match entry.payload {
-            Payload::Blank => Vec::new(),
+            Payload::Blank => None,
             Payload::Normal(Command(command)) => {
                 let mut app = self.app.lock();
                 // A panic would end openraft's worker but not its core. An error stops both.
-                catch_unwind(AssertUnwindSafe(|| app.apply(index, &command))).map_err(|_| {
-                    io::Error::other(format!("the application panicked at entry {index}"))
-                })?
+                catch_unwind(AssertUnwindSafe(|| Some(app.apply(index, &command)))).map_err(
+                    |_| io::Error::other(format!("the application panicked at entry {index}")),
+                )?
             }
             Payload::Membership(membership) => {
                 let joint = is_joint(&membership);
                 self.app.lock().set_members(&members(&membership, |_| None), joint);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                Vec::new()
+                None
             }
         };
         self.applied = Some(entry.log_id);
@@ -102,7 +100,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let (entry, responder) = item?;
             let response = self.apply_entry(entry)?;
             if let Some(responder) = responder {
-                responder.send(Response(response));
+                responder.send(response);
             }
         }
         Ok(())

@@ -7,6 +7,7 @@ use openraft::alias::{SnapshotMetaOf, StoredMembershipOf};
 use openraft::{BasicNode, EntryPayload};
 
 use crate::error::Error;
+use crate::machine::Response;
 use crate::options::Options;
 
 /// A command of the application; opaque here.
@@ -25,15 +26,12 @@ impl fmt::Display for Command {
     }
 }
 
-/// The application's response; empty for entries that are not commands.
-#[derive(Debug, Default)]
-pub(crate) struct Response(pub(crate) Vec<u8>);
-
 openraft::declare_raft_types!(
     /// Node IDs and terms are `u64`, and a term may have several leaders, one after the other.
     pub(crate) TypeConfig:
         D = Command,
-        R = Response,
+        // Entries that are not commands have none.
+        R = Option<Response>,
         NodeId = u64,
         Node = BasicNode,
         LeaderId = LeaderId,

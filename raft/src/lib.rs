@@ -1,7 +1,7 @@
 //! A replicated state machine on openraft, behind a small interface.
 //!
-//! The application implements [`StateMachine`] and starts a [`RaftNode`] on a folder. Commands,
-//! responses and snapshots are opaque bytes here. A write that has returned is durable on a
+//! The application implements [`StateMachine`] and starts a [`RaftNode`] on a folder. Commands
+//! and snapshots are opaque bytes here. A write that has returned is durable on a
 //! majority of the voters. After [`RaftNode::linearize`], the local state contains every write that
 //! had returned before the call.
 //!
@@ -31,7 +31,7 @@ pub use error::{
 };
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
-pub use machine::{SnapshotWriter, StateMachine};
+pub use machine::{Response, SnapshotWriter, StateMachine};
 pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Identity, Options, Timing};
 pub use status::{Leadership, Member, Role, Status};

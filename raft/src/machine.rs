@@ -1,5 +1,6 @@
 //! The application that a Raft group replicates.
 
+use std::any::Any;
 use std::io::{Read, Result, Write};
 
 use crate::status::Member;
@@ -7,16 +8,19 @@ use crate::status::Member;
 /// Writes a captured state, on a thread that may block.
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> Result<()> + Send>;
 
+/// The application's response to a command. It never leaves the process, so it is not encoded.
+pub type Response = Box<dyn Any + Send + Sync>;
+
 /// A deterministic state machine of opaque commands. All calls are serial.
 ///
 /// The state is in memory. A restart rebuilds it with [`restore`](Self::restore) and by applying
 /// the log after the snapshot again. So `apply` may depend only on its arguments and the state: no
 /// clock, no randomness, no configuration.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies the command of log entry `index` and returns the encoded response.
+    /// Applies the command of log entry `index` and returns the response.
     ///
     /// A panic stops the node: a member that skipped an entry would diverge from the others.
-    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8>;
+    fn apply(&mut self, index: u64, command: &[u8]) -> Response;
 
     /// Reports a membership entry, in log order with the commands. `joint` is true while a change
     /// of the voters is in progress. A state machine that uses the members must store them in its

@@ -24,7 +24,7 @@ use crate::apply::{Machine, Raft};
 use crate::config::{COMMAND_SIZE_MAX, Command, Metrics, TypeConfig, engine};
 use crate::error::{Error, Failure, Leader, ReadError, WriteError};
 use crate::log::{Database, LogStore, Origin};
-use crate::machine::StateMachine;
+use crate::machine::{Response, StateMachine};
 use crate::metrics::Watcher;
 use crate::options::{Identity, Options};
 use crate::snapshot::SnapshotStore;
@@ -170,7 +170,7 @@ impl RaftNode {
         &self,
         command: impl Into<Bytes>,
         timeout: Duration,
-    ) -> Result<Vec<u8>, WriteError> {
+    ) -> Result<Response, WriteError> {
         let command = command.into();
         let size = command.len();
         if size > COMMAND_SIZE_MAX {
@@ -182,7 +182,7 @@ impl RaftNode {
         let Ok(Ok(_permit)) = permit else { return Err(WriteError::Unknown) };
         let write = self.raft.client_write(Command(command));
         match tokio::time::timeout_at(deadline, write).await {
-            Ok(Ok(reply)) => Ok(reply.data.0),
+            Ok(Ok(reply)) => reply.data.ok_or(WriteError::Unknown),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
                 Err(WriteError::NotLeader { leader: leader_in(to) })
             }

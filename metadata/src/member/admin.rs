@@ -198,7 +198,7 @@ impl Admin {
 impl rpc::Admin for Admin {
     async fn init(&self, options: Request<InitOptions>) -> Answer<InitResult> {
         self.check(&options, Needs::Admin)?;
-        Ok(Reply::new(self.0.call(self.init_cluster(options.into_inner())).await))
+        Ok(Reply::new(self.0.unless_stopped(self.init_cluster(options.into_inner())).await))
     }
 
     async fn status(&self, target: Request<Target>) -> Answer<StatusResult> {
@@ -236,14 +236,14 @@ impl rpc::Admin for Admin {
                 }
             }
         };
-        Ok(Reply::new(core.call(change).await))
+        Ok(Reply::new(core.unless_stopped(change).await))
     }
 
     type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;
 
     async fn backup(&self, request: Request<()>) -> Answer<Self::BackupStream> {
         self.check(&request, Needs::Operator)?;
-        Ok(Reply::new(match self.0.call(backup::create(&self.0)).await {
+        Ok(Reply::new(match self.0.unless_stopped(backup::create(&self.0)).await {
             Ok(chunks) => ReceiverStream::new(chunks).map(|chunk| Ok(Ok(chunk.into()))).boxed(),
             Err(denied) => stream::iter([Ok(Err(denied))]).boxed(),
         }))
@@ -252,7 +252,7 @@ impl rpc::Admin for Admin {
     async fn restore(&self, chunks: Request<Streaming<Chunk>>) -> Answer<RestoreResult> {
         self.check(&chunks, Needs::Admin)?;
         let mut chunks = chunks.into_inner();
-        Ok(Reply::new(self.0.call(self.restore(&mut chunks)).await))
+        Ok(Reply::new(self.0.unless_stopped(self.restore(&mut chunks)).await))
     }
 }
 

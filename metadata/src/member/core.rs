@@ -211,7 +211,7 @@ impl Core {
     }
 
     /// Runs a call, and cancels it if the member stops.
-    pub(super) async fn call<T, E: From<Failure>>(
+    pub(super) async fn unless_stopped<T, E: From<Failure>>(
         &self,
         call: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
@@ -226,8 +226,8 @@ impl Core {
         proposal: &Proposal,
     ) -> Result<Response, Failure> {
         match node.write(codec::encode(proposal), ATTEMPT_TIMEOUT).await {
-            // This member has encoded it itself, so this does not happen.
-            Ok(response) => minicbor::decode(&response).map_err(|_| Failure::Unavailable),
+            // `Applier` returns no other type.
+            Ok(response) => response.downcast().map(|it| *it).map_err(|_| Failure::Unavailable),
             Err(WriteError::NotLeader { leader }) => Err(not_leader(node, leader)),
             Err(WriteError::TooLarge { .. }) => Ok(Err(Refusal::TOO_LARGE)),
             Err(_) => Err(Failure::Unavailable),
@@ -292,7 +292,7 @@ impl Core {
 
 impl Backend for Core {
     fn call(&self, call: Call) -> BoxFuture<'_, Result<Reply, Failure>> {
-        self.call(async move {
+        self.unless_stopped(async move {
             Ok(match call {
                 Call::Execute(request, command, audit) => {
                     Reply::Response(self.execute(request, command, audit).await?)

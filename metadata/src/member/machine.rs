@@ -8,7 +8,7 @@ use torus_raft::{Role, SnapshotWriter, StateMachine};
 use crate::image::Image;
 use crate::machine::Proposal;
 use crate::replica::Replica;
-use crate::{FeatureLevel, GroupMember, NodeId, codec};
+use crate::{FeatureLevel, GroupMember, NodeId};
 
 /// Applies the log to the replica, from which the rest of the member reads.
 pub(super) struct Applier {
@@ -19,10 +19,10 @@ pub(super) struct Applier {
 
 impl StateMachine for Applier {
     #[expect(clippy::panic, reason = "a member that skips an entry would differ from the others")]
-    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
+    fn apply(&mut self, index: u64, command: &[u8]) -> torus_raft::Response {
         match minicbor::decode::<Proposal>(command) {
             Ok(proposal) if proposal.level() <= self.level => {
-                codec::encode(&self.replica.update(|machine| machine.apply(index, proposal)))
+                Box::new(self.replica.update(|machine| machine.apply(index, proposal)))
             }
             Ok(proposal) => panic!(
                 "log entry {index} needs feature level {}; install a later version of Torus",

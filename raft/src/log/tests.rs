@@ -27,8 +27,8 @@ use crate::storage::{Blocking, Change};
 struct Nothing;
 
 impl StateMachine for Nothing {
-    fn apply(&mut self, _: u64, _: &[u8]) -> Vec<u8> {
-        Vec::new()
+    fn apply(&mut self, _: u64, _: &[u8]) -> crate::Response {
+        Box::new(())
     }
 
     fn snapshot(&self) -> SnapshotWriter {

@@ -36,12 +36,12 @@ impl List {
 }
 
 impl StateMachine for List {
-    fn apply(&mut self, _: u64, command: &[u8]) -> Vec<u8> {
+    fn apply(&mut self, _: u64, command: &[u8]) -> crate::Response {
         let mut lines = self.0.lock().unwrap();
         let line = String::from_utf8(command.to_vec()).unwrap();
         assert_ne!(line, "panic", "the command asks for a panic");
         lines.push(line);
-        lines.len().to_string().into_bytes()
+        Box::new(lines.len().to_string().into_bytes())
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -122,7 +122,7 @@ impl Member {
     }
 
     pub(super) async fn write(&self, line: &str) -> Result<Vec<u8>, WriteError> {
-        self.node.write(line.to_owned(), TIMEOUT).await
+        Ok(*self.node.write(line.to_owned(), TIMEOUT).await?.downcast().unwrap())
     }
 
     /// Waits for a status of this node; fails with the last one seen.

@@ -26,8 +26,8 @@ const CANDIDATE: Vote = Vote { term: 1, node: 1, committed: false };
 struct Nothing;
 
 impl StateMachine for Nothing {
-    fn apply(&mut self, _: u64, _: &[u8]) -> Vec<u8> {
-        Vec::new()
+    fn apply(&mut self, _: u64, _: &[u8]) -> crate::Response {
+        Box::new(())
     }
 
     fn snapshot(&self) -> SnapshotWriter {
