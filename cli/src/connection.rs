@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use torus_blockstore::BlockPool;
 use torus_distributor::{Distributor, Follower, PeerServer, Peers, TcpPeers, Volumes};
-use torus_metadata::{
-    Answer, Client, Error as MetadataError, GlobalMetadata, MetadataService, Query,
-};
+use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, MetadataService, Queries};
 use torus_volume::{Groups, OpenVolumes, Services};
 
 use crate::credentials::check_plain;
@@ -28,9 +26,9 @@ impl Connection {
     /// Connects to the cluster of the daemons at `addresses`. One that answers is enough.
     pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
         let client = Client::new(addresses.clone());
-        let global = match client.with_deadline(CONNECT_TIMEOUT).query(Query::Cluster).await {
-            Ok(Answer::Cluster { global: Some(global), .. }) => global,
-            Ok(_) => {
+        let global = match client.with_deadline(CONNECT_TIMEOUT).settings().await {
+            Ok(Some((global, _))) => global,
+            Ok(None) => {
                 return Err(MetadataError::NotInitialised { address: addresses.join(",") }.into());
             }
             Err(error) => {

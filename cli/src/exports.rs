@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep};
-use torus_metadata::{Answer, Error as MetadataError, Query, Snapshot, Volume as Metadata};
+use torus_metadata::{Error as MetadataError, Queries, Snapshot, Volume as Metadata};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
@@ -127,11 +127,7 @@ impl VolumeExports {
 
     /// Describes a volume or a snapshot without opening it; `None` if it does not exist.
     async fn describe(&self, source: &Source) -> Result<Option<ExportInfo>, MetadataError> {
-        let name = source.volume().to_owned();
-        let volume = match self.opener.services.meta.query(Query::VolumeByName(name)).await? {
-            Answer::Volume { volume, .. } => volume,
-            _ => return Err(MetadataError::Protocol { what: "a volume" }),
-        };
+        let volume = self.opener.services.meta.volume_by_name(source.volume()).await?;
         Ok(volume.and_then(|volume| describe(&volume, source)))
     }
 }
@@ -151,8 +147,8 @@ fn describe(volume: &Metadata, source: &Source) -> Option<ExportInfo> {
 }
 
 /// The names of all volumes and snapshots.
-fn names(volumes: &[Metadata]) -> impl Iterator<Item = String> {
-    volumes.iter().flat_map(|volume| {
+fn names<'a>(volumes: impl IntoIterator<Item = &'a Metadata>) -> impl Iterator<Item = String> {
+    volumes.into_iter().flat_map(|volume| {
         let snapshot = |snapshot: &Snapshot| format!("{}@{}", volume.name, snapshot.name);
         std::iter::once(volume.name.clone()).chain(volume.snapshots.iter().map(snapshot))
     })
@@ -172,13 +168,9 @@ fn info(name: &str, size: u64, taken_ms: Option<u64>) -> ExportInfo {
 #[async_trait]
 impl Exports for VolumeExports {
     async fn list(&self) -> Result<Vec<String>, ExportError> {
-        match self.opener.services.meta.query(Query::Volumes).await {
-            Ok(Answer::Volumes { volumes, .. }) => {
-                Ok(names(&volumes).filter(|name| self.serves(name)).collect())
-            }
-            Ok(_) => Err(Errno::Io.into()),
-            Err(error) => Err(ExportError::new(Errno::Io, error)),
-        }
+        let list = self.opener.services.meta.volumes().await;
+        let list = list.map_err(|error| ExportError::new(Errno::Io, error))?;
+        Ok(names(list.volumes.values()).filter(|name| self.serves(name)).collect())
     }
 
     async fn info(&self, name: &str) -> Result<ExportInfo, OpenError> {

@@ -1,15 +1,13 @@
-//! The interface of the state machine: commands change the state through the log, queries read it.
-
-use std::ops::RangeInclusive;
+//! Commands change the state through the log, and events report what they have changed.
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
 use crate::{
-    AuditEntry, AuthorityId, FeatureLevel, GlobalMetadata, Group, Head, Healing, IssuedCredentials,
-    NodeId, Peer, ProtectedKey, Refusal, Revision, Ring, RingVersion, Session, SessionId,
-    SnapshotId, Task, Token, TokenId, Volume, Window, WriterId, WriterRequestId,
+    AuditEntry, AuthorityId, GlobalMetadata, Group, Head, Healing, IssuedCredentials, NodeId, Peer,
+    ProtectedKey, Refusal, Revision, Ring, Session, SessionId, SnapshotId, Task, Token, TokenId,
+    Volume, Window, WriterId, WriterRequestId,
 };
 
 /// A change of the state.
@@ -363,131 +361,6 @@ pub enum Outcome {
 
 /// The state machine's response to a command: the same on every member.
 pub type Response = Result<Applied, Refusal>;
-
-/// A query of the state.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Query {
-    /// Answered by [`Answer::Cluster`].
-    #[n(0)]
-    Cluster,
-    #[n(1)]
-    Volumes,
-    #[n(2)]
-    VolumeByName(#[n(0)] String),
-    #[n(3)]
-    VolumeById(#[n(0)] VolumeId),
-    /// The current ring (`None`), or an older one that an open window still refers to.
-    #[n(4)]
-    Ring(#[n(0)] Option<RingVersion>),
-    #[n(5)]
-    Peers,
-    #[n(6)]
-    Sessions,
-    #[n(7)]
-    Group,
-    #[n(8)]
-    Tokens,
-    #[n(9)]
-    Credentials,
-    #[n(10)]
-    Audit,
-}
-
-/// The answer to a query, with the revision at which the state was read.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(clippy::large_enum_variant, reason = "moved once a question")]
-pub enum Answer {
-    /// `global` is `None` before `init`. `last_volume_id` is the last volume ID that was assigned:
-    /// smaller IDs without a volume belong to deleted volumes, unless they are lost. `generation`
-    /// counts the groups that have continued with the state.
-    #[n(0)]
-    Cluster {
-        #[n(0)]
-        global: Option<GlobalMetadata>,
-        #[n(1)]
-        last_volume_id: u64,
-        #[n(2)]
-        generation: u64,
-        #[n(3)]
-        level: FeatureLevel,
-        #[n(4)]
-        revision: Revision,
-        #[n(5)]
-        #[cbor(default)]
-        healing: Healing,
-    },
-    /// `lost`: IDs that a former generation may have assigned to volumes that are not known here.
-    #[n(1)]
-    Volumes {
-        #[n(0)]
-        volumes: Vec<Volume>,
-        #[n(1)]
-        last_volume_id: u64,
-        #[n(2)]
-        lost: Vec<RangeInclusive<u64>>,
-        #[n(3)]
-        revision: Revision,
-    },
-    #[n(2)]
-    Volume {
-        #[n(0)]
-        volume: Option<Volume>,
-        #[n(1)]
-        revision: Revision,
-    },
-    #[n(3)]
-    Ring {
-        #[n(0)]
-        ring: Option<Ring>,
-        #[n(1)]
-        revision: Revision,
-    },
-    #[n(4)]
-    Peers {
-        #[n(0)]
-        peers: Vec<Peer>,
-        #[n(1)]
-        revision: Revision,
-    },
-    #[n(5)]
-    Sessions {
-        #[n(0)]
-        sessions: Vec<Session>,
-        #[n(1)]
-        revision: Revision,
-    },
-    #[n(6)]
-    Group {
-        #[n(0)]
-        group: Group,
-        #[n(1)]
-        revision: Revision,
-    },
-    /// May include some that have expired.
-    #[n(8)]
-    Credentials {
-        #[n(0)]
-        credentials: Vec<IssuedCredentials>,
-        #[n(1)]
-        revision: Revision,
-    },
-    /// The last changes that users have made, oldest first.
-    #[n(9)]
-    Audit {
-        #[n(0)]
-        entries: Vec<AuditEntry>,
-        #[n(1)]
-        revision: Revision,
-    },
-    /// May include tokens that have expired.
-    #[n(7)]
-    Tokens {
-        #[n(0)]
-        tokens: Vec<Token>,
-        #[n(1)]
-        revision: Revision,
-    },
-}
 
 /// A change of the state, as watches report it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

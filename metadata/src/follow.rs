@@ -9,7 +9,7 @@ use async_stream::stream;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
-use crate::{Answer, Error, EventKind, MetadataService, Revision, WatchItem};
+use crate::{Error, EventKind, MetadataService, Revision, WatchItem};
 
 /// The first pause after a failure; it doubles, up to the last.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
@@ -74,22 +74,4 @@ pub fn follow_from(
 async fn wait(pause: &mut Duration) {
     tokio::time::sleep(*pause).await;
     *pause = (*pause * 2).min(PAUSE_LAST);
-}
-
-impl Answer {
-    /// The revision at which the state was read.
-    pub fn revision(&self) -> Revision {
-        match self {
-            Self::Cluster { revision, .. }
-            | Self::Volumes { revision, .. }
-            | Self::Volume { revision, .. }
-            | Self::Ring { revision, .. }
-            | Self::Peers { revision, .. }
-            | Self::Sessions { revision, .. }
-            | Self::Group { revision, .. }
-            | Self::Tokens { revision, .. }
-            | Self::Credentials { revision, .. }
-            | Self::Audit { revision, .. } => *revision,
-        }
-    }
 }

@@ -17,6 +17,7 @@ mod error;
 mod healing;
 mod level;
 mod model;
+mod query;
 mod service;
 
 mod state;
@@ -59,7 +60,7 @@ pub use admin::{
 pub use backup::{Backup, BackupError, BackupInfo};
 pub use client::Client;
 pub use clock::now_ms;
-pub use command::{Answer, Applied, Command, Event, EventKind, Outcome, Query, Response};
+pub use command::{Applied, Command, Event, EventKind, Outcome, Response};
 pub use dial::is_loopback;
 pub use error::{Error, Reason, Refusal};
 pub use follow::{follow, follow_from};
@@ -80,6 +81,7 @@ pub use model::{
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
+pub use query::{Answer, Queries, Query, VolumeList};
 pub use service::{MetadataService, WatchItem};
 pub use state::{BLOCK_SIZE_MAX, State, block_size_is_valid};
 pub use temp::TempService;

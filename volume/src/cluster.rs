@@ -10,8 +10,8 @@ use torus_blockstore::{
     PoolError, ReplicationError, Seal,
 };
 use torus_metadata::{
-    Answer, Applied, Command, Error as MetadataError, Head, MetadataService, Outcome, Query,
-    Refusal, Volume,
+    Applied, Command, Error as MetadataError, Head, MetadataService, Outcome, Queries, Refusal,
+    Volume,
 };
 
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
@@ -180,12 +180,8 @@ impl Cluster {
     pub(crate) async fn state(&self) -> Result<VolumeUpdate, Error> {
         let id = self.identity.volume;
         loop {
-            match self.meta.query(Query::VolumeById(id)).await {
-                Ok(Answer::Volume { volume, revision, .. }) => {
-                    let missing = Error::Refused(Refusal::NoSuchVolumeId { id });
-                    return volume.map(|volume| (revision, volume)).ok_or(missing);
-                }
-                Ok(other) => unreachable!("VolumeById answered {other:?}"),
+            match self.meta.volume_by_id(id).await {
+                Ok(found) => return found.ok_or(Error::Refused(Refusal::NoSuchVolumeId { id })),
                 Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
                 Err(error) => self.wait_for_metadata(&error).await,
             }

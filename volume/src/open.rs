@@ -6,8 +6,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex};
 use torus_metadata::{
-    Answer, Command, Error as MetadataError, Head, Lock, LogPosition, Outcome, Query, Refusal,
-    SessionId, Snapshot, SnapshotId, Volume as Metadata, WriterId,
+    Command, Error as MetadataError, Head, Lock, LogPosition, Outcome, Queries, Refusal, SessionId,
+    Snapshot, SnapshotId, Volume as Metadata, WriterId,
 };
 
 use crate::cluster::{Cluster, Services};
@@ -46,9 +46,9 @@ pub async fn open_again(
     options: Options,
 ) -> Result<Volume, OpenError> {
     let options = Options { must_continue: true, ..options };
-    match services.meta.query(Query::VolumeById(failed.id())).await? {
-        Answer::Volume { volume: Some(found), .. } => open_found(services, found, options).await,
-        _ => Err(OpenError::NoSuchVolume { name: format!("with ID {}", failed.id()) }),
+    match services.meta.volume_by_id(failed.id()).await? {
+        Some((_, found)) => open_found(services, found, options).await,
+        None => Err(OpenError::NoSuchVolume { name: format!("with ID {}", failed.id()) }),
     }
 }
 
@@ -202,13 +202,8 @@ async fn start_generation(
 }
 
 pub(crate) async fn find(services: &Services, name: &str) -> Result<Metadata, OpenError> {
-    match services.meta.query(Query::VolumeByName(name.to_owned())).await? {
-        Answer::Volume { volume: Some(volume), .. } => Ok(volume),
-        Answer::Volume { volume: None, .. } => {
-            Err(OpenError::NoSuchVolume { name: name.to_owned() })
-        }
-        _ => Err(unexpected("the answer to VolumeByName is not a volume")),
-    }
+    let found = services.meta.volume_by_name(name).await?;
+    found.ok_or_else(|| OpenError::NoSuchVolume { name: name.to_owned() })
 }
 
 /// What encrypts and decrypts the pages, if the volume is encrypted.
@@ -325,10 +320,8 @@ async fn stand_in(
 
 /// The volume's metadata now.
 async fn refresh(services: &Services, found: &Metadata) -> Result<Metadata, OpenError> {
-    match services.meta.query(Query::VolumeById(found.id)).await? {
-        Answer::Volume { volume: Some(volume), .. } => Ok(volume),
-        _ => Err(OpenError::NoSuchVolume { name: found.name.clone() }),
-    }
+    let now = services.meta.volume_by_id(found.id).await?.map(|(_, volume)| volume);
+    now.ok_or_else(|| OpenError::NoSuchVolume { name: found.name.clone() })
 }
 
 async fn lock(

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
+use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
-    AdminClient, AdminError, Answer, Applied, Client, Command, Error, MetadataService, Query,
-    Refusal, Ring, Volume,
+    AdminClient, AdminError, Applied, Client, Command, Error, MetadataService, Queries, Refusal,
+    Ring, Volume,
 };
 use uuid::Uuid;
 
@@ -129,38 +131,33 @@ impl Cluster {
         Err(Failure::failed(failure.unwrap_or_default()))
     }
 
-    pub(crate) async fn query(&self, query: Query) -> Result<Answer, Failure> {
+    /// Makes one of the [`Queries`].
+    pub(crate) async fn query<T>(
+        &self,
+        query: impl FnOnce(&Client) -> BoxFuture<'_, Result<T, Error>>,
+    ) -> Result<T, Failure> {
         self.reach().await?;
-        self.client.query(query).await.map_err(|error| failed(&error))
+        query(&self.client).await.map_err(|error| failed(&error))
     }
 
     /// The current ring.
     pub(crate) async fn ring(&self) -> Result<Ring, Failure> {
-        match self.query(Query::Ring(None)).await? {
-            Answer::Ring { ring: Some(ring), .. } => Ok(ring),
-            _ => Err(refused(&Refusal::NotInitialised)),
-        }
+        self.query(|meta| meta.ring(None)).await?.ok_or_else(|| refused(&Refusal::NotInitialised))
     }
 
     pub(crate) async fn volumes(&self) -> Result<Vec<Volume>, Failure> {
-        match self.query(Query::Volumes).await? {
-            Answer::Volumes { volumes, .. } => Ok(volumes),
-            _ => Err(Error::Protocol { what: "the volumes" }.into()),
-        }
+        Ok(self.query(Queries::volumes).await?.volumes.into_values().collect())
     }
 
     /// The volume with this name.
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, Failure> {
-        let volume = self.find_volume(Query::VolumeByName(name.to_owned())).await?;
+        let volume = self.query(|meta| meta.volume_by_name(name)).await?;
         volume.ok_or_else(|| refused(&Refusal::NoSuchVolume { name: name.to_owned() }))
     }
 
-    /// The result of a query for one volume, if it exists.
-    pub(crate) async fn find_volume(&self, query: Query) -> Result<Option<Volume>, Failure> {
-        match self.query(query).await? {
-            Answer::Volume { volume, .. } => Ok(volume),
-            _ => Err(Error::Protocol { what: "a volume" }.into()),
-        }
+    /// The volume with this ID, if it still exists.
+    pub(crate) async fn find_volume(&self, id: VolumeId) -> Result<Option<Volume>, Failure> {
+        Ok(self.query(|meta| meta.volume_by_id(id)).await?.map(|(_, volume)| volume))
     }
 
     /// Executes a command.

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use torus_blockstore::{BlockRef, PeerId};
 use torus_distributor::{Peers as _, Request, Response, StateQuery, Status, TcpPeers};
-use torus_metadata::{Peer, Query, Volume};
+use torus_metadata::{Peer, Volume};
 use torus_volume::{Services, log_needs, needed_blocks};
 
 use super::cluster::Cluster;
@@ -61,7 +61,7 @@ pub(crate) async fn only_on(
                 Ok(None) | Err(_) => Missing::List,
             };
             // The writer may have deleted blocks that only an older head needs, or have moved its log.
-            let now = cluster.find_volume(Query::VolumeById(volume.id)).await?;
+            let now = cluster.find_volume(volume.id).await?;
             let state = |it: &Volume| (it.head.clone(), it.snapshots.clone(), it.windows.clone());
             match now.filter(|now| state(now) != state(&volume)) {
                 Some(now) => volume = now,

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Serialize;
 use torus_blockstore::PeerId;
 use torus_metadata::{
-    Answer, GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Query, Refusal, Ring, Volume,
+    GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal, Ring, Volume,
 };
 use uuid::Uuid;
 
@@ -43,17 +43,9 @@ pub(crate) struct Daemon {
 impl Metadata {
     pub(crate) async fn read(cluster: &Cluster) -> Result<Self, Failure> {
         let missing = || refused(&Refusal::NotInitialised);
-        let Answer::Cluster { global: Some(global), healing, .. } =
-            cluster.query(Query::Cluster).await?
-        else {
-            return Err(missing());
-        };
-        let Answer::Peers { mut peers, .. } = cluster.query(Query::Peers).await? else {
-            return Err(missing());
-        };
-        let Answer::Group { mut group, .. } = cluster.query(Query::Group).await? else {
-            return Err(missing());
-        };
+        let (global, healing) = cluster.query(Queries::settings).await?.ok_or_else(missing)?;
+        let mut peers = cluster.query(Queries::peers).await?;
+        let mut group = cluster.query(Queries::group).await?;
         // Version 0.1 listed no members after 'torusctl recover' until the first one joined.
         if group.members.is_empty() {
             group.members = cluster.administer(cluster.admin.status()).await?.members;
@@ -71,9 +63,7 @@ impl Metadata {
         versions.remove(&ring.version);
         let mut former_rings = Vec::new();
         for version in versions {
-            if let Answer::Ring { ring, .. } = cluster.query(Query::Ring(Some(version))).await? {
-                former_rings.extend(ring);
-            }
+            former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
         }
         Ok(Self { global, healing, ring, former_rings, peers, group, volumes })
     }

@@ -10,8 +10,8 @@ use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use torus_metadata::{
-    Applied, Command, Error as MetadataError, Outcome, Query, Refusal, Snapshot, Task,
-    Volume as Metadata, WriterRequestId,
+    Applied, Command, Error as MetadataError, Outcome, Refusal, Snapshot, Task, Volume as Metadata,
+    WriterRequestId,
 };
 use torus_volume::{Error, OpenError, Volume};
 
@@ -129,7 +129,7 @@ async fn undo(cluster: &Cluster, volumes: &[Metadata], task: &Task) {
     let is_ours =
         |snapshot: &&Snapshot| (&snapshot.name, snapshot.created_ms) == (name, *created_ms);
     for volume in volumes {
-        let now = cluster.find_volume(Query::VolumeById(volume.id)).await.ok().flatten();
+        let now = cluster.find_volume(volume.id).await.ok().flatten();
         if let Some(snapshot) = now.and_then(|now| now.snapshots.iter().find(is_ours).cloned()) {
             let (volume, snapshot) = (volume.id, snapshot.id);
             let delete = Command::DeleteSnapshot { volume, snapshot, force: true };
@@ -195,7 +195,7 @@ async fn look(
 ) -> Result<(), Failure> {
     for (volume, reply) in volumes.iter().zip(replies) {
         if *reply == Reply::Waiting {
-            let now = cluster.find_volume(Query::VolumeById(volume.id)).await?;
+            let now = cluster.find_volume(volume.id).await?;
             *reply = reply_of(request, volume, now.as_ref());
         }
     }

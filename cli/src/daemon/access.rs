@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use torus_blockstore::PeerIdentity;
 use torus_dial::{Authority, Identity, Name, Role, Security, User, secure_process};
 use torus_metadata::{
-    Answer as MetadataAnswer, AuditEntry, Command, Error, IssuedCredentials, Member, MemberState,
-    MetadataService, Query, Refusal, Token, Users,
+    AuditEntry, Command, Error, IssuedCredentials, Member, MemberState, MetadataService, Queries,
+    Refusal, Token, Users,
 };
 use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
@@ -363,9 +363,8 @@ impl Access {
 
     /// Signs credentials that are in the metadata, for as long as they were valid at first.
     async fn issue(&self, id: Uuid) -> Answer {
-        let known = match self.metadata.query(Query::Credentials).await {
-            Ok(MetadataAnswer::Credentials { credentials, .. }) => credentials,
-            Ok(_) => return Answer::Later("the metadata service sent a wrong answer".to_owned()),
+        let known = match self.metadata.credentials().await {
+            Ok(credentials) => credentials,
             Err(error) => return Answer::Later(error.to_string()),
         };
         let known = known.into_iter().find(|known| known.id == id && !known.is_revoked);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use torus_metadata::{AdminClient, Answer, MetadataService, Query};
+use torus_metadata::{AdminClient, MetadataService, Queries};
 
 use crate::clock::{contradiction, now_ms, utc};
 
@@ -15,7 +15,7 @@ pub(super) async fn compare(metadata: Arc<dyn MetadataService>, own: String) {
     let mut was_wrong = false;
     loop {
         // Without a leader there is no answer, and the next attempt may have one.
-        if let Ok(Answer::Group { group, .. }) = metadata.query(Query::Group).await {
+        if let Ok(group) = metadata.group().await {
             let voters =
                 group.members.iter().filter(|member| member.votes && member.address != own);
             let asked = voters.map(|voter| AdminClient::own_status(&voter.address));

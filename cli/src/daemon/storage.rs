@@ -17,8 +17,8 @@ use torus_distributor::{
     Status, TcpPeers, Volumes, refuse,
 };
 use torus_metadata::{
-    AdminClient, Answer, Command, ConnectedUser, Error as MetadataError, GlobalMetadata,
-    MetadataService, Peer, Query, Refusal, RingMember, RingVersion,
+    AdminClient, Command, ConnectedUser, Error as MetadataError, GlobalMetadata, MetadataService,
+    Peer, Queries, Refusal, RingMember, RingVersion,
 };
 use uuid::Uuid;
 
@@ -279,10 +279,7 @@ async fn check_unique(
     own: &Peer,
     data_dir: &Path,
 ) -> Result<(), Failure> {
-    let Answer::Peers { peers, .. } = answered(async || metadata.query(Query::Peers).await).await?
-    else {
-        return Err(MetadataError::Protocol { what: "the peers" }.into());
-    };
+    let peers = answered(async || metadata.peers().await).await?;
     let Some(known) = peers.iter().find(|peer| peer.id == own.id) else { return Ok(()) };
     let has_new_owner = peers.iter().any(|it| it.id != known.id && it.address == known.address);
     if known.address == own.address || has_new_owner {
@@ -311,9 +308,9 @@ pub(super) struct CopiedData {
 /// The settings that `torusctl init` has fixed. Waits until the metadata service answers.
 pub(super) async fn settings(metadata: &Arc<dyn MetadataService>) -> GlobalMetadata {
     loop {
-        let error = match metadata.query(Query::Cluster).await {
-            Ok(Answer::Cluster { global: Some(global), .. }) => return global,
-            Ok(_) => MetadataError::Protocol { what: "the settings of the cluster" },
+        let error = match metadata.settings().await {
+            Ok(Some((global, _))) => return global,
+            Ok(None) => Refusal::NotInitialised.into(),
             Err(error) => error,
         };
         tracing::info!(%error, "waiting for the metadata service");
@@ -338,11 +335,8 @@ async fn answered<T>(
 /// Adds this peer to the ring, unless it is already a member.
 async fn join_ring(metadata: &Arc<dyn MetadataService>, peer: Peer) -> Result<(), Failure> {
     loop {
-        let mut ring = answered(async || match metadata.query(Query::Ring(None)).await? {
-            Answer::Ring { ring: Some(ring), .. } => Ok(ring),
-            _ => Err(MetadataError::Protocol { what: "the ring" }),
-        })
-        .await?;
+        let ring = answered(async || metadata.ring(None).await).await?;
+        let mut ring = ring.ok_or(Refusal::NotInitialised)?;
         if ring.members.iter().any(|member| member.peer == peer.id) {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use torus_raft::RaftNode;
 use super::core::Core;
 use super::{FormerGeneration, MemberState};
 use crate::admin::GroupStatus;
-use crate::{AdminClient, Answer, Client, MetadataService, NodeId, Query};
+use crate::{AdminClient, Client, NodeId, Queries};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,10 +91,7 @@ async fn is_registered(core: &Core, node: &RaftNode, others: &[(String, GroupSta
     let addresses = others.iter().map(|(address, _)| address.clone());
     let client = Client::over(core.tuning.dial.clone(), addresses).with_deadline(READ_TIMEOUT);
     let own = Some(NodeId(node.identity().node));
-    match client.query(Query::Peers).await {
-        Ok(Answer::Peers { peers, .. }) => peers.iter().any(|peer| peer.node == own),
-        _ => true,
-    }
+    client.peers().await.map_or(true, |peers| peers.iter().any(|peer| peer.node == own))
 }
 
 /// Whether the leader of the group does not have this member. Only one that reaches a majority knows that.

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Answer, Query, RingVersion};
+use torus_metadata::{Queries, RingVersion};
 
 use super::driver::Recovery;
 
@@ -39,11 +39,9 @@ impl Recovery<'_> {
     /// Asks the metadata, because the view of this process may lack a peer that has joined just now. While
     /// there is no answer, no peer counts as given up.
     pub(super) async fn registered(&self) -> Registered {
-        let members = async |version| match self.cluster.meta.query(Query::Ring(version)).await {
-            Ok(Answer::Ring { ring: Some(ring), .. }) => {
-                Some(ring.members.iter().map(|member| member.peer).collect::<BTreeSet<PeerId>>())
-            }
-            _ => None,
+        let members = async |version| {
+            let ring = self.cluster.meta.ring(version).await.ok()??;
+            Some(ring.members.iter().map(|member| member.peer).collect::<BTreeSet<PeerId>>())
         };
         let windows = &self.volume.windows;
         let rings: BTreeSet<RingVersion> = windows.iter().map(|window| window.ring).collect();
@@ -53,7 +51,7 @@ impl Recovery<'_> {
             named.append(&mut members);
         }
         // After the rings: whoever is in one of them was registered before.
-        let Ok(Answer::Peers { peers, .. }) = self.cluster.meta.query(Query::Peers).await else {
+        let Ok(peers) = self.cluster.meta.peers().await else {
             return Registered::default();
         };
         // Nobody in the present ring can be given up.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_metadata::{Answer, Error as MetadataError, Query, Volume};
+use torus_metadata::{Error as MetadataError, Queries};
 use torus_nbd::kernel::{self, Device, KernelError};
 use torus_volume::OpenError;
 
@@ -128,7 +128,7 @@ impl Place {
         name: &Source,
         index: Option<u32>,
     ) -> Result<(Source, Identity), Failure> {
-        let wanted = volume(connection, Query::VolumeByName(name.volume().to_owned())).await?;
+        let wanted = connection.services.meta.volume_by_name(name.volume()).await?;
         let wanted = wanted.and_then(|volume| Identity::of(&volume, name));
         let Some(device) = &self.device else {
             if let Some(wanted) = wanted {
@@ -147,7 +147,7 @@ impl Place {
             return Ok((name.clone(), held));
         }
         let holder = match held.volume() {
-            Some(id) => volume(connection, Query::VolumeById(id)).await?,
+            Some(id) => connection.services.meta.volume_by_id(id).await?.map(|(_, it)| it),
             None => None,
         };
         let name = name.to_string();
@@ -193,13 +193,6 @@ async fn try_open(
     place.claim.record(found, holder)?;
     let options = Options { volume: source, ..options.clone() };
     Ok((Disk::new(options, &place.attached_as, volume), connection))
-}
-
-async fn volume(connection: &Connection, query: Query) -> Result<Option<Volume>, MetadataError> {
-    match connection.services.meta.query(query).await? {
-        Answer::Volume { volume, .. } => Ok(volume),
-        _ => Err(MetadataError::Protocol { what: "a volume" }),
-    }
 }
 
 fn open_error(failure: &Failure) -> Option<&OpenError> {

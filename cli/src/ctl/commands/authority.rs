@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use torus_dial::Authority;
-use torus_metadata::{Answer, AuthorityId, Error, Query};
+use torus_metadata::{AuthorityId, Queries};
 
 use crate::clock::now_ms;
 use crate::credentials::request::{self, Answer as Granted, Request};
@@ -122,10 +122,7 @@ async fn wait_for_renewals(
     authority: AuthorityId,
     force: bool,
 ) -> Result<(), Failure> {
-    let Answer::Credentials { mut credentials, .. } = cluster.query(Query::Credentials).await?
-    else {
-        return Err(Error::Protocol { what: "the credentials" }.into());
-    };
+    let mut credentials = cluster.query(Queries::credentials).await?;
     credentials.retain(|it| !it.is_revoked && it.expires_ms > now_ms());
     let old = credentials.iter().filter(|it| it.authority != Some(authority));
     let old: Vec<_> = old.map(|it| format!("{} ({})", it.user, it.id)).collect();

@@ -1,6 +1,6 @@
 //! `torusctl cluster`: settings of the whole cluster.
 
-use torus_metadata::{Answer, Command, Healing, Query, Refusal};
+use torus_metadata::{Command, Healing, Queries, Refusal};
 
 use crate::clock::span;
 use crate::ctl::advice::refused;
@@ -12,8 +12,7 @@ use crate::failure::Failure;
 use crate::size::Bytes;
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
-    let Answer::Cluster { global: Some(_), healing, .. } = cluster.query(Query::Cluster).await?
-    else {
+    let Some((_, healing)) = cluster.query(Queries::settings).await? else {
         return Err(refused(&Refusal::NotInitialised));
     };
     let new = match command {

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use torus_metadata::{Answer, Backup, BackupError, Command, Query};
+use torus_metadata::{Answer, Backup, BackupError, Command, Queries, Query};
 
 use crate::clock::{age, utc};
 use crate::ctl::arguments::MetadataCommand;
@@ -91,10 +91,7 @@ async fn restore(cluster: &Cluster, path: &Path) -> Result<Report, Failure> {
 }
 
 async fn forget_lost(cluster: &Cluster) -> Result<Report, Failure> {
-    let lost = match cluster.query(Query::Volumes).await? {
-        Answer::Volumes { lost, .. } => !lost.is_empty(),
-        _ => false,
-    };
+    let lost = !cluster.query(Queries::volumes).await?.lost.is_empty();
     let text = if lost {
         cluster.execute(Command::ForgetLostVolumes).await?;
         "The peers delete the blocks of volumes that only a former generation knew.\n"
@@ -119,10 +116,7 @@ fn read(path: &Path) -> Result<(Vec<u8>, Backup), Failure> {
 
 /// The number of volumes, as text.
 fn volumes(backup: &Backup) -> String {
-    match backup.state().answer(&Query::Volumes) {
-        Answer::Volumes { volumes, .. } => count(volumes.len(), "volume"),
-        other => unreachable!("Volumes answered {other:?}"),
-    }
+    count(backup.state().volume_count(), "volume")
 }
 
 fn about(backup: &Backup) -> Value {

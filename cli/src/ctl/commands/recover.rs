@@ -13,7 +13,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde_json::json;
 use tempfile::TempDir;
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
-use torus_metadata::{Answer, OfflineMember, Query};
+use torus_metadata::OfflineMember;
 use uuid::Uuid;
 
 use crate::clock::{age, utc};
@@ -123,10 +123,7 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<SystemTime> {
 /// What the member has, how old it is, and what is given up.
 fn describe(member: &OfflineMember, changed_ms: u64, address: &str) -> String {
     let state = member.state();
-    let volumes = match state.answer(&Query::Volumes) {
-        Answer::Volumes { volumes, .. } => volumes.len(),
-        other => unreachable!("the volumes, not {other:?}"),
-    };
+    let volumes = state.volume_count();
     let others: Vec<String> = member
         .members()
         .filter(|(node, _)| *node != member.node())

@@ -1,7 +1,7 @@
 //! `torusctl token`: tokens that let new peers join.
 
 use serde_json::json;
-use torus_metadata::{Answer, Command, Error, Query, Token, TokenId};
+use torus_metadata::{Command, Queries, Token, TokenId};
 
 use crate::clock::{now_ms, span, utc};
 use crate::credentials::token::{JoinToken, id_of};
@@ -38,9 +38,7 @@ async fn create(cluster: &Cluster, ttl_ms: u64, uses: u32) -> Result<Report, Fai
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {
-    let Answer::Tokens { mut tokens, .. } = cluster.query(Query::Tokens).await? else {
-        return Err(Error::Protocol { what: "the tokens" }.into());
-    };
+    let mut tokens = cluster.query(Queries::tokens).await?;
     let now = now_ms();
     tokens.retain(|token| token.expires_ms > now);
     let json: Vec<_> = tokens

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use torus_dial::{Access, Name, Role, User};
-use torus_metadata::{Answer, Command, Error, IssuedCredentials, Query, Refusal, Volume};
+use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
 
 use crate::clock::{now_ms, utc};
@@ -160,10 +160,7 @@ pub(super) async fn manage(
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {
-    let Answer::Credentials { mut credentials, .. } = cluster.query(Query::Credentials).await?
-    else {
-        return Err(Error::Protocol { what: "the credentials" }.into());
-    };
+    let mut credentials = cluster.query(Queries::credentials).await?;
     credentials.retain(|it| !it.is_revoked && it.expires_ms > now_ms());
     let volumes = cluster.volumes().await?;
     let rights = |user: &User| match &user.role {
@@ -200,9 +197,7 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
 
 /// The last changes that users have made.
 pub(super) async fn audit(cluster: &Cluster) -> Result<Report, Failure> {
-    let Answer::Audit { entries, .. } = cluster.query(Query::Audit).await? else {
-        return Err(Error::Protocol { what: "the audit trail" }.into());
-    };
+    let entries = cluster.query(Queries::audit).await?;
     let json: Vec<_> = entries
         .iter()
         .map(|it| json!({ "at_ms": it.at_ms, "user": it.user, "host": it.host, "change": it.change }))

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Error, Outcome, Query, Refusal};
+use torus_metadata::{Command, Error, Outcome, Queries, Refusal};
 use torus_volume::Volume;
 
 use super::fill::fill;
@@ -38,7 +38,7 @@ impl<'a> New<'a> {
         size: u64,
         layers: &Layers,
     ) -> Result<Self, Failure> {
-        if cluster.find_volume(Query::VolumeByName(name.to_owned())).await?.is_some() {
+        if cluster.query(|meta| meta.volume_by_name(name)).await?.is_some() {
             return Err(refused(&Refusal::VolumeExists { name: name.to_owned() }));
         }
         let temporary = temporary_name(name);

@@ -1,0 +1,237 @@
+//! Queries of the state. [`Query`] and [`Answer`] are the messages. Callers use [`Queries`], where each query has
+//! its own type of result.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use minicbor::{Decode, Encode};
+use torus_blockstore::VolumeId;
+
+use crate::{
+    AuditEntry, Error, FeatureLevel, GlobalMetadata, Group, Healing, IssuedCredentials,
+    MetadataService, Peer, Revision, Ring, RingVersion, Session, Token, Volume,
+};
+
+/// A query of the state.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Query {
+    /// Answered by [`Answer::Cluster`].
+    #[n(0)]
+    Cluster,
+    #[n(1)]
+    Volumes,
+    #[n(2)]
+    VolumeByName(#[n(0)] String),
+    #[n(3)]
+    VolumeById(#[n(0)] VolumeId),
+    /// The current ring (`None`), or an older one that an open window still refers to.
+    #[n(4)]
+    Ring(#[n(0)] Option<RingVersion>),
+    #[n(5)]
+    Peers,
+    #[n(6)]
+    Sessions,
+    #[n(7)]
+    Group,
+    #[n(8)]
+    Tokens,
+    #[n(9)]
+    Credentials,
+    #[n(10)]
+    Audit,
+}
+
+/// The answer to a query, with the revision at which the state was read.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "moved once a question")]
+pub enum Answer {
+    /// `global` is `None` before `init`. `last_volume_id` is the last volume ID that was assigned:
+    /// smaller IDs without a volume belong to deleted volumes, unless they are lost. `generation`
+    /// counts the groups that have continued with the state.
+    #[n(0)]
+    Cluster {
+        #[n(0)]
+        global: Option<GlobalMetadata>,
+        #[n(1)]
+        last_volume_id: u64,
+        #[n(2)]
+        generation: u64,
+        #[n(3)]
+        level: FeatureLevel,
+        #[n(4)]
+        revision: Revision,
+        #[n(5)]
+        #[cbor(default)]
+        healing: Healing,
+    },
+    /// `lost`: IDs that a former generation may have assigned to volumes that are not known here.
+    #[n(1)]
+    Volumes {
+        #[n(0)]
+        volumes: Vec<Volume>,
+        #[n(1)]
+        last_volume_id: u64,
+        #[n(2)]
+        lost: Vec<RangeInclusive<u64>>,
+        #[n(3)]
+        revision: Revision,
+    },
+    #[n(2)]
+    Volume {
+        #[n(0)]
+        volume: Option<Volume>,
+        #[n(1)]
+        revision: Revision,
+    },
+    #[n(3)]
+    Ring {
+        #[n(0)]
+        ring: Option<Ring>,
+        #[n(1)]
+        revision: Revision,
+    },
+    #[n(4)]
+    Peers {
+        #[n(0)]
+        peers: Vec<Peer>,
+        #[n(1)]
+        revision: Revision,
+    },
+    #[n(5)]
+    Sessions {
+        #[n(0)]
+        sessions: Vec<Session>,
+        #[n(1)]
+        revision: Revision,
+    },
+    #[n(6)]
+    Group {
+        #[n(0)]
+        group: Group,
+        #[n(1)]
+        revision: Revision,
+    },
+    /// May include some that have expired.
+    #[n(8)]
+    Credentials {
+        #[n(0)]
+        credentials: Vec<IssuedCredentials>,
+        #[n(1)]
+        revision: Revision,
+    },
+    /// The last changes that users have made, oldest first.
+    #[n(9)]
+    Audit {
+        #[n(0)]
+        entries: Vec<AuditEntry>,
+        #[n(1)]
+        revision: Revision,
+    },
+    /// May include tokens that have expired.
+    #[n(7)]
+    Tokens {
+        #[n(0)]
+        tokens: Vec<Token>,
+        #[n(1)]
+        revision: Revision,
+    },
+}
+
+impl Answer {
+    /// The revision at which the state was read.
+    pub fn revision(&self) -> Revision {
+        match self {
+            Self::Cluster { revision, .. }
+            | Self::Volumes { revision, .. }
+            | Self::Volume { revision, .. }
+            | Self::Ring { revision, .. }
+            | Self::Peers { revision, .. }
+            | Self::Sessions { revision, .. }
+            | Self::Group { revision, .. }
+            | Self::Tokens { revision, .. }
+            | Self::Credentials { revision, .. }
+            | Self::Audit { revision, .. } => *revision,
+        }
+    }
+}
+
+/// Makes a method of each line: the query that it sends, and what it takes from the answer.
+macro_rules! queries {
+    ($($(#[$doc:meta])* fn $name:ident($($argument:ident: $type:ty)?) -> $result:ty =
+        $query:expr, $answer:pat => $value:expr;)*) => {$(
+        $(#[$doc])*
+        fn $name(&self $(, $argument: $type)?) -> BoxFuture<'_, Result<$result, Error>> {
+            let result = |answer| match answer? {
+                $answer => Ok($value),
+                _ => Err(Error::Protocol { what: "the answer is for another query" }),
+            };
+            self.query($query).map(result).boxed()
+        }
+    )*};
+}
+
+/// The queries of every [`MetadataService`].
+pub trait Queries: MetadataService {
+    queries! {
+        /// `None` before `init`.
+        fn settings() -> Option<(GlobalMetadata, Healing)> =
+            Query::Cluster, Answer::Cluster { global, healing, .. } => global.zip(Some(healing));
+        fn volumes() -> VolumeList =
+            Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision } =>
+            VolumeList::new(volumes, last_volume_id, lost, revision);
+        fn volume_by_name(name: &str) -> Option<Volume> =
+            Query::VolumeByName(name.to_owned()), Answer::Volume { volume, .. } => volume;
+        /// With the revision at which it was read.
+        fn volume_by_id(id: VolumeId) -> Option<(Revision, Volume)> =
+            Query::VolumeById(id), Answer::Volume { volume, revision } => Some(revision).zip(volume);
+        /// The current ring, or a version that an open window still refers to.
+        fn ring(version: Option<RingVersion>) -> Option<Ring> =
+            Query::Ring(version), Answer::Ring { ring, .. } => ring;
+        fn peers() -> Vec<Peer> = Query::Peers, Answer::Peers { peers, .. } => peers;
+        fn group() -> Group = Query::Group, Answer::Group { group, .. } => group;
+        fn tokens() -> Vec<Token> = Query::Tokens, Answer::Tokens { tokens, .. } => tokens;
+        fn credentials() -> Vec<IssuedCredentials> =
+            Query::Credentials, Answer::Credentials { credentials, .. } => credentials;
+        fn audit() -> Vec<AuditEntry> = Query::Audit, Answer::Audit { entries, .. } => entries;
+    }
+}
+
+impl<T: MetadataService + ?Sized> Queries for T {}
+
+/// All volumes at one revision.
+#[derive(Debug)]
+pub struct VolumeList {
+    pub volumes: BTreeMap<VolumeId, Volume>,
+    /// The highest volume ID that was ever assigned.
+    pub last_id: u64,
+    /// IDs that a former generation may have assigned. Nothing is known of these volumes.
+    pub lost: Vec<RangeInclusive<u64>>,
+    pub revision: Revision,
+}
+
+impl VolumeList {
+    pub fn new(
+        volumes: Vec<Volume>,
+        last_id: u64,
+        lost: Vec<RangeInclusive<u64>>,
+        revision: Revision,
+    ) -> Self {
+        let volumes = volumes.into_iter().map(|volume| (volume.id, volume)).collect();
+        Self { volumes, last_id, lost, revision }
+    }
+
+    /// Whether the volume was deleted for good. An outdated list never says so wrongly: IDs are not reused.
+    pub fn is_deleted(&self, volume: VolumeId) -> bool {
+        volume.get() <= self.last_id
+            && !self.volumes.contains_key(&volume)
+            && !self.lost.iter().any(|ids| ids.contains(&volume.get()))
+    }
+
+    /// How many IDs belong to deleted volumes.
+    pub fn deleted(&self) -> u64 {
+        let lost: u64 = self.lost.iter().map(|ids| ids.end() - ids.start() + 1).sum();
+        self.last_id - lost - self.volumes.len() as u64
+    }
+}
