@@ -16,9 +16,6 @@ pub struct Placement {
     pub ring: u64,
     /// Peers that did not answer or were full when the window was committed.
     pub excluded: Vec<PeerId>,
-    /// The number of copies in the volume's block spec, limited by the number of peers in the ring.
-    /// `None` for the ring's replication.
-    pub copies: Option<u32>,
 }
 
 /// An append to an open block.
@@ -64,6 +61,9 @@ pub enum PoolError {
     /// The metadata service does not have this ring version, or does not answer.
     #[error("cannot get version {version} of the ring")]
     UnknownRing { version: u64 },
+    /// This process does not follow the metadata of the volume.
+    #[error("the settings of volume {volume} are not known")]
+    UnknownVolume { volume: VolumeId },
     /// The ring has too few healthy peers.
     #[error("the ring has {found} healthy peers, but {needed} are needed")]
     TooFewPeers { found: usize, needed: usize },
@@ -99,6 +99,8 @@ pub type PoolFuture<T, E = PoolError> = BoxFuture<'static, Result<T, E>>;
 
 /// The replicated blocks of the cluster. Requests are sent to a peer in the order of the calls,
 /// whatever the order in which the returned futures are polled.
+///
+/// The pool finds the settings of a volume, such as its number of copies, in the view of the process.
 pub trait BlockPool: Send + Sync + 'static {
     /// Bytes in a block.
     fn block_size(&self) -> u32;
@@ -106,13 +108,13 @@ pub trait BlockPool: Send + Sync + 'static {
     /// The version of the current ring, or 0 if no ring is known yet. Cheap.
     fn ring(&self) -> u64;
 
-    /// The number of copies of each block in the current ring, or 0 if no ring is known yet. A
-    /// placement can have fewer if peers are down. The writer decides whether that is enough.
-    fn replication(&self) -> u32;
+    /// The number of copies of the volume's blocks, or 0 if that is not known yet. A placement can have fewer if
+    /// peers are down. The writer decides whether that is enough.
+    fn replication(&self, volume: VolumeId) -> u32;
 
     /// A placement in the current ring without the peers that are down, failing, slow or full, as far as
-    /// the others are enough. `copies`: the volume's own number of copies, if it has one.
-    fn current_placement(&self, copies: Option<u32>) -> PoolFuture<Placement>;
+    /// the others are enough.
+    fn current_placement(&self, volume: VolumeId) -> PoolFuture<Placement>;
 
     /// The peers that hold `block` under `placement`.
     fn peers_of(&self, block: BlockRef, placement: Placement) -> PoolFuture<Vec<PeerId>>;
@@ -176,9 +178,9 @@ pub trait BlockPool: Send + Sync + 'static {
         after: Option<BlockRef>,
     ) -> PoolFuture<Vec<(BlockRef, BlockState)>>;
 
-    /// The free space of the cluster for blocks with this number of copies, or with that of the ring.
+    /// The free space of the cluster for blocks of this volume.
     /// Cheap to call; at most a second old.
-    fn space(&self, copies: Option<u32>) -> Space;
+    fn space(&self, volume: VolumeId) -> Space;
 
     /// Reports to `peer` that its copy of `block` seems corrupt. The peer verifies and repairs it.
     fn report_corrupt(&self, peer: PeerId, block: BlockRef);

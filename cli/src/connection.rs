@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use torus_blockstore::BlockPool;
-use torus_distributor::{Distributor, Follower, PeerServer, Peers, TcpPeers, Volumes};
-use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, MetadataService, Queries};
-use torus_volume::{Groups, OpenVolumes, Services};
+use torus_distributor::{Distributor, PeerServer, TcpPeers};
+use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, Queries, Scope, View};
+use torus_volume::{Groups, Services};
 
 use crate::credentials::check_plain;
 use crate::failure::Failure;
@@ -19,7 +19,6 @@ pub struct Connection {
     pub services: Services,
     /// The global metadata that `torusctl init` wrote.
     pub global: GlobalMetadata,
-    _follower: Follower,
 }
 
 impl Connection {
@@ -36,28 +35,16 @@ impl Connection {
                 return Err(error.into());
             }
         };
-        Ok(Self::over(Arc::new(client), global, None))
+        Ok(Self::over(View::new(Arc::new(client), Scope::InUse), global, None))
     }
 
-    /// Like [`open`](Self::open), but with an existing metadata service. `local` is the block server of
+    /// Like [`open`](Self::open), but with the view of a daemon. `local` is the block server of
     /// this process, if it has one. Must be called on a tokio runtime.
-    pub fn over(
-        meta: Arc<dyn MetadataService>,
-        global: GlobalMetadata,
-        local: Option<PeerServer>,
-    ) -> Self {
-        let follower = Follower::start(Arc::clone(&meta), Volumes::Ignored);
-        let peers: Arc<dyn Peers> =
-            Arc::new(TcpPeers::start(global.cluster, global.block_size, local, follower.view()));
-        let pool: Arc<dyn BlockPool> = Arc::new(Distributor::new(
-            global.block_size,
-            Arc::clone(&meta),
-            peers,
-            follower.view(),
-        ));
-        let services =
-            Services { pool, meta, groups: Groups::default(), volumes: OpenVolumes::default() };
-        Self { services, global, _follower: follower }
+    pub fn over(view: View, global: GlobalMetadata, local: Option<PeerServer>) -> Self {
+        let peers = TcpPeers::start(global.cluster, global.block_size, local, view.peers());
+        let pool = Arc::new(Distributor::new(global.block_size, Arc::new(peers), view.clone()));
+        let meta = Arc::clone(view.service());
+        Self { services: Services { pool, meta, groups: Groups::default(), view }, global }
     }
 }
 

@@ -220,7 +220,7 @@ async fn serve(
     log_state(&member.state().borrow(), &address);
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
-    let storage = Arc::new(Storage::new(size.is_some()));
+    let storage = Arc::new(Storage::new(size.is_some(), member.service()));
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
     let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
     let close = CancellationToken::new();
@@ -237,9 +237,8 @@ async fn serve(
         tokio::spawn(http::serve(listener, Arc::clone(&storage), member.removal(), stop.clone()));
     }
     let nbd = nbd.map(|listener| {
-        let (service, state) = (member.service(), member.state());
         let storage = Arc::clone(&storage);
-        thread.spawn(nbd::serve_member(listener, service, state, storage, stop.clone()))
+        thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
     });
     let peer_options = peer_options(arguments, &address);
     let options = StorageOptions { identity: Arc::clone(&identity), size, peer_options };
@@ -396,12 +395,9 @@ async fn run_member(
             MemberState::WaitingForInit | MemberState::Joining { .. } => {}
             MemberState::Running { cluster, .. } => {
                 if let Some(options) = options.take() {
-                    let (service, own_service) = (member.service(), member.own_service());
                     let thread = data.next();
                     tokio::select! {
-                        opened = storage.open(
-                            options, cluster, service, own_service, &thread,
-                        ) => opened?,
+                        opened = storage.open(options, cluster, member.own_service(), &thread) => opened?,
                         // Without the metadata, the store cannot be opened.
                         _ = state.wait_for(|now| matches!(now, MemberState::Failed(_))) => continue,
                         () = stop.cancelled() => return Ok(()),

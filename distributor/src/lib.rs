@@ -25,9 +25,9 @@ mod keeper;
 mod outbox;
 mod server;
 
-mod follow;
 mod peers;
 mod pool;
+mod rings;
 mod write;
 
 mod disk;
@@ -39,7 +39,6 @@ mod testing;
 
 pub use disk::{Attempt, Stall};
 pub use error::{FrameError, PeerError, Refusal};
-pub use follow::{Follower, View, Volumes};
 pub use keeper::{Due, Keeper};
 pub use peers::{Health, HealthMap, PeerFuture, Peers, TcpPeers};
 pub use pool::Distributor;

@@ -9,7 +9,7 @@ mod read;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +24,13 @@ use torus_blockstore::{
     Append, BlockPool, BlockRef, BlockState, ByteRange, Epoch, PeerId, Placement, PoolError,
     PoolFuture, ReplicationError, Seal, Space, VolumeId,
 };
-use torus_metadata::{Answer, MetadataService, Query, RingVersion};
+use torus_metadata::{PeerMap, RingVersion, View};
 
 use self::latency::Latencies;
 use crate::protocol::LIST_MAX;
+use crate::rings::Rings;
 use crate::write::{Event, ReplicatedWrite};
-use crate::{PeerError, Peers, Placer, Refusal, Request, Response, View};
+use crate::{PeerError, Peers, Refusal, Request, Response};
 
 /// How long operations wait after a start for the first reply of the metadata service, and for the
 /// first connection to each peer.
@@ -49,11 +50,9 @@ pub struct Distributor {
 
 struct Shared {
     block_size: u32,
-    metadata: Arc<dyn MetadataService>,
     peers: Arc<dyn Peers>,
-    view: watch::Receiver<View>,
-    /// Older rings that are still used by open windows.
-    rings: Mutex<BTreeMap<RingVersion, Arc<Placer>>>,
+    view: View,
+    rings: Rings,
     /// Peers that get no new blocks until the given time.
     unhealthy: Mutex<BTreeMap<PeerId, Instant>>,
     /// Peers that count as completely full until the given time.
@@ -65,18 +64,12 @@ struct Shared {
 
 impl Distributor {
     /// Creates a pool with blocks of `block_size` bytes.
-    pub fn new(
-        block_size: u32,
-        metadata: Arc<dyn MetadataService>,
-        peers: Arc<dyn Peers>,
-        view: watch::Receiver<View>,
-    ) -> Self {
+    pub fn new(block_size: u32, peers: Arc<dyn Peers>, view: View) -> Self {
         let shared = Shared {
             block_size,
-            metadata,
             peers,
+            rings: Rings::new(view.clone()),
             view,
-            rings: Mutex::default(),
             unhealthy: Mutex::default(),
             full: Mutex::default(),
             warnings: Mutex::default(),
@@ -248,32 +241,10 @@ impl Shared {
         is_new
     }
 
-    /// The current ring. Waits for it if it has not been read yet.
-    async fn ring(&self) -> Option<Arc<Placer>> {
-        let mut view = self.view.clone();
-        let ring = async {
-            let view = view.wait_for(|view| view.ring.is_some()).await;
-            view.ok().and_then(|view| view.ring.clone())
-        };
-        timeout(STARTUP_TIMEOUT, ring).await.ok().flatten()
-    }
-
-    /// The ring of a version.
-    async fn ring_of(&self, version: RingVersion) -> Result<Arc<Placer>, PoolError> {
-        let current = self.view.borrow().ring.clone();
-        if let Some(ring) = current.filter(|ring| ring.version() == version) {
-            return Ok(ring);
-        }
-        if let Some(ring) = self.rings.lock().get(&version) {
-            return Ok(Arc::clone(ring));
-        }
-        let answer = self.metadata.query(Query::Ring(Some(version))).await;
-        let Ok(Answer::Ring { ring: Some(ring), .. }) = answer else {
-            return Err(PoolError::UnknownRing { version: version.0 });
-        };
-        let placer = Arc::new(Placer::new(&ring));
-        self.rings.lock().insert(version, Arc::clone(&placer));
-        Ok(placer)
+    /// The registered peers. Waits until they and the ring were read.
+    async fn registered(&self) -> Result<PeerMap, PoolError> {
+        let peers = self.view.wait_for(|known| known.ring.as_ref().and(known.peers.clone()));
+        timeout(STARTUP_TIMEOUT, peers).await.map_err(|_| PoolError::UnknownRing { version: 0 })
     }
 }
 
@@ -283,40 +254,31 @@ impl BlockPool for Distributor {
     }
 
     fn ring(&self) -> u64 {
-        let view = self.shared.view.borrow();
-        view.ring.as_ref().map_or(0, |ring| ring.version().0)
+        self.shared.view.read().ring.as_ref().map_or(0, |ring| ring.version.0)
     }
 
-    fn replication(&self) -> u32 {
-        let view = self.shared.view.borrow();
-        view.ring.as_ref().map_or(0, |ring| ring.ring().replication)
+    fn replication(&self, volume: VolumeId) -> u32 {
+        let rings = &self.shared.rings;
+        rings.current().and_then(|ring| rings.copies(&ring, volume).ok()).unwrap_or(0)
     }
 
-    fn current_placement(&self, copies: Option<u32>) -> PoolFuture<Placement> {
+    fn current_placement(&self, volume: VolumeId) -> PoolFuture<Placement> {
         let shared = Arc::clone(&self.shared);
-        async move { shared.current_placement(copies).await }.boxed()
+        async move { shared.current_placement(volume).await }.boxed()
     }
 
     fn peers_of(&self, block: BlockRef, placement: Placement) -> PoolFuture<Vec<PeerId>> {
         let shared = Arc::clone(&self.shared);
         async move {
-            let ring = shared.ring_of(RingVersion(placement.ring)).await?;
-            let excluded: BTreeSet<PeerId> = placement.excluded.into_iter().collect();
-            Ok(ring.places(&block, &excluded, placement.copies))
+            let ring = shared.rings.version(RingVersion(placement.ring)).await?;
+            shared.rings.places(&ring, &block, &placement.excluded.into_iter().collect())
         }
         .boxed()
     }
 
     fn all_peers(&self) -> PoolFuture<Vec<PeerId>> {
-        let mut view = self.shared.view.clone();
-        async move {
-            let known = timeout(STARTUP_TIMEOUT, view.wait_for(|view| view.peers.is_some())).await;
-            let known = known.ok().and_then(Result::ok);
-            let peers = known.as_ref().and_then(|view| view.peers.as_ref());
-            let all = peers.map(|peers| peers.keys().copied().collect());
-            all.ok_or(PoolError::UnknownRing { version: 0 })
-        }
-        .boxed()
+        let shared = Arc::clone(&self.shared);
+        async move { Ok(shared.registered().await?.keys().copied().collect()) }.boxed()
     }
 
     fn append(&self, peers: Vec<PeerId>, append: Append) -> PoolFuture<(), ReplicationError> {
@@ -400,8 +362,8 @@ impl BlockPool for Distributor {
         })
     }
 
-    fn space(&self, copies: Option<u32>) -> Space {
-        self.shared.space(copies)
+    fn space(&self, volume: VolumeId) -> Space {
+        self.shared.space(volume)
     }
 
     fn report_corrupt(&self, peer: PeerId, block: BlockRef) {

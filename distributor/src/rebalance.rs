@@ -15,7 +15,7 @@ mod repair;
 mod scrub;
 #[cfg(test)]
 mod tests;
-mod volumes;
+mod windows;
 
 pub use context::StoreWork;
 pub use driver::Rebalancer;

@@ -15,12 +15,12 @@ use torus_blockstore::{
     Geometry, INodeIndex, PeerId, Seal, Temp, VolumeId,
 };
 use torus_metadata::{
-    Answer, Command, GlobalMetadata, MetadataService, Peer, Query, Ring, RingKind, RingMember,
-    RingVersion, TempService,
+    Answer, Command, GlobalMetadata, MetadataService, Outcome, Peer, Query, Ring, RingKind,
+    RingMember, RingVersion, Scope, TempService, View,
 };
 use uuid::Uuid;
 
-use crate::{Distributor, Follower, Identity, PeerServer, Placer, TcpPeers, Volumes};
+use crate::{Distributor, Identity, PeerServer, Placer, TcpPeers};
 
 pub(crate) const BLOCK_SIZE: u32 = 64 * 1024;
 pub(crate) const CLUSTER: Uuid = Uuid::from_u128(0xc105);
@@ -252,7 +252,7 @@ pub(crate) struct Cluster {
     pub(crate) metadata: Arc<TempService>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) pool: Distributor,
-    pub(crate) follower: Follower,
+    pub(crate) view: View,
 }
 
 impl Cluster {
@@ -278,10 +278,24 @@ impl Cluster {
         }
         set_ring(&metadata, 2, replication, 1..=members).await;
         let service = Arc::clone(&metadata) as Arc<dyn MetadataService>;
-        let follower = Follower::start(Arc::clone(&service), Volumes::Ignored);
-        let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, follower.view());
-        let pool = Distributor::new(BLOCK_SIZE, service, Arc::new(peers), follower.view());
-        Self { metadata, nodes, pool, follower }
+        let view = View::new(service, Scope::All);
+        let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, view.peers());
+        let pool = Distributor::new(BLOCK_SIZE, Arc::new(peers), view.clone());
+        Self { metadata, nodes, pool, view }
+    }
+
+    /// Creates a volume, and waits until the client knows it. `id` must be the next free ID.
+    pub(crate) async fn create_volume(&self, id: u64, spec: Option<&str>) {
+        let (name, size) = (format!("disk{id}"), 1 << 20);
+        let spec = spec.map(|spec| spec.parse().unwrap());
+        let applied = self
+            .metadata
+            .execute(Command::CreateVolume { name, size, spec, key: None })
+            .await
+            .unwrap();
+        let Outcome::Volume(created) = applied.outcome else { panic!("{applied:?}") };
+        assert_eq!(created.id, volume(id));
+        self.view.wait_for(|known| known.volume(created.id, |_| ())).await;
     }
 
     pub(crate) fn node(&self, peer: PeerId) -> &Node {

@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use torus_dial::Dial;
@@ -23,8 +22,7 @@ use crate::requests::Requests;
 use crate::rpc::{Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
 use crate::serve::Backend;
 use crate::{
-    Answer, Applied, Command, Error, EventKind, MetadataService, Query, Revision, SessionId,
-    WatchItem,
+    Answer, Applied, Command, Error, Filter, MetadataService, Query, Revision, SessionId, Watch,
 };
 use contacts::Contacts;
 use renewals::Renewals;
@@ -185,20 +183,6 @@ impl Client {
         }
     }
 
-    /// One watch, until it is interrupted.
-    fn watch_from(
-        &self,
-        from: Option<Revision>,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        if let Some(local) = &self.shared.local {
-            let address = local.address.clone();
-            let items = local.backend.watch(from, kinds);
-            return items.map(move |item| item.map_err(|failure| failure.at(&address))).boxed();
-        }
-        watches::watch(self.clone(), from, kinds).boxed()
-    }
-
     async fn attempt(
         &self,
         address: &str,
@@ -307,19 +291,13 @@ impl MetadataService for Client {
         .boxed()
     }
 
-    fn watch(
-        &self,
-        from: Revision,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        self.watch_from(Some(from), kinds)
-    }
-
-    fn list_and_watch(
-        &self,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        self.watch_from(None, kinds)
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Watch {
+        if let Some(local) = &self.shared.local {
+            let address = local.address.clone();
+            let items = local.backend.watch(from, filter);
+            return items.map(move |item| item.map_err(|failure| failure.at(&address))).boxed();
+        }
+        watches::watch(self.clone(), from, filter).boxed()
     }
 
     fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>> {

@@ -1,45 +1,30 @@
 //! Follows the metadata for the lifetime of a process: lists it, watches it, and starts again when
 //! a watch is interrupted.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_stream::stream;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 
-use crate::{Error, EventKind, MetadataService, Revision, WatchItem};
+use crate::{Error, Filter, MetadataService, Revision, Watch, WatchItem};
 
 /// The first pause after a failure; it doubles, up to the last.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LAST: Duration = Duration::from_secs(1);
 
-/// Follows objects of these kinds (all kinds if empty). The stream never ends, and begins with lists of
-/// all objects. An error says that the service does not answer and is tried again, or that changes were
-/// missed ([`Error::Compacted`]), so that lists follow.
+/// Follows the changes after `from`, or begins with lists. The stream never ends. An error says that the service
+/// does not answer and is tried again, or that changes were missed ([`Error::Compacted`]), so that lists follow.
 pub fn follow(
     service: Arc<dyn MetadataService>,
-    kinds: Vec<EventKind>,
-) -> BoxStream<'static, Result<WatchItem, Error>> {
-    follow_from(service, kinds, None)
-}
-
-/// As [`follow`], but starts with the changes after `from`, without lists.
-pub fn follow_from(
-    service: Arc<dyn MetadataService>,
-    kinds: Vec<EventKind>,
     mut from: Option<Revision>,
-) -> BoxStream<'static, Result<WatchItem, Error>> {
+    filter: Filter,
+) -> Watch {
     stream! {
         let mut pause = PAUSE_FIRST;
-        let distinct = kinds.iter().collect::<BTreeSet<_>>().len();
-        let wanted = if distinct == 0 { EventKind::ALL.len() } else { distinct };
+        let wanted = filter.kinds().count();
         loop {
-            let mut items = match from {
-                Some(from) => service.watch(from, kinds.clone()),
-                None => service.list_and_watch(kinds.clone()),
-            };
+            let mut items = service.watch(from, filter.clone());
             let mut listed = 0;
             while let Some(mut item) = items.next().await {
                 match &mut item {

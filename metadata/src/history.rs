@@ -36,17 +36,16 @@ impl History {
         }
     }
 
-    /// Up to `limit` changes after `from`; `None` if some of them are no longer available.
+    /// The changes after `from`; `None` if some of them are no longer available.
     pub(crate) fn after(
         &self,
         from: Revision,
-        limit: usize,
-    ) -> Option<VecDeque<(Revision, Vec<Event>)>> {
+    ) -> Option<impl Iterator<Item = (Revision, &Vec<Event>)>> {
         let skipped = usize::try_from(from.0.checked_sub(self.compacted.0)?).unwrap_or(usize::MAX);
-        let changes = self.changes.iter().skip(skipped).take(limit);
+        let changes = self.changes.range(skipped.min(self.changes.len())..);
         // A client may send any revision. After the newest one there are no changes yet.
         let first = from.0.saturating_add(1);
-        Some((first..u64::MAX).map(Revision).zip(changes.cloned()).collect())
+        Some((first..u64::MAX).map(Revision).zip(changes))
     }
 
     pub(crate) fn compacted(&self) -> Revision {
@@ -78,13 +77,21 @@ mod tests {
         vec![Event::SessionEnded(SessionId(number))]
     }
 
+    fn after(
+        history: &History,
+        from: u64,
+        limit: usize,
+    ) -> Option<VecDeque<(Revision, Vec<Event>)>> {
+        Some(history.after(Revision(from))?.take(limit).map(|(at, it)| (at, it.clone())).collect())
+    }
+
     #[test]
     fn changes_are_in_order_and_without_gaps() {
         let mut history = History::starting_at(Revision(10));
         for number in 11..=13 {
             history.push(Revision(number), ended(number));
         }
-        let after = |from, limit| history.after(Revision(from), limit);
+        let after = |from, limit| after(&history, from, limit);
         assert_eq!(after(9, 9), None);
         assert_eq!(after(12, 9), Some([(Revision(13), ended(13))].into()));
         assert_eq!(after(10, 1), Some([(Revision(11), ended(11))].into()));
@@ -100,7 +107,7 @@ mod tests {
             history.push(Revision(number), ended(number));
         }
         assert_eq!(history.compacted(), Revision(5));
-        assert_eq!(history.after(Revision(4), 1), None);
-        assert_eq!(history.after(Revision(5), 1), Some([(Revision(6), ended(6))].into()));
+        assert_eq!(after(&history, 4, 1), None);
+        assert_eq!(after(&history, 5, 1), Some([(Revision(6), ended(6))].into()));
     }
 }

@@ -46,6 +46,7 @@ mod follow;
 mod relay;
 mod serve;
 mod temp;
+mod view;
 
 #[cfg(feature = "member")]
 mod member;
@@ -63,7 +64,7 @@ pub use clock::now_ms;
 pub use command::{Applied, Command, Event, EventKind, Outcome, Response};
 pub use dial::is_loopback;
 pub use error::{Error, Reason, Refusal};
-pub use follow::{follow, follow_from};
+pub use follow::follow;
 pub use healing::{Healing, Obstacle, Presence, heal};
 pub use level::FeatureLevel;
 #[cfg(feature = "member")]
@@ -82,6 +83,7 @@ pub use model::{
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
 pub use query::{Answer, Queries, Query, VolumeList};
-pub use service::{MetadataService, WatchItem};
+pub use service::{Filter, MetadataService, Watch, WatchItem};
 pub use state::{BLOCK_SIZE_MAX, State, block_size_is_valid};
 pub use temp::TempService;
+pub use view::{Followed, Known, PeerMap, Scope, View};

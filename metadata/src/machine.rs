@@ -3,8 +3,6 @@
 //!
 //! Pure, as the state is. The history of events, which watches read, is not replicated.
 
-use std::collections::VecDeque;
-
 use minicbor::{Decode, Encode};
 
 use crate::dedupe::Responses;
@@ -12,8 +10,7 @@ use crate::history::History;
 use crate::planted::{InjectedBug, is_planted};
 use crate::requests::RequestId;
 use crate::{
-    Applied, AuditEntry, Command, Event, FeatureLevel, GroupMember, Outcome, Response, Revision,
-    SessionId, State,
+    Applied, AuditEntry, Command, FeatureLevel, GroupMember, Outcome, Response, SessionId, State,
 };
 
 /// A leader's permission to expire sessions: a random number. A new leader commits its own tenure
@@ -59,7 +56,7 @@ pub(crate) struct Machine {
     pub(crate) state: State,
     pub(crate) responses: Responses,
     pub(crate) tenure: Tenure,
-    history: History,
+    pub(crate) history: History,
 }
 
 impl Machine {
@@ -121,21 +118,6 @@ impl Machine {
         if let Some(event) = self.state.set_members(members, joint) {
             self.history.push(self.state.revision(), vec![event]);
         }
-    }
-
-    /// The changes after `from`, oldest first, of at most `limit` revisions. `None`: they are no
-    /// longer available.
-    pub(crate) fn events_after(
-        &self,
-        from: Revision,
-        limit: usize,
-    ) -> Option<VecDeque<(Revision, Vec<Event>)>> {
-        self.history.after(from, limit)
-    }
-
-    /// Changes up to this revision are no longer available.
-    pub(crate) fn compacted(&self) -> Revision {
-        self.history.compacted()
     }
 
     fn done(&self) -> Response {

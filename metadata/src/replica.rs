@@ -12,9 +12,8 @@ use tokio::sync::futures::Notified;
 use tokio::time::MissedTickBehavior;
 
 use crate::machine::Machine;
-use crate::rpc::Failure;
-use crate::serve::Items;
-use crate::{Answer, Event, EventKind, Query, Revision, WatchItem};
+use crate::rpc::{Failure, Items};
+use crate::{Answer, Event, EventKind, Filter, Query, Revision, WatchItem};
 
 /// How often an idle watch sends a progress mark.
 const PROGRESS: Duration = Duration::from_secs(2);
@@ -26,13 +25,6 @@ pub(crate) struct Replica {
     /// Notified after each change. It wakes tasks in the order in which they started waiting, which
     /// keeps simulated runs deterministic; tokio's `watch` channel wakes them in random order.
     changed: Notify,
-}
-
-/// What a watch finds after its position.
-enum Found {
-    /// Changes up to the given revision.
-    Changes(Vec<WatchItem>, Revision),
-    Compacted(Revision),
 }
 
 impl Replica {
@@ -70,32 +62,39 @@ impl Replica {
     pub(crate) fn watch(
         self: &Arc<Self>,
         from: Option<Revision>,
-        kinds: Vec<EventKind>,
+        filter: Filter,
         interrupted: impl Future<Output = ()> + Send + 'static,
     ) -> Items {
-        watch_stream(Arc::clone(self), from, kinds, interrupted).boxed()
+        watch_stream(Arc::clone(self), from, filter, interrupted).boxed()
     }
 
-    /// Lists all objects of `kinds`, at one revision.
-    fn list(&self, kinds: &[EventKind]) -> (Vec<Answer>, Revision) {
-        let machine = self.read();
-        let wanted = |kind: &&EventKind| kinds.is_empty() || kinds.contains(kind);
-        let answers = EventKind::ALL.iter().filter(wanted);
-        let answers = answers.map(|kind| machine.state.answer(&kind.list())).collect();
-        (answers, machine.state.revision())
-    }
-
-    fn find(&self, from: Revision, kinds: &[EventKind]) -> Found {
-        let machine = self.read();
-        let Some(changes) = machine.events_after(from, BATCH) else {
-            return Found::Compacted(machine.compacted());
+    /// Lists the objects, at one revision.
+    fn list(&self, filter: &Filter) -> (Vec<Answer>, Revision) {
+        let state = &self.read().state;
+        let list = |kind: EventKind| match (kind, &filter.volumes) {
+            (EventKind::Volume, Some(ids)) => {
+                state.list(ids.iter().filter_map(|id| state.volumes.get(id)))
+            }
+            _ => state.answer(&kind.list()),
         };
-        let newest = changes.back().map_or(from, |(revision, _)| *revision);
-        let items = changes.into_iter().filter_map(|(revision, mut events)| {
-            events.retain(|event| kinds.is_empty() || kinds.contains(&event.kind()));
-            (!events.is_empty()).then_some(WatchItem::Events { revision, events })
-        });
-        Found::Changes(items.collect(), newest)
+        (filter.kinds().map(list).collect(), state.revision())
+    }
+
+    /// The next changes after `from`, which is moved past them. `None`: there are none.
+    fn advance(
+        &self,
+        from: &mut Revision,
+        filter: &Filter,
+    ) -> Result<Option<Vec<WatchItem>>, Failure> {
+        let history = &self.read().history;
+        let changes = history.after(*from).ok_or(Failure::Compacted(history.compacted()))?;
+        let (before, mut items) = (*from, Vec::new());
+        for (revision, events) in changes.take(BATCH) {
+            let events: Vec<_> = events.iter().filter(|it| filter.matches(it)).cloned().collect();
+            items.extend((!events.is_empty()).then_some(WatchItem::Events { revision, events }));
+            *from = revision;
+        }
+        Ok((*from > before).then_some(items))
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Machine> {
@@ -106,19 +105,19 @@ impl Replica {
 fn watch_stream(
     replica: Arc<Replica>,
     from: Option<Revision>,
-    kinds: Vec<EventKind>,
+    filter: Filter,
     interrupted: impl Future<Output = ()> + Send + 'static,
 ) -> impl Stream<Item = Result<WatchItem, Failure>> + Send {
-    async_stream::stream! {
+    async_stream::try_stream! {
         let mut interrupted = Box::pin(interrupted);
         let mut progress = tokio::time::interval(PROGRESS);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut from = match from {
             Some(from) => from,
             None => {
-                let (answers, revision) = replica.list(&kinds);
+                let (answers, revision) = replica.list(&filter);
                 for answer in answers {
-                    yield Ok(WatchItem::Listed(answer));
+                    yield WatchItem::Listed(answer);
                 }
                 revision
             }
@@ -126,19 +125,9 @@ fn watch_stream(
         loop {
             // Registered before reading, so that no change is missed.
             let changed = replica.changed();
-            loop {
-                match replica.find(from, &kinds) {
-                    Found::Compacted(compacted) => {
-                        yield Err(Failure::Compacted(compacted));
-                        return;
-                    }
-                    Found::Changes(_, newest) if newest == from => break,
-                    Found::Changes(items, newest) => {
-                        for item in items {
-                            yield Ok(item);
-                        }
-                        from = newest;
-                    }
+            while let Some(items) = replica.advance(&mut from, &filter)? {
+                for item in items {
+                    yield item;
                 }
             }
             // Polled in a fixed order, which keeps simulated runs deterministic. The rarest event
@@ -150,11 +139,7 @@ fn watch_stream(
                 _ = progress.tick() => Ok(WatchItem::Progress(from)),
                 () = changed => continue,
             };
-            let ended = item.is_err();
-            yield item;
-            if ended {
-                return;
-            }
+            yield item?;
         }
     }
 }

@@ -1,7 +1,11 @@
 //! The gRPC service for commands, queries and watches: its messages. `build.rs` lists the methods.
 
+use std::collections::BTreeSet;
+
+use futures::stream::BoxStream;
 use minicbor::{Decode, Encode};
 use tonic::transport::Channel;
+use torus_blockstore::VolumeId;
 
 use crate::requests::RequestId;
 use crate::{
@@ -128,6 +132,8 @@ pub(crate) struct WatchRequest {
     pub(crate) from: Option<Revision>,
     #[n(1)]
     pub(crate) kinds: Vec<EventKind>,
+    #[n(2)]
+    pub(crate) volumes: Option<BTreeSet<VolumeId>>,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -138,3 +144,6 @@ pub(crate) struct WatchReply {
     #[n(1)]
     pub(crate) members: Vec<String>,
 }
+
+/// The items of a watch.
+pub(crate) type Items = BoxStream<'static, Result<WatchItem, Failure>>;

@@ -13,10 +13,10 @@ use crate::access::{self, Needs};
 use crate::relay::Relay;
 use crate::replica::Replica;
 use crate::rpc::{
-    Call, CallReply, CallRequest, Failure, MESSAGE_MAX, Metadata, MetadataServer, Reply,
+    Call, CallReply, CallRequest, Failure, Items, MESSAGE_MAX, Metadata, MetadataServer, Reply,
     WatchReply, WatchRequest,
 };
-use crate::{Command, EventKind, Refusal, Revision, WatchItem};
+use crate::{Command, Filter, Refusal, Revision, WatchItem};
 
 /// A single member, which makes one attempt per call. After a [`Failure`] another attempt or
 /// another member may succeed.
@@ -25,11 +25,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// The changes after `from`. Without `from`, lists of all objects and then the later changes.
     /// Ends with a failure.
-    fn watch(&self, from: Option<Revision>, kinds: Vec<EventKind>) -> Items;
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items;
 }
-
-/// The items of a watch.
-pub(crate) type Items = BoxStream<'static, Result<WatchItem, Failure>>;
 
 /// The addresses of the group's members, which replies include. They change with the group.
 #[derive(Clone)]
@@ -95,9 +92,10 @@ impl Metadata for Server {
         request: Request<WatchRequest>,
     ) -> Result<Answered<Self::WatchStream>, Status> {
         let caller = access::caller(&request);
-        let WatchRequest { from, kinds } = request.into_inner();
+        let WatchRequest { from, kinds, volumes } = request.into_inner();
+        let filter = Filter { kinds, volumes };
         let (members, replica) = (self.members.clone(), Arc::clone(&self.replica));
-        let replies = self.backend.watch(from, kinds).map(move |mut item| {
+        let replies = self.backend.watch(from, filter).map(move |mut item| {
             if let Some(caller) = &caller {
                 // Again for each item, as credentials may be revoked. There is one every two seconds.
                 access::check(&replica.read().state, Some(caller), Needs::Any)?;

@@ -1,8 +1,11 @@
 //! The interface of the metadata service, a consistent store and lock server.
 
+use std::collections::BTreeSet;
+
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use minicbor::{Decode, Encode};
+use torus_blockstore::VolumeId;
 
 use crate::{Answer, Applied, Command, Error, Event, EventKind, Query, Revision, SessionId};
 
@@ -27,6 +30,42 @@ pub enum WatchItem {
     Listed(#[n(0)] Answer),
 }
 
+/// What a watch is for. The default is everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filter {
+    /// Empty: all kinds.
+    pub kinds: Vec<EventKind>,
+    /// `None`: all volumes. Members of the first release always send all.
+    pub volumes: Option<BTreeSet<VolumeId>>,
+}
+
+impl From<Vec<EventKind>> for Filter {
+    fn from(kinds: Vec<EventKind>) -> Self {
+        Self { kinds, volumes: None }
+    }
+}
+
+impl Filter {
+    /// Whether a watch gets this event.
+    pub fn matches(&self, event: &Event) -> bool {
+        let is_watched = |id| self.volumes.as_ref().is_none_or(|ids| ids.contains(id));
+        self.kinds().any(|kind| kind == event.kind())
+            && match event {
+                Event::VolumeChanged(volume) => is_watched(&volume.id),
+                Event::VolumeDeleted(id) => is_watched(id),
+                _ => true,
+            }
+    }
+
+    /// The kinds, in the order in which they are listed.
+    pub(crate) fn kinds(&self) -> impl Iterator<Item = EventKind> {
+        EventKind::ALL.into_iter().filter(|kind| self.kinds.is_empty() || self.kinds.contains(kind))
+    }
+}
+
+/// The items of a watch.
+pub type Watch = BoxStream<'static, Result<WatchItem, Error>>;
+
 /// The metadata service, embedded (`temp`, `raft`) or over the network (`client`).
 pub trait MetadataService: Send + Sync + 'static {
     /// Executes a command through the log. [`Error::Refused`] is the response of the state machine.
@@ -44,20 +83,12 @@ pub trait MetadataService: Send + Sync + 'static {
     /// call.
     fn query(&self, query: Query) -> BoxFuture<'_, Result<Answer, Error>>;
 
-    /// All changes of the given kinds (all kinds if empty) after revision `from`, in order and
-    /// without gaps. The stream ends with an error when the service is interrupted: watch again
-    /// from the last revision that was received. After [`Error::Compacted`] the changes since
-    /// `from` are no longer available: read the state, and watch from its revision.
-    fn watch(
-        &self,
-        from: Revision,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>>;
-
-    /// All objects of the given kinds (all kinds if empty), read linearizably at one revision, then
-    /// all later changes as in [`watch`](Self::watch), without gaps.
-    fn list_and_watch(&self, kinds: Vec<EventKind>)
-    -> BoxStream<'static, Result<WatchItem, Error>>;
+    /// All changes after revision `from`, in order and without gaps. Without `from`, lists of the objects come
+    /// first, read linearizably at one revision.
+    ///
+    /// The stream ends with an error when the service is interrupted: watch again from the last revision that
+    /// was received. After [`Error::Compacted`] these changes are gone: begin with lists again.
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Watch;
 
     /// Keeps a session alive. [`Error::Refused`] with
     /// [`Refusal::NoSuchSession`](crate::Refusal::NoSuchSession) means that it has ended.

@@ -146,12 +146,7 @@ impl State {
                 revision,
                 healing: self.healing,
             },
-            Query::Volumes => Answer::Volumes {
-                volumes: self.volumes.values().cloned().collect(),
-                last_volume_id: self.last_volume_id,
-                lost: self.lost.clone(),
-                revision,
-            },
+            Query::Volumes => self.list(self.volumes.values()),
             Query::VolumeByName(name) => {
                 let volume = self.names.get(name).and_then(|id| self.volumes.get(id));
                 Answer::Volume { volume: volume.cloned(), revision }
@@ -180,6 +175,12 @@ impl State {
                 Answer::Audit { entries: self.audit.iter().cloned().collect(), revision }
             }
         }
+    }
+
+    pub(crate) fn list<'a>(&self, volumes: impl Iterator<Item = &'a Volume>) -> Answer {
+        let Self { last_volume_id, revision, .. } = *self;
+        let (volumes, lost) = (volumes.cloned().collect(), self.lost.clone());
+        Answer::Volumes { volumes, last_volume_id, lost, revision }
     }
 
     /// The current revision.

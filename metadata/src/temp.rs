@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -21,11 +20,11 @@ use crate::admin::rpc::AdminServer;
 use crate::deadlines::Deadlines;
 use crate::machine::{Machine, Proposal};
 use crate::replica::Replica;
-use crate::rpc::{Call, Failure, Reply};
-use crate::serve::{self, Backend, Items};
+use crate::rpc::{Call, Failure, Items, Reply};
+use crate::serve::{self, Backend};
 use crate::{
-    Answer, Applied, Command, Error, EventKind, FeatureLevel, MetadataService, Query, Refusal,
-    Response, Revision, SessionId, Users, WatchItem,
+    Answer, Applied, Command, Error, FeatureLevel, Filter, MetadataService, Query, Refusal,
+    Response, Revision, SessionId, Users, Watch,
 };
 
 /// The pause between attempts while the service is unreachable.
@@ -121,14 +120,6 @@ impl TempService {
         Users::new(Arc::clone(&self.core.replica))
     }
 
-    fn watch_from(
-        &self,
-        from: Option<Revision>,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        self.core.watch(from, kinds).map(|item| item.map_err(|failure| failure.at(ADDRESS))).boxed()
-    }
-
     /// The routes of a gRPC server, to which a [`Client`](crate::Client) can connect.
     pub fn routes(&self, address: &str) -> tonic::service::Routes {
         let backend = Arc::clone(&self.core) as Arc<dyn Backend>;
@@ -170,19 +161,11 @@ impl MetadataService for TempService {
         .boxed()
     }
 
-    fn watch(
-        &self,
-        from: Revision,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        self.watch_from(Some(from), kinds)
-    }
-
-    fn list_and_watch(
-        &self,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        self.watch_from(None, kinds)
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Watch {
+        self.core
+            .watch(from, filter)
+            .map(|item| item.map_err(|failure| failure.at(ADDRESS)))
+            .boxed()
     }
 
     fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>> {
@@ -262,10 +245,10 @@ impl Backend for Core {
         .boxed()
     }
 
-    fn watch(&self, from: Option<Revision>, kinds: Vec<EventKind>) -> Items {
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items {
         let reachability = Arc::clone(&self.reachability);
         let interrupted = async move { reachability.wait_until_unreachable().await };
-        self.replica.watch(from, kinds, interrupted)
+        self.replica.watch(from, filter, interrupted)
     }
 }
 
@@ -293,6 +276,7 @@ mod tests {
 
     use super::*;
     use crate::{Event, Outcome, fixtures};
+    use crate::{EventKind, WatchItem};
 
     async fn open_session(service: &TempService, ttl_ms: u32) -> SessionId {
         let command = Command::OpenSession { owner: "host".to_owned(), ttl_ms };
@@ -304,7 +288,7 @@ mod tests {
 
     /// Waits until a watch reports the end of the session.
     async fn wait_for_end(service: &TempService, session: SessionId) {
-        let mut watch = service.watch(Revision(0), vec![EventKind::Session]);
+        let mut watch = service.watch(Some(Revision(0)), vec![EventKind::Session].into());
         let ended = async {
             while let Some(item) = watch.next().await {
                 if let WatchItem::Events { events, .. } = item.unwrap()
@@ -344,8 +328,8 @@ mod tests {
     async fn a_watch_is_in_order_without_gaps_and_filtered_by_kind() {
         let service = TempService::new();
         service.execute(fixtures::init()).await.unwrap();
-        let mut volumes = service.watch(Revision(0), vec![EventKind::Volume]);
-        let mut all = service.watch(Revision(1), vec![]);
+        let mut volumes = service.watch(Some(Revision(0)), vec![EventKind::Volume].into());
+        let mut all = service.watch(Some(Revision(1)), vec![].into());
         for number in 0..600 {
             let name = format!("v{number}");
             service
@@ -377,13 +361,13 @@ mod tests {
     async fn watches_are_interrupted_with_the_service() {
         let service = TempService::new();
         service.execute(fixtures::init()).await.unwrap();
-        let mut first = service.watch(Revision(1), vec![EventKind::Volume]);
+        let mut first = service.watch(Some(Revision(1)), vec![EventKind::Volume].into());
         service.set_reachable(false);
         let is_interrupted = |item| matches!(item, Some(Err(Error::Unavailable { .. })));
         assert!(is_interrupted(first.next().await));
-        assert!(is_interrupted(service.watch(Revision(1), vec![]).next().await));
+        assert!(is_interrupted(service.watch(Some(Revision(1)), vec![].into()).next().await));
         service.set_reachable(true);
-        let mut last = service.watch(Revision(1), vec![EventKind::Volume]);
+        let mut last = service.watch(Some(Revision(1)), vec![EventKind::Volume].into());
         assert!(matches!(last.next().await, Some(Ok(WatchItem::Progress(_)))));
         drop(service);
         while let Some(item) = last.next().await {
@@ -403,7 +387,7 @@ mod tests {
         for number in 0..8 {
             let (service, received) = (Arc::clone(&service), Arc::clone(&received));
             tasks.spawn(async move {
-                let mut watch = service.watch(Revision(1), vec![]);
+                let mut watch = service.watch(Some(Revision(1)), vec![].into());
                 while let Some(item) = watch.next().await {
                     match item {
                         Ok(WatchItem::Events { revision, .. }) => {

@@ -10,12 +10,11 @@ use torus_blockstore::{
     PoolError, ReplicationError, Seal,
 };
 use torus_metadata::{
-    Applied, Command, Error as MetadataError, Head, MetadataService, Outcome, Queries, Refusal,
-    Volume,
+    Applied, Command, Error as MetadataError, Followed, Head, MetadataService, Outcome, Queries,
+    Refusal, View, Volume,
 };
 
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
-use crate::follow::{OpenVolumes, VolumeUpdate};
 use crate::groups::Groups;
 use crate::key::VolumeKey;
 use crate::log::{BlockContent, Identity};
@@ -29,20 +28,18 @@ pub struct Services {
     pub meta: Arc<dyn MetadataService>,
     /// Volumes that share this value can be part of one group snapshot.
     pub groups: Groups,
-    /// Volumes that share this value share a watch.
-    pub volumes: OpenVolumes,
+    /// The pool must have the same one.
+    pub view: View,
 }
 
 /// The pool and the metadata service as used by one client.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) pool: Arc<dyn BlockPool>,
-    pub(crate) meta: Arc<dyn MetadataService>,
+    pub(crate) view: View,
     pub(crate) identity: Identity,
     /// Blocks per window.
     pub(crate) window_blocks: u64,
-    /// Copies per block if the volume's block spec sets it, otherwise the ring does.
-    pub(crate) copies: Option<u32>,
     /// For the pages of an encrypted volume.
     pub(crate) cipher: Option<VolumeKey>,
     pub(crate) cache: PageCache,
@@ -60,10 +57,9 @@ impl Cluster {
         let block_size = services.pool.block_size();
         Self {
             pool: Arc::clone(&services.pool),
-            meta: Arc::clone(&services.meta),
+            view: services.view.clone(),
             identity: Identity { volume: volume.id, inode: INodeIndex(0), epoch, block_size },
             window_blocks: options.window_blocks,
-            copies: volume.block_spec.copies(),
             cipher,
             cache: options.cache.clone(),
         }
@@ -71,7 +67,7 @@ impl Cluster {
 
     /// How many copies each block has if enough peers answer.
     pub(crate) fn replicas(&self) -> usize {
-        self.copies.unwrap_or_else(|| self.pool.replication()) as usize
+        self.pool.replication(self.identity.volume) as usize
     }
 
     /// The fewest copies with which the volume accepts writes: two of three, one of two.
@@ -130,7 +126,7 @@ impl Cluster {
     /// taken again.
     pub(crate) async fn execute(&self, command: Command) -> Result<Applied, Error> {
         loop {
-            match self.meta.execute_until_answered(command.clone()).await {
+            match self.view.service().execute_until_answered(command.clone()).await {
                 Ok(applied) => return Ok(applied),
                 // The session expired while the service was unavailable. Its keep-alive task takes
                 // the lock again.
@@ -176,12 +172,12 @@ impl Cluster {
         self.execute(Command::CommitHead { volume, head }).await.map(drop)
     }
 
-    /// The volume's current metadata.
-    pub(crate) async fn state(&self) -> Result<VolumeUpdate, Error> {
-        let id = self.identity.volume;
+    /// Reads the volume's current metadata, and follows it.
+    pub(crate) async fn follow(&self) -> Result<Followed, Error> {
         loop {
-            match self.meta.volume_by_id(id).await {
-                Ok(found) => return found.ok_or(Error::Refused(Refusal::NoSuchVolumeId { id })),
+            match self.view.follow(self.identity.volume).await {
+                Ok(followed) => return Ok(followed),
+                Err(MetadataError::Refused(refusal)) => return Err(Error::Refused(refusal)),
                 Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
                 Err(error) => self.wait_for_metadata(&error).await,
             }
@@ -190,7 +186,7 @@ impl Cluster {
 
     pub(crate) async fn place(&self, avoid: &BTreeSet<PeerId>) -> Placement {
         loop {
-            match self.pool.current_placement(self.copies).await {
+            match self.pool.current_placement(self.identity.volume).await {
                 Ok(mut placement) => {
                     placement.excluded.extend(avoid.iter().copied());
                     placement.excluded.sort_unstable();
@@ -209,14 +205,13 @@ impl Cluster {
     pub(crate) async fn possible_copies(self, index: BlockIndex) -> usize {
         let Identity { volume, inode, .. } = self.identity;
         let block = BlockRef { volume, kind: BlockKind::Data, inode, index };
-        let Ok(placement) = self.pool.current_placement(self.copies).await else { return 0 };
+        let Ok(placement) = self.pool.current_placement(volume).await else { return 0 };
         self.pool.peers_of(block, placement).await.map_or(0, |peers| peers.len())
     }
 
     /// How many peers should have a complete block.
     pub(crate) async fn places(&self, block: BlockRef) -> usize {
-        let (ring, excluded) = (self.pool.ring(), Vec::new());
-        let placement = Placement { ring, excluded, copies: self.copies };
+        let placement = Placement { ring: self.pool.ring(), excluded: Vec::new() };
         let places = self.pool.peers_of(block, placement).await;
         places.map_or(self.replicas(), |peers| peers.len())
     }

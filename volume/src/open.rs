@@ -131,12 +131,11 @@ async fn lock_and_start(
     let held = Held::Lock { volume: found.id, epoch };
     let lost = keep(&services.meta, options, session, held);
     let mut cluster = Cluster::new(services, found, epoch, options, cipher);
-    let changes = services.volumes.follow(&services.meta, found.id);
     // Read under the lock: from now on the former writer can commit neither windows nor heads.
-    let state = timeout_at(deadline, cluster.state()).await;
-    let (revision, volume) = state.map_err(|_| OpenError::TimedOut)??;
-    services.volumes.update((revision, volume.clone()));
-    if volume.head.is_none() && cluster.pool.space(cluster.copies).free == 0 {
+    let followed = timeout_at(deadline, cluster.follow()).await;
+    let mut followed = followed.map_err(|_| OpenError::TimedOut)??;
+    let volume = followed.newest.borrow().1.clone();
+    if volume.head.is_none() && cluster.pool.space(volume.id).free == 0 {
         return Err(OpenError::NoSpace { name: volume.name });
     }
     let Recovered { map, replayed, tail } = recover(&cluster, &volume, deadline).await?;
@@ -163,7 +162,7 @@ async fn lock_and_start(
     let (sender, requests) = mpsc::channel(QUEUE);
     let mut writer = Writer::new(cluster, options, start, lost);
     tokio::spawn(async move {
-        let closer = writer.run(requests, changes).await;
+        let closer = writer.run(requests, &mut followed).await;
         // The caller may be gone; the volume is closed all the same.
         let _ = closer.send(writer.release().await);
     });

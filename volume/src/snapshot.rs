@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use torus_blockstore::{BlockIndex, Epoch};
 use torus_metadata::{Command, SessionId, Snapshot, Volume as Metadata};
 
@@ -65,6 +65,7 @@ async fn pin_and_start(
     let held = Held::Pin { volume: id, snapshot: snapshot.id };
     let lost = keep(&services.meta, options, session, held);
     let cluster = Cluster::new(services, volume, Epoch(0), options, cipher);
+    let mut followed = services.view.follow(id).await?;
     let root = cluster.inodes().root(&head).await?;
     let map = Map::stored(id, volume.block_spec.clone(), head.volume, &root);
     let status = Status::new(snapshot.size, Error::ReadOnly);
@@ -85,7 +86,7 @@ async fn pin_and_start(
     let mut task = Writer::new(cluster, options, start, lost);
     let meta = Arc::clone(&services.meta);
     tokio::spawn(async move {
-        let closer = task.run(requests, watch::channel(None).1).await;
+        let closer = task.run(requests, &mut followed).await;
         drop(task);
         // If this fails, the session expires. The caller may be gone.
         let _ = meta.execute(Command::CloseSession(session)).await;

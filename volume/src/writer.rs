@@ -57,12 +57,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use torus_blockstore::{BlockIndex, INodeIndex, ReplicationError};
-use torus_metadata::{Command, Head, LogPosition, Volume as Metadata};
+use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
 
 use crate::cluster::Cluster;
-use crate::follow::VolumeUpdate;
 use crate::garbage::short_length;
 use crate::groups::Groups;
 use crate::journal::Journal;
@@ -190,10 +189,12 @@ impl Writer {
     pub(crate) async fn run(
         &mut self,
         mut requests: mpsc::Receiver<Request>,
-        mut changes: watch::Receiver<Option<VolumeUpdate>>,
+        followed: &mut Followed,
     ) -> Reply<()> {
         let mut batch = Vec::new();
-        let (mut open, mut is_followed) = (true, true);
+        let mut open = true;
+        // Requests may have come while the volume was recovered.
+        followed.newest.mark_changed();
         let mut tick = tokio::time::interval(TICK);
         tick.tick().await;
         loop {
@@ -202,10 +203,9 @@ impl Writer {
             tokio::select! {
                 biased;
                 _ = tick.tick() => self.tick(),
-                changed = changes.changed(), if is_followed => {
-                    is_followed = changed.is_ok();
-                    let changed = changes.borrow_and_update().clone();
-                    changed.into_iter().for_each(|seen| self.metadata_changed(seen));
+                Ok(()) = followed.newest.changed() => {
+                    let (revision, volume) = followed.newest.borrow_and_update().clone();
+                    self.metadata_changed(revision, volume);
                 }
                 Some(event) = self.events.next() => self.handle(event),
                 count = requests.recv_many(&mut batch, 128), if open => {

@@ -1,14 +1,15 @@
 //! The peers, according to the metadata, the Raft group and themselves.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
+use futures::stream;
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{
-    PeerError, Peers as _, Refusal, Request, Response, Status, TcpPeers, View, reserve_blocks,
+    PeerError, Peers as _, Refusal, Request, Response, Status, TcpPeers, reserve_blocks,
 };
 use torus_metadata::{GlobalMetadata, Peer, Presence};
 
@@ -86,8 +87,7 @@ pub(crate) struct Work {
 /// The data protocol to these peers.
 pub(crate) fn data_path(global: &GlobalMetadata, peers: &[Peer]) -> TcpPeers {
     let peers = peers.iter().map(|peer| (peer.id, peer.clone())).collect();
-    let (_, view) = watch::channel(View { peers: Some(peers), ..View::default() });
-    TcpPeers::start(global.cluster, global.block_size, None, view)
+    TcpPeers::start(global.cluster, global.block_size, None, stream::iter([Arc::new(peers)]))
 }
 
 /// Asks all peers that store blocks for their status, at the same time.

@@ -65,7 +65,7 @@ pub(super) async fn serve(
     let routes = service.routes(address.as_str());
     let metadata: Arc<dyn MetadataService> = Arc::new(service);
     let global = init_cluster(&*metadata).await?;
-    let storage = Arc::new(Storage::new(true));
+    let storage = Arc::new(Storage::new(true, Arc::clone(&metadata)));
     let backends = Backends {
         storage: Arc::clone(&storage),
         data: Arc::clone(data),
@@ -85,10 +85,9 @@ pub(super) async fn serve(
         auto_join: true,
         data_dir: PathBuf::new(),
     };
-    let (blocks, own) = (empty_store(&global, memory), Arc::clone(&metadata));
-    storage.start(blocks, peer_options, Arc::clone(&metadata), own, &thread).await?;
+    storage.start(empty_store(&global, memory), peer_options, metadata, &thread).await?;
 
-    let serving = thread.spawn(nbd::serve(nbd, metadata, global, storage.server(), stop.clone()));
+    let serving = thread.spawn(nbd::serve(nbd, global, storage, stop.clone()));
     print_banner(&nbd_address, &address, Bytes(memory));
     sd_notify::notify(&[NotifyState::Ready])?;
     stop.cancelled().await;

@@ -8,8 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use torus_distributor::PeerServer;
-use torus_metadata::{GlobalMetadata, MemberState, MetadataService};
+use torus_metadata::{GlobalMetadata, MemberState};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
 use torus_volume::Options;
 
@@ -44,15 +43,14 @@ pub(super) async fn listen(
     Ok(Port { listener, tls })
 }
 
-/// Serves volumes until `stop`, and closes them. `local` is the block server of this process.
+/// Serves volumes until `stop`, and closes them.
 pub(super) async fn serve(
     port: Port,
-    metadata: Arc<dyn MetadataService>,
     global: GlobalMetadata,
-    local: Option<PeerServer>,
+    storage: Arc<Storage>,
     stop: CancellationToken,
 ) {
-    let connection = Connection::over(metadata, global, local);
+    let connection = Connection::over(storage.view.clone(), global, storage.server());
     let options = Options::new(owner("torusd"), now_ms);
     let exports = VolumeExports::new(connection.services.clone(), &[], options);
     let limits = ServerOptions { tls: port.tls, ..ServerOptions::default() };
@@ -62,7 +60,6 @@ pub(super) async fn serve(
 /// Like [`serve`], as soon as the daemon is a member of a cluster and its store is open.
 pub(super) async fn serve_member(
     port: Port,
-    metadata: Arc<dyn MetadataService>,
     mut state: watch::Receiver<MemberState>,
     storage: Arc<Storage>,
     stop: CancellationToken,
@@ -70,11 +67,11 @@ pub(super) async fn serve_member(
     let is_running = |now: &MemberState| matches!(now, MemberState::Running { .. });
     let ready = async {
         state.wait_for(is_running).await.ok()?;
-        let local = storage.opened().await;
-        Some((settings(&metadata).await, local))
+        storage.opened().await;
+        Some(settings(storage.view.service()).await)
     };
-    if let Some(Some((global, local))) = stop.run_until_cancelled(ready).await {
-        serve(port, metadata, global, local, stop).await;
+    if let Some(Some(global)) = stop.run_until_cancelled(ready).await {
+        serve(port, global, storage, stop).await;
     }
 }
 

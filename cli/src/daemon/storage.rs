@@ -13,12 +13,12 @@ use torus_blockstore::{
     PeerIdentity,
 };
 use torus_distributor::{
-    Follower, Identity, PeerServer, PeerSession, Peers, Rebalancer, Request, Response, Stall,
-    Status, TcpPeers, Volumes, refuse,
+    Identity, PeerServer, PeerSession, Peers, Rebalancer, Request, Response, Stall, Status,
+    TcpPeers, refuse,
 };
 use torus_metadata::{
     AdminClient, Command, ConnectedUser, Error as MetadataError, GlobalMetadata, MetadataService,
-    Peer, Queries, Refusal, RingMember, RingVersion,
+    Peer, Queries, Refusal, RingMember, RingVersion, Scope, View,
 };
 use uuid::Uuid;
 
@@ -57,6 +57,8 @@ pub(super) struct Storage {
     open: SetOnce<Result<Open, Unopened>>,
     /// `false`: the daemon only votes.
     is_used: bool,
+    /// The view of this process. It watches the member of this process.
+    pub(super) view: View,
 }
 
 /// The state of the store.
@@ -79,15 +81,15 @@ struct Unopened {
 struct Open {
     server: PeerServer,
     store: Arc<dyn BlockStore>,
-    _follower: Follower,
     _rebalancer: Rebalancer,
     /// Set when the peer is registered.
     session: OnceLock<PeerSession>,
 }
 
 impl Storage {
-    pub(super) fn new(is_used: bool) -> Self {
-        Self { open: SetOnce::new(), is_used }
+    pub(super) fn new(is_used: bool, metadata: Arc<dyn MetadataService>) -> Self {
+        let view = View::new(metadata, if is_used { Scope::All } else { Scope::InUse });
+        Self { open: SetOnce::new(), is_used, view }
     }
 
     /// Opens the store of the data directory and [serves](Self::start) it.
@@ -95,19 +97,19 @@ impl Storage {
         &self,
         options: StorageOptions,
         cluster: Uuid,
-        metadata: Arc<dyn MetadataService>,
         own_metadata: Arc<dyn MetadataService>,
         data: &Handle,
     ) -> Result<(), Failure> {
         let StorageOptions { identity, size, peer_options } = options;
+        let metadata = self.view.service();
         let Some(size) = size else {
-            peer_options.register(&metadata, cluster, identity.peer(), 0).await?;
+            peer_options.register(metadata, cluster, identity.peer(), 0).await?;
             return Ok(());
         };
         identity.check_cluster(cluster)?;
         let store_identity = Identity { cluster, peer: identity.peer() };
-        match open_blocks(identity, size, store_identity, &metadata).await? {
-            Ok(blocks) => self.start(blocks, peer_options, metadata, own_metadata, data).await,
+        match open_blocks(identity, size, store_identity, metadata).await? {
+            Ok(blocks) => self.start(blocks, peer_options, own_metadata, data).await,
             Err(error) if error.is_of_disk() => {
                 tracing::error!(
                     error = &error as &(dyn std::error::Error + 'static),
@@ -132,33 +134,33 @@ impl Storage {
         &self,
         blocks: Blocks,
         peer_options: PeerOptions,
-        metadata: Arc<dyn MetadataService>,
         own_metadata: Arc<dyn MetadataService>,
         data: &Handle,
     ) -> Result<(), Failure> {
         let Blocks { identity, store, fences } = blocks;
+        let metadata = self.view.service();
+        // Not on a data thread, which may wait for the disk.
+        self.view.start();
         let Identity { cluster, peer } = identity;
         let Geometry { block_size, capacity_blocks } = store.geometry();
 
         // The tasks of the data path run on a data thread.
         let entered = data.enter();
         let server = PeerServer::start(identity, Arc::clone(&store), Arc::new(fences))?;
-        let follower = Follower::start(Arc::clone(&metadata), Volumes::Followed);
         let peers: Arc<dyn Peers> =
-            Arc::new(TcpPeers::start(cluster, block_size, Some(server.clone()), follower.view()));
-        let rebalancer = Rebalancer::start(&server, peers, own_metadata, follower.view());
+            Arc::new(TcpPeers::start(cluster, block_size, Some(server.clone()), self.view.peers()));
+        let rebalancer = Rebalancer::start(&server, peers, own_metadata, self.view.clone());
         drop(entered);
         let keeper = Arc::clone(server.keeper());
-        let (_follower, _rebalancer, session) = (follower, rebalancer, OnceLock::new());
-        let open = Open { server, store, _follower, _rebalancer, session };
+        let open = Open { server, store, _rebalancer: rebalancer, session: OnceLock::new() };
         let _ = self.open.set(Ok(open));
 
-        let registration = peer_options.register(&metadata, cluster, peer, capacity_blocks).await?;
-        let session = PeerSession::start(peer, keeper, Arc::clone(&metadata));
+        let registration = peer_options.register(metadata, cluster, peer, capacity_blocks).await?;
+        let session = PeerSession::start(peer, keeper, Arc::clone(metadata));
         let _ = self.get().map(|open| open.session.set(session));
         tracing::info!(%peer, capacity_blocks, block_size, "the store is open");
         if peer_options.auto_join {
-            join_ring(&metadata, registration).await?;
+            join_ring(metadata, registration).await?;
         }
         Ok(())
     }
@@ -192,12 +194,11 @@ impl Storage {
         self.get().map(|open| open.server.clone())
     }
 
-    /// Waits until the store is open, and returns the block server; `None` if the daemon only votes.
-    pub(super) async fn opened(&self) -> Option<PeerServer> {
+    /// Waits until the store is open, unless the daemon only votes.
+    pub(super) async fn opened(&self) {
         if self.is_used {
             self.open.wait().await;
         }
-        self.server()
     }
 
     pub(super) fn state(&self) -> StoreState {

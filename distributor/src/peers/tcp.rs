@@ -3,20 +3,22 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use futures::FutureExt;
+use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
+use torus_metadata::PeerMap;
 use uuid::Uuid;
 
 use super::connection::{REQUEST_TIMEOUT, Reply, Target};
 use super::link::Link;
 use super::{Health, HealthMap, PeerFuture, Peers};
-use crate::{PeerError, PeerServer, Request, Usage, View};
+use crate::{PeerError, PeerServer, Request, Usage};
 
 type Links = BTreeMap<PeerId, Arc<PeerLinks>>;
 
@@ -70,14 +72,14 @@ pub struct TcpPeers {
 }
 
 impl TcpPeers {
-    /// Connects to the peers in `view`, and follows its changes. `local` is the server of this
+    /// Connects to `peers`, and follows their changes. `local` is the server of this
     /// process, if it has one. Requests wait until the list of peers is known; the order of those
     /// requests is not preserved. Must be called on a tokio runtime.
     pub fn start(
         cluster: Uuid,
         block_size: u32,
         local: Option<PeerServer>,
-        view: watch::Receiver<View>,
+        peers: impl Stream<Item = PeerMap> + Send + 'static,
     ) -> Self {
         let links = Arc::new(ArcSwap::from_pointee(Links::new()));
         let health = Arc::new(watch::Sender::new(HealthMap::default()));
@@ -90,7 +92,7 @@ impl TcpPeers {
             links: Arc::clone(&links),
             health: Arc::clone(&health),
         };
-        let updater = AbortOnDropHandle::new(tokio::spawn(updater.run(view)));
+        let updater = AbortOnDropHandle::new(tokio::spawn(updater.run(peers)));
         Self { links, local, health, is_known, _updater: updater }
     }
 }
@@ -149,18 +151,11 @@ struct LinkUpdater {
 }
 
 impl LinkUpdater {
-    async fn run(self, mut view: watch::Receiver<View>) {
-        loop {
-            let peers = view.borrow_and_update().peers.clone();
-            if let Some(peers) = peers {
-                self.update_links(
-                    peers.into_values().map(|peer| (peer.id, peer.address)).collect(),
-                );
-                self.peers_known.send_if_modified(|is_known| !std::mem::replace(is_known, true));
-            }
-            if view.changed().await.is_err() {
-                return;
-            }
+    async fn run(self, peers: impl Stream<Item = PeerMap>) {
+        let mut changes = pin!(peers);
+        while let Some(peers) = changes.next().await {
+            self.update_links(peers.values().map(|peer| (peer.id, peer.address.clone())).collect());
+            self.peers_known.send_if_modified(|is_known| !std::mem::replace(is_known, true));
         }
     }
 
@@ -228,8 +223,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let known = [(peer(1), Peer::new(peer(1), address, String::new(), 1000))].into();
-        let (_view, view) = watch::channel(View { peers: Some(known), ..View::default() });
-        let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, view);
+        let peers =
+            TcpPeers::start(CLUSTER, BLOCK_SIZE, None, futures::stream::iter([Arc::new(known)]));
         let (arrived, mut requests) = mpsc::unbounded_channel();
         let read = || Request::Read { block: block(1), ranges: Vec::new() };
         for number in 0..2 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use torus_blockstore::{PeerId, Placement, PoolError, Space};
+use torus_blockstore::{PeerId, Placement, PoolError, Space, VolumeId};
 
 use super::{STARTUP_TIMEOUT, Shared};
 use crate::space::{full_peers, space};
@@ -36,13 +36,9 @@ impl Shared {
     }
 
     /// A placement on the healthy members of the current ring that accept new blocks.
-    pub(super) async fn current_placement(
-        &self,
-        copies: Option<u32>,
-    ) -> Result<Placement, PoolError> {
-        let Some(ring) = self.ring().await else {
-            return Err(PoolError::UnknownRing { version: 0 });
-        };
+    pub(super) async fn current_placement(&self, volume: VolumeId) -> Result<Placement, PoolError> {
+        self.registered().await?;
+        let ring = self.rings.current().ok_or(PoolError::UnknownRing { version: 0 })?;
         let members: Vec<PeerId> = ring.ring().members.iter().map(|member| member.peer).collect();
         let mut health = self.peers.health();
         let all_known = health.wait_for(|health| {
@@ -56,7 +52,7 @@ impl Shared {
             matches!(health.get(peer), Some(Health::Up { .. })) && !self.is_unhealthy(*peer, now)
         };
         let mut healthy: Vec<_> = members.iter().copied().filter(is_healthy).collect();
-        let needed = ring.copies(copies);
+        let needed = ring.copies(Some(self.rings.copies(&ring, volume)?));
         self.drop_slow(&mut healthy, needed, now);
         let was_full = |peer| self.full.lock().get(&peer).is_some_and(|&until| now < until);
         let usage =
@@ -72,7 +68,7 @@ impl Shared {
             return Err(PoolError::TooFewPeers { found: 0, needed });
         }
         let excluded = members.into_iter().filter(|peer| !accepted.contains(peer)).collect();
-        Ok(Placement { ring: ring.version().0, excluded, copies })
+        Ok(Placement { ring: ring.version().0, excluded })
     }
 
     /// Removes slow peers as long as enough others are left for all copies.
@@ -87,8 +83,9 @@ impl Shared {
     }
 
     /// The free space of the ring's members that are up.
-    pub(super) fn space(&self, copies: Option<u32>) -> Space {
-        let Some(ring) = self.view.borrow().ring.clone() else { return space(1, &[]) };
+    pub(super) fn space(&self, volume: VolumeId) -> Space {
+        let Some(ring) = self.rings.current() else { return space(1, &[]) };
+        let Ok(copies) = self.rings.copies(&ring, volume) else { return space(1, &[]) };
         let peers = &self.peers;
         let health = Arc::clone(&peers.health().borrow());
         let members = ring.ring().members.iter().map(|member| member.peer);
@@ -96,6 +93,6 @@ impl Shared {
             .filter(|peer| matches!(health.get(peer), Some(Health::Up { .. })))
             .map(|peer| peers.usage(peer))
             .collect();
-        space(ring.copies(copies), &live)
+        space(ring.copies(Some(copies)), &live)
     }
 }

@@ -15,7 +15,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep};
 use torus_blockstore::{BlockRef, ByteRange, PeerId, PoolError, PoolFuture};
 
-use super::{STARTUP_TIMEOUT, Shared};
+use super::Shared;
 use crate::keeper::total_length;
 use crate::protocol::LIST_MAX;
 use crate::{Health, PeerError, Peers, Refusal, Request, Response};
@@ -52,14 +52,12 @@ pub(super) fn read(
     avoid: Vec<PeerId>,
 ) -> PoolFuture<(PeerId, Bytes)> {
     let shared = Arc::clone(shared);
-    if shared.view.borrow().peers.is_some() {
+    if shared.view.read().peers.is_some() {
         let read = BlockRead::start(shared, block, ranges, avoid);
         return async move { read.run().await }.boxed();
     }
     async move {
-        let mut view = shared.view.clone();
-        let known = view.wait_for(|view| view.peers.is_some());
-        drop(tokio::time::timeout(STARTUP_TIMEOUT, known).await);
+        drop(shared.registered().await);
         BlockRead::start(shared, block, ranges, avoid).run().await
     }
     .boxed()
@@ -148,8 +146,9 @@ impl BlockRead {
 impl Shared {
     /// The healthy peers that should have the block, the local one first.
     fn good_places(&self, block: &BlockRef) -> Vec<PeerId> {
-        let Some(ring) = self.view.borrow().ring.clone() else { return Vec::new() };
-        let mut places = ring.places(block, &BTreeSet::new(), None);
+        let Some(ring) = self.rings.current() else { return Vec::new() };
+        // For a volume that is not followed, all peers are tried in the order of the ring.
+        let mut places = self.rings.places(&ring, block, &BTreeSet::new()).unwrap_or_default();
         let rank = self.ranking();
         places.retain(|&peer| rank(peer) == 0);
         let local = self.peers.local();
@@ -160,12 +159,14 @@ impl Shared {
     /// All peers that may have the block, in the order in which to try them: healthy ones first, and among those the
     /// members of the ring.
     fn candidates(&self, block: &BlockRef) -> Vec<PeerId> {
-        let view = self.view.borrow().clone();
-        let members = view.ring.map_or_else(Vec::new, |ring| ring.permutation(block));
-        let others = view.peers.unwrap_or_default().into_keys();
+        let members = self.rings.current().map_or_else(Vec::new, |ring| ring.permutation(block));
+        let others = self.view.read().peers.clone().unwrap_or_default();
         let (mut seen, rank) = (BTreeSet::new(), self.ranking());
-        let mut candidates: Vec<PeerId> =
-            members.into_iter().chain(others).filter(|&peer| seen.insert(peer)).collect();
+        let mut candidates: Vec<PeerId> = members
+            .into_iter()
+            .chain(others.keys().copied())
+            .filter(|&peer| seen.insert(peer))
+            .collect();
         candidates.sort_by_key(|&peer| rank(peer));
         candidates
     }

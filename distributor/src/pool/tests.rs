@@ -6,13 +6,23 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use torus_blockstore::{
     Append, BlockPool, BlockRef, BlockState, BlockStore, ByteRange, Epoch, Payload, PeerId,
-    Placement, PoolError, ReplicationError, Seal,
+    PoolError, ReplicationError, Seal,
 };
-use torus_metadata::MetadataService;
 
 use super::Distributor;
 use crate::testing::{BLOCK_SIZE, CLUSTER, Cluster, block, eventually, peer, set_ring, volume};
 use crate::{Health, PeerError, Peers, Request, Response, TcpPeers};
+
+async fn start(count: u128, members: u128, replication: u32) -> Cluster {
+    with_capacity(count, members, replication, 1000).await
+}
+
+/// A cluster with volume 1.
+async fn with_capacity(count: u128, members: u128, replication: u32, blocks: u64) -> Cluster {
+    let cluster = Cluster::with_capacity(count, members, replication, blocks).await;
+    cluster.create_volume(1, None).await;
+    cluster
+}
 
 fn append(epoch: u64, offset: u32, data: &'static [u8], sync: bool) -> Append {
     let data = Bytes::from_static(data).into();
@@ -24,7 +34,7 @@ fn ranges(list: &[(u32, u32)]) -> Vec<ByteRange> {
 }
 
 async fn peers_of_one(pool: &Distributor) -> Vec<PeerId> {
-    let placement = pool.current_placement(None).await.unwrap();
+    let placement = pool.current_placement(volume(1)).await.unwrap();
     pool.peers_of(block(1), placement).await.unwrap()
 }
 
@@ -39,11 +49,11 @@ async fn store_one(pool: &Distributor) -> Vec<PeerId> {
 
 #[tokio::test]
 async fn an_append_is_stored_on_every_peer() {
-    let cluster = Cluster::start(4, 4, 3).await;
+    let cluster = start(4, 4, 3).await;
     let pool = &cluster.pool;
     let peers = peers_of_one(pool).await;
     assert_eq!(peers.len(), 3);
-    assert_eq!(pool.replication(), 3);
+    assert_eq!(pool.replication(volume(1)), 3);
     // Both requests are sent before the first reply is awaited.
     let first = pool.append(peers.clone(), append(1, 0, b"hello ", false));
     let second = pool.append(peers.clone(), append(1, 6, b"world", true));
@@ -70,7 +80,7 @@ async fn an_append_is_stored_on_every_peer() {
 
 #[tokio::test]
 async fn a_sync_without_data_confirms_earlier_appends() {
-    let cluster = Cluster::start(2, 2, 2).await;
+    let cluster = start(2, 2, 2).await;
     let pool = &cluster.pool;
     let peers = peers_of_one(pool).await;
     let sync = |offset| {
@@ -84,7 +94,7 @@ async fn a_sync_without_data_confirms_earlier_appends() {
 
 #[tokio::test]
 async fn a_failed_append_reports_the_killed_peer() {
-    let mut cluster = Cluster::start(4, 4, 3).await;
+    let mut cluster = start(4, 4, 3).await;
     let pool = cluster.pool.clone();
     let peers = peers_of_one(&pool).await;
     pool.append(peers.clone(), append(1, 0, b"hello ", true)).await.unwrap();
@@ -92,7 +102,7 @@ async fn a_failed_append_reports_the_killed_peer() {
     let cut_off = pool.append(peers.clone(), append(1, 6, b"world", true)).await;
     assert_eq!(cut_off, Err(ReplicationError::Lost { failed: vec![peers[1]] }));
     eventually("the peer is down", || !pool.peers().is_up(peers[1])).await;
-    let placement = pool.current_placement(None).await.unwrap();
+    let placement = pool.current_placement(volume(1)).await.unwrap();
     assert_eq!(placement.excluded, [peers[1]]);
     let others = pool.peers_of(block(2), placement).await.unwrap();
     assert_eq!(others.len(), 3);
@@ -111,7 +121,7 @@ async fn a_failed_append_reports_the_killed_peer() {
 
 #[tokio::test]
 async fn a_fenced_writer_gets_an_error() {
-    let cluster = Cluster::start(3, 3, 3).await;
+    let cluster = start(3, 3, 3).await;
     let pool = &cluster.pool;
     let peers = peers_of_one(pool).await;
     pool.append(peers.clone(), append(4, 0, b"hello ", true)).await.unwrap();
@@ -134,7 +144,7 @@ async fn a_fenced_writer_gets_an_error() {
 
 #[tokio::test]
 async fn a_read_skips_missing_and_unsettled_copies() {
-    let cluster = Cluster::start(3, 3, 3).await;
+    let cluster = start(3, 3, 3).await;
     let pool = &cluster.pool;
     let peers = store_one(pool).await;
     cluster.node(peers[0]).store.delete(block(1)).unwrap();
@@ -150,7 +160,7 @@ async fn a_read_skips_missing_and_unsettled_copies() {
 
 #[tokio::test]
 async fn a_corrupt_copy_can_be_avoided() {
-    let cluster = Cluster::start(2, 2, 2).await;
+    let cluster = start(2, 2, 2).await;
     let pool = &cluster.pool;
     let peers = store_one(pool).await;
     cluster.node(peers[0]).store.corrupt.lock().insert(block(1));
@@ -163,15 +173,15 @@ async fn a_corrupt_copy_can_be_avoided() {
 
 #[tokio::test]
 async fn a_peer_with_a_failed_disk_gets_no_new_blocks() {
-    let cluster = Cluster::start(3, 3, 2).await;
+    let cluster = start(3, 3, 2).await;
     let pool = &cluster.pool;
     let peers = peers_of_one(pool).await;
     cluster.node(peers[0]).store.sync_fails.store(true, Ordering::Relaxed);
     let cut_off = pool.append(peers.clone(), append(1, 0, b"hello", true)).await;
     assert_eq!(cut_off, Err(ReplicationError::Lost { failed: vec![peers[0]] }));
-    assert_eq!(pool.current_placement(None).await.unwrap().excluded, [peers[0]]);
+    assert_eq!(pool.current_placement(volume(1)).await.unwrap().excluded, [peers[0]]);
     // To everybody else it is as good as dead, too.
-    let others = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, cluster.follower.view());
+    let others = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, cluster.view.peers());
     let status = others.request(peers[0], Request::Status).await;
     assert_eq!(status, Err(PeerError::StoreDown));
     let mut health = others.health();
@@ -183,7 +193,7 @@ async fn a_peer_with_a_failed_disk_gets_no_new_blocks() {
 
 #[tokio::test]
 async fn a_put_replaces_an_open_copy() {
-    let cluster = Cluster::start(2, 2, 2).await;
+    let cluster = start(2, 2, 2).await;
     let pool = &cluster.pool;
     let peers = peers_of_one(pool).await;
     pool.append(peers.clone(), append(1, 0, b"hello", true)).await.unwrap();
@@ -197,15 +207,13 @@ async fn a_put_replaces_an_open_copy() {
 
 #[tokio::test]
 async fn an_older_ring_can_still_be_used() {
-    let cluster = Cluster::start(4, 3, 2).await;
+    let cluster = start(4, 3, 2).await;
     let pool = &cluster.pool;
-    let old = pool.current_placement(None).await.unwrap();
+    let old = pool.current_placement(volume(1)).await.unwrap();
     let peers = pool.peers_of(block(1), old.clone()).await.unwrap();
     set_ring(&cluster.metadata, 3, 2, [4]).await;
-    let view = cluster.follower.view();
-    let version = || view.borrow().ring.as_ref().map(|ring| ring.version().0);
-    eventually("the ring is followed", || version() == Some(3)).await;
-    let new = pool.current_placement(None).await.unwrap();
+    eventually("the ring is followed", || pool.ring() == 3).await;
+    let new = pool.current_placement(volume(1)).await.unwrap();
     assert_eq!(pool.peers_of(block(1), new).await, Ok(vec![peer(4)]));
     let found = pool.peers_of(block(1), old).await;
     assert!(found == Ok(peers) || found == Err(PoolError::UnknownRing { version: 2 }), "{found:?}");
@@ -213,24 +221,24 @@ async fn an_older_ring_can_still_be_used() {
 
 #[tokio::test]
 async fn io_continues_during_a_metadata_outage_and_the_ring_is_updated_after_it() {
-    let cluster = Cluster::start(3, 2, 2).await;
+    let cluster = start(3, 2, 2).await;
     let pool = &cluster.pool;
     let peers = store_one(pool).await;
     cluster.metadata.set_reachable(false);
     // Reads and placements still work.
     let read = pool.read(block(1), ranges(&[(0, 5)]), Vec::new()).await;
     assert!(read.is_ok(), "{read:?}");
-    let placement = pool.current_placement(None).await.unwrap();
+    let placement = pool.current_placement(volume(1)).await.unwrap();
     assert_eq!(pool.peers_of(block(1), placement).await, Ok(peers));
     cluster.metadata.set_reachable(true);
     set_ring(&cluster.metadata, 3, 3, [1, 2, 3]).await;
-    eventually("the ring is followed", || pool.replication() == 3).await;
+    eventually("the ring is followed", || pool.replication(volume(1)) == 3).await;
 }
 
 #[tokio::test]
 async fn peers_of_another_cluster_count_as_down() {
-    let cluster = Cluster::start(1, 1, 1).await;
-    let view = cluster.follower.view();
+    let cluster = start(1, 1, 1).await;
+    let view = cluster.view.peers();
     let stranger = crate::TcpPeers::start(uuid::Uuid::from_u128(9), 64 * 1024, None, view);
     let mut health = stranger.health();
     let is_down = health.wait_for(|health| health.get(&peer(1)) == Some(&Health::Down));
@@ -240,14 +248,12 @@ async fn peers_of_another_cluster_count_as_down() {
 
 #[tokio::test]
 async fn the_local_peer_is_called_without_a_socket() {
-    let mut cluster = Cluster::start(2, 2, 2).await;
+    let mut cluster = start(2, 2, 2).await;
     let server = cluster.nodes[0].server.clone();
-    let view = cluster.follower.view();
-    let peers =
-        crate::TcpPeers::start(crate::testing::CLUSTER, 64 * 1024, Some(server), view.clone());
+    let view = cluster.view.peers();
+    let peers = crate::TcpPeers::start(crate::testing::CLUSTER, 64 * 1024, Some(server), view);
     assert_eq!(peers.local(), Some(peer(1)));
-    let metadata = std::sync::Arc::clone(&cluster.metadata) as std::sync::Arc<dyn MetadataService>;
-    let pool = Distributor::new(64 * 1024, metadata, std::sync::Arc::new(peers), view);
+    let pool = Distributor::new(64 * 1024, std::sync::Arc::new(peers), cluster.view.clone());
     // The ring prefers the other peer for this block.
     let ring = cluster.ring().await;
     let prefers_other = |index: &u64| ring.permutation(&block(*index))[0] == peer(2);
@@ -264,7 +270,7 @@ async fn the_local_peer_is_called_without_a_socket() {
 
 #[tokio::test]
 async fn blocks_can_be_listed_by_volume() {
-    let cluster = Cluster::start(1, 1, 1).await;
+    let cluster = start(1, 1, 1).await;
     let pool = &cluster.pool;
     for index in 1..=3 {
         let append = Append { block: block(index), ..append(1, 0, b"x", true) };
@@ -292,9 +298,9 @@ async fn blocks_can_be_listed_by_volume() {
 
 #[tokio::test]
 async fn concurrent_requests_get_their_own_replies() {
-    let cluster = Cluster::start(3, 3, 3).await;
+    let cluster = start(3, 3, 3).await;
     let pool = &cluster.pool;
-    let placement = pool.current_placement(None).await.unwrap();
+    let placement = pool.current_placement(volume(1)).await.unwrap();
     let mut writes = BTreeMap::new();
     for index in 1..=200 {
         let peers = pool.peers_of(block(index), placement.clone()).await.unwrap();
@@ -321,7 +327,7 @@ async fn concurrent_requests_get_their_own_replies() {
 
 #[tokio::test]
 async fn blocks_are_deleted_in_batches_on_every_peer() {
-    let mut cluster = Cluster::with_capacity(3, 3, 2, 4000).await;
+    let mut cluster = with_capacity(3, 3, 2, 4000).await;
     let pool = cluster.pool.clone();
     let both = vec![peer(1), peer(2)];
     let fill = |cluster: &Cluster| {
@@ -335,7 +341,7 @@ async fn blocks_are_deleted_in_batches_on_every_peer() {
     // Some of these blocks do not exist.
     let blocks: Vec<_> = (2..=2600).map(block).collect();
     let all: Vec<_> = vec![peer(1), peer(2), peer(3)];
-    pool.current_placement(None).await.unwrap();
+    pool.current_placement(volume(1)).await.unwrap();
     assert_eq!(pool.delete(all, blocks.clone(), Epoch(3)).await, Ok(()));
     let left = |cluster: &Cluster| [0, 1, 2].map(|node| cluster.nodes[node].store.used_blocks());
     assert_eq!(left(&cluster), [1, 1, 0]);
@@ -353,7 +359,7 @@ async fn blocks_are_deleted_in_batches_on_every_peer() {
 
 #[tokio::test]
 async fn large_volumes_are_listed_in_several_requests() {
-    let cluster = Cluster::with_capacity(1, 1, 1, 4000).await;
+    let cluster = with_capacity(1, 1, 1, 4000).await;
     let pool = &cluster.pool;
     let other = |index| BlockRef { volume: volume(2), ..block(index) };
     for index in 1..=2500 {
@@ -362,7 +368,7 @@ async fn large_volumes_are_listed_in_several_requests() {
     for index in 1..=1000 {
         cluster.nodes[0].store.put(other(index), b"x").unwrap();
     }
-    pool.current_placement(None).await.unwrap();
+    pool.current_placement(volume(1)).await.unwrap();
     let mut found = Vec::new();
     loop {
         let page = pool.list(peer(1), volume(1), found.last().copied()).await.unwrap();
@@ -383,12 +389,17 @@ async fn large_volumes_are_listed_in_several_requests() {
 }
 
 #[tokio::test]
-async fn a_placement_can_set_the_number_of_copies() {
-    let cluster = Cluster::start(4, 4, 2).await;
-    let placement = cluster.pool.current_placement(None).await.unwrap();
-    for (copies, expected) in [(None, 2), (Some(1), 1), (Some(3), 3), (Some(16), 4)] {
-        let placement = Placement { copies, ..placement.clone() };
-        assert_eq!(cluster.pool.peers_of(block(1), placement).await.unwrap().len(), expected);
+async fn the_volume_of_a_block_sets_the_number_of_copies() {
+    let cluster = start(4, 4, 2).await;
+    let placement = cluster.pool.current_placement(volume(1)).await.unwrap();
+    let peers_of =
+        |id| cluster.pool.peers_of(BlockRef { volume: volume(id), ..block(1) }, placement.clone());
+    for (id, spec, expected) in
+        [(2, "crc", 2), (3, "crc,rep=1", 1), (4, "crc,rep=3", 3), (5, "crc,rep=16", 4)]
+    {
+        assert_eq!(peers_of(id).await, Err(PoolError::UnknownVolume { volume: volume(id) }));
+        cluster.create_volume(id, Some(spec)).await;
+        assert_eq!(peers_of(id).await.unwrap().len(), expected);
     }
 }
 
@@ -407,13 +418,13 @@ fn set_free_blocks(cluster: &Cluster, node: usize, free: u64) {
 }
 
 fn is_full(pool: &impl BlockPool) -> bool {
-    pool.space(None).free == 0
+    pool.space(volume(1)).free == 0
 }
 
 #[tokio::test]
 async fn a_pool_is_full_while_too_few_peers_have_room() {
     // The reserve of each peer is ten blocks.
-    let mut cluster = Cluster::with_capacity(3, 3, 2, 40).await;
+    let mut cluster = with_capacity(3, 3, 2, 40).await;
     let pool = cluster.pool.clone();
     assert!(!is_full(&pool), "the usage is not known yet");
     for _ in 0..2 {
@@ -426,7 +437,7 @@ async fn a_pool_is_full_while_too_few_peers_have_room() {
         set_free_blocks(&cluster, 1, 3);
         eventually("the pool is full", || is_full(&pool)).await;
         // Existing writers can still place blocks in the reserves.
-        assert!(pool.current_placement(None).await.unwrap().excluded.is_empty());
+        assert!(pool.current_placement(volume(1)).await.unwrap().excluded.is_empty());
         set_free_blocks(&cluster, 1, 11);
         eventually("the pool is not full", || !is_full(&pool)).await;
         set_free_blocks(&cluster, 0, 40);
@@ -442,9 +453,9 @@ async fn a_pool_is_full_while_too_few_peers_have_room() {
 
 #[tokio::test]
 async fn peers_without_reserve_get_no_new_blocks_until_they_have_some() {
-    let cluster = Cluster::with_capacity(3, 3, 2, 40).await;
+    let cluster = with_capacity(3, 3, 2, 40).await;
     let pool = &cluster.pool;
-    pool.current_placement(None).await.unwrap();
+    pool.current_placement(volume(1)).await.unwrap();
     let says = async |free: u64| {
         let usage = || pool.peers().usage(peer(1)).map(|usage| usage.free_blocks());
         eventually("the peer has reported its usage", || usage() == Some(free)).await;
@@ -452,7 +463,7 @@ async fn peers_without_reserve_get_no_new_blocks_until_they_have_some() {
     for index in 1..=2 {
         set_free_blocks(&cluster, 0, 2);
         says(2).await;
-        assert_eq!(pool.current_placement(None).await.unwrap().excluded, [peer(1)]);
+        assert_eq!(pool.current_placement(volume(1)).await.unwrap().excluded, [peer(1)]);
         set_free_blocks(&cluster, 0, 0);
         says(0).await;
         // The error is returned at once.
@@ -464,7 +475,7 @@ async fn peers_without_reserve_get_no_new_blocks_until_they_have_some() {
         set_free_blocks(&cluster, 0, 3);
         let mut look = tokio::time::interval(std::time::Duration::from_millis(20));
         let begins_again = async {
-            while !pool.current_placement(None).await.unwrap().excluded.is_empty() {
+            while !pool.current_placement(volume(1)).await.unwrap().excluded.is_empty() {
                 look.tick().await;
             }
         };
@@ -475,16 +486,17 @@ async fn peers_without_reserve_get_no_new_blocks_until_they_have_some() {
 
 #[tokio::test]
 async fn a_volume_with_more_copies_than_the_ring_loses_none_to_the_limits_of_the_ring() {
-    let cluster = Cluster::with_capacity(3, 3, 2, 40).await;
+    let cluster = with_capacity(3, 3, 2, 40).await;
     let pool = &cluster.pool;
-    pool.current_placement(None).await.unwrap();
+    pool.current_placement(volume(1)).await.unwrap();
     set_free_blocks(&cluster, 0, 2);
     eventually("the peer has reported its usage", || {
         pool.peers().usage(peer(1)).is_some_and(|usage| usage.free_blocks() == 2)
     })
     .await;
-    let excluded = async |copies| pool.current_placement(copies).await.unwrap().excluded;
-    assert_eq!(excluded(None).await, [peer(1)], "two copies have room elsewhere");
-    assert_eq!(excluded(Some(3)).await, []);
-    assert!(!is_full(pool) && pool.space(Some(3)).free == 0);
+    cluster.create_volume(2, Some("crc,rep=3")).await;
+    let excluded = async |id| pool.current_placement(volume(id)).await.unwrap().excluded;
+    assert_eq!(excluded(1).await, [peer(1)], "two copies have room elsewhere");
+    assert_eq!(excluded(2).await, []);
+    assert!(!is_full(pool) && pool.space(volume(2)).free == 0);
 }

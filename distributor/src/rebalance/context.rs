@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::sync::watch;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
-use torus_metadata::MetadataService;
+use torus_metadata::{MetadataService, View};
 
 use super::pace::Pace;
 use super::plan::RemoteCopy;
 use crate::keeper::Keeper;
-use crate::{Peers, Request, Response, StateQuery, View};
+use crate::rings::Rings;
+use crate::{Peers, Request, Response, StateQuery};
 
 /// Where disk I/O is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,8 @@ pub(super) struct Context {
     pub(super) keeper: Arc<Keeper>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) metadata: Arc<dyn MetadataService>,
-    pub(super) view: watch::Receiver<View>,
+    pub(super) view: View,
+    pub(super) rings: Arc<Rings>,
     pub(super) work: StoreWork,
     pub(super) pace: Arc<Pace>,
 }
@@ -55,8 +56,8 @@ impl Context {
 
     /// All registered peers but this one.
     pub(super) fn others(&self) -> Vec<PeerId> {
-        let view = self.view.borrow();
-        let peers = view.peers.iter().flat_map(BTreeMap::keys);
+        let view = self.view.read();
+        let peers = view.peers.iter().flat_map(|peers| peers.keys());
         peers.copied().filter(|&peer| peer != self.this_peer).collect()
     }
 

@@ -1,7 +1,7 @@
 //! Starts passes over all local blocks: when the ring, a volume or a peer has changed, and every
 //! few minutes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
-use torus_metadata::{MetadataService, Peer, Presence};
+use torus_metadata::{Known, MetadataService, Presence, Revision, RingVersion, View};
 
 use super::context::{Context, StoreWork};
 use super::pass::{Outcome, Pass};
 use super::repair::repair;
 use super::scrub::scrub;
 use crate::keeper::Keeper;
-use crate::{Health, HealthMap, PeerServer, Peers, View};
+use crate::rings::Rings;
+use crate::{Health, HealthMap, PeerServer, Peers};
 
 /// The longest time between two passes.
 const PERIOD: Duration = Duration::from_secs(300);
@@ -42,12 +43,12 @@ pub struct Rebalancer {
 
 impl Rebalancer {
     /// Starts rebalancing the blocks of `server`. `server` must be the local peer of `peers`, and
-    /// `view` must follow the volumes. Must be called on a tokio runtime.
+    /// `view` must have all volumes. Must be called on a tokio runtime.
     pub fn start(
         server: &PeerServer,
         peers: Arc<dyn Peers>,
         metadata: Arc<dyn MetadataService>,
-        view: watch::Receiver<View>,
+        view: View,
     ) -> Self {
         let (this_peer, keeper) = (server.identity().peer, Arc::clone(server.keeper()));
         let work = StoreWork::OnThreads;
@@ -60,12 +61,12 @@ impl Rebalancer {
         keeper: Arc<Keeper>,
         peers: Arc<dyn Peers>,
         metadata: Arc<dyn MetadataService>,
-        view: watch::Receiver<View>,
+        view: View,
         work: StoreWork,
         seed: u64,
     ) -> Self {
-        let pace = Arc::default();
-        let context = Context { this_peer, keeper, peers, metadata, view, work, pace };
+        let (pace, rings) = (Arc::default(), Arc::new(Rings::new(view.clone())));
+        let context = Context { this_peer, keeper, peers, metadata, view, rings, work, pace };
         let trigger = Arc::new(Notify::new());
         let tasks = [
             tokio::spawn(follow_ring(context.clone())),
@@ -84,15 +85,13 @@ impl Rebalancer {
 
 /// Passes new ring versions to the keeper immediately, even during a pass for an older one.
 async fn follow_ring(context: Context) {
-    let mut view = context.view.clone();
+    let version = |known: &Known| known.ring.as_ref().map(|ring| ring.version);
+    let mut last = None;
     loop {
-        let version = view.borrow_and_update().ring.as_ref().map(|ring| ring.version());
-        if let Some(version) = version.filter(|version| *version != context.keeper.ring()) {
-            context.keeper.set_ring(version);
-        }
-        if view.changed().await.is_err() {
-            return;
-        }
+        let new =
+            context.view.wait_for(|known| version(known).filter(|it| Some(*it) != last)).await;
+        context.keeper.set_ring(new);
+        last = Some(new);
     }
 }
 
@@ -105,14 +104,13 @@ async fn repair_suspects(context: Context) {
 }
 
 async fn rebalance(context: Context, trigger: Arc<Notify>) {
-    let mut changes = Changes::new(&context);
+    let mut changes = Changes::new(context.view.clone(), context.peers.health());
     let mut delay = MIN_RETRY_DELAY;
-    let mut volumes = None;
     loop {
         changes.record();
         context.keeper.retry_repairs();
         let began = Instant::now();
-        let outcome = Pass::run(&context, &mut volumes).await;
+        let outcome = Pass::run(&context).await;
         tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
         delay =
             if outcome.made_progress { MIN_RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
@@ -144,71 +142,62 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
 
 /// Watches for changes that require a new pass.
 struct Changes {
-    view: watch::Receiver<View>,
+    view: View,
     health: watch::Receiver<HealthMap>,
     last_state: State,
+    last_health: HealthMap,
 }
 
-#[derive(Clone, Default)]
+/// What a pass depends on.
+#[derive(Default, PartialEq)]
 struct State {
-    ring: u64,
-    volume_changes: u64,
-    volume_deletions: u64,
-    /// The peers without a session.
+    ring: Option<RingVersion>,
+    /// The peers without a session. Their blocks have fewer copies now.
     absent: BTreeSet<PeerId>,
-    health: HealthMap,
+    deleted_volumes: Option<u64>,
+    volumes: Option<Revision>,
+}
+
+impl State {
+    fn of(known: &Known) -> Self {
+        let peers = known.peers.iter().flat_map(|peers| peers.values());
+        let absent = peers.filter(|peer| matches!(peer.presence, Presence::Absent { .. }));
+        Self {
+            ring: known.ring.as_ref().map(|ring| ring.version),
+            absent: absent.map(|peer| peer.id).collect(),
+            deleted_volumes: known.all.as_ref().map(|all| all.deleted()),
+            volumes: known.all.as_ref().map(|all| all.revision),
+        }
+    }
 }
 
 impl Changes {
-    fn new(context: &Context) -> Self {
-        let view = context.view.clone();
-        Self { view, health: context.peers.health(), last_state: State::default() }
+    fn new(view: View, health: watch::Receiver<HealthMap>) -> Self {
+        Self { view, health, last_state: State::default(), last_health: HealthMap::default() }
     }
 
     fn record(&mut self) {
-        self.last_state = self.current();
-    }
-
-    fn current(&mut self) -> State {
-        let health = Arc::clone(&self.health.borrow_and_update());
-        let view = self.view.borrow_and_update();
-        let is_absent = |peer: &&Peer| matches!(peer.presence, Presence::Absent { .. });
-        let absent = view.peers.iter().flat_map(BTreeMap::values).filter(is_absent);
-        State {
-            absent: absent.map(|peer| peer.id).collect(),
-            ring: view.ring.as_ref().map_or(0, |ring| ring.version().0),
-            volume_changes: view.volume_changes,
-            volume_deletions: view.volume_deletions,
-            health,
-        }
+        self.last_state = State::of(&self.view.read());
+        self.last_health = Arc::clone(&self.health.borrow());
     }
 
     /// Waits for a change that requires a new pass.
     async fn wait(&mut self, last: &Outcome) {
-        loop {
-            let now = self.current();
-            // This includes peers that were up before but reconnected.
-            let came_up = |(peer, health): (&PeerId, &Health)| {
-                matches!(health, Health::Up { .. })
-                    && self.last_state.health.get(peer) != Some(health)
-            };
-            if now.ring != self.last_state.ring
-                || now.volume_deletions != self.last_state.volume_deletions
-                // The blocks of a peer that has left have fewer copies now.
-                || now.absent != self.last_state.absent
-                || (last.waits_for_volumes()
-                    && now.volume_changes != self.last_state.volume_changes)
-                || now.health.iter().any(came_up)
-            {
-                return;
+        let changed = |known: &Known| {
+            let mut now = State::of(known);
+            if !last.waits_for_volumes() {
+                now.volumes = self.last_state.volumes;
             }
-            // Remember peers that went down, so that their return counts as a change.
-            self.last_state.health = now.health;
-            tokio::select! {
-                biased;
-                changed = self.view.changed() => if changed.is_err() { return },
-                changed = self.health.changed() => if changed.is_err() { return },
-            }
+            (now != self.last_state).then_some(())
+        };
+        // A peer that has reconnected is up since another time.
+        let came_up = |(peer, health): (&PeerId, &Health)| {
+            matches!(health, Health::Up { .. }) && self.last_health.get(peer) != Some(health)
+        };
+        tokio::select! {
+            biased;
+            () = self.view.wait_for(changed) => {}
+            _ = self.health.wait_for(|health| health.iter().any(came_up)) => {}
         }
     }
 }
@@ -217,15 +206,16 @@ impl Changes {
 mod tests {
     use super::*;
     use futures::FutureExt;
+    use torus_metadata::{Scope, TempService};
 
     #[tokio::test(start_paused = true)]
     async fn a_peer_that_reconnected_during_a_pass_causes_another_pass() {
         let peer = PeerId::decode([1; 16]);
         let (health, receiver) = watch::channel(HealthMap::default());
-        let (_view, view) = watch::channel(View::default());
-        let mut changes = Changes { view, health: receiver, last_state: State::default() };
+        let view = View::new(Arc::new(TempService::new()), Scope::InUse);
+        let mut changes = Changes::new(view, receiver);
         let set = |found| {
-            health.send_replace(Arc::new(BTreeMap::from([(peer, found)])));
+            health.send_replace(Arc::new([(peer, found)].into()));
         };
         let outcome = Outcome::default();
         set(Health::Up { since: Instant::now() });

@@ -9,15 +9,14 @@
 //! 3. This peer still uses that ring version.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use futures::future::join_all;
 use torus_blockstore::{BlockRef, BlockState, PeerId};
-use torus_metadata::{Answer, Query};
+use torus_metadata::{Queries, VolumeList};
 
 use super::pass::{Pass, SealedBlock};
-use super::volumes::VolumeList;
-use crate::{Placer, Request, Response, StateQuery};
+use super::windows::windows_of;
+use crate::{Request, Response, StateQuery};
 
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request
 /// timeout.
@@ -30,7 +29,8 @@ impl Pass<'_> {
             return;
         }
         // The blocks were listed before this, so the metadata contains their windows.
-        let Some(volumes) = self.read_volumes().await else {
+        let Ok(volumes) = self.context.metadata.volumes().await else {
+            self.outcome.is_interrupted = true;
             self.outcome.to_retry += sealed.len() as u64;
             return;
         };
@@ -53,21 +53,11 @@ impl Pass<'_> {
 
     /// Whether an open window places the block on this peer. Returns `true` if that is unknown.
     async fn is_in_open_window(&self, volumes: &VolumeList, block: &BlockRef) -> bool {
-        if !volumes.contains(block.volume) {
-            return true;
-        }
-        for window in volumes.windows_of(block) {
-            let ring = if window.ring == self.ring.version() {
-                Arc::clone(&self.ring)
-            } else {
-                let query = Query::Ring(Some(window.ring));
-                match self.context.metadata.query(query).await {
-                    Ok(Answer::Ring { ring: Some(ring), .. }) => Arc::new(Placer::new(&ring)),
-                    _ => return true,
-                }
-            };
-            let places = volumes.places(&ring, block, &window.excluded);
-            if places.is_none_or(|places| places.contains(&self.context.this_peer)) {
+        let Some(volume) = volumes.volumes.get(&block.volume) else { return true };
+        for window in windows_of(volume, *block) {
+            let Ok(ring) = self.context.rings.version(window.ring).await else { return true };
+            let places = self.context.rings.places(&ring, block, &window.excluded);
+            if places.ok().is_none_or(|places| places.contains(&self.context.this_peer)) {
                 return true;
             }
         }

@@ -12,13 +12,12 @@ use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
-use torus_metadata::{Answer, Query};
 
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
 use super::redundancy::{Copies, Redundancy};
 use super::repair::settle;
-use super::volumes::VolumeList;
+use super::windows::has_other_placements;
 use crate::keeper::REPAIR_EPOCH;
 use crate::{PeerError, Placer, Refusal, Request};
 
@@ -96,10 +95,10 @@ pub(super) struct SealedBlock {
 }
 
 impl<'a> Pass<'a> {
-    /// Checks all local blocks and does what is possible now. `volumes` is the volume list of the
-    /// last pass. It is used to make copies if the metadata service does not answer.
-    pub(super) async fn run(context: &'a Context, volumes: &mut Option<VolumeList>) -> Outcome {
-        let Some(ring) = context.view.borrow().ring.clone() else {
+    /// Checks all local blocks and does what is possible now.
+    pub(super) async fn run(context: &'a Context) -> Outcome {
+        let Some(ring) = context.rings.current().filter(|_| context.view.read().all.is_some())
+        else {
             return Outcome { is_interrupted: true, ..Outcome::default() };
         };
         let bytes_before = context.keeper.progress().bytes_moved;
@@ -115,12 +114,7 @@ impl<'a> Pass<'a> {
             began,
             bytes_before,
         };
-        if let Some(read) = pass.read_volumes().await {
-            *volumes = Some(read);
-        }
-        if let Some(volumes) = volumes {
-            pass.all_rounds(volumes).await;
-        }
+        pass.all_rounds().await;
         let used_blocks = context.keeper.store().used_blocks();
         let mut progress = context.keeper.progress();
         progress.unchecked_blocks = if pass.outcome.is_interrupted { used_blocks } else { 0 };
@@ -129,8 +123,8 @@ impl<'a> Pass<'a> {
         pass.outcome
     }
 
-    async fn all_rounds(&mut self, volumes: &VolumeList) {
-        self.all_blocks(volumes).await;
+    async fn all_rounds(&mut self) {
+        self.all_blocks().await;
         if self.is_current() {
             self.context.keeper.progress().redundancy = self.redundancy;
         }
@@ -140,13 +134,15 @@ impl<'a> Pass<'a> {
             }
             // What is left is counted again.
             (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
-            self.all_blocks(volumes).await;
+            self.all_blocks().await;
         }
     }
 
-    async fn all_blocks(&mut self, volumes: &VolumeList) {
+    async fn all_blocks(&mut self) {
         let store = Arc::clone(self.context.keeper.store());
-        self.outcome.has_other_placements = volumes.has_other_placements(self.ring.version());
+        let is_placed_otherwise = |all: &_| has_other_placements(all, self.ring.version());
+        self.outcome.has_other_placements =
+            self.context.view.read().all.iter().any(is_placed_otherwise);
         let mut unchecked = store.used_blocks();
         let mut after = None;
         loop {
@@ -155,7 +151,7 @@ impl<'a> Pass<'a> {
             let Some(&(last, _)) = batch.last() else { return };
             after = Some(last);
             unchecked = unchecked.saturating_sub(batch.len() as u64);
-            self.batch(batch, volumes).await;
+            self.batch(batch).await;
             if !self.is_current() {
                 self.outcome.is_interrupted = true;
                 return;
@@ -165,31 +161,20 @@ impl<'a> Pass<'a> {
 
     /// Whether the ring has not changed since the start of the pass.
     fn is_current(&self) -> bool {
-        let current = self.context.view.borrow().ring.as_ref().map(|ring| ring.version());
+        let current = self.context.rings.current().map(|ring| ring.version());
         current == Some(self.ring.version())
     }
 
-    /// Reads the volumes from the metadata service. If this fails, no copies are dropped.
-    pub(super) async fn read_volumes(&mut self) -> Option<VolumeList> {
-        match self.context.metadata.query(Query::Volumes).await {
-            Ok(Answer::Volumes { volumes, last_volume_id, lost, .. }) => {
-                Some(VolumeList::new(volumes, last_volume_id, lost))
-            }
-            _ => {
-                self.outcome.is_interrupted = true;
-                None
-            }
-        }
-    }
-
-    async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>, volumes: &VolumeList) {
+    async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
+        let is_deleted = |id| self.context.view.read().all.iter().any(|all| all.is_deleted(id));
         let (deleted, present): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|(block, _)| volumes.is_deleted(block.volume));
+            batch.into_iter().partition(|(block, _)| is_deleted(block.volume));
         self.drop_deleted(deleted.into_iter().map(|(block, _)| block).collect()).await;
         let mut sealed = Vec::new();
         let mut unsettled = Vec::new();
         for (block, state) in present {
-            let Some(targets) = volumes.places(&self.ring, &block, &BTreeSet::new()) else {
+            let Ok(targets) = self.context.rings.places(&self.ring, &block, &BTreeSet::new())
+            else {
                 self.outcome.blocked += 1;
                 continue;
             };
@@ -430,7 +415,7 @@ async fn push(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> b
 }
 
 async fn send(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
-    let limit = context.view.borrow().healing.rebuild_rate;
+    let limit = context.view.read().healing.rebuild_rate;
     let copy = send_now(context, block, seal, peer);
     context.pace.run(&context.keeper, seal.length, limit, copy).await
 }

@@ -10,34 +10,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use torus_blockstore::{
     Append, BlockKind, BlockPool, BlockRef, BlockState, BlockStore, ByteRange, Epoch, INodeIndex,
-    PeerId, Placement, Seal,
+    PeerId, Seal,
 };
 use torus_metadata::{
-    Command, Head, LogPosition, MetadataService, Outcome, RingVersion, SessionId, Window,
+    Command, Head, LogPosition, MetadataService, Outcome, RingVersion, Scope, SessionId, View,
+    Window,
 };
 
 use super::Rebalancer;
 use crate::testing::{
     BLOCK_SIZE, CLUSTER, Cluster, Node, block, eventually, peer, set_ring, volume,
 };
-use crate::{Follower, Peers, Request, Response, Status, TcpPeers, Volumes};
+use crate::{Peers, Request, Response, Status, TcpPeers};
 
 /// The parts of a daemon besides its server.
 struct Daemon {
     rebalancer: Rebalancer,
     peers: Arc<dyn Peers>,
-    _follower: Follower,
 }
 
 fn start_daemon(cluster: &Cluster, node: &Node) -> Daemon {
     let metadata = Arc::clone(&cluster.metadata) as Arc<dyn MetadataService>;
-    let follower = Follower::start(Arc::clone(&metadata), Volumes::Followed);
+    let view = View::new(Arc::clone(&metadata), Scope::All);
     let server = node.server.clone();
-    let view = follower.view();
-    let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.clone());
+    let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.peers());
     let peers = Arc::new(peers) as Arc<dyn Peers>;
     let rebalancer = Rebalancer::start(&server, Arc::clone(&peers), metadata, view);
-    Daemon { rebalancer, peers, _follower: follower }
+    Daemon { rebalancer, peers }
 }
 
 fn start_daemons(cluster: &Cluster) -> Vec<Daemon> {
@@ -48,23 +47,9 @@ fn content(index: u64) -> Bytes {
     Bytes::from(vec![u8::try_from(index % 251).unwrap(); 3000])
 }
 
-async fn create_volume(cluster: &Cluster) {
-    create_volume_with(cluster, 1, None).await;
-}
-
-/// Creates a volume. `id` must be the next free ID.
-async fn create_volume_with(cluster: &Cluster, id: u64, spec: Option<&str>) {
-    let (name, size) = (format!("disk{id}"), 1 << 20);
-    let spec = spec.map(|spec| spec.parse().unwrap());
-    let created = Command::CreateVolume { name, size, spec, key: None };
-    let applied = cluster.metadata.execute(created).await.unwrap();
-    let Outcome::Volume(created) = applied.outcome else { panic!("{applied:?}") };
-    assert_eq!(created.id, volume(id));
-}
-
 /// Writes sealed blocks 1 to `count` according to the current ring.
 async fn store_blocks(cluster: &Cluster, count: u64) {
-    let placement = cluster.pool.current_placement(None).await.unwrap();
+    let placement = cluster.pool.current_placement(volume(1)).await.unwrap();
     for index in 1..=count {
         let peers = cluster.pool.peers_of(block(index), placement.clone()).await.unwrap();
         cluster.pool.put(peers, block(index), Epoch(1), content(index)).await.unwrap();
@@ -107,7 +92,7 @@ async fn status(cluster: &Cluster, peer: PeerId) -> Status {
 #[tokio::test]
 async fn a_ring_change_moves_blocks_to_the_right_peers() {
     let cluster = Cluster::start(4, 3, 2).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 60).await;
     let before = holders(&cluster, 60);
     let _daemons = start_daemons(&cluster);
@@ -128,34 +113,38 @@ async fn a_ring_change_moves_blocks_to_the_right_peers() {
 #[tokio::test]
 async fn nothing_is_dropped_during_a_metadata_outage() {
     let cluster = Cluster::start(2, 1, 1).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 20).await;
     let dead = block_of(2, 1);
-    create_volume_with(&cluster, 2, None).await;
+    cluster.create_volume(2, None).await;
     cluster.pool.put(vec![peer(1)], dead, Epoch(1), content(1)).await.unwrap();
     delete_volume(&cluster, 2).await;
-    let known = cluster.follower.view().borrow().clone();
-    let (sender, view) = tokio::sync::watch::channel(known);
+    let view = cluster.view.clone();
     let server = &cluster.nodes[0].server;
-    let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.clone());
-    let metadata = Arc::clone(&cluster.metadata) as Arc<dyn MetadataService>;
-    let _rebalancer = Rebalancer::start(server, Arc::new(peers), metadata, view);
+    let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.peers());
+    // Queries have a service of their own, so that they can fail while the view goes on.
+    let metadata = Arc::new(crate::testing::initialised(1).await);
+    metadata
+        .execute(Command::CreateVolume {
+            name: "disk1".into(),
+            size: 1 << 20,
+            spec: None,
+            key: None,
+        })
+        .await
+        .unwrap();
+    metadata.set_reachable(false);
+    let _rebalancer = Rebalancer::start(server, Arc::new(peers), metadata.clone(), view);
     eventually("the volumes were read", || !cluster.nodes[0].holds(dead)).await;
     // The daemon learns of the new ring, but cannot read the volumes again.
-    cluster.metadata.set_reachable(false);
     cluster.nodes[1].server.keeper().set_ring(RingVersion(3));
-    sender.send_modify(|view| {
-        let mut ring = view.ring.as_ref().unwrap().ring().clone();
-        ring.version = RingVersion(3);
-        ring.members[0].peer = peer(2);
-        view.ring = Some(Arc::new(crate::Placer::new(&ring)));
-    });
+    set_ring(&cluster.metadata, 3, 1, [2]).await;
     let has_all = |node: &Node| (1..=20).all(|index| node.holds(block(index)));
     let left = || server.keeper().progress().blocks_to_move;
     eventually("the blocks are pushed", || has_all(&cluster.nodes[1]) && left() == 20).await;
     assert!(has_all(&cluster.nodes[0]));
     // They are dropped after the outage.
-    cluster.metadata.set_reachable(true);
+    metadata.set_reachable(true);
     eventually("the blocks are gone", || cluster.nodes[0].store.used_blocks() == 0).await;
     check_contents(&cluster, 20).await;
 }
@@ -174,7 +163,7 @@ async fn blocks_of_unknown_volumes_are_kept() {
         (cluster.nodes[0].store.used_blocks(), cluster.nodes[1].store.used_blocks()),
         (5, 0)
     );
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     wait_until_balanced(&cluster, 5).await;
 }
 
@@ -194,7 +183,7 @@ async fn volumes_can_have_different_numbers_of_copies() {
     let specs =
         [(1, None, 2), (2, Some("crc,rep=1"), 1), (3, Some("crc,rep=3"), 3), (4, Some("rep=9"), 4)];
     for (id, spec, _) in specs {
-        create_volume_with(&cluster, id, spec).await;
+        cluster.create_volume(id, spec).await;
     }
     // Store each block on all members of the current ring.
     for index in 1..=10 {
@@ -229,10 +218,9 @@ async fn volumes_can_have_different_numbers_of_copies() {
 #[tokio::test]
 async fn all_copies_of_an_open_window_are_kept() {
     let cluster = Cluster::start(4, 3, 1).await;
-    create_volume_with(&cluster, 1, Some("crc,rep=3")).await;
+    cluster.create_volume(1, Some("crc,rep=3")).await;
     let (_, epoch) = open_window(&cluster, 2, &[]).await;
-    let placement = cluster.pool.current_placement(None).await.unwrap();
-    let placement = Placement { copies: Some(3), ..placement };
+    let placement = cluster.pool.current_placement(volume(1)).await.unwrap();
     let peers = cluster.pool.peers_of(block(1), placement).await.unwrap();
     assert_eq!(peers.len(), 3);
     cluster.pool.put(peers, block(1), epoch, content(1)).await.unwrap();
@@ -250,7 +238,7 @@ async fn all_copies_of_an_open_window_are_kept() {
 #[tokio::test]
 async fn a_full_peer_gets_no_copies_until_it_has_space() {
     let cluster = Cluster::with_capacity(2, 1, 1, 40).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 10).await;
     // The reserve is ten blocks.
     let other = &cluster.nodes[1].store;
@@ -277,7 +265,7 @@ async fn a_full_peer_gets_no_copies_until_it_has_space() {
 #[tokio::test]
 async fn all_blocks_of_a_deleted_volume_are_dropped() {
     let cluster = Cluster::start(3, 3, 2).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 20).await;
     let _daemons = start_daemons(&cluster);
     delete_volume(&cluster, 1).await;
@@ -313,7 +301,7 @@ async fn open_window(cluster: &Cluster, ring: u64, excluded: &[PeerId]) -> (Sess
 #[tokio::test]
 async fn blocks_of_an_open_window_are_kept_until_a_checkpoint_includes_them() {
     let cluster = Cluster::start(3, 2, 2).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     let (_, epoch) = open_window(&cluster, 2, &[]).await;
     store_blocks(&cluster, 20).await;
     let _daemons = start_daemons(&cluster);
@@ -337,9 +325,9 @@ async fn blocks_of_an_open_window_are_kept_until_a_checkpoint_includes_them() {
 #[tokio::test]
 async fn blocks_written_with_an_old_ring_are_moved() {
     let cluster = Cluster::start(2, 1, 1).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     let (_, epoch) = open_window(&cluster, 2, &[]).await;
-    let placement = cluster.pool.current_placement(None).await.unwrap();
+    let placement = cluster.pool.current_placement(volume(1)).await.unwrap();
     let _daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;
     let rings = || cluster.nodes.iter().map(|node| node.server.keeper().ring().0);
@@ -361,12 +349,12 @@ async fn blocks_written_with_an_old_ring_are_moved() {
 #[tokio::test]
 async fn open_blocks_are_not_moved() {
     let cluster = Cluster::start(2, 1, 1).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     let data = Bytes::from_static(b"open").into();
     let append =
         Append { block: block(1), epoch: Epoch(1), offset: 0, data, sync: true, past_cache: false };
     // This waits until the peers are connected.
-    cluster.pool.current_placement(None).await.unwrap();
+    cluster.pool.current_placement(volume(1)).await.unwrap();
     cluster.pool.append(vec![peer(1)], append).await.unwrap();
     let daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;
@@ -382,8 +370,8 @@ async fn open_blocks_are_not_moved() {
 #[tokio::test]
 async fn a_returning_peer_gets_missing_copies() {
     let mut cluster = Cluster::start(3, 3, 3).await;
-    create_volume(&cluster).await;
-    cluster.pool.current_placement(None).await.unwrap();
+    cluster.create_volume(1, None).await;
+    cluster.pool.current_placement(volume(1)).await.unwrap();
     cluster.nodes[2].kill().await;
     eventually("the peer is down", || !cluster.pool.peers().is_up(peer(3))).await;
     store_blocks(&cluster, 10).await;
@@ -399,7 +387,7 @@ async fn a_returning_peer_gets_missing_copies() {
 #[tokio::test]
 async fn a_peer_that_missed_a_deletion_drops_its_copy() {
     let cluster = Cluster::start(3, 3, 3).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 2).await;
     // Two peers have deleted the block and remember that. The third one missed the deletion.
     let others = vec![peer(1), peer(2)];
@@ -414,8 +402,8 @@ async fn a_peer_that_missed_a_deletion_drops_its_copy() {
 #[tokio::test]
 async fn unsettled_copies_are_settled_if_another_peer_knows_the_seal() {
     let mut cluster = Cluster::start(2, 2, 2).await;
-    create_volume(&cluster).await;
-    let placement = cluster.pool.current_placement(None).await.unwrap();
+    cluster.create_volume(1, None).await;
+    let placement = cluster.pool.current_placement(volume(1)).await.unwrap();
     let both = cluster.pool.peers_of(block(1), placement).await.unwrap();
     let append = |index, data: &'static [u8]| {
         let data = Bytes::from_static(data).into();
@@ -453,7 +441,7 @@ async fn unsettled_copies_are_settled_if_another_peer_knows_the_seal() {
 /// Makes the copy of block 1 on peer 1 unsettled, as after corruption of its seal entry, and also
 /// corrupts its content if `is_corrupt`. The copy on peer 2 is corrupt, the one on peer 3 is valid.
 async fn lose_seal(cluster: &Cluster, is_corrupt: bool) {
-    create_volume(cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(cluster, 1).await;
     cluster.nodes[0].store.unsettled.lock().extend([block(1)]);
     if is_corrupt {
@@ -504,7 +492,7 @@ async fn a_reported_copy_that_lost_its_seal_is_repaired_at_once() {
 #[tokio::test]
 async fn a_reported_corrupt_copy_is_replaced_by_a_valid_one() {
     let cluster = Cluster::start(3, 3, 3).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 2).await;
     let _daemons = start_daemons(&cluster);
     let store = &cluster.nodes[0].store;
@@ -521,7 +509,7 @@ async fn a_reported_corrupt_copy_is_replaced_by_a_valid_one() {
 #[tokio::test]
 async fn a_block_without_an_intact_copy_is_reported_until_one_returns() {
     let cluster = Cluster::start(2, 2, 2).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 1).await;
     let _daemons = start_daemons(&cluster);
     cluster.nodes.iter().for_each(|node| node.store.corrupt.lock().extend([block(1)]));
@@ -540,7 +528,7 @@ async fn a_block_without_an_intact_copy_is_reported_until_one_returns() {
 #[tokio::test]
 async fn a_corrupt_copy_does_not_permit_a_drop() {
     let cluster = Cluster::start(2, 1, 1).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 1).await;
     // The new peer reports that it has the block, but the content is corrupt.
     cluster.nodes[1].store.put(block(1), &content(1)).unwrap();
@@ -554,9 +542,9 @@ async fn a_corrupt_copy_does_not_permit_a_drop() {
 #[tokio::test]
 async fn inode_blocks_are_moved_too() {
     let cluster = Cluster::start(2, 1, 1).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     let inode = BlockRef { kind: BlockKind::INode, ..block(1) };
-    cluster.pool.current_placement(None).await.unwrap();
+    cluster.pool.current_placement(volume(1)).await.unwrap();
     cluster.pool.put(vec![peer(1)], inode, Epoch(1), content(1)).await.unwrap();
     let _daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;

@@ -24,6 +24,8 @@ pub(super) struct Contacts {
     relay_until: Option<Instant>,
     /// Comes first while no leader is known.
     preferred: Option<String>,
+    /// The member of the last watch, unless that failed.
+    pub(super) watched: Option<String>,
     channels: BTreeMap<String, Channel>,
     /// Rotates the order, so that an unresponsive member is not always tried first.
     rotation: usize,
@@ -39,6 +41,7 @@ impl Contacts {
             learned,
             leader: None,
             preferred: None,
+            watched: None,
             relay_until: None,
             channels: BTreeMap::new(),
             rotation: 0,
@@ -68,8 +71,20 @@ impl Contacts {
     }
 
     /// Lets another member come first from now on.
-    pub(super) fn rotate(&mut self) {
+    fn rotate(&mut self) {
         self.rotation = self.rotation.wrapping_add(1);
+    }
+
+    /// The members to watch. Any can serve a watch, so the leader comes last. A watch that only gets another filter
+    /// stays with its member, as the next one may hang.
+    pub(super) fn watch_order(&mut self) -> Vec<String> {
+        if self.watched.is_none() {
+            self.rotate();
+        }
+        let mut order = self.order();
+        order.reverse();
+        self.watched.iter().for_each(|address| move_to_front(&mut order, address));
+        order
     }
 
     pub(super) fn set_leader(&mut self, address: &str) {

@@ -13,14 +13,14 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_dial::Dial;
 
 use super::Client;
-use crate::fixtures;
 use crate::replica::Replica;
-use crate::rpc::{Call, Failure, Reply};
-use crate::serve::{Backend, Items};
+use crate::rpc::{Call, Failure, Items, Reply};
+use crate::serve::Backend;
 use crate::{
     Answer, Command, Error, Event, EventKind, MetadataService, Outcome, Query, Refusal, Revision,
     SessionId, TempService, WatchItem, follow,
 };
+use crate::{Filter, fixtures};
 
 struct Server {
     address: String,
@@ -69,7 +69,7 @@ impl Backend for WithoutHistory {
         future::ready(Err(Failure::Unavailable)).boxed()
     }
 
-    fn watch(&self, from: Option<Revision>, _: Vec<EventKind>) -> Items {
+    fn watch(&self, from: Option<Revision>, _: Filter) -> Items {
         let item = match from {
             Some(from) if from < self.0 => Err(Failure::Compacted(self.0)),
             _ => Ok(WatchItem::Progress(Revision(9))),
@@ -89,7 +89,7 @@ impl Backend for SecondHasEnded {
         future::ready(Ok(Reply::KeptAlive(sessions))).boxed()
     }
 
-    fn watch(&self, _: Option<Revision>, _: Vec<EventKind>) -> Items {
+    fn watch(&self, _: Option<Revision>, _: Filter) -> Items {
         stream::pending().boxed()
     }
 }
@@ -172,7 +172,7 @@ async fn a_watch_resumes_without_gaps() {
     let client = Client::new([server.address.clone()]);
     client.execute(fixtures::init()).await.unwrap();
     client.execute(open_session()).await.unwrap();
-    let mut watch = client.watch(Revision(0), vec![EventKind::Session]);
+    let mut watch = client.watch(Some(Revision(0)), vec![EventKind::Session].into());
     let next = watch.next().await.unwrap().unwrap();
     assert!(matches!(next, WatchItem::Events { revision: Revision(2), .. }), "{next:?}");
     server.service.set_reachable(false);
@@ -184,7 +184,7 @@ async fn a_watch_resumes_without_gaps() {
     assert!(matches!(ended, Error::Unavailable { .. }), "{ended}");
     server.service.set_reachable(true);
     client.execute(open_session()).await.unwrap();
-    let mut watch = client.watch(Revision(2), vec![]);
+    let mut watch = client.watch(Some(Revision(2)), vec![].into());
     let next = watch.next().await.unwrap().unwrap();
     assert!(matches!(next, WatchItem::Events { revision: Revision(3), .. }), "{next:?}");
 }
@@ -202,7 +202,7 @@ async fn compacted_is_returned_only_if_no_member_has_the_changes() {
     client.contacts(|contacts| contacts.set_leader(&whole));
     let mut answered = 0;
     for _ in 0..8 {
-        match client.watch(Revision(3), vec![]).next().await.unwrap() {
+        match client.watch(Some(Revision(3)), vec![].into()).next().await.unwrap() {
             Ok(item) => {
                 assert!(matches!(item, WatchItem::Progress(Revision(9))), "{item:?}");
                 answered += 1;
@@ -216,7 +216,7 @@ async fn compacted_is_returned_only_if_no_member_has_the_changes() {
     let client = Client::new([late, later, gone.clone()]);
     let mut compacted = 0;
     for _ in 0..6 {
-        match client.watch(Revision(3), vec![]).next().await.unwrap() {
+        match client.watch(Some(Revision(3)), vec![].into()).next().await.unwrap() {
             Err(Error::Compacted { compacted: Revision(5) }) => compacted += 1,
             Err(Error::Unavailable { tried, .. }) => assert_eq!(tried, gone),
             other => panic!("{other:?}"),
@@ -231,7 +231,7 @@ async fn a_follower_sees_the_ring_through_interruptions() {
     let client = Client::new([server.address.clone()]);
     client.execute(fixtures::init()).await.unwrap();
     client.execute(Command::RegisterPeer(fixtures::peer(1))).await.unwrap();
-    let mut steps = follow(Arc::new(client.clone()), vec![EventKind::Ring]);
+    let mut steps = follow(Arc::new(client.clone()), None, vec![EventKind::Ring].into());
     let Ok(WatchItem::Listed(Answer::Ring { ring: Some(ring), .. })) = steps.next().await.unwrap()
     else {
         panic!("the ring is listed first")

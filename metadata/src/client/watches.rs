@@ -10,30 +10,27 @@ use tonic::Status;
 use super::{Client, WATCH_TIMEOUT};
 use crate::error::call_failed;
 use crate::rpc::{WatchReply, WatchRequest, metadata_stub};
-use crate::{Error, EventKind, Revision, WatchItem};
+use crate::{Error, Filter, Revision, WatchItem};
 
-/// Watches a member until that is interrupted. The next watch starts with another member.
+/// Watches a member until that is interrupted. Then the next watch starts with another member.
 ///
 /// How far back a member's history goes depends on when it was started. So `Compacted` is returned
 /// only if no member that answers has the requested changes.
 pub(super) fn watch(
     client: Client,
     from: Option<Revision>,
-    kinds: Vec<EventKind>,
+    filter: Filter,
 ) -> impl Stream<Item = Result<WatchItem, Error>> + Send {
     stream! {
-        // Any member can serve a watch. To spread the load, the leader comes last.
-        let order = client.contacts(|contacts| {
-            contacts.rotate();
-            contacts.order()
-        });
+        let order = client.contacts(|contacts| contacts.watch_order());
         let mut all_compacted: Option<Revision> = None;
-        for address in order.into_iter().rev() {
+        for address in order {
             // There is already a result, so an unresponsive member should not delay it for long.
             let timeout = if all_compacted.is_some() { WATCH_TIMEOUT / 2 } else { WATCH_TIMEOUT };
-            let mut items = pin!(watch_at(&client, address, from, kinds.clone(), timeout));
+            let mut items = pin!(watch_at(&client, address.clone(), from, filter.clone(), timeout));
             let mut has_started = false;
             while let Some(item) = items.next().await {
+                client.contacts(|contacts| contacts.watched = item.is_ok().then(|| address.clone()));
                 match item {
                     Ok(item) => {
                         has_started = true;
@@ -64,11 +61,11 @@ fn watch_at(
     client: &Client,
     address: String,
     from: Option<Revision>,
-    kinds: Vec<EventKind>,
+    filter: Filter,
     mut timeout: Duration,
 ) -> impl Stream<Item = Result<WatchItem, Error>> + Send {
     try_stream! {
-        let mut replies = open(client, &address, from, kinds, timeout).await?;
+        let mut replies = open(client, &address, from, filter, timeout).await?;
         loop {
             let WatchReply { item, members } = match tokio::time::timeout(timeout, replies.message()).await {
                 Ok(Ok(Some(reply))) => reply,
@@ -88,13 +85,14 @@ async fn open(
     client: &Client,
     address: &str,
     from: Option<Revision>,
-    kinds: Vec<EventKind>,
+    filter: Filter,
     timeout: Duration,
 ) -> Result<tonic::Streaming<WatchReply>, Error> {
     let unknown = Error::Protocol { what: "the address of a member" };
     let channel = client.contacts(|contacts| contacts.channel(address)).map_err(|_| unknown)?;
     let mut member = metadata_stub(channel);
-    match tokio::time::timeout(timeout, member.watch(WatchRequest { from, kinds })).await {
+    let request = WatchRequest { from, kinds: filter.kinds, volumes: filter.volumes };
+    match tokio::time::timeout(timeout, member.watch(request)).await {
         Ok(Ok(replies)) => Ok(replies.into_inner()),
         Ok(Err(status)) => Err(unavailable(address.to_owned(), status)),
         Err(_) => Err(Error::Unavailable { tried: address.to_owned(), source: None }),

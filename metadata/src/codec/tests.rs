@@ -318,7 +318,7 @@ fn an_image_restores_everything_but_the_history() {
     assert_eq!(restored.state, machine.state);
     assert_eq!(restored.responses, machine.responses);
     assert_eq!(restored.tenure, machine.tenure);
-    assert_eq!(restored.compacted(), machine.state.revision());
+    assert_eq!(restored.history.compacted(), machine.state.revision());
     assert_eq!(image(&restored), bytes);
 }
 

@@ -25,11 +25,11 @@ use crate::machine::{Proposal, Tenure};
 use crate::planted::{InjectedBug, is_planted};
 use crate::replica::Replica;
 use crate::requests::RequestId;
-use crate::rpc::{Call, Failure, Freshness, Reply};
-use crate::serve::{Backend, Items};
+use crate::rpc::{Call, Failure, Freshness, Items, Reply};
+use crate::serve::Backend;
 use crate::{
-    Applied, AuditEntry, Client, Command, EventKind, FeatureLevel, NodeId, Outcome, Refusal,
-    Response, Revision, SessionId, codec,
+    Applied, AuditEntry, Client, Command, FeatureLevel, Filter, NodeId, Outcome, Refusal, Response,
+    Revision, SessionId, codec,
 };
 
 /// How long one attempt may take before the caller looks for another leader.
@@ -312,12 +312,12 @@ impl Backend for Core {
         .boxed()
     }
 
-    fn watch(&self, from: Option<Revision>, kinds: Vec<EventKind>) -> Items {
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items {
         let failed = |failure| stream::iter([Err(failure)]).boxed();
         let Some(node) = self.node() else { return failed(Failure::NotInitialised) };
         let (mut is_connected, stop) = (self.is_connected.subscribe(), self.stop.clone());
         let stopped = stop.clone();
-        let items = self.replica.watch(from, kinds, async move {
+        let items = self.replica.watch(from, filter, async move {
             // The state of this member may be out of date, so the client should watch another one.
             stop.run_until_cancelled(is_connected.wait_for(|is_connected| !is_connected)).await;
         });

@@ -243,7 +243,8 @@ async fn a_lost_leader_is_replaced() {
         daemon.member.service().execute(create(&name)).await.unwrap();
         assert!(volume_names(&*daemon.member.service()).await.contains(&name));
     }
-    let mut seen = follow(Arc::new(client.clone()), vec![EventKind::Volume, EventKind::Session]);
+    let mut seen =
+        follow(Arc::new(client.clone()), None, vec![EventKind::Volume, EventKind::Session].into());
     let kept = open_session(&client, 3000).await;
     let expiring = open_session(&client, 3000).await;
     let (prolonged, mut times_prolonged) = tokio::sync::watch::channel(0);

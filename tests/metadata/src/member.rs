@@ -111,7 +111,7 @@ async fn follow(world: Arc<World>, number: usize, service: Arc<dyn MetadataServi
     let who = name(number);
     let mut from = Revision(0);
     loop {
-        let mut items = service.watch(from, Vec::new());
+        let mut items = service.watch(Some(from), Vec::new().into());
         while let Some(item) = items.next().await {
             match item {
                 Ok(WatchItem::Events { revision, events }) => {

@@ -119,7 +119,7 @@ async fn transfer_leadership(world: Arc<World>) {
 async fn watch(world: Arc<World>, client: Client) {
     let mut seen = Revision(0);
     loop {
-        let mut items = client.watch(seen, Vec::new());
+        let mut items = client.watch(Some(seen), Vec::new().into());
         let mut is_new = true;
         while let Some(item) = items.next().await {
             match item {

@@ -12,10 +12,10 @@ use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{BlockPool, BlockRef, BlockSpec, BlockStore, Epoch, SimDisk, VolumeId};
-use torus_distributor::{Distributor, Follower, Volumes};
+use torus_distributor::Distributor;
 use torus_metadata::{
     Answer, Command, Error, GlobalMetadata, Healing, MetadataService, Outcome, Peer, ProtectedKey,
-    Query, Ring, RingKind, RingMember, RingVersion,
+    Query, Ring, RingKind, RingMember, RingVersion, Scope, View,
 };
 use torus_volume::{
     Groups, JournalDirectory, OpenError, Options, PageCache, Services, Volume, VolumeKey, open,
@@ -314,9 +314,8 @@ impl Cluster {
         let (peers, connectors) =
             SimPeers::start(&self.context, &self.network, &process, &self.nodes, None);
         let metadata = self.metadata.endpoint(&process) as Arc<dyn MetadataService>;
-        let follower = self.metadata.follow(&process, Volumes::Ignored);
-        let pool =
-            Distributor::new(BLOCK_SIZE, Arc::clone(&metadata), Arc::new(peers), follower.view());
+        let view = View::new(Arc::clone(&metadata), Scope::InUse);
+        let pool = Distributor::new(BLOCK_SIZE, Arc::new(peers), view.clone());
         let pool: Arc<dyn BlockPool> = match self.context.mutation {
             Some(mutation) => Arc::new(BuggyPool {
                 inner: Arc::new(pool),
@@ -339,13 +338,8 @@ impl Cluster {
             },
             ..Options::new("clients".to_owned(), || 1)
         };
-        let services = Services {
-            pool,
-            meta: metadata,
-            groups: self.groups.clone(),
-            volumes: Default::default(),
-        };
-        Client { process, services, options, follower, _connectors: connectors }
+        let services = Services { pool, meta: metadata, groups: self.groups.clone(), view };
+        Client { process, services, options, _connectors: connectors }
     }
 }
 
@@ -418,7 +412,6 @@ pub(crate) struct Client {
     pub(crate) process: Arc<Process>,
     services: Services,
     pub(crate) options: Options,
-    follower: Follower,
     _connectors: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -442,10 +435,7 @@ impl Client {
     }
 
     async fn wait_for_cluster(&self) -> Result<(), OpenError> {
-        let mut view = self.follower.view();
-        // Each client has its own view: the order in which one channel wakes several receivers is
-        // not deterministic.
-        let known = view.wait_for(|view| view.ring.is_some() && view.peers.is_some());
+        let known = self.services.view.wait_for(|known| known.ring.clone());
         match timeout(Duration::from_secs(20), known).await {
             Ok(_) => Ok(()),
             Err(_) => Err(OpenError::TimedOut),

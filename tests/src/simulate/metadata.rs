@@ -11,9 +11,8 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{Epoch, VolumeId};
-use torus_distributor::{Follower, Volumes};
 use torus_metadata::{
-    Answer, Applied, Command, Error, Event, EventKind, MetadataService, Outcome, Query, Refusal,
+    Answer, Applied, Command, Error, Event, Filter, MetadataService, Outcome, Query, Refusal,
     Revision, SessionId, TempService, WatchItem,
 };
 
@@ -66,7 +65,7 @@ impl Hub {
         });
         // One watch serves all processes, because the order in which a channel wakes several
         // receivers is not deterministic.
-        let mut watch = hub.service.watch(Revision(0), Vec::new());
+        let mut watch = hub.service.watch(Some(Revision(0)), Vec::new().into());
         let listening = Arc::downgrade(&hub);
         let listener = tokio::spawn(async move {
             while let Some(Ok(item)) = watch.next().await {
@@ -99,10 +98,6 @@ impl Hub {
     pub(crate) fn endpoint(self: &Arc<Self>, process: &Arc<Process>) -> Arc<Endpoint> {
         let chance = Chance::new(self.context.seed, &format!("metadata of {}", process.number));
         Arc::new(Endpoint { hub: Arc::clone(self), process: Arc::clone(process), chance })
-    }
-
-    pub(crate) fn follow(self: &Arc<Self>, process: &Arc<Process>, volumes: Volumes) -> Follower {
-        Follower::start(self.endpoint(process), volumes)
     }
 }
 
@@ -196,10 +191,33 @@ fn unavailable() -> Error {
 }
 
 impl Endpoint {
-    /// Lists all objects of `kinds` at one revision.
-    async fn list(&self, kinds: Vec<EventKind>) -> Result<(Vec<Answer>, Revision), Error> {
+    fn changes(
+        &self,
+        from: Revision,
+        filter: Filter,
+    ) -> BoxStream<'static, Result<WatchItem, Error>> {
+        let (sender, updates) = mpsc::unbounded_channel();
+        lock(&self.hub.log).watchers.push(sender);
+        let watch = Watch {
+            hub: Arc::clone(&self.hub),
+            process: Arc::clone(&self.process),
+            from,
+            filter,
+            updates,
+        };
+        stream::unfold(Some(watch), |watch| async {
+            let mut watch = watch?;
+            let item = watch.next().await;
+            let is_over = item.is_err();
+            Some((item, (!is_over).then_some(watch)))
+        })
+        .boxed()
+    }
+
+    /// Lists the objects at one revision.
+    async fn list(&self, filter: Filter) -> Result<(Vec<Answer>, Revision), Error> {
         self.send_request().await?;
-        let mut items = self.hub.service.list_and_watch(kinds);
+        let mut items = self.hub.service.watch(None, filter);
         let mut listed: Vec<Answer> = Vec::new();
         // The listed objects come first, then a progress mark.
         while let Some(WatchItem::Listed(answer)) = items.next().await.transpose()? {
@@ -282,43 +300,20 @@ impl MetadataService for Endpoint {
         .boxed()
     }
 
-    fn watch(
-        &self,
-        from: Revision,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
-        let (sender, updates) = mpsc::unbounded_channel();
-        lock(&self.hub.log).watchers.push(sender);
-        let watch = Watch {
-            hub: Arc::clone(&self.hub),
-            process: Arc::clone(&self.process),
-            from,
-            kinds,
-            updates,
-        };
-        stream::unfold(Some(watch), |watch| async {
-            let mut watch = watch?;
-            let item = watch.next().await;
-            let is_over = item.is_err();
-            Some((item, (!is_over).then_some(watch)))
-        })
-        .boxed()
-    }
-
-    fn list_and_watch(
-        &self,
-        kinds: Vec<EventKind>,
-    ) -> BoxStream<'static, Result<WatchItem, Error>> {
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> torus_metadata::Watch {
+        if let Some(from) = from {
+            return self.changes(from, filter);
+        }
         let there = Self {
             hub: Arc::clone(&self.hub),
             process: Arc::clone(&self.process),
             chance: Chance::new(self.chance.draw(), "list"),
         };
         let listed = async move {
-            match there.list(kinds.clone()).await {
+            match there.list(filter.clone()).await {
                 Ok((listed, revision)) => {
                     let listed = listed.into_iter().map(|answer| Ok(WatchItem::Listed(answer)));
-                    stream::iter(listed).chain(there.watch(revision, kinds)).boxed()
+                    stream::iter(listed).chain(there.changes(revision, filter)).boxed()
                 }
                 Err(error) => stream::iter([Err(error)]).boxed(),
             }
@@ -341,7 +336,7 @@ struct Watch {
     hub: Arc<Hub>,
     process: Arc<Process>,
     from: Revision,
-    kinds: Vec<EventKind>,
+    filter: Filter,
     updates: mpsc::UnboundedReceiver<()>,
 }
 
@@ -361,7 +356,7 @@ impl Watch {
                 continue;
             };
             self.from = revision;
-            events.retain(|event| self.kinds.is_empty() || self.kinds.contains(&event.kind()));
+            events.retain(|event| self.filter.matches(event));
             if events.is_empty() {
                 continue;
             }

@@ -343,17 +343,17 @@ impl BlockPool for BuggyPool {
         self.inner.ring()
     }
 
-    fn replication(&self) -> u32 {
-        self.inner.replication()
+    fn replication(&self, volume: VolumeId) -> u32 {
+        self.inner.replication(volume)
     }
 
     fn current_placement(
         &self,
-        copies: Option<u32>,
+        volume: VolumeId,
     ) -> BoxFuture<'static, Result<Placement, PoolError>> {
         // The first new window is placed after the log was recovered.
         self.has_recovered.store(true, Ordering::Relaxed);
-        self.inner.current_placement(copies)
+        self.inner.current_placement(volume)
     }
 
     fn peers_of(
@@ -457,8 +457,8 @@ impl BlockPool for BuggyPool {
         self.inner.list(peer, volume, after)
     }
 
-    fn space(&self, copies: Option<u32>) -> Space {
-        self.inner.space(copies)
+    fn space(&self, volume: VolumeId) -> Space {
+        self.inner.space(volume)
     }
 
     fn report_corrupt(&self, peer: PeerId, block: BlockRef) {

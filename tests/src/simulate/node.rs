@@ -18,10 +18,10 @@ use torus_blockstore::{
     BlockStore, Disk, Error, FenceTable, Mfile, MfileOptions, PeerId, PeerIdentity, SimDisk,
 };
 use torus_distributor::{
-    Attempt, Due, Follower, Keeper, PeerSession, Peers, Rebalancer, Refusal, Request, Response,
-    Stall, StoreWork, Usage, Volumes,
+    Attempt, Due, Keeper, PeerSession, Peers, Rebalancer, Refusal, Request, Response, Stall,
+    StoreWork, Usage,
 };
-use torus_metadata::MetadataService;
+use torus_metadata::{MetadataService, Scope, View};
 
 use super::chance::Chance;
 use super::connection::{Answer, Connection};
@@ -83,7 +83,6 @@ pub(crate) struct Incarnation {
 
 /// Tasks that run beside the server and end with it.
 struct BackgroundTasks {
-    _follower: Follower,
     _rebalancer: Rebalancer,
     _session: PeerSession,
     _tasks: Vec<AbortOnDropHandle<()>>,
@@ -277,7 +276,7 @@ impl Node {
         let (peers, mut tasks) =
             SimPeers::start(&self.context, &self.network, &process, nodes, Some(local));
         let metadata = self.metadata.endpoint(&process) as Arc<dyn MetadataService>;
-        let follower = self.metadata.follow(&process, Volumes::Followed);
+        let view = View::new(self.metadata.endpoint(&process), Scope::All);
         let session = PeerSession::start_over(
             self.peer,
             Arc::clone(&keeper),
@@ -292,19 +291,15 @@ impl Node {
             keeper,
             Arc::new(peers) as Arc<dyn Peers>,
             metadata,
-            follower.view(),
+            view,
             StoreWork::InPlace,
             number,
         );
         tasks.push(AbortOnDropHandle::new(tokio::spawn(
             Arc::clone(self).sync_loop(Arc::clone(&incarnation), queue),
         )));
-        *lock(&incarnation.background) = Some(BackgroundTasks {
-            _follower: follower,
-            _rebalancer: rebalancer,
-            _session: session,
-            _tasks: tasks,
-        });
+        *lock(&incarnation.background) =
+            Some(BackgroundTasks { _rebalancer: rebalancer, _session: session, _tasks: tasks });
         self.context.trace.note("node starts", &[self.index.into(), number]);
         true
     }

@@ -165,7 +165,7 @@ impl Worker {
 
     /// Makes the next reads go to another member; otherwise they stay with one that answers.
     async fn switch_member(&mut self) {
-        let mut watch = self.reader.watch(Revision(u64::MAX), Vec::new());
+        let mut watch = self.reader.watch(Some(Revision(u64::MAX)), Vec::new().into());
         // The result does not matter; the request alone switches the member.
         drop(tokio::time::timeout(Duration::from_millis(100), watch.next()).await);
     }

@@ -111,7 +111,7 @@ pub(super) async fn watch(
     let mut from = Revision(from);
     loop {
         seen.step(watcher, Step::From(from.0));
-        let mut items = client.watch(from, Vec::new());
+        let mut items = client.watch(Some(from), Vec::new().into());
         let compacted = loop {
             let Some(item) = stop.run_until_cancelled(items.next()).await else { return };
             match item {

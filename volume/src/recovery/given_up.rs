@@ -40,7 +40,7 @@ impl Recovery<'_> {
     /// there is no answer, no peer counts as given up.
     pub(super) async fn registered(&self) -> Registered {
         let members = async |version| {
-            let ring = self.cluster.meta.ring(version).await.ok()??;
+            let ring = self.cluster.view.service().ring(version).await.ok()??;
             Some(ring.members.iter().map(|member| member.peer).collect::<BTreeSet<PeerId>>())
         };
         let windows = &self.volume.windows;
@@ -51,7 +51,7 @@ impl Recovery<'_> {
             named.append(&mut members);
         }
         // After the rings: whoever is in one of them was registered before.
-        let Ok(peers) = self.cluster.meta.peers().await else {
+        let Ok(peers) = self.cluster.view.service().peers().await else {
             return Registered::default();
         };
         // Nobody in the present ring can be given up.

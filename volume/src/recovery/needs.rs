@@ -20,10 +20,14 @@ pub struct LogNeeds {
 /// What a recovery of `volume` would need now, whether or not it is open.
 ///
 /// # Errors
-/// A ring that places a part of the log is not known.
+/// The volume, or a ring that places a part of its log, is not known.
 pub async fn log_needs(services: &Services, volume: &Volume) -> Result<LogNeeds, PoolError> {
     let mut needs = LogNeeds::default();
-    let Some(head) = &volume.head else { return Ok(needs) };
+    let Some(head) = volume.head.as_ref().filter(|_| !volume.windows.is_empty()) else {
+        return Ok(needs);
+    };
+    let unknown = |_| PoolError::UnknownVolume { volume: volume.id };
+    let _followed = services.view.follow(volume.id).await.map_err(unknown)?;
     let position = head.position;
     for log_block in log_blocks(&volume.windows, position.inode, position.block) {
         let (block, placement) = log_block.placed(volume);

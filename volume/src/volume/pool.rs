@@ -14,6 +14,7 @@ use torus_blockstore::{
     Append, BlockKind, BlockPool, BlockRef, BlockState, ByteRange, Epoch, PeerId, Placement,
     PoolError, ReplicationError, Seal, Space, VolumeId,
 };
+use torus_metadata::View;
 
 #[derive(Debug)]
 struct BlockCopy {
@@ -30,8 +31,10 @@ struct Peer {
 }
 
 /// The pool. Clones share its peers.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct MemoryPool {
+    /// That of the client.
+    pub(super) view: Option<View>,
     peers: Arc<Mutex<BTreeMap<PeerId, Peer>>>,
     replication: usize,
     block_size: u32,
@@ -52,7 +55,7 @@ impl MemoryPool {
         let peers = (1..=peers).map(|number| (peer(number), Peer::default())).collect();
         let (peers, is_full, read) = (Arc::new(Mutex::new(peers)), Arc::default(), Arc::default());
         let (capacity, put_delay_ms) = (Arc::new(AtomicU64::new(1 << 32)), Arc::default());
-        Self { peers, replication, block_size, is_full, capacity, read, put_delay_ms }
+        Self { view: None, peers, replication, block_size, is_full, capacity, read, put_delay_ms }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PeerId, Peer>> {
@@ -220,17 +223,15 @@ impl BlockPool for MemoryPool {
         1
     }
 
-    fn replication(&self) -> u32 {
-        self.replication as u32
+    fn replication(&self, volume: VolumeId) -> u32 {
+        let own = self.view.as_ref().unwrap().read().volume(volume, |it| it.block_spec.copies());
+        own.expect("the volume is followed").unwrap_or(self.replication as u32)
     }
 
-    fn current_placement(
-        &self,
-        copies: Option<u32>,
-    ) -> BoxFuture<'static, Result<Placement, PoolError>> {
+    fn current_placement(&self, _: VolumeId) -> BoxFuture<'static, Result<Placement, PoolError>> {
         let peers = self.lock();
         let excluded = peers.iter().filter(|(_, peer)| peer.down).map(|(id, _)| *id).collect();
-        answer(Ok(Placement { ring: 1, excluded, copies }))
+        answer(Ok(Placement { ring: 1, excluded }))
     }
 
     fn peers_of(
@@ -243,7 +244,7 @@ impl BlockPool for MemoryPool {
         let chosen = (0..peers.len())
             .map(|step| peers[(start + step) % peers.len()])
             .filter(|id| !placement.excluded.contains(id))
-            .take(placement.copies.map_or(self.replication, |copies| copies as usize))
+            .take(self.replication(block.volume) as usize)
             .collect();
         async move { Ok(chosen) }.boxed()
     }
@@ -447,7 +448,7 @@ impl BlockPool for MemoryPool {
         answer(Ok(behind.take(7).map(|(block, copy)| (*block, copy.state)).collect()))
     }
 
-    fn space(&self, _copies: Option<u32>) -> Space {
+    fn space(&self, _: VolumeId) -> Space {
         let reserve = self.capacity.load(Ordering::Relaxed) / 4;
         let free = self.free_blocks().saturating_sub(reserve) * u64::from(self.block_size);
         let is_full = self.is_full.load(Ordering::Relaxed);

@@ -14,15 +14,13 @@ use tokio::runtime::Runtime;
 use torus_blockstore::{BlockKind, BlockRef, BlockSpec};
 use torus_metadata::{
     Answer, Applied, Command, Error as MetadataError, GlobalMetadata, MetadataService,
-    ProtectedKey, Query, Revision, Ring, RingKind, RingMember, RingVersion, TempService,
+    ProtectedKey, Query, Ring, RingKind, RingMember, RingVersion, Scope, TempService, View,
     Volume as Metadata,
 };
 
 use super::pool::{MemoryPool, peer};
 use super::*;
-use crate::{
-    Groups, KeyCost, OpenError, OpenVolumes, Options, PageCache, Services, VolumeKey, new_key, open,
-};
+use crate::{Groups, KeyCost, OpenError, Options, PageCache, Services, VolumeKey, new_key, open};
 
 mod continuing;
 mod groups;
@@ -120,12 +118,10 @@ impl World {
 
     fn services(&self) -> Services {
         let meta = Arc::clone(&self.meta) as Arc<dyn MetadataService>;
-        Services {
-            pool: Arc::new(self.pool.clone()),
-            meta,
-            groups: Groups::default(),
-            volumes: OpenVolumes::default(),
-        }
+        let view = View::new(Arc::clone(&meta), Scope::InUse);
+        let mut pool = self.pool.clone();
+        pool.view = Some(view.clone());
+        Services { pool: Arc::new(pool), meta, groups: Groups::default(), view }
     }
 
     fn options() -> Options {
@@ -427,30 +423,6 @@ fn a_read_shows_holes() {
         let found = volume.read_sparse(100, 12_000).await.unwrap();
         let data = Content::Data(Bytes::from(vec![7; 4096]));
         assert_eq!(found, [Content::Hole(3996), data, Content::Hole(3908)]);
-    });
-}
-
-/// The shared watch may be behind or ahead of what an opener reads.
-#[test]
-fn open_volumes_see_only_their_newest_metadata() {
-    let mut world = World::new(1, 1);
-    let create =
-        |name: &str| Command::CreateVolume { name: name.into(), size: 4096, spec: None, key: None };
-    world.execute(create("w"));
-    let (volume, other) = (world.metadata("v"), world.metadata("w"));
-    let meta = world.services().meta;
-    world.client().block_on(async {
-        let volumes = OpenVolumes::default();
-        let [mut changes, others] = [&volume, &other].map(|it| volumes.follow(&meta, it.id));
-        let grown = Metadata { size: 1 << 20, ..volume.clone() };
-        volumes.update((Revision(1000), grown.clone()));
-        volumes.update((Revision(999), volume.clone()));
-        changes.changed().await.unwrap();
-        assert_eq!(*changes.borrow_and_update(), Some((Revision(1000), grown.clone())));
-        assert!(others.borrow().as_ref().is_none_or(|(_, seen)| seen.id == other.id));
-        let mut second = volumes.follow(&meta, volume.id);
-        second.changed().await.unwrap();
-        assert_eq!(*second.borrow(), Some((Revision(1000), grown)));
     });
 }
 

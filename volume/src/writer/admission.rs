@@ -166,9 +166,8 @@ impl Writer {
     /// The free space of the cluster, as of the last few milliseconds.
     pub(super) fn space(&mut self) -> Space {
         let (now, space) = (Instant::now(), &mut self.admission.space);
-        if space.is_outdated(now) && space.report(self.cluster.pool.space(self.cluster.copies), now)
-        {
-            let volume = self.cluster.identity.volume;
+        let volume = self.cluster.identity.volume;
+        if space.is_outdated(now) && space.report(self.cluster.pool.space(volume), now) {
             tracing::debug!(%volume, free = space.newest.free, "free space on the peers changed");
             self.collector.map_changed();
         }

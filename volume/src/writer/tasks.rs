@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use torus_metadata::{Command, Task, WriterRequest, WriterRequestId};
+use torus_metadata::{Command, Revision, Task, Volume, WriterRequest, WriterRequestId};
 
 use super::Writer;
 use super::group::Group;
 use super::resize::Resizing;
 use crate::Error;
-use crate::follow::VolumeUpdate;
 use crate::request::{NewSnapshot, Request, Requester};
 
 /// What other clients can request, with the requests that are not finished yet.
@@ -38,11 +37,11 @@ impl Tasks {
 
 impl Writer {
     /// The metadata of this volume changed, by this writer or by other clients.
-    pub(super) fn metadata_changed(&mut self, (revision, volume): VolumeUpdate) {
+    pub(super) fn metadata_changed(&mut self, revision: Revision, volume: Volume) {
         let newest = volume.epoch;
-        if newest != self.cluster.identity.epoch {
+        if newest != self.cluster.identity.epoch || matches!(self.stopped, Some(Error::ReadOnly)) {
             // Either this is from before the writer had the volume, or another one has it now. The requests are
-            // for that one.
+            // for that one. A snapshot never changes.
             if newest > self.cluster.identity.epoch && self.stopped.is_none() {
                 self.fail(Error::TakenOver { newest });
             }

@@ -310,7 +310,7 @@ impl Cluster {
             Err(Error::Refused(Refusal::NoSuchRing(_))) => Ok(false),
             // An earlier attempt may have succeeded although its answer was lost.
             Err(Error::Refused(Refusal::WindowOrder))
-                if self.state().await?.1.windows.last() == Some(&window) =>
+                if self.follow().await?.newest.borrow().1.windows.last() == Some(&window) =>
             {
                 Ok(true)
             }

@@ -2,10 +2,8 @@
 
 mod view;
 
-use std::collections::BTreeSet;
-
 use futures::StreamExt;
-use torus_metadata::{Error, EventKind, Revision, follow_from};
+use torus_metadata::{Error, EventKind, Revision, follow};
 
 use crate::ctl::arguments::WatchArguments;
 use crate::ctl::cluster::Cluster;
@@ -21,10 +19,9 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let stop = interrupt::token()?;
     cluster.reach().await?;
-    let wanted: BTreeSet<EventKind> =
-        arguments.kinds.iter().map(|kind| view::events(*kind)).collect();
+    let wanted: Vec<EventKind> = arguments.kinds.iter().map(|kind| view::events(*kind)).collect();
     let from = arguments.from.map(Revision);
-    let mut updates = follow_from(cluster.meta(), wanted.into_iter().collect(), from);
+    let mut updates = follow(cluster.meta(), from, wanted.into());
     let mut view = View::new(&arguments.kinds);
     while let Some(Some(update)) = stop.run_until_cancelled(updates.next()).await {
         if let Err(error) = &update

@@ -40,7 +40,7 @@ pub(crate) fn exposed(store: &Store) -> Vec<&Volume> {
 /// Whether the end of the log has fewer copies than it could have without the peers `unusable`.
 fn is_exposed(metadata: &Metadata, volume: &Volume, unusable: &BTreeSet<PeerId>) -> bool {
     let Some(head) = &volume.head else { return false };
-    let wanted = volume.block_spec.copies().unwrap_or(metadata.ring.replication) as usize;
+    let wanted = volume.copies(&metadata.ring) as usize;
     let copies = |ring: &Ring, without: &BTreeSet<PeerId>| {
         let members = ring.members.iter().filter(|it| !it.is_away && !without.contains(&it.peer));
         members.count().min(wanted)

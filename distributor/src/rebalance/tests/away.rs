@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn a_peer_that_is_away_keeps_its_copies_for_its_return() {
     let cluster = Cluster::start(3, 3, 2).await;
-    create_volume(&cluster).await;
+    cluster.create_volume(1, None).await;
     store_blocks(&cluster, 20).await;
     let before = holders(&cluster, 20);
     let daemons = start_daemons(&cluster);

@@ -36,7 +36,7 @@ async fn a_backup_of_any_member_starts_a_new_group_of_the_cluster() {
     assert_eq!(volume_names(&client).await, ["v".to_owned()].into());
     let refused = client.keep_alive(session).await.unwrap_err();
     assert!(matches!(refused, Error::Refused(Refusal::NoSuchSession)), "{refused}");
-    let old = client.watch(from, Vec::new()).next().await;
+    let old = client.watch(Some(from), Vec::new().into()).next().await;
     assert!(matches!(old, Some(Err(Error::Compacted { .. }))), "{old:?}");
     // The former group is not affected.
     first.client().execute(create("w")).await.unwrap();

@@ -113,7 +113,7 @@ async fn clients_that_cannot_reach_the_leader_are_served_through_the_others() {
     client.execute(create("v")).await.unwrap();
     assert!(begin.elapsed() < waited / 2, "{:?} after {waited:?}", begin.elapsed());
     // A watch may begin with the leader, and then goes on with another member.
-    let seen = follow(Arc::new(client), vec![EventKind::Session]);
+    let seen = follow(Arc::new(client), None, vec![EventKind::Session].into());
     let mut listed = Box::pin(seen.filter_map(|item| async { item.ok() }));
     let listed = tokio::time::timeout(TIMEOUT, listed.next()).await.expect("a list").unwrap();
     assert!(format!("{listed:?}").contains(&format!("{session:?}")), "{listed:?}");

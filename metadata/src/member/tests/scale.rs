@@ -11,7 +11,7 @@ const VOLUMES: usize = 10_000;
 const PEERS: u128 = 1000;
 
 async fn list(client: &Client) -> (usize, usize) {
-    let mut items = client.list_and_watch(vec![]);
+    let mut items = client.watch(None, vec![].into());
     let (mut volumes, mut peers) = (0, 0);
     loop {
         match items.next().await.unwrap().unwrap() {

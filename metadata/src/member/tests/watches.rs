@@ -58,7 +58,8 @@ impl Watcher {
         let (publish, record) = watch::channel(Record { last: from, ..Record::default() });
         let task = tokio::spawn(async move {
             loop {
-                let mut items = client.watch(Revision(publish.borrow().last), kinds.clone());
+                let mut items =
+                    client.watch(Some(Revision(publish.borrow().last)), kinds.clone().into());
                 while let Some(Ok(item)) = items.next().await {
                     publish.send_modify(|record| record.take(item));
                     if let Some(pace) = &mut pace {
@@ -126,7 +127,7 @@ async fn end_a_session_with_locks(client: &Client) -> u64 {
 async fn history_of(address: &str, from: u64, up_to: u64) -> Option<BTreeMap<u64, Vec<Event>>> {
     let client = Client::new([address.to_owned()]);
     let mut record = Record { last: from, ..Record::default() };
-    let mut items = client.watch(Revision(from), vec![]);
+    let mut items = client.watch(Some(Revision(from)), vec![].into());
     while record.last < up_to {
         match tokio::time::timeout(TIMEOUT, items.next()).await.unwrap().unwrap() {
             Ok(item) => record.take(item),
@@ -241,7 +242,7 @@ async fn there_is_no_gap_between_a_list_and_later_events() {
         let reached = *paced.borrow() + 20;
         paced.wait_for(|now| *now >= reached).await.unwrap();
         let kinds = vec![EventKind::Volume, EventKind::Member];
-        let mut items = lister.list_and_watch(kinds.clone());
+        let mut items = lister.watch(None, kinds.clone().into());
         let Some(Ok(WatchItem::Listed(Answer::Volumes { volumes, revision, .. }))) =
             items.next().await
         else {
@@ -269,7 +270,7 @@ async fn there_is_no_gap_between_a_list_and_later_events() {
             }
         }
         // The list and the later events together equal a new list.
-        let mut again = lister.list_and_watch(kinds);
+        let mut again = lister.watch(None, kinds.into());
         let Some(Ok(WatchItem::Listed(Answer::Volumes { volumes, revision, .. }))) =
             again.next().await
         else {

@@ -144,7 +144,7 @@ pub(crate) async fn resync(system: &System) -> Result<String, Failure> {
         from = from.or(Some(revision));
     }
     let from = from.unwrap_or(Revision(0));
-    let mut watch = client.watch(from, Vec::new());
+    let mut watch = client.watch(Some(from), Vec::new().into());
     // The first progress mark shows that no event before it is missing.
     while let WatchItem::Events { .. } = watch.next().await.ok_or("the watch ended")?? {}
     let ms = start.elapsed().as_secs_f64() * 1000.0;

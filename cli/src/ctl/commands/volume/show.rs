@@ -16,7 +16,7 @@ use space::Space;
 
 /// The number of copies of each block.
 fn replication(volume: &Volume, metadata: &Metadata) -> u32 {
-    volume.block_spec.copies().unwrap_or(metadata.ring.replication)
+    volume.copies(&metadata.ring)
 }
 
 /// Bytes of data that the volume stores: as of the last checkpoint, plus the log since then. The metadata

@@ -1,0 +1,77 @@
+//! The open windows of volumes, which determine the copies that must not be dropped.
+//!
+//! Recovery searches a block of an open window only on the peers of that window. If they do not
+//! have it, the log ends there. So these copies must stay until a checkpoint includes the block.
+
+use torus_blockstore::{BlockKind, BlockRef};
+use torus_metadata::{RingVersion, Volume, VolumeList, Window};
+
+/// Whether an open window uses another placement than the ring of this version.
+pub(super) fn has_other_placements(list: &VolumeList, ring: RingVersion) -> bool {
+    let mut windows = list.volumes.values().flat_map(|volume| &volume.windows);
+    windows.any(|window| window.ring != ring || !window.excluded.is_empty())
+}
+
+/// The open windows that contain a block of `volume`. None if a checkpoint already includes it.
+pub(super) fn windows_of(volume: &Volume, block: BlockRef) -> impl Iterator<Item = &Window> {
+    let is_past = volume.head.as_ref().is_some_and(|head| {
+        let position = &head.position;
+        // The head of a new clone refers to the log of another volume.
+        head.volume == block.volume && position.inode == block.inode && block.index < position.block
+    });
+    volume.windows.iter().filter(move |window| {
+        let end = window.first.0.saturating_add(window.count);
+        !is_past
+            && block.kind == BlockKind::Data
+            && window.inode == block.inode
+            && (window.first.0..end).contains(&block.index.0)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{block, volume};
+    use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex};
+    use torus_metadata::{Head, LogPosition};
+
+    /// Volume 1 with a window of blocks 0 to 7, and a head at block 4 of the log of volume `owner`.
+    fn example(owner: u64) -> Volume {
+        let inode = block(1).inode;
+        let position = LogPosition { inode, block: BlockIndex(4), offset: 0 };
+        let head = Head {
+            volume: volume(owner),
+            inode,
+            blocks: 1,
+            epoch: Epoch(1),
+            position,
+            used_bytes: 0,
+        };
+        let window = Window {
+            epoch: Epoch(1),
+            inode,
+            ring: RingVersion(2),
+            excluded: Default::default(),
+            first: BlockIndex(0),
+            count: 8,
+            after: None,
+        };
+        Volume {
+            inode_index: INodeIndex(2),
+            head: Some(head),
+            windows: vec![window],
+            epoch: Epoch(1),
+            is_clean: false,
+            ..Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default())
+        }
+    }
+
+    #[test]
+    fn a_head_in_another_volumes_log_does_not_end_a_window() {
+        let counts =
+            |owner| [3, 4, 8].map(|index| windows_of(&example(owner), block(index)).count());
+        assert_eq!(counts(1), [0, 1, 0]);
+        // A clone without a checkpoint of its own: the position is in the log of its parent.
+        assert_eq!(counts(2), [1, 1, 0]);
+    }
+}

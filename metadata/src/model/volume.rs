@@ -1,0 +1,272 @@
+//! A volume and its parts, as the metadata service stores them.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, INodeRef, PeerId, VolumeId};
+
+use super::{Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId};
+
+/// A block volume.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Volume {
+    #[n(0)]
+    pub id: VolumeId,
+    #[n(1)]
+    pub name: String,
+    /// Bytes that a client sees.
+    #[n(2)]
+    pub size: u64,
+    #[n(3)]
+    pub block_spec: BlockSpec,
+    /// The last INode index that was reserved.
+    #[n(4)]
+    pub inode_index: INodeIndex,
+    /// The newest checkpoint; `None` before the first.
+    #[n(5)]
+    pub head: Option<Head>,
+    /// The parts of the log that the head does not cover, oldest first.
+    #[n(6)]
+    pub windows: Vec<Window>,
+    /// The newest epoch.
+    #[n(7)]
+    pub epoch: Epoch,
+    #[n(8)]
+    pub lock: Option<Lock>,
+    /// The last snapshot ID that was assigned.
+    #[n(9)]
+    pub last_snapshot_id: SnapshotId,
+    /// Oldest first; names are unique within the volume.
+    #[n(10)]
+    pub snapshots: Vec<Snapshot>,
+    /// The snapshot that a clone was made from. Set as long as the clone's head or one of its
+    /// snapshots may refer to blocks of the parent.
+    #[n(11)]
+    pub parent: Option<Parent>,
+    /// Open requests to its writer, oldest first.
+    #[n(13)]
+    pub requests: Vec<WriterRequest>,
+    /// Results of the last requests, oldest first.
+    #[n(14)]
+    pub answers: Vec<WriterAnswer>,
+    /// Whether the peers store no unneeded blocks of the volume. The writer sets it when it closes
+    /// the volume. A new window clears it, and so does a checkpoint that is no longer needed after a
+    /// restore or the deletion of its snapshot.
+    #[n(15)]
+    pub is_clean: bool,
+    /// The last writer, if it can continue after a restart.
+    #[n(16)]
+    pub writer: Option<WriterId>,
+    /// The key of an encrypted volume. Clones have the key of their parent.
+    #[n(17)]
+    pub key: Option<ProtectedKey>,
+}
+
+impl Volume {
+    /// A volume without data.
+    pub fn new(id: VolumeId, name: String, size: u64, block_spec: BlockSpec) -> Self {
+        Self {
+            id,
+            name,
+            size,
+            block_spec,
+            inode_index: INodeIndex(0),
+            head: None,
+            windows: Vec::new(),
+            epoch: Epoch(0),
+            lock: None,
+            last_snapshot_id: SnapshotId(0),
+            snapshots: Vec::new(),
+            parent: None,
+            requests: Vec::new(),
+            answers: Vec::new(),
+            is_clean: true,
+            writer: None,
+            key: None,
+        }
+    }
+
+    /// How many copies its blocks should have: its own number, or that of the ring.
+    pub fn copies(&self, ring: &Ring) -> u32 {
+        self.block_spec.copies().unwrap_or(ring.replication)
+    }
+}
+
+/// The key of an encrypted volume, which is encrypted itself. Only its users know the secret that
+/// decrypts it: Argon2id (RFC 9106) makes a key for AES-256-GCM-SIV (RFC 8452) of the secret and a salt.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ProtectedKey {
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub salt: [u8; 16],
+    /// What Argon2id costs: memory in KiB, and passes over it.
+    #[n(1)]
+    pub memory_kib: u32,
+    #[n(2)]
+    pub passes: u32,
+    /// The encrypted key of 32 bytes and the tag of 16.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub encrypted: [u8; 48],
+}
+
+/// A volume as it was at one moment.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Snapshot {
+    #[n(0)]
+    pub id: SnapshotId,
+    #[n(1)]
+    pub name: String,
+    /// Size of the volume at that time, in bytes.
+    #[n(2)]
+    pub size: u64,
+    #[n(3)]
+    pub head: Head,
+    /// When it was requested, in milliseconds since 1970, by the clock of the requester. Only
+    /// informative.
+    #[n(4)]
+    pub created_ms: u64,
+    /// Whether it may refer to blocks of the parent.
+    #[n(5)]
+    pub needs_parent: bool,
+    /// Sessions that are reading it.
+    #[n(6)]
+    pub readers: BTreeSet<SessionId>,
+}
+
+/// The snapshot that a clone was made from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Parent {
+    #[n(0)]
+    pub volume: VolumeId,
+    #[n(1)]
+    pub snapshot: SnapshotId,
+    /// Whether the clone's head may still refer to blocks of the parent. For the clone's snapshots
+    /// see [`Snapshot::needs_parent`].
+    #[n(2)]
+    pub needed_by_head: bool,
+}
+
+/// A request to a volume's writer from another process.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WriterRequest {
+    /// A request to several volumes has the same ID in each of them.
+    #[n(0)]
+    pub id: WriterRequestId,
+    #[n(1)]
+    pub task: Task,
+    /// All volumes of the request: their snapshots are consistent with each other.
+    #[n(2)]
+    pub group: Vec<VolumeId>,
+}
+
+/// What a writer can be requested to do.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Task {
+    /// Take a snapshot.
+    #[n(0)]
+    Snapshot {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        created_ms: u64,
+    },
+    /// Change the size. Data beyond the new size is deleted only with `discard`.
+    #[n(1)]
+    Resize {
+        #[n(0)]
+        size: u64,
+        #[n(1)]
+        discard: bool,
+    },
+    /// Copy the data that the head still has in blocks of the parent.
+    #[n(2)]
+    Flatten,
+}
+
+/// The result of an [`WriterRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WriterAnswer {
+    #[n(0)]
+    pub id: WriterRequestId,
+    /// Why it failed; `None` if it was done.
+    #[n(1)]
+    pub error: Option<String>,
+}
+
+/// A committed checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Head {
+    /// The volume that the INode belongs to. In a clone without a checkpoint of its own it is
+    /// another volume.
+    #[n(0)]
+    pub volume: VolumeId,
+    /// The INode index of its blocks.
+    #[n(1)]
+    pub inode: INodeIndex,
+    /// How many INode blocks it added; the last one contains its root.
+    #[n(2)]
+    pub blocks: u64,
+    /// The epoch that wrote it.
+    #[n(3)]
+    pub epoch: Epoch,
+    /// Where the log continues after it.
+    #[n(4)]
+    pub position: LogPosition,
+    /// Bytes of data that `volume` has in blocks of its own; shown in lists of volumes.
+    #[n(5)]
+    pub used_bytes: u64,
+}
+
+impl Head {
+    /// Its INode.
+    pub fn inode_ref(&self) -> INodeRef {
+        INodeRef { volume: self.volume, inode: self.inode }
+    }
+}
+
+/// A point between two records of a volume's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct LogPosition {
+    /// The generation (INode index of the data blocks).
+    #[n(0)]
+    pub inode: INodeIndex,
+    #[n(1)]
+    pub block: BlockIndex,
+    /// Offset in the block, in bytes.
+    #[n(2)]
+    pub offset: u32,
+}
+
+/// Permission to write data blocks `first..first + count` of one generation. They can only be on
+/// the peers that it determines.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Window {
+    #[n(0)]
+    pub epoch: Epoch,
+    /// The generation: INode index of the blocks.
+    #[n(1)]
+    pub inode: INodeIndex,
+    #[n(2)]
+    pub ring: RingVersion,
+    #[n(3)]
+    pub excluded: BTreeSet<PeerId>,
+    #[n(4)]
+    pub first: BlockIndex,
+    #[n(5)]
+    pub count: u64,
+    /// If the log before this window was cut off, the block and the length at which it was sealed.
+    /// Later blocks of older windows contain nothing.
+    #[n(6)]
+    pub after: Option<LogPosition>,
+}
+
+/// The right to write a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Lock {
+    #[n(0)]
+    pub session: SessionId,
+    #[n(1)]
+    pub epoch: Epoch,
+    /// Host and process of the holder; only informative.
+    #[n(2)]
+    pub owner: String,
+}
