@@ -108,7 +108,7 @@ pub fn log(criterion: &mut Criterion) {
             for _ in 0..WRITES {
                 overlay.write(page(), data.clone());
             }
-            let mut ops = log.append(&mut overlay, &mut map, &PageCache::default(), u64::MAX);
+            let mut ops = log.append(&mut overlay, &mut map, u64::MAX, |_, _| ());
             log.request_sync(&mut ops);
             for op in ops {
                 match op {

@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
 use memmap2::{Advice, MmapMut, MmapOptions, UncheckedAdvice};
-use torus_blockstore::VolumeId;
+use torus_blockstore::{BlockRef, VolumeId};
 
+use crate::extent::StoredRun;
 use crate::planted::{InjectedBug, is_planted};
-use crate::read::Stored;
 use crate::record::PAGE;
 
 const PAGE_BYTES: usize = PAGE as usize;
@@ -48,7 +48,8 @@ struct Ring {
 #[derive(Clone, Copy)]
 struct Entry {
     page: u64,
-    place: Stored,
+    /// Block and offset.
+    place: (BlockRef, u32),
     crc: u32,
 }
 
@@ -57,7 +58,7 @@ type Key = (VolumeId, u64);
 
 impl Entry {
     fn key(&self) -> Key {
-        (self.place.block.volume, self.page)
+        (self.place.0.volume, self.page)
     }
 }
 
@@ -94,22 +95,23 @@ impl PageCache {
         self.0.as_ref().is_some_and(|ring| Arc::strong_count(ring) > 1)
     }
 
-    /// Keeps the pages from `page` on, which are stored from `place` on, unless there are many: to copy them makes large
+    /// Keeps the content of these pages, unless there are many: to copy them makes large
     /// writes 15 % slower, and those are seldom read again soon.
-    pub(crate) fn put(&self, page: u64, place: Stored, content: &[u8]) {
+    pub(crate) fn put(&self, run: StoredRun, content: &[u8]) {
         let Some(ring) = self.0.as_ref().filter(|_| content.len() < LARGE) else { return };
         let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
-        for ((page, place), content) in places(page, place).zip(content.chunks_exact(PAGE_BYTES)) {
+        for (run, content) in run.pages().zip(content.chunks_exact(PAGE_BYTES)) {
+            let (page, place) = (run.page, (run.block, run.offset));
             ring.put(Entry { page, place, crc: crc32fast::hash(content) }, content);
         }
     }
 
-    /// `count` pages from `page` on, if it has all of them as they are stored from `place` on.
-    pub(crate) fn get(&self, page: u64, place: Stored, count: u32) -> Option<Bytes> {
+    /// The content of these pages, if it has all of them.
+    pub(crate) fn get(&self, run: StoredRun) -> Option<Bytes> {
         let ring = self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut pages = BytesMut::with_capacity((count * PAGE) as usize);
-        for (page, place) in places(page, place).take(count as usize) {
-            let at = ring.find(page, place)?;
+        let mut pages = BytesMut::with_capacity((run.count * PAGE) as usize);
+        for page in run.pages() {
+            let at = ring.find(page)?;
             let start = pages.len();
             pages.extend_from_slice(&ring.memory[at * PAGE_BYTES..][..PAGE_BYTES]);
             // Of the copy: the kernel may take the page back at any time.
@@ -122,12 +124,12 @@ impl PageCache {
     }
 
     /// A page is stored at another place now, with the same content.
-    pub(crate) fn moved(&self, page: u64, from: Stored, to: Stored) {
+    pub(crate) fn moved(&self, from: StoredRun, to: StoredRun) {
         let Some(ring) = &self.0 else { return };
         let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = ring.find(page, from) {
+        if let Some(at) = ring.find(from) {
             ring.unlink(at);
-            ring.entries[at].place = to;
+            ring.entries[at].place = (to.block, to.offset);
             ring.link(at);
         }
     }
@@ -172,9 +174,10 @@ impl Ring {
         self.memory[at * PAGE_BYTES..][..PAGE_BYTES].copy_from_slice(content);
     }
 
-    /// The entry of a page, if it has the version that is stored at `place`.
-    fn find(&self, page: u64, place: Stored) -> Option<usize> {
-        let at = self.position((place.block.volume, page))?;
+    /// The entry of a page, if it has the version that is stored there.
+    fn find(&self, page: StoredRun) -> Option<usize> {
+        let at = self.position((page.block.volume, page.page))?;
+        let place = (page.block, page.offset);
         let is_it = self.entries[at].place == place || is_planted(InjectedBug::CachedVersion);
         is_it.then_some(at)
     }
@@ -227,22 +230,20 @@ impl fmt::Debug for PageCache {
     }
 }
 
-/// A page and those after it, with their places.
-fn places(page: u64, first: Stored) -> impl Iterator<Item = (u64, Stored)> {
-    let offsets = (first.offset..).step_by(PAGE_BYTES);
-    (page..).zip(offsets.map(move |offset| Stored { offset, ..first }))
-}
-
 #[cfg(test)]
 mod tests {
     use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex};
 
     use super::*;
 
-    fn place(volume: u64, index: u64) -> Stored {
+    fn place(volume: u64, index: u64) -> StoredRun {
         let (volume, inode) = (VolumeId::new(volume).unwrap(), INodeIndex(2));
         let block = BlockRef { volume, kind: BlockKind::Data, inode, index: BlockIndex(index) };
-        Stored { block, offset: 512 }
+        StoredRun { page: 0, count: 1, block, offset: 512, header: 0 }
+    }
+
+    fn run(page: u64, place: StoredRun, count: u32) -> StoredRun {
+        StoredRun { page, count, ..place }
     }
 
     /// Different pages; those of 0 are zeros.
@@ -252,38 +253,42 @@ mod tests {
 
     /// Puts a whole part in the cache. The kernel never takes back the last few pages that a processor touched.
     fn fill(cache: &PageCache) {
-        (0..PART as u64).for_each(|page| cache.put(page, place(1, page), &pages(1, 1)));
+        (0..PART as u64).for_each(|page| cache.put(run(page, place(1, page), 1), &pages(1, 1)));
     }
 
     fn is_filled(cache: &PageCache) -> bool {
-        (0..PART as u64).all(|page| cache.get(page, place(1, page), 1).is_some())
+        (0..PART as u64).all(|page| cache.get(run(page, place(1, page), 1)).is_some())
     }
 
     #[test]
     fn the_oldest_pages_are_replaced() {
         let cache = PageCache::new(5 * PAGE_BYTES + 1).unwrap();
         for index in 0..4 {
-            cache.put(10 * index, place(1, index), &pages(index, 2));
+            cache.put(run(10 * index, place(1, index), 2), &pages(index, 2));
         }
-        let found: Vec<_> = (0..4).map(|index| cache.get(10 * index, place(1, index), 2)).collect();
+        let found: Vec<_> =
+            (0..4).map(|index| cache.get(run(10 * index, place(1, index), 2))).collect();
         assert_eq!(found[..2], [None, None], "one of the pages of block 1 is left");
         assert_eq!(found[2].as_deref(), Some(&pages(2, 2)[..]));
         assert_eq!(found[3].as_deref(), Some(&pages(3, 2)[..]));
-        let second = Stored { offset: 512 + PAGE, ..place(1, 1) };
-        assert_eq!(cache.get(11, second, 1).as_deref(), Some(&pages(1, 2)[PAGE_BYTES..]));
-        assert_eq!(cache.get(31, place(1, 3), 1), None);
+        let second = StoredRun { offset: 512 + PAGE, ..place(1, 1) };
+        assert_eq!(cache.get(run(11, second, 1)).as_deref(), Some(&pages(1, 2)[PAGE_BYTES..]));
+        assert_eq!(cache.get(run(31, place(1, 3), 1)), None);
     }
 
     #[test]
     fn a_new_version_takes_the_memory_of_the_former_one() {
         let cache = PageCache::new(2 * PAGE_BYTES).unwrap();
-        cache.put(8, place(1, 100), &pages(9, 1));
+        cache.put(run(8, place(1, 100), 1), &pages(9, 1));
         for index in 1..5 {
-            cache.put(7, place(1, index), &pages(index, 1));
-            assert_eq!(cache.get(7, place(1, index - 1), 1), None);
-            assert_eq!(cache.get(7, place(1, index), 1).as_deref(), Some(&pages(index, 1)[..]));
+            cache.put(run(7, place(1, index), 1), &pages(index, 1));
+            assert_eq!(cache.get(run(7, place(1, index - 1), 1)), None);
+            assert_eq!(
+                cache.get(run(7, place(1, index), 1)).as_deref(),
+                Some(&pages(index, 1)[..])
+            );
         }
-        assert_eq!(cache.get(8, place(1, 100), 1).as_deref(), Some(&pages(9, 1)[..]));
+        assert_eq!(cache.get(run(8, place(1, 100), 1)).as_deref(), Some(&pages(9, 1)[..]));
     }
 
     #[test]
@@ -291,11 +296,11 @@ mod tests {
         let cache = PageCache::new(3 * PAGE_BYTES).unwrap();
         cache.set_memory_short(true);
         for index in [1, 1, 2, 3] {
-            cache.put(index, place(1, index), &pages(index, 1));
-            assert_eq!(cache.get(1, place(1, 1), 1).as_deref(), Some(&pages(1, 1)[..]));
+            cache.put(run(index, place(1, index), 1), &pages(index, 1));
+            assert_eq!(cache.get(run(1, place(1, 1), 1)).as_deref(), Some(&pages(1, 1)[..]));
         }
-        cache.put(4, place(1, 4), &pages(4, 1));
-        assert_eq!(cache.get(1, place(1, 1), 1), None);
+        cache.put(run(4, place(1, 4), 1), &pages(4, 1));
+        assert_eq!(cache.get(run(1, place(1, 1), 1)), None);
     }
 
     #[test]
@@ -304,7 +309,7 @@ mod tests {
         fill(&cache);
         assert!(is_filled(&cache));
         cache.lose_memory().unwrap();
-        assert_eq!(cache.get(0, place(1, 0), 1), None);
+        assert_eq!(cache.get(run(0, place(1, 0), 1)), None);
         fill(&cache);
         assert!(is_filled(&cache));
     }
@@ -337,29 +342,29 @@ mod tests {
     #[test]
     fn a_page_that_moved_is_found_at_its_new_place() {
         let cache = PageCache::new(2 * PAGE_BYTES).unwrap();
-        cache.put(7, place(1, 1), &pages(1, 1));
+        cache.put(run(7, place(1, 1), 1), &pages(1, 1));
         let [from, to, other] = [place(1, 1), place(2, 2), place(1, 3)];
-        cache.moved(7, from, to);
-        cache.moved(7, from, other);
-        let found = [from, to, other].map(|place| cache.get(7, place, 1).is_some());
+        cache.moved(run(7, from, 1), run(7, to, 1));
+        cache.moved(run(7, from, 1), run(7, other, 1));
+        let found = [from, to, other].map(|place| cache.get(run(7, place, 1)).is_some());
         assert_eq!(found, [false, true, false]);
-        cache.put(8, place(1, 4), &pages(4, 2));
-        assert_eq!(cache.get(7, to, 1), None, "it was the oldest");
+        cache.put(run(8, place(1, 4), 2), &pages(4, 2));
+        assert_eq!(cache.get(run(7, to, 1)), None, "it was the oldest");
     }
 
     #[test]
     fn large_pieces_are_not_kept() {
         let cache = PageCache::new(PART * PAGE_BYTES).unwrap();
-        cache.put(100, place(1, 1), &pages(1, 16));
-        cache.put(200, place(1, 2), &pages(1, 15));
-        let found = [(100, 1), (200, 2)].map(|(page, at)| cache.get(page, place(1, at), 1));
+        cache.put(run(100, place(1, 1), 16), &pages(1, 16));
+        cache.put(run(200, place(1, 2), 15), &pages(1, 15));
+        let found = [(100, 1), (200, 2)].map(|(page, at)| cache.get(run(page, place(1, at), 1)));
         assert_eq!(found.map(|page| page.is_some()), [false, true]);
     }
 
     #[test]
     fn the_default_keeps_nothing() {
         let cache = PageCache::default();
-        cache.put(1, place(1, 1), &pages(1, 1));
-        assert_eq!(cache.get(1, place(1, 1), 1), None);
+        cache.put(run(1, place(1, 1), 1), &pages(1, 1));
+        assert_eq!(cache.get(run(1, place(1, 1), 1)), None);
     }
 }

@@ -10,6 +10,8 @@
 //! |      8 |    2 | offset | of the first page in the block, in 512 bytes       |
 //! |     10 |    2 | header | of its record's header in the block, in 512 bytes  |
 
+use torus_blockstore::BlockRef;
+
 use crate::record::{PAGE, UNIT};
 
 /// Pages in a leaf: 4 MiB of the volume.
@@ -18,7 +20,7 @@ pub(crate) const LEAF_PAGES: u64 = 1024;
 const EXTENT_LEN: usize = 12;
 const UNITS_PER_PAGE: u16 = (PAGE / UNIT) as u16;
 
-/// Where a page is stored.
+/// Where a page is stored, in the eight bytes that the map has for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
     /// Number in the volume's block table.
@@ -69,12 +71,43 @@ pub(crate) struct Displaced {
 
 /// A run of pages in the result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Segment {
-    /// Relative to the leaf.
-    pub(crate) start: u16,
-    pub(crate) count: u16,
-    /// `None`: never written or zeroed.
+pub(crate) struct Run {
+    pub(crate) page: u64,
+    pub(crate) count: u32,
+    /// `None` if the pages are unmapped and read as zeros.
     pub(crate) location: Option<Location>,
+}
+
+impl Run {
+    fn in_leaf(start: u16, count: u16, location: Option<Location>) -> Self {
+        Self { page: start.into(), count: count.into(), location }
+    }
+}
+
+/// Pages that are stored consecutively in one record, as everything outside of the map names them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredRun {
+    /// The first page, in the volume.
+    pub page: u64,
+    pub count: u32,
+    pub block: BlockRef,
+    /// Offset of the first page in the block, in bytes.
+    pub(crate) offset: u32,
+    /// Offset of the record's header in the block, in bytes.
+    pub(crate) header: u32,
+}
+
+impl StoredRun {
+    /// `count` of its pages, after the first `skipped`.
+    pub(crate) fn part(self, skipped: u32, count: u32) -> Self {
+        let (page, offset) = (self.page + u64::from(skipped), self.offset + skipped * PAGE);
+        Self { page, count, offset, ..self }
+    }
+
+    /// Its pages, one by one.
+    pub(crate) fn pages(self) -> impl Iterator<Item = Self> {
+        (0..self.count).map(move |index| self.part(index, 1))
+    }
 }
 
 /// A leaf with more extents keeps one location per page, which then takes less memory.
@@ -123,8 +156,8 @@ impl Leaf {
         }
     }
 
-    /// Calls `found` for each run of pages `start..start + count`, in order.
-    pub(crate) fn lookup(&self, start: u16, count: u16, mut found: impl FnMut(Segment)) {
+    /// Calls `found` for each run of pages `start..start + count`, in order. Pages count from the start of the leaf.
+    pub(crate) fn lookup(&self, start: u16, count: u16, mut found: impl FnMut(Run)) {
         let end = start + count;
         match self {
             Self::Sparse(extents) => {
@@ -132,22 +165,22 @@ impl Leaf {
                 let first = extents.partition_point(|extent| extent.end() <= start);
                 for extent in extents[first..].iter().take_while(|extent| extent.start < end) {
                     if at < extent.start {
-                        found(Segment { start: at, count: extent.start - at, location: None });
+                        found(Run::in_leaf(at, extent.start - at, None));
                     }
                     let part = extent.part(extent.start.max(start), extent.end().min(end));
                     let location = Some(part.location);
-                    found(Segment { start: part.start, count: part.count, location });
+                    found(Run::in_leaf(part.start, part.count, location));
                     at = part.end();
                 }
                 if at < end {
-                    found(Segment { start: at, count: end - at, location: None });
+                    found(Run::in_leaf(at, end - at, None));
                 }
             }
             Self::Dense(locations) => {
                 let mut at = start;
                 while at < end {
                     let run = run_of(locations, at, end);
-                    at = run.start + run.count;
+                    at += run.count as u16;
                     found(run);
                 }
             }
@@ -180,7 +213,8 @@ impl Leaf {
 
     /// Appends the encoded extents.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        self.lookup(0, LEAF_PAGES as u16, |Segment { start, count, location }| {
+        self.lookup(0, LEAF_PAGES as u16, |Run { page, count, location }| {
+            let (start, count) = (page as u16, count as u16);
             let Some(Location { block, offset, header }) = location else { return };
             let mut extent = [0; EXTENT_LEN];
             extent[..2].copy_from_slice(&start.to_le_bytes());
@@ -288,7 +322,7 @@ fn set_locations(
 }
 
 /// The longest run of consecutively stored pages from `at` on and before `end`.
-fn run_of(locations: &[Location; LEAF_PAGES as usize], at: u16, end: u16) -> Segment {
+fn run_of(locations: &[Location; LEAF_PAGES as usize], at: u16, end: u16) -> Run {
     let first = locations[usize::from(at)];
     let units =
         |page: u16| u32::from(first.offset) + u32::from(page - at) * u32::from(UNITS_PER_PAGE);
@@ -304,7 +338,7 @@ fn run_of(locations: &[Location; LEAF_PAGES as usize], at: u16, end: u16) -> Seg
     };
     let stop = (at + 1..end).find(|&page| !continues(page)).unwrap_or(end);
     let location = (first != UNMAPPED).then_some(first);
-    Segment { start: at, count: stop - at, location }
+    Run::in_leaf(at, stop - at, location)
 }
 
 #[cfg(test)]
@@ -316,7 +350,8 @@ mod tests {
         /// The extents, in order.
         fn extents(&self) -> Vec<Extent> {
             let mut extents = Vec::new();
-            self.lookup(0, LEAF_PAGES as u16, |Segment { start, count, location }| {
+            self.lookup(0, LEAF_PAGES as u16, |Run { page, count, location }| {
+                let (start, count) = (page as u16, count as u16);
                 extents.extend(location.map(|location| Extent { start, count, location }));
             });
             extents
@@ -329,9 +364,9 @@ mod tests {
 
     fn pages(leaf: &Leaf) -> Vec<Option<(u32, u16)>> {
         let mut pages = Vec::new();
-        leaf.lookup(0, LEAF_PAGES as u16, |segment| {
-            for page in 0..segment.count {
-                pages.push(segment.location.map(|l| (l.block, l.offset + page * UNITS_PER_PAGE)));
+        leaf.lookup(0, LEAF_PAGES as u16, |run| {
+            for page in 0..run.count as u16 {
+                pages.push(run.location.map(|l| (l.block, l.offset + page * UNITS_PER_PAGE)));
             }
         });
         pages

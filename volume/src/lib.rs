@@ -44,6 +44,7 @@ pub use cache::PageCache;
 pub use checkpoint::LoadError;
 pub use cluster::Services;
 pub use error::{Error, OpenError};
+pub use extent::StoredRun;
 pub use groups::Groups;
 pub use journal::{HolderId, JournalDirectory};
 pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key};
@@ -57,7 +58,6 @@ pub use recovery::{LogNeeds, log_needs};
 pub use request::Info;
 pub use snapshot::{Change, changes, open_snapshot};
 pub use usage::{
-    SnapshotUsage, StoredPages, VolumeUsage, needed_blocks, snapshot_usage, stored_pages,
-    volume_usage,
+    SnapshotUsage, VolumeUsage, needed_blocks, snapshot_usage, stored_pages, volume_usage,
 };
 pub use volume::Volume;

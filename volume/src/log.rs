@@ -9,6 +9,8 @@
 //! [`durable`](Log::durable) never passes a record that is not yet on the disks of all peers of its
 //! block.
 
+mod encode;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -17,13 +19,12 @@ use torus_blockstore::{
     joined_crc,
 };
 
-use crate::PageCache;
-use crate::extent::Location;
+use self::encode::encode;
+use crate::extent::{Location, StoredRun};
 use crate::key::VolumeKey;
 use crate::map::Map;
 use crate::overlay::{Batch, Overlay};
-use crate::read::Stored;
-use crate::record::{ExtentKind, PAGE, Place, UNIT, encode_header, max_header};
+use crate::record::{ExtentKind, PAGE, Place, UNIT, max_header};
 
 /// An unsealed block.
 #[derive(Debug)]
@@ -198,14 +199,14 @@ impl Log {
     }
 
     /// Writes the buffered operations into records as far as there are blocks for them, updates the
-    /// map and the cache, and returns the operations for the peers. Begins no further block after
-    /// `enough` bytes.
+    /// map, and returns the operations for the peers. Begins no further block after `enough` bytes. `placed` learns
+    /// where pages are stored now, and their content.
     pub(crate) fn append(
         &mut self,
         overlay: &mut Overlay,
         map: &mut Map,
-        cache: &PageCache,
         enough: u64,
+        mut placed: impl FnMut(StoredRun, &[u8]),
     ) -> Vec<PoolOp> {
         let mut ops = Vec::new();
         let before = self.written;
@@ -229,7 +230,7 @@ impl Log {
                     offset: block.length,
                     previous: if block.length == 0 { self.last } else { None },
                 };
-                block.add_record(&place, batch, cipher, map, cache, &mut pieces);
+                block.add_record(&place, batch, cipher, map, &mut placed, &mut pieces);
                 self.last = Some((block.block.index, block.length));
             }
             let bytes = block.length - start;
@@ -381,18 +382,11 @@ impl OpenBlock {
         mut batch: Batch,
         cipher: Option<&VolumeKey>,
         map: &mut Map,
-        cache: &PageCache,
+        placed: &mut impl FnMut(StoredRun, &[u8]),
         pieces: &mut Payload,
     ) {
         let mut contents = batch.data.clone().into_iter();
-        let tags = cipher.map(|cipher| cipher.encrypt(place, &mut batch)).unwrap_or_default();
-        let page_crcs: Vec<u32> = batch
-            .data
-            .iter()
-            .flat_map(|data| data.chunks_exact(PAGE as usize))
-            .map(crc32fast::hash)
-            .collect();
-        let header = encode_header(place, &batch.extents, &page_crcs, &tags);
+        let header = encode(place, &mut batch, cipher);
         let header_unit = (self.length / UNIT) as u16;
         let mut offset = self.length + header.len() as u32;
         for extent in &batch.extents {
@@ -403,8 +397,9 @@ impl OpenBlock {
             });
             map.set(extent.page, extent.count, location);
             if location.is_some() {
-                let place = Stored { block: self.block, offset };
-                contents.next().iter().for_each(|pages| cache.put(extent.page, place, pages));
+                let (page, count) = (extent.page, extent.count);
+                let run = StoredRun { page, count, block: self.block, offset, header: self.length };
+                contents.next().iter().for_each(|content| placed(run, content));
                 offset += extent.count * PAGE;
             }
         }

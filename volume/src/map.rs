@@ -20,7 +20,8 @@ use std::sync::Arc;
 use torus_blockstore::{BlockSpec, INodeRef, VolumeId};
 
 use crate::checkpoint::{BRANCH_LEAVES, Index, LeafPlace, ObjectRef, Root, Written};
-use crate::extent::{LEAF_MEMORY_MAX, LEAF_PAGES, Leaf, Location};
+use crate::extent::{LEAF_MEMORY_MAX, LEAF_PAGES, Leaf, Location, Run, StoredRun};
+use crate::record::UNIT;
 use crate::table::{BlockTable, PART_NUMBERS};
 
 /// The most objects that are read concurrently.
@@ -28,15 +29,6 @@ const MAX_LOADS: usize = 32;
 
 /// The most parts of the block table that are read concurrently when all of it is needed.
 const MAX_PART_LOADS: usize = 16;
-
-/// A run of pages in the result of a lookup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Run {
-    pub(crate) page: u64,
-    pub(crate) count: u32,
-    /// `None` if the pages are unmapped and read as zeros.
-    pub(crate) location: Option<Location>,
-}
 
 /// A change of a run of pages.
 #[derive(Clone, Copy, Debug)]
@@ -242,13 +234,9 @@ impl Map {
         for (leaf, start, part) in leaves_of(page, count) {
             let base = leaf * LEAF_PAGES;
             match self.leaves.get(&leaf) {
-                Some(Slot::Loaded { leaf, .. }) => leaf.lookup(start, part, |segment| {
-                    found(Run {
-                        page: base + u64::from(segment.start),
-                        count: u32::from(segment.count),
-                        location: segment.location,
-                    });
-                }),
+                Some(Slot::Loaded { leaf, .. }) => {
+                    leaf.lookup(start, part, |run| found(Run { page: base + run.page, ..run }))
+                }
                 Some(Slot::Loading { .. }) => unreachable!("leaf {leaf} is looked up too early"),
                 None => found(Run {
                     page: base + u64::from(start),
@@ -257,6 +245,16 @@ impl Map {
                 }),
             }
         }
+    }
+
+    /// Where a run is stored; `None` if it is unmapped and reads as zeros.
+    pub(crate) fn resolve(&self, Run { page, count, location }: Run) -> Option<StoredRun> {
+        let Location { block, offset, header } = location?;
+        let Some(entry) = self.table.get(block) else {
+            unreachable!("the map points at block {block}, which is not in the table")
+        };
+        let (offset, header) = (u32::from(offset) * UNIT, u32::from(header) * UNIT);
+        Some(StoredRun { page, count, block: entry.block, offset, header })
     }
 
     /// The first page from `from` on that may be mapped. For a leaf that is not in memory, this is
@@ -427,8 +425,8 @@ impl Map {
     fn finish_leaf(&mut self, number: u64) {
         let Some(Slot::Loading { leaf: Some(leaf), .. }) = self.leaves.get(&number) else { return };
         let mut parts = BTreeSet::new();
-        leaf.lookup(0, LEAF_PAGES as u16, |segment| {
-            parts.extend(segment.location.map(|location| location.block / PART_NUMBERS));
+        leaf.lookup(0, LEAF_PAGES as u16, |run| {
+            parts.extend(run.location.map(|location| location.block / PART_NUMBERS));
         });
         parts.retain(|part| !self.table.is_loaded(*part));
         if !parts.is_empty() {

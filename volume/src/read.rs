@@ -2,37 +2,15 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
-use torus_blockstore::{BlockRef, ByteRange, PeerId, PoolError};
+use torus_blockstore::{ByteRange, PeerId, PoolError};
 
 use crate::cluster::Cluster;
+use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::log::Log;
-use crate::map::{Map, Run};
-use crate::record::{Header, PAGE, UNIT, decode_header, max_header};
+use crate::record::{Header, PAGE, decode_header, max_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 use crate::{Error, PageCache};
-
-/// A run of pages that are stored consecutively in one record.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StoredRun {
-    /// Its first page in the volume.
-    page: u64,
-    block: BlockRef,
-    /// Offset of the first page in the block, in bytes.
-    offset: u32,
-    /// Offset of the record's header in the block, in bytes.
-    header: u32,
-    /// In pages.
-    count: u32,
-}
-
-/// Where a page is stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
-    pub(crate) block: BlockRef,
-    /// Offset in the block, in bytes.
-    pub(crate) offset: u32,
-}
 
 /// A part of the content of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,25 +73,6 @@ impl Piece {
 }
 
 impl StoredRun {
-    /// Where a run of the map is stored; `None` if it is unmapped and reads as zeros.
-    pub(crate) fn of(map: &Map, run: &Run) -> Option<Self> {
-        let location = run.location?;
-        let Some(entry) = map.table.get(location.block) else {
-            unreachable!("the map points at block {}, which is not in the table", location.block)
-        };
-        Some(Self {
-            page: run.page,
-            block: entry.block,
-            offset: u32::from(location.offset) * UNIT,
-            header: u32::from(location.header) * UNIT,
-            count: run.count,
-        })
-    }
-
-    fn place(&self) -> Stored {
-        Stored { block: self.block, offset: self.offset }
-    }
-
     /// The pages, if the log has their block in memory.
     pub(crate) fn in_log(&self, log: &Log, cipher: Option<&VolumeKey>) -> Option<Vec<Bytes>> {
         let (mut at, end) = (self.offset, self.offset + self.count * PAGE);
@@ -139,8 +98,7 @@ impl StoredRun {
 
     /// The pages, if they are in the cache.
     pub(crate) fn in_cache(self, cache: &PageCache) -> Piece {
-        let cached = cache.get(self.page, self.place(), self.count);
-        cached.map_or(Piece::Stored(self), Piece::data)
+        cache.get(self).map_or(Piece::Stored(self), Piece::data)
     }
 
     /// Reads the pages from one replica after another until an intact copy is found.
@@ -193,7 +151,7 @@ impl StoredRun {
             };
             let data = bytes.slice(bytes.len() - pages.length as usize..);
             if let Some(data) = self.verify(&bytes, data, cipher) {
-                cluster.cache.put(self.page, self.place(), &data);
+                cluster.cache.put(self, &data);
                 return Ok(data);
             }
             tracing::warn!(%peer, block = %self.block, "a copy fails its checksum");
@@ -265,13 +223,4 @@ pub(crate) fn pages_of(offset: u64, length: u32) -> (u64, u32) {
     let page = offset / u64::from(PAGE);
     let end = (offset + u64::from(length)).div_ceil(u64::from(PAGE));
     (page, (end - page) as u32)
-}
-
-/// Where each run of pages is stored: page count and place, `None` if unmapped.
-pub(crate) fn stored_runs(map: &Map, page: u64, count: u32) -> Vec<(u32, Option<Stored>)> {
-    let mut runs = Vec::new();
-    map.lookup(page, count, |run| {
-        runs.push((run.count, StoredRun::of(map, &run).map(|stored| stored.place())));
-    });
-    runs
 }

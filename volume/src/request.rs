@@ -6,8 +6,9 @@ use torus_metadata::{SnapshotId, WriterRequestId};
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;
+use crate::extent::StoredRun;
 use crate::map::Map;
-use crate::read::{Content, Stored, pages_of};
+use crate::read::{Content, pages_of};
 use crate::record::PAGE;
 
 /// Where the result of a request goes. If it is dropped instead, the request fails with the error that
@@ -47,7 +48,7 @@ pub(crate) enum Request {
     Places {
         page: u64,
         count: u32,
-        reply: Reply<Vec<(u32, Option<Stored>)>>,
+        reply: Reply<Vec<(u32, Option<StoredRun>)>>,
     },
     /// Where the leaves of the map are stored that cover these pages; `None` for changed ones.
     Leaves {

@@ -146,7 +146,7 @@ async fn compare(
     let (mut left, mut right) = (before.next(), after.next());
     while let (Some((have, was)), Some((want, is))) = (&mut left, &mut right) {
         let count = (*have).min(*want);
-        let change = match (&*was, &*is) {
+        let change = match (was.map(|it| it.part(0, count)), is.map(|it| it.part(0, count))) {
             (was, is) if was == is => None,
             (_, Some(_)) => Some(Change::Data),
             (_, None) => Some(Change::Zero),
@@ -154,9 +154,7 @@ async fn compare(
         add(runs, u64::from(count) * u64::from(PAGE), change);
         for (pages, place) in [(&mut *have, was), (&mut *want, is)] {
             *pages -= count;
-            if let Some(place) = place {
-                place.offset += count * PAGE;
-            }
+            *place = place.map(|it| it.part(count, *pages));
         }
         if *have == 0 {
             left = before.next();

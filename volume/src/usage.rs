@@ -11,6 +11,7 @@ use torus_metadata::{Snapshot, SnapshotId, Volume, Window};
 
 use crate::Services;
 use crate::checkpoint::{INodeStore, LoadError};
+use crate::extent::StoredRun;
 use crate::map::Map;
 use crate::record::PAGE;
 
@@ -145,15 +146,6 @@ pub async fn snapshot_usage(
     Ok(usage)
 }
 
-/// Pages of a volume that are stored consecutively in a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredPages {
-    /// The first one.
-    pub page: u64,
-    pub count: u32,
-    pub block: BlockRef,
-}
-
 /// Where `count` pages from `page` on are stored, as of the newest checkpoint.
 ///
 /// # Errors
@@ -163,7 +155,7 @@ pub async fn stored_pages(
     volume: &Volume,
     page: u64,
     count: u32,
-) -> Result<Vec<StoredPages>, LoadError> {
+) -> Result<Vec<StoredRun>, LoadError> {
     let Some(head) = &volume.head else { return Ok(Vec::new()) };
     let inodes = INodeStore { pool: Arc::clone(&services.pool) };
     let root = inodes.root(head).await?;
@@ -176,10 +168,6 @@ pub async fn stored_pages(
         }
     }
     let mut found = Vec::new();
-    map.lookup(page, count, |run| {
-        let entry = run.location.and_then(|location| map.table.get(location.block));
-        let pages = |block| StoredPages { page: run.page, count: run.count, block };
-        found.extend(entry.map(|entry| pages(entry.block)));
-    });
+    map.lookup(page, count, |run| found.extend(map.resolve(run)));
     Ok(found)
 }

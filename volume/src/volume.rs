@@ -8,7 +8,8 @@ use torus_metadata::SnapshotId;
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;
-use crate::read::{Content, Stored, pages_of};
+use crate::extent::StoredRun;
+use crate::read::{Content, pages_of};
 use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Request, Requester};
 use crate::status::Status;
@@ -195,7 +196,7 @@ impl Volume {
         &self,
         offset: u64,
         length: u32,
-    ) -> Result<Vec<(u32, Option<Stored>)>, Error> {
+    ) -> Result<Vec<(u32, Option<StoredRun>)>, Error> {
         let (page, count) = pages_of(offset, length);
         self.ask(|reply| Request::Places { page, count, reply }).await
     }

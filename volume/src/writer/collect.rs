@@ -8,7 +8,7 @@
 //! Short blocks, which checkpoints leave, are merged in the same way. That is also done before a volume
 //! is closed if there are many, as some volumes are never open for long.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,14 +17,13 @@ use torus_blockstore::{BlockRef, ByteRange, PeerId, Space};
 
 use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
-use crate::PageCache;
 use crate::cluster::Cluster;
+use crate::extent::StoredRun;
 use crate::garbage::{
     GarbageLimit, MERGED_AT_ONCE, has_excess_garbage, is_pinned, spare_garbage, survey,
 };
 use crate::overlay::Overlay;
-use crate::read::{Stored, stored_runs};
-use crate::record::{ExtentKind, Header, PAGE, UNIT};
+use crate::record::{ExtentKind, Header, PAGE};
 use crate::recovery::whole_records;
 
 /// Concurrent victims while clients are busy, and while they are idle or space is short.
@@ -277,39 +276,30 @@ impl Writer {
             return Some(victim);
         }
         let mut copies = Overlay::default();
-        let mut places = Vec::new();
+        let mut originals = BTreeMap::new();
         for header in headers {
-            let mut at = header.place.offset + header.length;
             for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
-                let mut offset = at;
                 self.map.lookup(extent.page, extent.count, |run| {
-                    for index in 0..run.count {
-                        let here = run.location.map(|location| location.advanced(index as u16));
-                        let is_alive = here.is_some_and(|here| {
-                            here.block == victim.number && u32::from(here.offset) * UNIT == offset
-                        });
-                        if is_alive {
-                            let start = offset as usize;
-                            let page = &bytes[start..start + PAGE as usize];
+                    let record = (victim.block, header.place.offset);
+                    let is_live = |run: &StoredRun| (run.block, run.header) == record;
+                    let live = self.map.resolve(run).filter(is_live);
+                    for page in live.into_iter().flat_map(StoredRun::pages) {
+                        // The record may have older versions of the page too.
+                        if originals.insert(page.page, page).is_none() {
+                            let content = &bytes[page.offset as usize..][..PAGE as usize];
                             // A slice would keep the whole block in memory.
-                            copies.write(run.page + u64::from(index), Bytes::copy_from_slice(page));
-                            places.push((run.page + u64::from(index), offset));
+                            copies.write(page.page, Bytes::copy_from_slice(content));
                         }
-                        offset += PAGE;
                     }
                 });
-                at += extent.count * PAGE;
             }
         }
         let copied = copies.pages();
         // Pages that clients use stay in the cache, and no others enter it.
-        let ops = self.log.append(&mut copies, &mut self.map, &PageCache::default(), u64::MAX);
+        let ops = self.log.append(&mut copies, &mut self.map, u64::MAX, |run, _| {
+            run.pages().for_each(|copy| self.cluster.cache.moved(originals[&copy.page], copy));
+        });
         ops.into_iter().for_each(|op| self.send(op));
-        for (page, offset) in places {
-            let from = Stored { block: victim.block, offset };
-            let moved = stored_runs(&self.map, page, 1).into_iter().filter_map(|(_, to)| to);
-            moved.for_each(|to| self.cluster.cache.moved(page, from, to));
-        }
         self.map.written.copied += (copied - copies.pages()) * u64::from(PAGE);
         let left = self.map.table.get(victim.number).map_or(0, |entry| entry.live);
         if left > 0 && copies.is_empty() {

@@ -155,8 +155,8 @@ impl Writer {
     /// task goes on. Requests a sync when all that a flush covers is in records.
     pub(super) fn append(&mut self) {
         let enough = self.cluster.identity.block_size.into();
-        let cache = &self.cluster.cache;
-        let mut ops = self.log.append(&mut self.buffer.writes, &mut self.map, cache, enough);
+        let cache = |run, content: &[u8]| self.cluster.cache.put(run, content);
+        let mut ops = self.log.append(&mut self.buffer.writes, &mut self.map, enough, cache);
         if let Some(journal) = &mut self.buffer.journal {
             journal.appended(self.log.sequence(), self.buffer.writes.taken());
         }

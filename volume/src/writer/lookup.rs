@@ -4,7 +4,7 @@
 use super::Writer;
 use crate::Error;
 use crate::overlay::Page;
-use crate::read::{self, Piece, StoredRun, stored_runs};
+use crate::read::{self, Piece};
 use crate::record::PAGE;
 use crate::request::Request;
 
@@ -53,7 +53,9 @@ impl Writer {
             }
             Request::Mapped { reply, .. } => _ = reply.send(Ok(self.mapped_runs(page, count))),
             Request::Places { reply, .. } => {
-                let _ = reply.send(Ok(stored_runs(&self.map, page, count)));
+                let mut runs = Vec::new();
+                self.map.lookup(page, count, |run| runs.push((run.count, self.map.resolve(run))));
+                let _ = reply.send(Ok(runs));
             }
             Request::Leaves { reply, .. } => {
                 let _ = reply.send(Ok(self.map.stored_leaves(page, count)));
@@ -86,7 +88,7 @@ impl Writer {
             return;
         }
         self.map.lookup(from, (end - from) as u32, |run| {
-            let Some(stored) = StoredRun::of(&self.map, &run) else {
+            let Some(stored) = self.map.resolve(run) else {
                 return pieces.push(Piece::hole(run.count));
             };
             match stored.in_log(&self.log, self.cluster.cipher.as_ref()) {
