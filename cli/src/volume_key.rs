@@ -91,7 +91,7 @@ pub(crate) fn check_unused() -> Result<(), Failure> {
 
 /// The key of an encrypted volume.
 pub(crate) fn secret(volume: &str) -> io::Result<Vec<u8>> {
-    get(volume, || ask(&format!("Key of volume {volume}: ")))
+    get(volume, || prompt_key(&format!("Key of volume {volume}: ")))
 }
 
 /// The key for a new volume. If the user is asked, then twice.
@@ -142,7 +142,7 @@ fn checked(mut key: Vec<u8>) -> io::Result<Vec<u8>> {
     if key.is_empty() { Err(io::Error::other("the key is empty")) } else { Ok(key) }
 }
 
-fn ask(prompt: &str) -> io::Result<Vec<u8>> {
+fn prompt_key(prompt: &str) -> io::Result<Vec<u8>> {
     if !io::stdin().is_terminal() {
         return Err(io::Error::other("name the key with --key-file or --key-command"));
     }
@@ -150,8 +150,8 @@ fn ask(prompt: &str) -> io::Result<Vec<u8>> {
 }
 
 fn ask_twice(volume: &str) -> io::Result<Vec<u8>> {
-    let key = ask(&format!("New key of volume {volume}: "))?;
-    if ask("The same again: ")? != key {
+    let key = prompt_key(&format!("New key of volume {volume}: "))?;
+    if prompt_key("The same again: ")? != key {
         return Err(io::Error::other("the two keys differ"));
     }
     Ok(key)

@@ -89,7 +89,7 @@ impl Distributor {
     }
 
     /// Sends a request to one peer. `accept` takes the expected part of the reply.
-    fn ask<T: 'static>(
+    fn request_one<T: 'static>(
         &self,
         peer: PeerId,
         request: Request,
@@ -311,14 +311,14 @@ impl BlockPool for Distributor {
     }
 
     fn fetch(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<(BlockState, Bytes)>> {
-        self.ask(peer, Request::Fetch { block }, |response| match response {
+        self.request_one(peer, Request::Fetch { block }, |response| match response {
             Response::Fetched(copy) => Some(copy),
             _ => None,
         })
     }
 
     fn fence(&self, peer: PeerId, volume: VolumeId, epoch: Epoch) -> PoolFuture<Epoch> {
-        self.ask(peer, Request::Fence { volume, epoch }, |response| match response {
+        self.request_one(peer, Request::Fence { volume, epoch }, |response| match response {
             Response::Newest(newest) => Some(newest),
             _ => None,
         })
@@ -356,9 +356,11 @@ impl BlockPool for Distributor {
         volume: VolumeId,
         after: Option<BlockRef>,
     ) -> PoolFuture<Vec<(BlockRef, BlockState)>> {
-        self.ask(peer, Request::List { volume: Some(volume), after }, |response| match response {
-            Response::Blocks(blocks) => Some(blocks),
-            _ => None,
+        self.request_one(peer, Request::List { volume: Some(volume), after }, |response| {
+            match response {
+                Response::Blocks(blocks) => Some(blocks),
+                _ => None,
+            }
         })
     }
 

@@ -52,7 +52,7 @@ pub(crate) struct Round {
 impl Round {
     /// Tries the daemons at `addresses`, and the leaders that they name, until one answers or `end` has
     /// passed. Returns the answer and who gave it.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn try_each<T, F>(
         &mut self,
         addresses: Vec<String>,
         end: Option<Instant>,

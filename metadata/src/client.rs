@@ -164,7 +164,7 @@ impl Client {
                 let timeout = patience.min(end.saturating_duration_since(Instant::now()));
                 async move { self.attempt(&address, call, timeout).await }
             };
-            if let Some((_, reply)) = round.ask(order, Some(end), attempt).await? {
+            if let Some((_, reply)) = round.try_each(order, Some(end), attempt).await? {
                 return Ok(reply);
             }
             is_outcome_unknown = round.is_outcome_unknown;

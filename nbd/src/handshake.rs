@@ -255,7 +255,7 @@ impl Handshake {
             option::OPT_EXPORT_NAME => Some(match option::name(data) {
                 Ok(name) => {
                     let question = Question::Open(name.clone(), self.contexts_of(&name));
-                    self.ask(PendingOption::ExportName { name }, question)
+                    self.await_answer(PendingOption::ExportName { name }, question)
                 }
                 Err(Malformed) => Step::Close(Close::BadName),
             }),
@@ -264,7 +264,7 @@ impl Handshake {
                 Some(Step::Close(Close::Aborted))
             }
             option::OPT_LIST if data.is_empty() => {
-                Some(self.ask(PendingOption::List, Question::List))
+                Some(self.await_answer(PendingOption::List, Question::List))
             }
             option::OPT_INFO | option::OPT_GO => self.info(option, data, out),
             option::OPT_STRUCTURED_REPLY if data.is_empty() => {
@@ -317,7 +317,7 @@ impl Handshake {
             option::OPT_GO => Question::Open(name.clone(), self.contexts_of(&name)),
             _ => Question::Describe(name),
         };
-        Some(self.ask(PendingOption::Info { option, request }, question))
+        Some(self.await_answer(PendingOption::Info { option, request }, question))
     }
 
     fn contexts(&mut self, option: u32, data: &Bytes, out: &mut BytesMut) -> Option<Step> {
@@ -328,7 +328,9 @@ impl Handshake {
         let error: &[u8] = match ContextRequest::decode(data) {
             Ok(request) if self.headers.have_chunks() => {
                 let question = Question::Describe(request.name.clone());
-                return Some(self.ask(PendingOption::Contexts { option, request }, question));
+                return Some(
+                    self.await_answer(PendingOption::Contexts { option, request }, question),
+                );
             }
             Ok(_) => b"structured replies must be negotiated first",
             Err(Malformed) => b"malformed metadata context request",
@@ -337,7 +339,7 @@ impl Handshake {
         None
     }
 
-    fn ask(&mut self, pending: PendingOption, question: Question) -> Step {
+    fn await_answer(&mut self, pending: PendingOption, question: Question) -> Step {
         self.state = State::Asking(pending);
         Step::Ask(question)
     }

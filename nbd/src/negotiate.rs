@@ -78,7 +78,7 @@ where
         step = match step {
             Step::Receive => handshake.step(&mut out),
             Step::Ask(question) => {
-                let answer = ask(exports, question, &mut export).await;
+                let answer = answer_from(exports, question, &mut export).await;
                 // Describing many exports takes longer than a handshake.
                 left = time_limit;
                 handshake.answer(answer, &mut out)
@@ -132,7 +132,7 @@ async fn close(opened: Opened) {
     }
 }
 
-async fn ask(exports: &dyn Exports, question: Question, opened: &mut Opened) -> Answer {
+async fn answer_from(exports: &dyn Exports, question: Question, opened: &mut Opened) -> Answer {
     match question {
         Question::List => Answer::Listed(exports.list().await.map_err(OpenError::from)),
         Question::Describe(name) => Answer::Described(describe(exports, &name).await),

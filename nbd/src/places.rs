@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::ServerOptions;
 
 /// Held by a connection.
-pub(crate) type Place = Arc<()>;
+pub(crate) type Permit = Arc<()>;
 
 /// A connection that was rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +22,7 @@ pub(crate) enum Full {
 /// The connections of a server by the address of their client: `None` for a unix socket.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
-    taken: BTreeMap<Option<IpAddr>, Place>,
+    taken: BTreeMap<Option<IpAddr>, Permit>,
 }
 
 impl Places {
@@ -31,8 +31,8 @@ impl Places {
         &mut self,
         client: Option<IpAddr>,
         options: &ServerOptions,
-    ) -> Result<Place, Full> {
-        let connections = |place: &Place| Arc::strong_count(place) - 1;
+    ) -> Result<Permit, Full> {
+        let connections = |place: &Permit| Arc::strong_count(place) - 1;
         self.taken.retain(|_, place| connections(place) > 0);
         if self.taken.values().map(connections).sum::<usize>() >= options.max_connections {
             return Err(Full::Server(options.max_connections));

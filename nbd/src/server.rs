@@ -17,7 +17,7 @@ use crate::error::Chain;
 use crate::handshake::{Encryption, Handshake};
 use crate::listener::{Connection, Listener};
 use crate::negotiate::{Negotiated, Next, negotiate};
-use crate::places::{Place, Places};
+use crate::places::{Permit, Places};
 use crate::reservation::Budget;
 use crate::siblings::{Families, Siblings};
 use crate::tls::exports_for;
@@ -116,7 +116,7 @@ impl Server {
                 budget: budget.clone(),
                 socket: Some(connection.socket()),
                 families: families.clone(),
-                _place: place,
+                _permit: place,
             };
             match connection {
                 Connection::Tcp(stream, peer) => {
@@ -153,7 +153,7 @@ impl Server {
             budget,
             socket: None,
             families: Families::default(),
-            _place: Place::default(),
+            _permit: Permit::default(),
         };
         context.run(stream).await;
     }
@@ -216,7 +216,7 @@ struct ConnectionContext {
     /// Is open until the connection has ended.
     socket: Option<RawFd>,
     families: Families,
-    _place: Place,
+    _permit: Permit,
 }
 
 impl ConnectionContext {

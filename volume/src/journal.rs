@@ -154,7 +154,7 @@ impl Journal {
             let Entry { page, count, data, end } = self.ring.entry(at);
             let inside = u32::try_from(pages.saturating_sub(page)).unwrap_or(u32::MAX).min(count);
             if inside > 0 {
-                self.entries.push_back((writes.queued(), end));
+                self.entries.push_back((writes.accepted(), end));
                 match data {
                     Some(data) => writes.write(page, data.slice(..(inside * PAGE) as usize)),
                     None => writes.zero(page, inside),

@@ -87,7 +87,7 @@ impl Overlay {
     }
 
     /// How many operations were ever queued.
-    pub(crate) fn queued(&self) -> u64 {
+    pub(crate) fn accepted(&self) -> u64 {
         self.front + self.queue.len() as u64
     }
 
@@ -159,7 +159,7 @@ impl Overlay {
     }
 
     fn push(&mut self, pending: Pending) {
-        let number = self.queued();
+        let number = self.accepted();
         let end = pending.page + u64::from(pending.count);
         if pending.is_long_zero() {
             self.long_zeroes.push_back((number, pending.page, end));

@@ -74,14 +74,14 @@ impl Volume {
     /// Reads a range; the result says where it has holes.
     pub async fn read_sparse(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
         self.check(offset, u64::from(length))?;
-        self.ask(|reply| Request::Read { offset, length, reply }).await
+        self.request(|reply| Request::Read { offset, length, reply }).await
     }
 
     /// Writes a range. It is durable after the next [`flush`](Self::flush), or on return with
     /// `fua`.
     pub async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
         self.check(offset, data.len() as u64)?;
-        self.ask(|reply| Request::Write { offset, data, fua, reply }).await
+        self.request(|reply| Request::Write { offset, data, fua, reply }).await
     }
 
     /// Waits until the buffer has room for a large write. It must begin then, and has the room until the result is dropped.
@@ -98,7 +98,7 @@ impl Volume {
         if self.is_snapshot() {
             return Ok(());
         }
-        self.ask(|reply| Request::Flush { reply }).await
+        self.request(|reply| Request::Flush { reply }).await
     }
 
     /// Frees the whole pages of the range, which then read as zeros. Partial pages at its ends are
@@ -132,7 +132,7 @@ impl Volume {
     pub async fn mapped(&self, offset: u64, length: u32) -> Result<Vec<(u32, bool)>, Error> {
         self.check(offset, u64::from(length))?;
         let (page, count) = pages_of(offset, length);
-        let runs = self.ask(|reply| Request::Mapped { page, count, reply }).await?;
+        let runs = self.request(|reply| Request::Mapped { page, count, reply }).await?;
         let (mut skip, mut left) = ((offset % u64::from(PAGE)) as u32, length);
         let cut = runs.into_iter().map(|(pages, mapped)| {
             let bytes = (pages * PAGE - skip).min(left);
@@ -145,12 +145,12 @@ impl Volume {
 
     /// Statistics of the volume.
     pub async fn info(&self) -> Result<Info, Error> {
-        self.ask(|reply| Request::Info { reply }).await
+        self.request(|reply| Request::Info { reply }).await
     }
 
     /// Stores the map, so that a recovery does not need the log before it.
     pub async fn checkpoint(&self) -> Result<(), Error> {
-        self.ask(|reply| Request::Checkpoint { reply }).await
+        self.request(|reply| Request::Checkpoint { reply }).await
     }
 
     /// Takes a snapshot of everything that was written so far. `created_ms` is the time in
@@ -160,7 +160,7 @@ impl Volume {
     /// [`Error::Refused`] if the name exists or is not valid.
     pub async fn snapshot(&self, name: &str, created_ms: u64) -> Result<SnapshotId, Error> {
         let name = name.to_owned();
-        self.ask(|reply| {
+        self.request(|reply| {
             let requester = Requester::Handle(reply);
             Request::Snapshot(NewSnapshot { name, created_ms, requester, is_of_group: false })
         })
@@ -172,7 +172,7 @@ impl Volume {
     /// # Errors
     /// [`Error::HoldsData`] if there is data beyond the new size and `discard` is not set.
     pub async fn resize(&self, size: u64, discard: bool) -> Result<(), Error> {
-        self.ask(|reply| {
+        self.request(|reply| {
             let requester = Requester::Handle(reply);
             Request::Resize { size, discard, requester }
         })
@@ -182,13 +182,13 @@ impl Volume {
     /// Copies the data that a clone still shares with its parent, so that it no longer depends on
     /// it.
     pub async fn flatten(&self) -> Result<(), Error> {
-        self.ask(|reply| Request::Flatten { requester: Requester::Handle(reply) }).await
+        self.request(|reply| Request::Flatten { requester: Requester::Handle(reply) }).await
     }
 
     /// Waits until the space that can be freed now is freed, for example that of deleted snapshots.
     /// Returns whether nothing is left to free.
     pub async fn reclaim(&self) -> Result<bool, Error> {
-        self.ask(|reply| Request::Reclaim { reply }).await
+        self.request(|reply| Request::Reclaim { reply }).await
     }
 
     /// Where the pages of a range are stored. The range may exceed the volume.
@@ -198,7 +198,7 @@ impl Volume {
         length: u32,
     ) -> Result<Vec<(u32, Option<StoredRun>)>, Error> {
         let (page, count) = pages_of(offset, length);
-        self.ask(|reply| Request::Places { page, count, reply }).await
+        self.request(|reply| Request::Places { page, count, reply }).await
     }
 
     /// Where the leaves of the map are stored that cover a range; `None` for changed ones.
@@ -208,12 +208,12 @@ impl Volume {
         length: u32,
     ) -> Result<Vec<Option<LeafPlace>>, Error> {
         let (page, count) = pages_of(offset, length);
-        self.ask(|reply| Request::Leaves { page, count, reply }).await
+        self.request(|reply| Request::Leaves { page, count, reply }).await
     }
 
     /// Stores everything and frees the lock. All later requests fail.
     pub async fn close(&self) -> Result<(), Error> {
-        self.ask(|reply| Request::Close { reply }).await
+        self.request(|reply| Request::Close { reply }).await
     }
 
     /// Zeroes pages `first..last` in requests of at most 2^31 pages.
@@ -221,7 +221,7 @@ impl Volume {
         let mut page = first;
         while page < last {
             let count = (last - page).min(1 << 31) as u32;
-            self.ask(|reply| Request::Zero { page, count, fua, reply }).await?;
+            self.request(|reply| Request::Zero { page, count, fua, reply }).await?;
             page += u64::from(count);
         }
         Ok(())
@@ -236,7 +236,7 @@ impl Volume {
         Ok(())
     }
 
-    async fn ask<T>(
+    async fn request<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Request,
     ) -> Result<T, Error> {

@@ -293,7 +293,7 @@ impl Writer {
             Request::Flatten { requester } => self.flatten(requester),
             Request::Reclaim { reply } => self.reclaimer.wait(reply),
             Request::Write { .. } | Request::Zero { .. } | Request::Resize { .. } => {
-                self.admit(request);
+                self.accept_or_queue(request);
             }
         }
     }
@@ -301,7 +301,7 @@ impl Writer {
     /// Starts whatever can be done next, and answers the requests that are done.
     fn pump(&mut self) {
         if self.stopped.is_none() {
-            self.admit_waiting();
+            self.accept_waiting();
             self.continue_flushes();
             self.extend_windows();
             self.continue_shrink();

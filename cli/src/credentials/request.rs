@@ -46,7 +46,7 @@ pub(crate) enum Answer {
 
 /// Sends a request to the daemon at `address`. It must belong to the cluster with this authority, if one is
 /// given.
-pub(crate) async fn ask(
+pub(crate) async fn ask_as_stranger(
     address: &str,
     authority: Option<Uuid>,
     request: &Request,

@@ -23,7 +23,7 @@ pub(super) async fn get_credentials(addresses: &[Address]) -> Result<Option<Path
     let request = Request::Administer { name: user_name() };
     let mut refused = None;
     for address in addresses {
-        match request::ask(address.as_str(), None, &request).await {
+        match request::ask_as_stranger(address.as_str(), None, &request).await {
             Ok(Answer::Granted(pem)) => return credentials::save(&pem).map(Some),
             Ok(Answer::Refused(why) | Answer::Later(why)) => {
                 refused

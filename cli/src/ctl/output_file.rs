@@ -31,12 +31,12 @@ pub(crate) enum OutputError {
 
 /// Where to write, before it begins.
 #[derive(Debug)]
-pub(crate) enum Place {
+pub(crate) enum OutputPath {
     Output,
     File { path: PathBuf, replace: bool },
 }
 
-impl Place {
+impl OutputPath {
     /// Checks that this place can be written to.
     pub(crate) fn check(path: &Path, replace: bool) -> Result<Self, OutputError> {
         if is_standard(path) {
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn devices_and_folders_are_refused() {
-        let error = |path: &str| Place::check(Path::new(path), true).unwrap_err().to_string();
+        let error = |path: &str| OutputPath::check(Path::new(path), true).unwrap_err().to_string();
         assert!(error("/dev/null").starts_with("/dev/null is no regular file"));
         assert!(error("/tmp").starts_with("/tmp is no regular file"));
         assert_eq!(error(".."), ".. is not a file name");
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_folder_that_does_not_exist_is_named() {
-        let place = Place::check(Path::new("/no/such/folder/disk.img"), false).unwrap();
+        let place = OutputPath::check(Path::new("/no/such/folder/disk.img"), false).unwrap();
         let error = place.create().unwrap_err();
         assert_eq!(error.to_string(), "cannot write /no/such/folder/disk.img");
     }
@@ -164,14 +164,14 @@ mod tests {
     fn a_file_that_exists_is_replaced_only_by_force() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("disk.img");
-        let (early, _) = Place::check(&path, false).unwrap().create().unwrap();
+        let (early, _) = OutputPath::check(&path, false).unwrap().create().unwrap();
         fs::write(&path, "mine").unwrap();
-        assert!(matches!(Place::check(&path, false), Err(OutputError::Exists(_))));
+        assert!(matches!(OutputPath::check(&path, false), Err(OutputError::Exists(_))));
         // It was created since we looked.
         assert!(matches!(early.unwrap().keep(), Err(OutputError::Exists(_))));
         assert_eq!(fs::read(&path).unwrap(), b"mine");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
-        Place::check(&path, true).unwrap().write_whole(b"new").unwrap();
+        OutputPath::check(&path, true).unwrap().write_whole(b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
     }
 
@@ -181,7 +181,7 @@ mod tests {
         let path = folder.path().join("disk.img");
         fs::write(&path, "mine").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        Place::check(&path, true).unwrap().write_whole(b"new").unwrap();
+        OutputPath::check(&path, true).unwrap().write_whole(b"new").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
@@ -191,7 +191,7 @@ mod tests {
         let (link, path) = (folder.path().join("disk.img"), folder.path().join("real.img"));
         fs::write(&path, "old").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
-        Place::check(&link, true).unwrap().write_whole(b"new").unwrap();
+        OutputPath::check(&link, true).unwrap().write_whole(b"new").unwrap();
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(fs::read(&path).unwrap(), b"new");
     }

@@ -54,7 +54,7 @@ pub(crate) async fn perform(
                 opening.await.ok_or_else(interrupted)??;
             }
             if !used.is_empty() {
-                ask(cluster, &used, task, limit, stop).await?;
+                ask_writers(cluster, &used, task, limit, stop).await?;
             }
             let doing = join_all(opened.iter().map(|volume| perform_here(volume, task)));
             let done = stop.run_until_cancelled(doing).await.ok_or_else(interrupted)?;
@@ -140,7 +140,7 @@ async fn undo(cluster: &Cluster, volumes: &[Metadata], task: &Task) {
 }
 
 /// Asks the writers of these volumes, all at once. After `limit` the request is withdrawn.
-async fn ask(
+async fn ask_writers(
     cluster: &Cluster,
     volumes: &[&Metadata],
     task: &Task,

@@ -187,7 +187,13 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
     let mut last = String::new();
     loop {
         for address in addresses {
-            let why = match request::ask(address.as_str(), Some(token.authority), &request).await {
+            let why = match request::ask_as_stranger(
+                address.as_str(),
+                Some(token.authority),
+                &request,
+            )
+            .await
+            {
                 Ok(Answer::Granted(key)) => return Ok(key),
                 Ok(Answer::Refused(why)) => {
                     return Err(Failure::failed(format!("{address} rejected this daemon: {why}")));

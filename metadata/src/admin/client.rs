@@ -215,7 +215,7 @@ impl AdminClient {
                     answer => Ok(answer),
                 }
             };
-            if let Some(answer) = round.ask(self.addresses.clone(), None, attempt).await? {
+            if let Some(answer) = round.try_each(self.addresses.clone(), None, attempt).await? {
                 return Ok(answer);
             }
             // If no daemon can be reached, the user is told at once; an election is waited for.

@@ -53,13 +53,13 @@ pub(crate) struct Cluster {
     /// The memory of each client host that survives processes, with its last process.
     memories: Mutex<BTreeMap<u32, (Arc<Process>, SimDisk)>>,
     /// Where each process keeps its writes for the next one.
-    places: Mutex<BTreeMap<u64, Place>>,
+    places: Mutex<BTreeMap<u64, JournalHome>>,
     pub(crate) group_snapshots: Mutex<Vec<GroupSnapshot>>,
 }
 
 /// Where a process keeps acknowledged writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum JournalHome {
     /// In the memory of this host.
     Host(u32),
     /// Where the next process does not find them.
@@ -347,7 +347,7 @@ impl Cluster {
     /// Starts a program on this host that maintains volumes for others.
     pub(crate) fn maintainer(&self, host: u32) -> Client {
         let mut client = self.client_without_journal(host);
-        lock(&self.places).insert(client.process.number, Place::Nowhere);
+        lock(&self.places).insert(client.process.number, JournalHome::Nowhere);
         client.options.keeps_writer = true;
         client
     }
@@ -360,12 +360,12 @@ impl Cluster {
         let (user, disk) =
             memories.entry(host).or_insert_with(|| (Arc::clone(process), new.clone()));
         let (place, disk) = match user.number == process.number {
-            true => (Place::Host(host), new),
+            true => (JournalHome::Host(host), new),
             false if user.is_dead() => {
                 (*user, *disk) = (Arc::clone(process), disk.after_kill());
-                (Place::Host(host), disk.clone())
+                (JournalHome::Host(host), disk.clone())
             }
-            false => (Place::Own, new),
+            false => (JournalHome::Own, new),
         };
         lock(&self.places).insert(process.number, place);
         JournalDirectory {
@@ -387,8 +387,8 @@ impl Cluster {
         let places = lock(&self.places);
         let Some(place) = places.get(&last.number) else { return false };
         let keeps = |opening: &Opening| match places.get(&opening.process) {
-            Some(Place::Nowhere) => true,
-            Some(Place::Own) => opening.has_writer && opening.process == last.number,
+            Some(JournalHome::Nowhere) => true,
+            Some(JournalHome::Own) => opening.has_writer && opening.process == last.number,
             other => opening.has_writer && other == Some(place),
         };
         self.metadata.openings_after(now.id, epoch).iter().all(keeps)
@@ -399,7 +399,7 @@ impl Cluster {
         let Some(now) = self.present(volume).await else { return false };
         let places = lock(&self.places);
         let openings = self.metadata.openings_after(now.id, epoch);
-        openings.iter().any(|opening| places.get(&opening.process) == Some(&Place::Nowhere))
+        openings.iter().any(|opening| places.get(&opening.process) == Some(&JournalHome::Nowhere))
     }
 }
 

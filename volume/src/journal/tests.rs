@@ -42,7 +42,7 @@ impl Host {
 
     fn write(&mut self, page: u64, count: u32, fill: Option<u8>) {
         let data = fill.map(|fill| Bytes::from(vec![fill; (count * PAGE) as usize]));
-        let number = self.writes.queued();
+        let number = self.writes.accepted();
         assert!(self.journal().push(number, page, count, data.as_ref()));
         match data {
             Some(data) => self.writes.write(page, data),
@@ -55,7 +55,7 @@ impl Host {
         while !self.writes.is_empty() {
             self.writes.take_batch(100);
         }
-        let operations = self.writes.queued();
+        let operations = self.writes.accepted();
         self.journal().appended(record.into(), operations);
     }
 

@@ -1,4 +1,4 @@
-//! Admits writes, zeroings and resizes, in the order in which they arrive.
+//! Accepts writes, zeroings and resizes, in the order in which they arrive.
 //!
 //! They wait while the buffer is full, a part of the map or of a page is being read, writes are
 //! paused for a group snapshot, or the peers are full and space is being freed.
@@ -55,25 +55,25 @@ impl Admission {
 }
 
 impl Writer {
-    /// Performs a request that changes the volume, or queues it.
-    pub(super) fn admit(&mut self, request: Request) {
-        let is_next = !self.admission.is_waiting() && self.may_admit();
-        let queued = if is_next { self.perform(request) } else { Some(request) };
+    /// Accepts a request that changes the volume, or queues it.
+    pub(super) fn accept_or_queue(&mut self, request: Request) {
+        let is_next = !self.admission.is_waiting() && self.may_accept();
+        let queued = if is_next { self.try_accept(request) } else { Some(request) };
         self.admission.waiting.extend(queued);
     }
 
-    /// Performs the requests that need not wait any more.
-    pub(super) fn admit_waiting(&mut self) {
-        while self.may_admit()
+    /// Accepts the requests that need not wait any more.
+    pub(super) fn accept_waiting(&mut self) {
+        while self.may_accept()
             && let Some(request) = self.admission.waiting.pop_front()
         {
-            if let Some(queued) = self.perform(request) {
+            if let Some(queued) = self.try_accept(request) {
                 return self.admission.waiting.push_front(queued);
             }
         }
     }
 
-    fn may_admit(&self) -> bool {
+    fn may_accept(&self) -> bool {
         let is_paused = self.admission.is_reading_pages || self.are_writes_paused();
         !is_paused && self.buffered() < self.admission.limit
     }
@@ -95,8 +95,8 @@ impl Writer {
         self.tasks.group.is_paused() || self.checkpoints.are_writes_paused()
     }
 
-    /// Performs a request that changes the volume. Returns it if it must wait.
-    fn perform(&mut self, request: Request) -> Option<Request> {
+    /// Accepts a request that changes the volume. Returns it if it must wait.
+    fn try_accept(&mut self, request: Request) -> Option<Request> {
         let (page, count) = request.pages();
         if let Some(error) = self.range_error(page, count) {
             request.refuse(error);
@@ -110,7 +110,7 @@ impl Writer {
                 match self.room() {
                     Poll::Ready(Err(error)) => _ = reply.send(Err(error)),
                     Poll::Ready(Ok(())) if partial.is_empty() => {
-                        self.accept(page, data, fua, reply);
+                        self.accept_pages(page, data, fua, reply);
                     }
                     Poll::Ready(Ok(())) if missing == 0 => {
                         self.write_unaligned(offset, data, &partial, fua, reply);
@@ -121,7 +121,7 @@ impl Writer {
             // Allowed on full peers, as it frees space.
             Request::Zero { fua, reply, .. } => {
                 let kept = self.buffer.zero(page, count);
-                self.accepted(fua || !kept, reply);
+                self.acknowledge(fua || !kept, reply);
             }
             Request::Resize { size, discard, requester } => {
                 if !self.tasks.is_withdrawn(&requester) {
@@ -175,16 +175,16 @@ impl Writer {
     }
 
     /// Accepts whole pages. They are acknowledged immediately, or with `fua` when they are durable.
-    pub(super) fn accept(&mut self, page: u64, data: Bytes, fua: bool, reply: Reply<()>) {
+    pub(super) fn accept_pages(&mut self, page: u64, data: Bytes, fua: bool, reply: Reply<()>) {
         let mut kept = true;
         if !data.is_empty() {
             self.map.written.client += data.len() as u64;
             kept = self.buffer.write(page, data);
         }
-        self.accepted(fua || !kept, reply);
+        self.acknowledge(fua || !kept, reply);
     }
 
-    fn accepted(&mut self, fua: bool, reply: Reply<()>) {
+    fn acknowledge(&mut self, fua: bool, reply: Reply<()>) {
         if fua {
             self.buffer.flush(reply);
         } else {

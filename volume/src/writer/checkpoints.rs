@@ -174,7 +174,7 @@ impl Checkpoints {
 
     /// The next checkpoint must include all buffered writes.
     pub(super) fn include(&mut self, writes: &Overlay) {
-        self.includes = writes.queued();
+        self.includes = writes.accepted();
     }
 
     pub(super) fn is_running(&self) -> bool {

@@ -54,14 +54,14 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    /// Queues whole pages. Returns whether this may be acknowledged before it is durable.
+    /// Accepts whole pages. Returns whether this may be acknowledged before it is durable.
     pub(super) fn write(&mut self, page: u64, data: Bytes) -> bool {
         let kept = self.keep(page, data.len() as u32 / PAGE, Some(&data));
         self.writes.write(page, data);
         kept
     }
 
-    /// Queues the zeroing of pages, like [`write`](Self::write).
+    /// Accepts the zeroing of pages, like [`write`](Self::write).
     pub(super) fn zero(&mut self, page: u64, count: u32) -> bool {
         let kept = self.keep(page, count, None);
         self.writes.zero(page, count);
@@ -69,13 +69,13 @@ impl Buffer {
     }
 
     fn keep(&mut self, page: u64, count: u32, data: Option<&Bytes>) -> bool {
-        let number = self.writes.queued();
+        let number = self.writes.accepted();
         self.journal.as_mut().is_none_or(|journal| journal.push(number, page, count, data))
     }
 
     /// Answers `reply` when all writes that were accepted so far are durable.
     pub(super) fn flush(&mut self, reply: Reply<()>) {
-        self.requested.push_back((self.writes.queued(), reply));
+        self.requested.push_back((self.writes.accepted(), reply));
     }
 
     /// Whether a flush needs a sync.

@@ -73,7 +73,7 @@ impl Writer {
             }
             Task::Resize { size, discard } => {
                 let requester = Requester::Metadata(id);
-                self.admit(Request::Resize { size, discard, requester });
+                self.accept_or_queue(Request::Resize { size, discard, requester });
             }
             Task::Flatten => self.flatten(Requester::Metadata(id)),
         }

@@ -64,7 +64,7 @@ impl Writer {
             writer.admission.is_reading_pages = false;
             match merged {
                 Ok((page, data)) if writer.stopped.is_none() => {
-                    writer.accept(page, data, fua, reply);
+                    writer.accept_pages(page, data, fua, reply);
                 }
                 Ok(_) => {}
                 Err(error) => _ = reply.send(Err(error)),

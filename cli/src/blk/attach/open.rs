@@ -66,17 +66,17 @@ pub(super) async fn open(
 ) -> Result<Opened, Failure> {
     let mut last = String::new();
     loop {
-        let mut place = Place::find(&options.volume, index).await?;
-        let failure = match try_open(addresses, &options, index, &memory, &mut place).await {
+        let mut attachment = Attachment::find(&options.volume, index).await?;
+        let failure = match try_open(addresses, &options, index, &memory, &mut attachment).await {
             Ok((disk, connection)) => {
-                let Place { device: waiting, claim: _claim, .. } = place;
+                let Attachment { device: waiting, claim: _claim, .. } = attachment;
                 return Ok(Opened { disk, waiting, _claim, _connection: connection });
             }
             Err(failure) => failure,
         };
-        let is_waiting = place.device.is_some();
-        if let Some(device) = &place.device
-            && let Some(if_mounted) = place.why_outdated(device, &failure)
+        let is_waiting = attachment.device.is_some();
+        if let Some(device) = &attachment.device
+            && let Some(if_mounted) = attachment.why_outdated(device, &failure)
         {
             detach_outdated(device, if_mounted).await?;
             continue;
@@ -105,14 +105,14 @@ async fn detach_outdated(device: &Device, if_mounted: Failure) -> Result<(), Fai
 }
 
 /// The right to serve a volume or a snapshot on this host, and its device if one waits.
-struct Place {
+struct Attachment {
     claim: Claim,
     device: Option<Device>,
     /// The name that the kernel knows: that of the time when it was attached.
     attached_as: Source,
 }
 
-impl Place {
+impl Attachment {
     /// Looks for a device with this name.
     async fn find(name: &Source, index: Option<u32>) -> Result<Self, Failure> {
         let claim = Claim::take(name, ENDING).await?;
@@ -179,20 +179,20 @@ async fn try_open(
     options: &Options,
     index: Option<u32>,
     memory: &Memory,
-    place: &mut Place,
+    attachment: &mut Attachment,
 ) -> Result<(Disk, Connection), Failure> {
     let connection = Connection::open(addresses.to_vec()).await?;
-    let (source, found) = place.resolve(&connection, &options.volume, index).await?;
+    let (source, found) = attachment.resolve(&connection, &options.volume, index).await?;
     let mut volume_options = memory.disk_options(connection.global.cluster)?;
-    if place.device.is_some() {
-        (volume_options.holder, volume_options.must_continue) = (place.claim.holder(), true);
+    if attachment.device.is_some() {
+        (volume_options.holder, volume_options.must_continue) = (attachment.claim.holder(), true);
     }
     let holder = volume_options.holder;
     let exports = VolumeExports::new(connection.services.clone(), &[], volume_options);
     let volume = exports.take(&source.to_string()).await?;
-    place.claim.record(found, holder)?;
+    attachment.claim.record(found, holder)?;
     let options = Options { volume: source, ..options.clone() };
-    Ok((Disk::new(options, &place.attached_as, volume), connection))
+    Ok((Disk::new(options, &attachment.attached_as, volume), connection))
 }
 
 fn open_error(failure: &Failure) -> Option<&OpenError> {

@@ -38,7 +38,7 @@ pub(super) async fn run(
     let peers: Vec<_> = daemons.into_iter().filter_map(|daemon| daemon.address).collect();
     let mut lists = Vec::new();
     for peer in &peers {
-        lists.push(ask(peer, None).await?);
+        lists.push(exchange_keys(peer, None).await?);
     }
     // If the command was interrupted, only some peers have the new key.
     let Some(known) = lists.into_iter().max_by_key(String::len) else {
@@ -66,7 +66,7 @@ pub(super) async fn run(
         (_, []) => unreachable!("a list of keys is never empty"),
     };
     for peer in &peers {
-        ask(peer, Some(keys.clone())).await?;
+        exchange_keys(peer, Some(keys.clone())).await?;
     }
     security.renew(&cluster.addresses, Duration::ZERO).await;
     Ok(Report::new(text, json!({ "peers": peers })))
@@ -85,7 +85,7 @@ async fn replace_now(
     }
     let mut missed = Vec::new();
     for peer in peers {
-        if let Err(failure) = ask(peer, Some(new.key_pem())).await {
+        if let Err(failure) = exchange_keys(peer, Some(new.key_pem())).await {
             missed.push(format!("{peer} ({})", failure.line()));
         }
     }
@@ -167,7 +167,7 @@ async fn outdated(peers: &[String], is_over: bool) -> Result<Option<String>, Fai
 }
 
 /// The keys of a peer, after they were replaced by others.
-async fn ask(peer: &str, replacement: Option<String>) -> Result<String, Failure> {
+async fn exchange_keys(peer: &str, replacement: Option<String>) -> Result<String, Failure> {
     let advice = "start it, or remove it with 'torusctl peer remove', and try again";
     match request::ask_as_user(peer, &Request::Authorities { replacement }).await {
         Ok(Granted::Granted(keys)) => Ok(keys),

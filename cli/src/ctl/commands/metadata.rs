@@ -10,7 +10,7 @@ use torus_metadata::{Answer, Backup, BackupError, Command, Queries, Query};
 use crate::clock::{age, utc};
 use crate::ctl::arguments::MetadataCommand;
 use crate::ctl::cluster::Cluster;
-use crate::ctl::output_file::{Place, is_standard};
+use crate::ctl::output_file::{OutputPath, is_standard};
 use crate::ctl::records;
 use crate::ctl::report::{Report, count};
 use crate::failure::Failure;
@@ -43,7 +43,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MetadataCommand) -> Result<
 
 async fn backup(cluster: &Cluster, path: &Path, force: bool) -> Result<Report, Failure> {
     // Checked first: perhaps the file cannot be written at all.
-    let place = Place::check(path, force)?;
+    let place = OutputPath::check(path, force)?;
     let bytes = cluster.administer(cluster.admin.backup()).await?;
     // A damaged backup must not be kept.
     let backup = Backup::decode(&bytes)?;

@@ -17,7 +17,7 @@ use crate::connection::Connection;
 use crate::ctl::arguments::{Export, Format};
 use crate::ctl::cluster::Cluster;
 use crate::ctl::content::{self, Tally};
-use crate::ctl::output_file::{NewFile, Place, is_standard};
+use crate::ctl::output_file::{NewFile, OutputPath, is_standard};
 use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
 use crate::ctl::volumes::{abandon, find_snapshot, interrupted, maintain, open_snapshot};
@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: &Cluster, arguments: &Export) -> Result<Report,
     let plan = Plan::check(arguments).map_err(Failure::usage)?;
     let stop = interrupt::token()?;
     // Checked before anything is opened.
-    let place = Place::check(&arguments.file, arguments.force)?;
+    let place = OutputPath::check(&arguments.file, arguments.force)?;
     let header = plan.header(cluster).await?;
     let connection = cluster.connect_for_blocks().await?;
     let opened = stop.run_until_cancelled(plan.open(&connection));
@@ -176,7 +176,7 @@ async fn write(
     from: Option<&Volume>,
     plan: &Plan,
     mut header: Header,
-    place: Place,
+    place: OutputPath,
     progress: &Progress,
 ) -> Result<(Option<NewFile>, Tally), Failure> {
     let size = to.size();

@@ -4,7 +4,7 @@ use std::io::{self, SeekFrom};
 
 use tokio::io::{AsyncSeekExt, AsyncWriteExt, BufWriter, copy, repeat};
 
-use crate::ctl::output_file::{NewFile, OutputError, Place};
+use crate::ctl::output_file::{NewFile, OutputError, OutputPath};
 use crate::failure::Failure;
 use crate::stream::{Chunk, Header, StreamWriter};
 
@@ -30,7 +30,7 @@ enum Form {
 impl Destination {
     /// Begins a stream if there is a `header`, else an image of `size` bytes.
     pub(super) async fn begin(
-        place: Place,
+        place: OutputPath,
         header: Option<Header>,
         size: u64,
     ) -> Result<Self, Failure> {
@@ -122,7 +122,7 @@ mod tests {
     const SIZE: u64 = 10 << 20;
 
     async fn begin(folder: &Path, header: Option<Header>) -> Destination {
-        let place = Place::check(&folder.join("disk.img"), true).unwrap();
+        let place = OutputPath::check(&folder.join("disk.img"), true).unwrap();
         Destination::begin(place, header, SIZE).await.unwrap()
     }
 
