@@ -48,9 +48,10 @@ mod slot;
 mod superblock;
 mod tables;
 
+use blocks::Entry;
 use commit::{CommitResult, GroupCommit};
 pub(crate) use files::owner;
-use index::{Changes, Entry, FreeSlot, Index, SealEntry};
+use index::{Changes, FreeSlot, Index, SealEntry};
 use recover::{checksum, recover};
 use slot::{FREE, SlotIndex};
 use tables::Tables;

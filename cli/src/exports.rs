@@ -4,9 +4,10 @@
 
 mod export;
 mod lasting;
+mod space;
+mod zeroes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -59,8 +60,7 @@ impl Slots {
 struct Slot {
     /// Is locked while it is opened or closed.
     held: tokio::sync::Mutex<Held>,
-    /// Whether writes wait for space.
-    is_full: AtomicBool,
+    space: space::SpaceWait,
 }
 
 #[derive(Default)]

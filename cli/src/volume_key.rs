@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use torus_metadata::ProtectedKey;
 use torus_volume::VolumeKey;
 
-use crate::ctl::volumes::final_name;
 use crate::failure::Failure;
+use crate::name::final_name;
 
 /// How to get the keys.
 #[derive(Clone, Debug, Default, Args)]

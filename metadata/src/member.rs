@@ -2,18 +2,23 @@
 //! stays a member for the rest of its life.
 //!
 //! [`lifecycle`] creates or joins a cluster; [`core`] answers calls; [`sessions`] expires sessions
-//! while this member is the leader; [`group`] changes the group; [`connectivity`] checks whether
-//! the group can be reached.
+//! while this member is the leader; [`joining`], [`group`], [`leadership`] and [`level`] change the group;
+//! [`connectivity`] checks whether the group can be reached.
 
 mod admin;
 mod backup;
+mod change;
 mod connectivity;
 mod core;
 mod group;
 mod healing;
+mod joining;
+mod leadership;
+mod level;
 mod lifecycle;
 mod machine;
 mod operator;
+mod probes;
 #[cfg(feature = "raft")]
 mod recovery;
 mod sessions;
@@ -265,7 +270,7 @@ impl Member {
         if node.leadership().borrow().is_self {
             // Any successor is better than none: without heartbeats, the others elect one.
             let transfer = async {
-                group::hand_over(&self.core, &node).await
+                leadership::hand_over(&self.core, &node).await
                     || node.transfer_leader(None).await.is_ok()
             };
             if !matches!(tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await, Ok(true)) {

@@ -1,6 +1,8 @@
 //! The cluster as the client that has a volume open uses it. Operations are retried until they
 //! succeed or another client has taken over the volume.
 
+mod windows;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use torus_metadata::{
     Refusal, View, Volume,
 };
 
+pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::groups::Groups;
 use crate::key::VolumeKey;
@@ -184,7 +187,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn place(&self, avoid: &BTreeSet<PeerId>) -> Placement {
+    async fn place(&self, avoid: &BTreeSet<PeerId>) -> Placement {
         loop {
             match self.pool.current_placement(self.identity.volume).await {
                 Ok(mut placement) => {
@@ -217,11 +220,7 @@ impl Cluster {
     }
 
     /// The peers of a block; `None` if there are too few now.
-    pub(crate) async fn enough_peers_of(
-        &self,
-        block: BlockRef,
-        placement: &Placement,
-    ) -> Option<Vec<PeerId>> {
+    async fn enough_peers_of(&self, block: BlockRef, placement: &Placement) -> Option<Vec<PeerId>> {
         let needed = self.min_replicas().max(1);
         match self.pool.peers_of(block, placement.clone()).await {
             Ok(peers) if peers.len() >= needed => return Some(peers),

@@ -10,14 +10,14 @@ use torus_metadata::{
     Snapshot, SnapshotId, Volume as Metadata, WriterId,
 };
 
-use crate::cluster::{Cluster, Services};
+use crate::cluster::{Cluster, Services, WindowPlan};
 use crate::journal::Journal;
 use crate::key::VolumeKey;
 use crate::log::{Identity, WindowBlocks};
 use crate::recovery::{Recovered, recover};
 use crate::session::{Held, keep, open_session};
 use crate::status::Status;
-use crate::writer::{Start, WindowPlan, Writer};
+use crate::writer::{Start, Writer};
 use crate::{Error, JournalDirectory, OpenError, Options, Volume};
 
 /// INode indexes that an opener reserves: one for the log generation, the rest for checkpoints.

@@ -75,7 +75,6 @@ use crate::{Error, Options};
 
 #[cfg(feature = "bench")]
 pub(crate) use checkpoints::ENCODED_AT_ONCE;
-pub(crate) use windows::WindowPlan;
 
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
 const TICK: Duration = Duration::from_secs(5);

@@ -9,57 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::blocks::Blocks;
+use super::blocks::{Blocks, Entry};
 use super::recover::Recovered;
 use super::slot::SlotIndex;
 use crate::{BlockRef, BlockState, Seal};
-
-/// A block in the store.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Entry {
-    pub(super) slot: SlotIndex,
-    pub(super) state: BlockState,
-    /// Changes whenever a slot is assigned to a block, so that a reader can detect that the slot
-    /// was reused during the read. It has 24 bits.
-    pub(super) stamp: u32,
-    /// A caller appends to the block, seals it or replaces it. Others must wait.
-    pub(super) locked: bool,
-    /// The first append is in progress. The block is not visible yet.
-    pub(super) hidden: bool,
-    /// The name may be wrong, because its seal entry does not confirm it. The block can be used, but
-    /// is not listed: nobody must miss or move a block that never existed.
-    pub(super) is_doubtful: bool,
-    /// End of the written part of the slot, including padding.
-    pub(super) written: u32,
-    /// The slot was probably never written to.
-    pub(super) in_new_slot: bool,
-    /// CRC-32 (IEEE) of the content of an open block.
-    pub(super) crc: u32,
-}
-
-impl Entry {
-    pub(super) fn new(slot: SlotIndex, state: BlockState, stamp: u32) -> Self {
-        Self {
-            slot,
-            state,
-            stamp,
-            locked: false,
-            hidden: false,
-            is_doubtful: false,
-            written: 0,
-            in_new_slot: false,
-            crc: 0,
-        }
-    }
-
-    pub(super) fn is_listed(&self) -> bool {
-        !self.hidden && !self.is_doubtful
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.is_listed() && !self.locked
-    }
-}
 
 /// A slot that was free.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use torus_blockstore::{BlockLayer, BlockLayerKind, BlockSpec};
 use torus_metadata::{Command, Refusal, Snapshot, Volume as Metadata};
 use torus_volume::{Error, KeyCost, OpenError, Options, Volume, new_key};
-use uuid::Uuid;
 
 use super::advice::refused;
 use super::arguments::Layers;
@@ -14,30 +13,11 @@ use super::metadata::Metadata as All;
 use crate::clock::now_ms;
 use crate::connection::{Connection, owner};
 use crate::failure::{Failure, chain};
-use crate::name::SnapshotName;
+use crate::name::{SnapshotName, final_name};
 use crate::volume_key;
 
 /// How long closing a volume may take after a failure.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
-/// Follows the name of a volume while it is imported; eight random digits follow it.
-const IMPORTING: &str = ".importing-";
-const DIGITS: usize = 8;
-/// The longest name of a volume.
-const NAME_MAX: usize = 255;
-
-/// A name for a volume while it is imported; a long name is shortened.
-pub(crate) fn temporary_name(name: &str) -> String {
-    let id = Uuid::new_v4().simple().to_string();
-    let kept = name.get(..NAME_MAX - IMPORTING.len() - DIGITS).unwrap_or(name);
-    format!("{kept}{IMPORTING}{}", &id[..DIGITS])
-}
-
-/// The name that the volume will have after its import. `None` if it is not being imported.
-pub(crate) fn final_name(name: &str) -> Option<&str> {
-    let (name, digits) = name.rsplit_once(IMPORTING)?;
-    let is_temporary = digits.len() == DIGITS && digits.bytes().all(|c| c.is_ascii_hexdigit());
-    is_temporary.then_some(name)
-}
 
 /// Whether the import that filled the volume was killed.
 pub(crate) fn is_leftover(volume: &Metadata) -> bool {
@@ -266,18 +246,6 @@ mod tests {
     use super::*;
     use crate::fixtures::{clone_of, with_snapshots};
     use expect_test::expect;
-
-    #[test]
-    fn an_incomplete_volume_has_a_name_that_says_so() {
-        let name = temporary_name("disk");
-        assert_eq!(final_name(&name), Some("disk"), "{name}");
-        let long = temporary_name(&"x".repeat(255));
-        assert!(final_name(&long).is_some() && long.len() == 255, "{long}");
-        for name in ["disk", "disk.importing-", "disk.importing-1234567", "disk.importing-1234567z"]
-        {
-            assert_eq!(final_name(name), None);
-        }
-    }
 
     #[test]
     fn a_shared_snapshot_is_released_by_flattening_and_by_deleting_snapshots() {

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join3;
-use tokio::time::sleep;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 
 use super::Slot;
 use super::lasting::Lasting;
+use super::zeroes::{ZEROES, zero_ends};
 use crate::heap;
 
 /// Writes of up to this many bytes are copied.
@@ -21,8 +19,6 @@ const COPIED: usize = 32 << 10;
 
 /// Larger writes wait outside of the volume while it has much to store. So a database need not wait behind a backup.
 const LARGE: usize = 64 << 10;
-
-static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 /// One user of an open volume or snapshot.
 pub(crate) struct VolumeExport {
@@ -35,9 +31,6 @@ pub(crate) struct VolumeExport {
     /// Whether writes wait while the cluster is full, in place of failing.
     pub(crate) waits_when_full: bool,
 }
-
-/// How often a write is tried again while the cluster is full.
-const FULL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl VolumeExport {
     /// The volume's size in bytes now. `info` keeps the one from when it was opened.
@@ -61,22 +54,10 @@ impl VolumeExport {
 
     /// Writes data, and waits for space if that is wanted.
     async fn store(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
-        loop {
-            let result = self.volume.call(|volume| write(volume, offset, data.clone(), fua)).await;
-            let is_full = matches!(result, Err(Error::NoSpace));
-            if !self.waits_when_full {
-                return result;
-            }
-            if self.slot.is_full.swap(is_full, Ordering::Relaxed) != is_full {
-                match is_full {
-                    true => tracing::warn!(volume = self.name, "the cluster is full; writes wait"),
-                    false => tracing::info!(volume = self.name, "writes continue"),
-                }
-            }
-            if !is_full {
-                return result;
-            }
-            sleep(FULL_INTERVAL).await;
+        let attempt = || self.volume.call(|volume| write(volume, offset, data.clone(), fua));
+        match self.waits_when_full {
+            true => self.slot.space.wait(&self.name, attempt).await,
+            false => attempt().await,
         }
     }
 
@@ -145,19 +126,6 @@ async fn write(volume: Arc<Volume>, offset: u64, data: Bytes, fua: bool) -> Resu
         false => None,
     };
     volume.write(offset, data, fua).await
-}
-
-/// The zeros at both ends of a write, in bytes, which need not be stored. Only whole pages count. This
-/// reads little of other data: each comparison ends at the first byte that is not zero.
-fn zero_ends(offset: u64, data: &[u8]) -> (usize, usize) {
-    const SIZE: usize = PAGE as usize;
-    if !offset.is_multiple_of(SIZE as u64) || !data.len().is_multiple_of(SIZE) {
-        return (0, 0);
-    }
-    let is_zero = |page: &&[u8]| **page == ZEROES[..SIZE];
-    let head = SIZE * data.chunks_exact(SIZE).take_while(is_zero).count();
-    let tail = SIZE * data[head..].chunks_exact(SIZE).rev().take_while(is_zero).count();
-    (head, tail)
 }
 
 fn refuse(error: Error) -> ExportError {
@@ -266,22 +234,5 @@ impl Export for VolumeExport {
         }
         // The allocator would keep the memory of large replies for ever, up to 1 GiB.
         heap::trim();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn whole_pages_of_zeros_are_found_at_both_ends() {
-        let data = |pages: &[u8]| pages.iter().flat_map(|fill| [*fill; 4096]).collect::<Vec<_>>();
-        assert_eq!(zero_ends(0, &data(&[0, 0, 1, 0, 2, 0])), (8192, 4096));
-        assert_eq!(zero_ends(0, &data(&[0, 0, 0])), (12288, 0));
-        assert_eq!(zero_ends(0, &data(&[1])), (0, 0));
-        assert_eq!(zero_ends(512, &data(&[0])), (0, 0));
-        let mut torn = data(&[0, 0]);
-        torn[4095] = 1;
-        assert_eq!(zero_ends(0, &torn), (0, 4096));
     }
 }

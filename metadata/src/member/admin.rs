@@ -16,7 +16,7 @@ use torus_raft::Role;
 use super::core::Core;
 use super::operator::OperatorRequest;
 use super::voters::best_count;
-use super::{backup, group};
+use super::{backup, group, joining, leadership};
 use crate::access::{self, Needs};
 use crate::admin::rpc::{
     self, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult, StatusResult, Target,
@@ -115,7 +115,7 @@ impl Admin {
             let mut joins = self.0.recent_joins.lock().unwrap_or_else(PoisonError::into_inner);
             joins.insert(applicant.peer, Instant::now());
         }
-        group::join(&self.0, applicant).await
+        joining::join(&self.0, applicant).await
     }
 
     /// Receives a backup and restores it.
@@ -142,7 +142,7 @@ impl Admin {
     }
 
     async fn invite(&self, address: String) -> Result<Membership, Denied> {
-        group::check_hosts(&self.0.member()?.status().members, &address)?;
+        joining::check_hosts(&self.0.member()?.status().members, &address)?;
         let members = self.0.members().borrow().clone();
         match AdminClient::join_cluster(&self.0.tuning.dial, &address, members).await {
             Some(result) => result,
@@ -230,7 +230,7 @@ impl rpc::Admin for Admin {
                     self.send_request(join, JOIN_TIMEOUT).await
                 }
                 Change::Remove(node) => group::remove(core, node).await,
-                Change::Transfer(to) => group::transfer(core, to).await,
+                Change::Transfer(to) => leadership::transfer(core, to).await,
                 Change::Promote(node, instead_of) => {
                     group::promote_one(core, node, instead_of).await
                 }

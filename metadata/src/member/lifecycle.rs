@@ -12,7 +12,7 @@ use torus_raft::{Identity, RaftNode};
 
 use super::core::Core;
 use super::operator::{Answer, OperatorRequest};
-use super::{MemberState, backup, connectivity, group, healing, sessions};
+use super::{MemberState, backup, connectivity, group, healing, leadership, level, sessions};
 use crate::admin::{AdminClient, Applicant, Denied, InitOptions, Membership, Restored};
 use crate::error::error_chain;
 use crate::rpc::Failure;
@@ -160,7 +160,7 @@ pub(super) fn install(core: &Arc<Core>, node: RaftNode) {
     let node = core.set_node(node);
     core.spawn(sessions::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(group::run(Arc::clone(core), Arc::clone(&node)));
-    core.spawn(group::keep_room(Arc::clone(core), Arc::clone(&node)));
+    core.spawn(leadership::keep_room(Arc::clone(core), Arc::clone(&node)));
     core.spawn(healing::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(connectivity::run(Arc::clone(core), Arc::clone(&node)));
     let (core, failed) = (Arc::clone(core), node.failed());
@@ -188,7 +188,7 @@ async fn initialise(core: &Arc<Core>, options: InitOptions) -> Result<Membership
     match core.client().execute(Command::Init { global, ring }).await {
         Ok(_) => {
             // So that the first commands of the user can be of any level.
-            group::maintain_level(core, &node).await;
+            level::maintain_level(core, &node).await;
             Ok(core.membership(&node, NodeId(node.identity().node)))
         }
         Err(Error::Refused(refusal)) => Err(Denied::Refused(refusal)),

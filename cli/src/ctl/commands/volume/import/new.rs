@@ -15,8 +15,9 @@ use super::fill::fill;
 use crate::ctl::advice::refused;
 use crate::ctl::arguments::Layers;
 use crate::ctl::cluster::{Cluster, wait_for};
-use crate::ctl::volumes::{creation, interrupted, open, temporary_name};
+use crate::ctl::volumes::{creation, interrupted, open};
 use crate::failure::Failure;
+use crate::name::temporary_name;
 use crate::stream::Moment;
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.

@@ -1,0 +1,95 @@
+//! Places the windows of the log, and commits them.
+
+use std::collections::BTreeSet;
+
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, PeerId, Placement};
+use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
+
+use super::Cluster;
+use crate::Error;
+use crate::log::{BlockContent, Identity, WindowBlocks};
+use crate::retry::RETRY_DELAY;
+
+/// A window to be committed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WindowPlan {
+    pub(crate) first: BlockIndex,
+    /// If the log moves: where it ends before this window.
+    pub(crate) after: Option<(BlockIndex, u32)>,
+    /// Failed peers, which are excluded even if the pool considers them healthy.
+    pub(crate) avoid: BTreeSet<PeerId>,
+}
+
+impl Cluster {
+    /// Stores the blocks with their full number of copies, or moves the head past all windows. Then
+    /// commits the next window.
+    pub(crate) async fn move_log(
+        self,
+        blocks: Vec<BlockContent>,
+        head: Option<Head>,
+        mut plan: WindowPlan,
+    ) -> Result<WindowBlocks, Error> {
+        for block in &blocks {
+            self.store_block(block, &mut plan.avoid).await?;
+        }
+        if let Some(head) = head {
+            self.commit_head(head).await?;
+        }
+        self.open_window(plan).await
+    }
+
+    /// Commits a window on peers that answer.
+    pub(crate) async fn open_window(self, mut plan: WindowPlan) -> Result<WindowBlocks, Error> {
+        loop {
+            let placement = self.place(&plan.avoid).await;
+            let ring = placement.ring;
+            if let Some(peers) = self.peers_of_window(plan.first, &placement).await
+                && self.commit_window(&plan, placement).await?
+            {
+                return Ok(WindowBlocks { first: plan.first, ring, peers });
+            }
+            plan.avoid.clear();
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// The peers of each block of a window; `None` if a block has too few.
+    async fn peers_of_window(
+        &self,
+        first: BlockIndex,
+        placement: &Placement,
+    ) -> Option<Vec<Vec<PeerId>>> {
+        let Identity { volume, inode, .. } = self.identity;
+        let mut all = Vec::new();
+        for index in (first.0..first.0 + self.window_blocks).map(BlockIndex) {
+            let block = BlockRef { volume, kind: BlockKind::Data, inode, index };
+            all.push(self.enough_peers_of(block, placement).await?);
+        }
+        Some(all)
+    }
+
+    /// Commits the window; `false` if its ring is outdated and the window must be placed again.
+    async fn commit_window(&self, plan: &WindowPlan, placement: Placement) -> Result<bool, Error> {
+        let Identity { volume, inode, epoch, .. } = self.identity;
+        let window = Window {
+            epoch,
+            inode,
+            ring: RingVersion(placement.ring),
+            excluded: placement.excluded.into_iter().collect(),
+            first: plan.first,
+            count: self.window_blocks,
+            after: plan.after.map(|(block, offset)| LogPosition { inode, block, offset }),
+        };
+        match self.execute(Command::CommitWindow { volume, window: window.clone() }).await {
+            Ok(_) => Ok(true),
+            Err(Error::Refused(Refusal::NoSuchRing(_))) => Ok(false),
+            // An earlier attempt may have succeeded although its answer was lost.
+            Err(Error::Refused(Refusal::WindowOrder))
+                if self.follow().await?.newest.borrow().1.windows.last() == Some(&window) =>
+            {
+                Ok(true)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
