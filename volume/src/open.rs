@@ -184,7 +184,7 @@ async fn lock_and_start(
 
 /// Starts a new generation of the log. The former checkpoint stays its head, unless the map is
 /// ahead of it.
-async fn start_generation(
+pub(crate) async fn start_generation(
     cluster: &mut Cluster,
     volume: &Metadata,
     is_map_ahead: bool,
@@ -323,7 +323,7 @@ async fn refresh(services: &Services, found: &Metadata) -> Result<Metadata, Open
     now.ok_or_else(|| OpenError::NoSuchVolume { name: found.name.clone() })
 }
 
-async fn lock(
+pub(crate) async fn lock(
     services: &Services,
     volume: &Metadata,
     session: SessionId,

@@ -253,4 +253,4 @@ fn zeroes(length: u64) -> Bytes {
 #[cfg(test)]
 mod pool;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

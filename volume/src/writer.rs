@@ -2,14 +2,7 @@
 //!
 //! The task owns the log, the map and the buffer of writes, so none of them has a lock. Its loop
 //! waits for the next event, changes the state accordingly, and then starts whatever can be done
-//! next ([`pump`](Writer::pump)). An event is one of these:
-//!
-//! - Requests have arrived: up to 128 at once, in the order in which clients sent them.
-//! - An operation has ended that this task had [started](Writer::start), such as an append, a read
-//!   of the map or a command to the metadata service. Whoever starts an operation also says what
-//!   happens with its result.
-//! - Another client has changed the volume's metadata, for example to request a snapshot.
-//! - Five seconds have passed.
+//! next ([`pump`](Writer::pump)). [`Event`] lists them. Up to 128 requests are taken at once.
 //!
 //! No event waits for I/O. After each one:
 //!
@@ -39,6 +32,7 @@
 mod admission;
 mod checkpoints;
 mod collect;
+mod event;
 mod flatten;
 mod flush;
 mod group;
@@ -55,12 +49,14 @@ mod windows;
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{mpsc, oneshot};
-use torus_blockstore::{BlockIndex, INodeIndex, ReplicationError};
+use torus_blockstore::INodeIndex;
 use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
 
+use self::event::Event;
 use crate::cluster::Cluster;
 use crate::garbage::short_length;
 use crate::groups::Groups;
@@ -78,21 +74,6 @@ pub(crate) use checkpoints::ENCODED_AT_ONCE;
 
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
 const TICK: Duration = Duration::from_secs(5);
-
-/// The end of an operation that was started.
-enum Event {
-    /// The peers of a block have answered an append that ends at offset `end`.
-    Appended {
-        index: BlockIndex,
-        end: u32,
-        sync: bool,
-        result: Result<(), ReplicationError>,
-    },
-    Collected(collect::Victim),
-    Reclaimed(sweep::Step),
-    /// Any other operation: takes its result.
-    Ended(Box<dyn FnOnce(&mut Writer) + Send>),
-}
 
 /// The initial state.
 pub(crate) struct Start {
@@ -179,7 +160,7 @@ impl Writer {
             stopped: start.stopped,
             closing: None,
         };
-        writer.start(lost, Self::fail);
+        writer.start(lost, Event::LockLost);
         writer
     }
 
@@ -201,16 +182,16 @@ impl Writer {
             // events are polled first, so that busy clients cannot starve them.
             tokio::select! {
                 biased;
-                _ = tick.tick() => self.tick(),
+                _ = tick.tick() => self.step(Event::Tick),
                 Ok(()) = followed.newest.changed() => {
-                    let (revision, volume) = followed.newest.borrow_and_update().clone();
-                    self.metadata_changed(revision, volume);
+                    let newest = followed.newest.borrow_and_update().clone();
+                    self.step(Event::MetadataChanged(Box::new(newest)));
                 }
-                Some(event) = self.events.next() => self.handle(event),
+                Some(event) = self.events.next() => self.step(event),
                 count = requests.recv_many(&mut batch, 128), if open => {
                     open = count > 0;
                     self.collector.note_requests();
-                    batch.drain(..).for_each(|request| self.request(request));
+                    batch.drain(..).for_each(|request| self.step(Event::Request(request)));
                     if !open && self.closing.is_none() {
                         self.close(oneshot::channel().0);
                     }
@@ -244,32 +225,13 @@ impl Writer {
         }
     }
 
-    /// Starts an operation. `then` takes its result.
-    fn start<T: Send + 'static>(
+    /// Starts an operation. Its result comes back as an event.
+    fn start<T>(
         &self,
         operation: impl Future<Output = T> + Send + 'static,
-        then: impl FnOnce(&mut Self, T) + Send + 'static,
+        event: impl FnOnce(T) -> Event + Send + 'static,
     ) {
-        self.push_event(async move {
-            let result = operation.await;
-            Event::Ended(Box::new(move |writer: &mut Self| then(writer, result)))
-        });
-    }
-
-    fn push_event(&self, event: impl Future<Output = Event> + Send + 'static) {
-        self.events.push(Box::pin(event));
-    }
-
-    fn handle(&mut self, event: Event) {
-        match event {
-            Event::Appended { index, end, sync, result } => match result {
-                Ok(()) => self.log.acknowledged(index, end, sync),
-                Err(error) => self.peers_lost(index, error),
-            },
-            Event::Collected(victim) => self.collected(victim),
-            Event::Reclaimed(step) => self.reclaimed(step),
-            Event::Ended(then) => then(self),
-        }
+        self.events.push(operation.map(event).boxed());
     }
 
     fn request(&mut self, request: Request) {

@@ -39,14 +39,14 @@ fn seeds() -> std::ops::Range<u64> {
 
 /// A cluster in memory with one volume, `v`. The client runs on `runtime`; dropping that simulates
 /// its crash.
-struct World {
+pub(crate) struct World {
     pool: MemoryPool,
     meta: Arc<TempService>,
     runtime: Option<Runtime>,
 }
 
 impl World {
-    fn new(peers: u128, replication: usize) -> Self {
+    pub(crate) fn new(peers: u128, replication: usize) -> Self {
         Self::with_key(peers, replication, None)
     }
 
@@ -86,7 +86,7 @@ impl World {
         futures::executor::block_on(self.meta.execute(command))
     }
 
-    fn metadata(&self, name: &str) -> Metadata {
+    pub(crate) fn metadata(&self, name: &str) -> Metadata {
         let query = self.meta.query(Query::VolumeByName(name.into()));
         match futures::executor::block_on(query).unwrap() {
             Answer::Volume { volume: Some(volume), .. } => volume,
@@ -116,7 +116,7 @@ impl World {
         assert!(leaked.is_empty() && lost.is_empty(), "leaked {leaked:?}, lost {lost:?}");
     }
 
-    fn services(&self) -> Services {
+    pub(crate) fn services(&self) -> Services {
         let meta = Arc::clone(&self.meta) as Arc<dyn MetadataService>;
         let view = View::new(Arc::clone(&meta), Scope::InUse);
         let mut pool = self.pool.clone();
@@ -124,7 +124,7 @@ impl World {
         Services { pool: Arc::new(pool), meta, groups: Groups::default(), view }
     }
 
-    fn options() -> Options {
+    pub(crate) fn options() -> Options {
         Options {
             window_blocks: 4,
             checkpoint_bytes: 512 * 1024,
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// Starts a new client. The former one, if any, has crashed and its session has expired.
-    fn client(&mut self) -> &Runtime {
+    pub(crate) fn client(&mut self) -> &Runtime {
         self.runtime = None;
         let sessions = futures::executor::block_on(self.meta.query(Query::Sessions)).unwrap();
         let Answer::Sessions { sessions, .. } = sessions else { panic!("{sessions:?}") };

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::Space;
 
-use super::Writer;
 use super::space::FreeSpace;
 use super::unaligned::partial_pages;
+use super::{Event, Writer};
 use crate::Error;
 use crate::record::PAGE;
 use crate::request::{Reply, Request};
@@ -29,7 +29,7 @@ pub(super) struct Admission {
     /// Accepted data that peers have not acknowledged, in bytes, from which on writes wait.
     limit: usize,
     pub(super) space: FreeSpace,
-    is_space_check_scheduled: bool,
+    pub(super) is_space_check_scheduled: bool,
 }
 
 impl Admission {
@@ -156,9 +156,7 @@ impl Writer {
         }
         if !self.admission.is_space_check_scheduled {
             self.admission.is_space_check_scheduled = true;
-            self.start(tokio::time::sleep(SPACE_CHECK_INTERVAL), |writer, ()| {
-                writer.admission.is_space_check_scheduled = false;
-            });
+            self.start(tokio::time::sleep(SPACE_CHECK_INTERVAL), |()| Event::SpaceCheckDue);
         }
         Poll::Pending
     }

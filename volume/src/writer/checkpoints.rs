@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use torus_blockstore::{INodeIndex, INodeRef};
 use torus_metadata::{Command, Head, LogPosition, Outcome, SnapshotId};
 
-use super::Writer;
+use super::{Event, Writer};
 use crate::checkpoint::Prepared;
 use crate::cluster::Cluster;
 use crate::overlay::Overlay;
@@ -177,6 +177,11 @@ impl Checkpoints {
         self.includes = writes.accepted();
     }
 
+    pub(super) fn inodes_reserved(&mut self, inodes: Vec<INodeIndex>) {
+        self.are_inodes_requested = false;
+        self.inodes.extend(inodes);
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
     }
@@ -249,13 +254,7 @@ impl Writer {
         if self.checkpoints.inodes.is_empty() && !self.checkpoints.are_inodes_requested {
             self.checkpoints.are_inodes_requested = true;
             let reserved = self.cluster.clone().reserve_inodes(INODES_PER_REQUEST);
-            self.start(reserved, |writer, inodes| {
-                writer.checkpoints.are_inodes_requested = false;
-                match inodes {
-                    Ok(inodes) => writer.checkpoints.inodes.extend(inodes),
-                    Err(error) => writer.fail(error),
-                }
-            });
+            self.start(reserved, Event::INodesReserved);
         }
         // Leaves that this checkpoint stores, or that have changed since, cannot be evicted.
         self.checkpoints.is_append_paused = self.checkpoints.is_running()
@@ -360,10 +359,10 @@ impl Writer {
     }
 
     /// Encodes a part of the checkpoint. Requests that have arrived are handled before the next part.
-    fn encode_checkpoint(&mut self) {
+    pub(super) fn encode_checkpoint(&mut self) {
         let Some(running) = &mut self.checkpoints.running else { return };
         let Some(prepared) = self.map.encode(ENCODED_AT_ONCE) else {
-            return self.start(tokio::task::yield_now(), |writer, ()| writer.encode_checkpoint());
+            return self.start(tokio::task::yield_now(), |()| Event::EncodingDue);
         };
         let block_size = self.cluster.identity.block_size;
         running.head.blocks = (prepared.stream.len() as u64).div_ceil(block_size.into());
@@ -387,7 +386,7 @@ impl Writer {
             cluster.store(prepared.inode, prepared.stream.into(), head).await?;
             Ok(snapshots.await)
         };
-        self.start(stored, Self::checkpoint_stored);
+        self.start(stored, Event::CheckpointStored);
     }
 
     /// Uses the checkpoint of the head for what waits for the next one.
@@ -397,15 +396,11 @@ impl Writer {
         let running = Running { prepared: None, head, size, waiting };
         let snapshots = running.take_snapshots(&self.cluster);
         self.checkpoints.running = Some(running);
-        self.start(async move { Ok(snapshots.await) }, Self::checkpoint_stored);
+        self.start(async move { Ok(snapshots.await) }, Event::CheckpointStored);
     }
 
     /// The checkpoint is the head now; with the results of its snapshots.
-    fn checkpoint_stored(&mut self, taken: Result<Vec<Result<SnapshotId, Error>>, Error>) {
-        let taken = match taken {
-            Ok(taken) => taken,
-            Err(error) => return self.fail(error),
-        };
+    pub(super) fn checkpoint_stored(&mut self, taken: Vec<Result<SnapshotId, Error>>) {
         let Some(Running { head, waiting, .. }) = self.checkpoints.running.take() else { return };
         self.checkpoints.recovered_from = None;
         self.checkpoints.head = head;

@@ -226,10 +226,8 @@ impl Writer {
         }
         self.collector.reading += 1;
         let cluster = self.cluster.clone();
-        self.push_event(async move {
-            let content = read_whole(&cluster, entry.block, seal.length).await;
-            Event::Collected(Victim { number, block: entry.block, content })
-        });
+        let read = async move { read_whole(&cluster, block, seal.length).await };
+        self.start(read, move |content| Event::VictimRead(Victim { number, block, content }));
     }
 
     pub(super) fn collected(&mut self, victim: Victim) {

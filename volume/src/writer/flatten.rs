@@ -6,7 +6,7 @@
 
 use torus_metadata::{Command, Refusal};
 
-use super::Writer;
+use super::{Event, Writer};
 use crate::Error;
 use crate::request::Requester;
 
@@ -54,10 +54,6 @@ impl Writer {
             }
             Ok(())
         };
-        self.start(committed, move |writer, result: Result<(), Error>| {
-            for requester in waiting {
-                writer.answer(requester, result.clone());
-            }
-        });
+        self.start(committed, |result| Event::Flattened(waiting, result));
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::event::Sent;
 use super::{Event, Writer};
 use crate::journal::Journal;
 use crate::log::PoolOp;
@@ -33,7 +34,7 @@ const MAX_OPEN_BLOCKS: usize = 16;
 
 /// Whether buffered writes are held back to be batched.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Linger {
+pub(super) enum Linger {
     /// Nothing is held back, or the timer has not started.
     #[default]
     No,
@@ -46,7 +47,7 @@ enum Linger {
 pub(super) struct Buffer {
     pub(super) writes: Overlay,
     pub(super) journal: Option<Journal>,
-    linger: Linger,
+    pub(super) linger: Linger,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
     requested: VecDeque<(u64, Reply<()>)>,
     /// Flushes with a sync, oldest first. Each with the last record that must be durable.
@@ -124,8 +125,7 @@ impl Writer {
             (Linger::Over, true) => self.buffer.linger = Linger::No,
             (Linger::No, false) => {
                 self.buffer.linger = Linger::Waiting;
-                let timer = tokio::time::sleep(LINGER);
-                self.start(timer, |writer, ()| writer.buffer.linger = Linger::Over);
+                self.start(tokio::time::sleep(LINGER), |()| Event::LingerOver);
             }
             _ => {}
         }
@@ -162,7 +162,7 @@ impl Writer {
         }
         if !ops.is_empty() && !self.buffer.writes.is_empty() {
             // The loop takes the next step after other tasks have run.
-            self.start(tokio::task::yield_now(), |_, ()| ());
+            self.start(tokio::task::yield_now(), |()| Event::Yielded);
         }
         if self.buffer.is_covered() {
             self.log.request_sync(&mut ops);
@@ -175,18 +175,12 @@ impl Writer {
         let pool = &self.cluster.pool;
         match op {
             PoolOp::Append { peers, append, end } => {
-                let (index, sync) = (append.block.index, append.sync);
-                let done = pool.append(peers, append);
-                self.push_event(
-                    async move { Event::Appended { index, end, sync, result: done.await } },
-                );
+                let sent = Sent { index: append.block.index, end, sync: append.sync };
+                self.start(pool.append(peers, append), |result| Event::Appended(sent, result));
             }
             PoolOp::Seal { peers, block, seal } => {
                 let done = pool.seal(peers, block, self.cluster.identity.epoch, seal);
-                self.start(done, move |writer, result| match result {
-                    Ok(()) => writer.log.sealed(block.index),
-                    Err(error) => writer.peers_lost(block.index, error),
-                });
+                self.start(done, move |result| Event::Sealed(block.index, result));
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use torus_blockstore::VolumeId;
 use torus_metadata::WriterRequestId;
 
-use super::Writer;
+use super::{Event, Writer};
 use crate::Error;
 use crate::groups::{Groups, Step};
 use crate::request::NewSnapshot;
@@ -68,11 +68,16 @@ impl Writer {
         let (request, members) = (joined.request, joined.members.clone());
         let volume = self.cluster.identity.volume;
         let arrived = self.tasks.group.groups.arrive(request, step, volume, members);
-        self.start(arrived, move |writer, result| writer.group_arrived(request, step, result));
+        self.start(arrived, move |result| Event::GroupArrived(request, step, result));
     }
 
     /// All volumes of the group have taken a step, or the group timed out.
-    fn group_arrived(&mut self, request: WriterRequestId, step: Step, result: Result<(), Error>) {
+    pub(super) fn group_arrived(
+        &mut self,
+        request: WriterRequestId,
+        step: Step,
+        result: Result<(), Error>,
+    ) {
         // It may have been withdrawn.
         let Some(joined) = self.tasks.group.joined.take_if(|it| it.request == request) else {
             return;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::Writer;
+use super::{Event, Writer};
 use crate::Error;
 use crate::checkpoint::LoadError;
 use crate::map::ObjectName;
@@ -48,7 +48,7 @@ impl Writer {
     pub(super) fn start_loads(&mut self) {
         for (name, place) in self.map.take_loads() {
             let loaded = self.cluster.clone().load(place);
-            self.start(loaded, move |writer, bytes| writer.object_loaded(name, bytes));
+            self.start(loaded, move |bytes| Event::MapLoaded(name, bytes));
         }
         if self.map.leaf_memory() <= self.paging.evict_above {
             return;
@@ -64,7 +64,7 @@ impl Writer {
         self.checkpoints.is_due |= is_full || self.map.dirty_bytes() > limit as u64 / 2;
     }
 
-    fn object_loaded(&mut self, name: ObjectName, bytes: Result<Bytes, LoadError>) {
+    pub(super) fn object_loaded(&mut self, name: ObjectName, bytes: Result<Bytes, LoadError>) {
         let inode = self.checkpoints.head.inode_ref();
         let loaded = match bytes {
             Ok(bytes) => self.map.finish_load(name, &bytes).ok_or(LoadError::Format { inode }),

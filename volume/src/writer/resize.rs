@@ -3,7 +3,7 @@
 use tokio::sync::oneshot;
 use torus_metadata::{Command, Revision};
 
-use super::Writer;
+use super::{Event, Writer};
 use crate::Error;
 use crate::record::PAGE;
 use crate::request::Requester;
@@ -94,10 +94,14 @@ impl Writer {
             }
             Ok((size, cluster.execute(command).await?.revision))
         };
-        self.start(committed, move |writer, result| writer.end_resize(requester, result));
+        self.start(committed, |result| Event::Resized(requester, result));
     }
 
-    fn end_resize(&mut self, requester: Requester<()>, result: Result<(u64, Revision), Error>) {
+    pub(super) fn end_resize(
+        &mut self,
+        requester: Requester<()>,
+        result: Result<(u64, Revision), Error>,
+    ) {
         let former = self.tasks.resizing.former.take();
         match &result {
             Ok((size, revision)) => {

@@ -26,25 +26,13 @@ use crate::cluster::Cluster;
 /// The free space that peers report is at most this old.
 const STATUS_LAG: Duration = Duration::from_secs(1);
 
-/// The result of a background operation.
-pub(super) enum Step {
-    /// This many blocks were deleted, except on some peers.
-    Deleted { count: u64, failed: Result<Vec<PeerId>, Error> },
-    /// The peers have reported the space of this many deleted blocks.
-    Reported(u64),
-    /// `None` if a sweep is not useful yet.
-    Swept(Result<Option<Swept>, Error>),
-}
-
 impl Writer {
     /// Starts the deletions and the sweep that are due.
     pub(super) fn reclaim_space(&mut self) {
         if let Some(blocks) = self.reclaimer.next_deletion() {
-            let cluster = self.cluster.clone();
-            self.push_event(async move {
-                let count = blocks.len() as u64;
-                Event::Reclaimed(Step::Deleted { count, failed: cluster.free(blocks).await })
-            });
+            let (cluster, count) = (self.cluster.clone(), blocks.len() as u64);
+            let freed = async move { cluster.free(blocks).await };
+            self.start(freed, move |failed| Event::Deleted(count, failed));
         }
         let is_settled = !self.checkpoints.is_map_ahead && !self.checkpoints.is_running();
         if (is_settled || self.space().free == 0)
@@ -52,39 +40,30 @@ impl Writer {
             && let Some(plan) = self.reclaimer.begin_sweep(self.closing.is_some(), is_settled)
         {
             let cluster = self.cluster.clone();
-            self.push_event(async move {
-                Event::Reclaimed(Step::Swept(sweep(&cluster, &head, plan).await))
-            });
+            self.start(async move { sweep(&cluster, &head, plan).await }, Event::Swept);
         }
         self.reclaimer.answer_waiting();
     }
 
-    pub(super) fn reclaimed(&mut self, step: Step) {
-        match step {
-            Step::Deleted { count, failed: Ok(failed) } => {
-                self.reclaimer.deleted(&failed);
-                self.push_event(async move {
-                    tokio::time::sleep(STATUS_LAG).await;
-                    Event::Reclaimed(Step::Reported(count))
-                });
+    pub(super) fn deleted(&mut self, count: u64, failed: &[PeerId]) {
+        self.reclaimer.deleted(failed);
+        self.start(tokio::time::sleep(STATUS_LAG), move |()| Event::SpaceReported(count));
+    }
+
+    pub(super) fn swept(&mut self, result: Result<Option<Swept>, Error>) {
+        let volume = self.cluster.identity.volume;
+        let swept = result.unwrap_or_else(|error| {
+            tracing::info!(%volume, %error, "cannot find unneeded blocks yet; retrying later");
+            None
+        });
+        if let Some(Swept { unneeded, .. }) = &swept {
+            if !unneeded.is_empty() {
+                tracing::info!(%volume, count = unneeded.len(), "deleting unneeded blocks");
             }
-            Step::Deleted { failed: Err(error), .. } => self.fail(error),
-            Step::Reported(count) => self.reclaimer.reported(count),
-            Step::Swept(result) => {
-                let swept = result.unwrap_or_else(|error| {
-                    tracing::info!(volume = %self.cluster.identity.volume, %error, "cannot find unneeded blocks yet; retrying later");
-                    None
-                });
-                if let Some(Swept { unneeded, .. }) = &swept {
-                    if !unneeded.is_empty() {
-                        tracing::info!(volume = %self.cluster.identity.volume, count = unneeded.len(), "deleting unneeded blocks");
-                    }
-                    // Garbage collection can copy the blocks that a deleted snapshot pinned.
-                    self.collector.map_changed();
-                }
-                self.reclaimer.swept(swept);
-            }
+            // Garbage collection can copy the blocks that a deleted snapshot pinned.
+            self.collector.map_changed();
         }
+        self.reclaimer.swept(swept);
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use torus_metadata::{Command, Revision, Task, Volume, WriterRequest, WriterRequestId};
 
-use super::Writer;
 use super::group::Group;
 use super::resize::Resizing;
+use super::{Event, Writer};
 use crate::Error;
 use crate::request::{NewSnapshot, Request, Requester};
 
@@ -105,6 +105,6 @@ impl Writer {
         let cluster = self.cluster.clone();
         // If this fails, the request was withdrawn or the lock is lost, and nobody waits for the
         // answer.
-        self.start(async move { cluster.execute(command).await }, |_, _| {});
+        self.start(async move { cluster.execute(command).await }, |_| Event::RequestRejected);
     }
 }

@@ -3,7 +3,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::Writer;
+use super::event::Unaligned;
+use super::{Event, Writer};
+use crate::Error;
 use crate::read::{self, Content, Piece};
 use crate::record::PAGE;
 use crate::request::Reply;
@@ -60,15 +62,15 @@ impl Writer {
             }
             Ok(merge(offset, &data, &pages))
         };
-        self.start(merged, move |writer, merged| {
-            writer.admission.is_reading_pages = false;
-            match merged {
-                Ok((page, data)) if writer.stopped.is_none() => {
-                    writer.accept_pages(page, data, fua, reply);
-                }
-                Ok(_) => {}
-                Err(error) => _ = reply.send(Err(error)),
-            }
-        });
+        self.start(merged, move |merged| Event::PagesMerged(merged, Unaligned { fua, reply }));
+    }
+
+    pub(super) fn pages_merged(&mut self, merged: Result<(u64, Bytes), Error>, write: Unaligned) {
+        self.admission.is_reading_pages = false;
+        match merged {
+            Ok(_) if self.stopped.is_some() => {}
+            Ok((page, data)) => self.accept_pages(page, data, write.fua, write.reply),
+            Err(error) => _ = write.reply.send(Err(error)),
+        }
     }
 }

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use torus_blockstore::{BlockIndex, PeerId, ReplicationError};
 use torus_metadata::{Head, LogPosition};
 
-use super::Writer;
+use super::{Event, Writer};
 use crate::Error;
 use crate::cluster::WindowPlan;
 use crate::log::{BlockContent, WindowBlocks};
@@ -126,7 +126,7 @@ impl Writer {
     pub(super) fn extend_windows(&mut self) {
         let unused = self.log.blocks_left() as u64;
         if let Some(plan) = self.windows.extend(unused, self.cluster.window_blocks) {
-            self.start(self.cluster.clone().open_window(plan), Self::window_committed);
+            self.start(self.cluster.clone().open_window(plan), Event::WindowCommitted);
         }
     }
 
@@ -158,7 +158,7 @@ impl Writer {
         }
         if self.windows.copies < self.cluster.replicas() {
             let possible = self.cluster.clone().possible_copies(self.windows.end);
-            self.start(possible, Self::peers_counted);
+            self.start(possible, Event::PeersCounted);
         }
         if let Some(probe) = self.log.probe() {
             self.send(probe);
@@ -166,7 +166,7 @@ impl Writer {
     }
 
     /// A new block could have this many copies.
-    fn peers_counted(&mut self, copies: usize) {
+    pub(super) fn peers_counted(&mut self, copies: usize) {
         if copies > self.windows.copies
             && self.can_leave_window()
             && !is_planted(InjectedBug::ReturnedPeer)
@@ -208,28 +208,30 @@ impl Writer {
         let head = head
             .map(|head| Head { position: LogPosition { block: first, ..head.position }, ..head });
         let moved = self.cluster.clone().move_log(blocks, head.clone(), plan);
-        self.start(moved, move |writer, window| {
-            if window.is_ok() {
-                closed.into_iter().for_each(|index| writer.log.sealed(index));
-                match head {
-                    Some(head) => {
-                        writer.checkpoints.head = head;
-                        writer.log.skip_to(first);
-                    }
-                    None => writer.checkpoints.is_due = true,
-                }
-            }
-            writer.window_committed(window);
-        });
+        self.start(moved, |window| Event::LogMoved(closed, head, window));
     }
 
-    fn window_committed(&mut self, window: Result<WindowBlocks, Error>) {
-        match window {
-            Ok(window) => match self.windows.committed(&window) {
-                Some(next) => self.move_log(next),
-                None => self.log.add_window(window),
-            },
-            Err(error) => self.fail(error),
+    pub(super) fn log_moved(
+        &mut self,
+        closed: Vec<BlockIndex>,
+        head: Option<Head>,
+        window: WindowBlocks,
+    ) {
+        closed.into_iter().for_each(|index| self.log.sealed(index));
+        match head {
+            Some(head) => {
+                self.checkpoints.head = head;
+                self.log.skip_to(window.first);
+            }
+            None => self.checkpoints.is_due = true,
+        }
+        self.window_committed(window);
+    }
+
+    pub(super) fn window_committed(&mut self, window: WindowBlocks) {
+        match self.windows.committed(&window) {
+            Some(next) => self.move_log(next),
+            None => self.log.add_window(window),
         }
     }
 }

@@ -1,0 +1,117 @@
+//! Everything that can happen to the writer of a volume, and who takes it. `TORUS_LOG=torus_volume::writer=trace` logs
+//! each event.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use torus_blockstore::{BlockIndex, INodeIndex, PeerId, ReplicationError};
+use torus_metadata::{Head, Revision, SnapshotId, Volume, WriterRequestId};
+
+use super::Writer;
+use super::collect::Victim;
+use super::flush::Linger;
+use super::reclaim::Swept;
+use crate::Error;
+use crate::checkpoint::LoadError;
+use crate::groups::Step;
+use crate::log::WindowBlocks;
+use crate::map::ObjectName;
+use crate::request::{Reply, Request, Requester};
+
+/// The first three come from outside. Each other one ends an operation that the writer has started.
+#[derive(strum::IntoStaticStr)]
+pub(super) enum Event {
+    Request(Request),
+    MetadataChanged(Box<(Revision, Volume)>),
+    /// Five seconds have passed.
+    Tick,
+    LockLost(Error),
+    /// Other tasks have run, so the next part of the buffer can be sent.
+    Yielded,
+    LingerOver,
+    SpaceCheckDue,
+    /// An unaligned write has its whole pages now: the first one, and their content.
+    PagesMerged(Result<(u64, Bytes), Error>, Unaligned),
+    /// The peers have answered an append.
+    Appended(Sent, Result<(), ReplicationError>),
+    Sealed(BlockIndex, Result<(), ReplicationError>),
+    /// A new block could have this many copies.
+    PeersCounted(usize),
+    WindowCommitted(Result<WindowBlocks, Error>),
+    /// These closed blocks have all their copies again, or this head covers them. The log goes on in the window.
+    LogMoved(Vec<BlockIndex>, Option<Head>, Result<WindowBlocks, Error>),
+    MapLoaded(ObjectName, Result<Bytes, LoadError>),
+    INodesReserved(Result<Vec<INodeIndex>, Error>),
+    /// Other tasks have run, so the next part of the checkpoint can be encoded.
+    EncodingDue,
+    /// With the results of its snapshots.
+    CheckpointStored(Result<Vec<Result<SnapshotId, Error>>, Error>),
+    GroupArrived(WriterRequestId, Step, Result<(), Error>),
+    Resized(Requester<()>, Result<(u64, Revision), Error>),
+    Flattened(Vec<Requester<()>>, Result<(), Error>),
+    RequestRejected,
+    VictimRead(Victim),
+    /// This many blocks were deleted, except on some peers.
+    Deleted(u64, Result<Vec<PeerId>, Error>),
+    /// The peers have reported the space of this many deleted blocks.
+    SpaceReported(u64),
+    /// `None` if a sweep is not useful yet.
+    Swept(Result<Option<Swept>, Error>),
+}
+
+/// An append that ends at offset `end` of a block.
+pub(super) struct Sent {
+    pub(super) index: BlockIndex,
+    pub(super) end: u32,
+    pub(super) sync: bool,
+}
+
+/// How an unaligned write is answered.
+pub(super) struct Unaligned {
+    pub(super) fua: bool,
+    pub(super) reply: Reply<()>,
+}
+
+impl Writer {
+    /// Takes one event. [`pump`](Self::pump) starts what follows from it.
+    pub(super) fn step(&mut self, event: Event) {
+        tracing::trace!(volume = %self.cluster.identity.volume, event = <&str>::from(&event));
+        match event {
+            Event::LockLost(error)
+            | Event::WindowCommitted(Err(error))
+            | Event::LogMoved(.., Err(error))
+            | Event::INodesReserved(Err(error))
+            | Event::CheckpointStored(Err(error))
+            | Event::Deleted(_, Err(error)) => self.fail(error),
+            Event::Appended(Sent { index, .. }, Err(error)) | Event::Sealed(index, Err(error)) => {
+                self.peers_lost(index, error)
+            }
+            Event::Request(request) => self.request(request),
+            Event::MetadataChanged(newest) => self.metadata_changed(newest.0, newest.1),
+            Event::Tick => self.tick(),
+            Event::Yielded | Event::RequestRejected => {}
+            Event::LingerOver => self.buffer.linger = Linger::Over,
+            Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
+            Event::PagesMerged(merged, write) => self.pages_merged(merged, write),
+            Event::Appended(sent, Ok(())) => self.log.acknowledged(sent.index, sent.end, sent.sync),
+            Event::Sealed(index, Ok(())) => self.log.sealed(index),
+            Event::PeersCounted(copies) => self.peers_counted(copies),
+            Event::WindowCommitted(Ok(window)) => self.window_committed(window),
+            Event::LogMoved(closed, head, Ok(window)) => self.log_moved(closed, head, window),
+            Event::MapLoaded(name, bytes) => self.object_loaded(name, bytes),
+            Event::INodesReserved(Ok(inodes)) => self.checkpoints.inodes_reserved(inodes),
+            Event::EncodingDue => self.encode_checkpoint(),
+            Event::CheckpointStored(Ok(taken)) => self.checkpoint_stored(taken),
+            Event::GroupArrived(request, step, result) => self.group_arrived(request, step, result),
+            Event::Resized(requester, result) => self.end_resize(requester, result),
+            Event::Flattened(waiting, result) => {
+                waiting.into_iter().for_each(|it| self.answer(it, result.clone()))
+            }
+            Event::VictimRead(victim) => self.collected(victim),
+            Event::Deleted(count, Ok(failed)) => self.deleted(count, &failed),
+            Event::SpaceReported(count) => self.reclaimer.reported(count),
+            Event::Swept(result) => self.swept(result),
+        }
+    }
+}
