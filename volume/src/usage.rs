@@ -109,9 +109,9 @@ pub async fn needed_blocks(
 ) -> Result<BTreeSet<BlockRef>, LoadError> {
     let inodes = INodeStore { pool: Arc::clone(&services.pool) };
     let snapshots = volume.snapshots.iter().map(|snapshot| &snapshot.head);
-    let mut needed = BTreeSet::new();
+    let (mut needed, mut read) = (BTreeSet::new(), BTreeSet::new());
     for head in snapshots.chain(&volume.head) {
-        inodes.blocks(head, volume.id, |block| _ = needed.insert(block)).await?;
+        inodes.blocks(head, volume.id, &mut read, |block| _ = needed.insert(block)).await?;
     }
     Ok(needed)
 }
@@ -132,10 +132,12 @@ pub async fn snapshot_usage(
         let found = |block| {
             needed.entry(block).and_modify(|only| *only = None).or_insert(Some(*id));
         };
-        inodes.blocks(head, volume.id, found).await?;
+        inodes.blocks(head, volume.id, &mut BTreeSet::new(), found).await?;
     }
     if let Some(head) = &volume.head {
-        inodes.blocks(head, volume.id, |block| _ = needed.remove(&block)).await?;
+        inodes
+            .blocks(head, volume.id, &mut BTreeSet::new(), |block| _ = needed.remove(&block))
+            .await?;
     }
     let block_size = u64::from(services.pool.block_size());
     let mut usage = SnapshotUsage { all: needed.len() as u64 * block_size, ..Default::default() };

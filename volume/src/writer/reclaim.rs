@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use torus_blockstore::{BlockKind, BlockRef, PeerId};
+use torus_blockstore::{BlockKind, BlockRef, INodeRef, PeerId};
 use torus_metadata::{Head, LogPosition, SnapshotId, Volume as Metadata};
 
 use super::Reply;
@@ -39,11 +39,16 @@ struct Reasons {
     peers: BTreeSet<PeerId>,
 }
 
+/// The blocks that only snapshots need, each under the checkpoint of one of them.
+pub(super) type Kept = BTreeMap<INodeRef, Vec<BlockRef>>;
+
 /// A sweep to be made.
 #[derive(Debug)]
 pub(super) struct Sweep {
     /// The heads of all snapshots.
     pub(super) snapshots: Vec<Head>,
+    /// What former sweeps have found.
+    pub(super) kept: Kept,
     /// If not empty, the sweep is only useful when one of these peers answers.
     pub(super) awaited: BTreeSet<PeerId>,
     /// To be held while the table of the current head is read, which keeps its blocks.
@@ -57,10 +62,12 @@ pub(super) struct Swept {
     pub(super) unneeded: Vec<BlockRef>,
     /// Peers that did not list their blocks.
     pub(super) missed: BTreeSet<PeerId>,
+    pub(super) kept: Kept,
 }
 
 pub(super) struct Reclaimer {
     snapshots: BTreeMap<SnapshotId, Head>,
+    kept: Kept,
     reads: Reads,
     /// Blocks that the checkpoint in progress no longer needs, but the current head does.
     dead: Vec<BlockRef>,
@@ -87,6 +94,7 @@ impl Reclaimer {
         let is_urgent = !volume.is_clean;
         Self {
             snapshots: snapshots.collect(),
+            kept: Kept::new(),
             reads: Reads::default(),
             dead: Vec::new(),
             queue: VecDeque::new(),
@@ -279,15 +287,18 @@ impl Reclaimer {
         if is_final {
             (self.reasons, self.ticks_to_sweep) = (Reasons::default(), SWEEP_TICKS);
         }
+        let exist: BTreeSet<_> = self.snapshots.values().map(Head::inode_ref).collect();
+        self.kept.retain(|checkpoint, _| exist.contains(checkpoint));
         let snapshots = self.snapshots.values().cloned().collect();
-        Some(Sweep { snapshots, awaited, reader: self.reader() })
+        Some(Sweep { snapshots, kept: self.kept.clone(), awaited, reader: self.reader() })
     }
 
     /// The sweep has ended. Without a result, it is repeated later.
     pub(super) fn swept(&mut self, result: Option<Swept>) {
         let Some(before) = self.sweeping.take() else { return };
         let missed = match result {
-            Some(Swept { unneeded, missed }) => {
+            Some(Swept { unneeded, missed, kept }) => {
+                self.kept = kept;
                 self.delete(unneeded);
                 missed
             }

@@ -1,8 +1,11 @@
 //! Deletes the blocks that the [`Reclaimer`](super::reclaim::Reclaimer) chooses, and sweeps the
 //! peers for blocks that nothing needs.
 //!
-//! A sweep reads the block tables of the head and of all snapshots, then lists the volume's blocks
-//! on every peer. If a table cannot be read, nothing is deleted. Blocks that are not older than the
+//! A sweep reads the block table of the head, and lists the volume's blocks on every peer. It reads the tables of
+//! snapshots, newest first, only while there are blocks that no sweep has found a use for. So the hourly sweep reads
+//! those of the last hour. Remembering the others takes 64 KiB for a GiB that only snapshots need.
+//!
+//! If a table cannot be read, nothing is deleted. Blocks that are not older than the
 //! head are left alone, so it does not matter what the writer, or a later one, does meanwhile.
 //!
 //! On a full cluster, a checkpoint may have to wait until a sweep has freed space: that of a recovery,
@@ -81,12 +84,11 @@ async fn sweep(cluster: &Cluster, head: &Head, plan: Sweep) -> Result<Option<Swe
     if !is_useful {
         return Ok(None);
     }
-    let (inodes, mut needed) = (cluster.inodes(), BTreeSet::new());
-    inodes.blocks(head, volume, |block| _ = needed.insert(block)).await?;
+    let (inodes, mut needed, mut read) = (cluster.inodes(), BTreeSet::new(), BTreeSet::new());
+    inodes.blocks(head, volume, &mut read, |block| _ = needed.insert(block)).await?;
     drop(plan.reader);
-    for snapshot in &plan.snapshots {
-        inodes.blocks(snapshot, volume, |block| _ = needed.insert(block)).await?;
-    }
+    let mut kept = plan.kept;
+    needed.extend(kept.values().flatten());
     let (mut unneeded, mut missed) = (BTreeSet::new(), BTreeSet::new());
     // All peers are listed twice, as a block may move meanwhile from a peer that was not listed yet
     // to one that was.
@@ -107,5 +109,12 @@ async fn sweep(cluster: &Cluster, head: &Head, plan: Sweep) -> Result<Option<Swe
             unneeded.extend(blocks.filter(|it| is_before(it, head) && !needed.contains(it)));
         }
     }
-    Ok(Some(Swept { unneeded: unneeded.into_iter().collect(), missed }))
+    for snapshot in plan.snapshots.iter().rev() {
+        if unneeded.is_empty() {
+            break;
+        }
+        let blocks = kept.entry(snapshot.inode_ref()).or_default();
+        inodes.blocks(snapshot, volume, &mut read, |it| blocks.extend(unneeded.take(&it))).await?;
+    }
+    Ok(Some(Swept { unneeded: unneeded.into_iter().collect(), missed, kept }))
 }

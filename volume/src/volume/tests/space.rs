@@ -382,3 +382,24 @@ fn without_any_free_block_snapshots_can_be_deleted_and_the_volume_opened() {
     });
     world.assert_nothing_leaks("v");
 }
+
+#[test]
+fn the_hourly_sweep_reads_the_tables_of_old_snapshots_once() {
+    let mut world = World::new(1, 1);
+    let volume = world.open();
+    let [first, second] = world.run(async {
+        for number in 0..40 {
+            volume.write(0, pattern(number + 1, 8), false).await.unwrap();
+            volume.snapshot(&format!("s{number}"), 1).await.unwrap();
+        }
+        let hour = async || {
+            world.pool.take_read();
+            tokio::time::sleep(Duration::from_secs(3700)).await;
+            world.pool.take_read()
+        };
+        [hour().await, hour().await]
+    });
+    assert!(0 < second && 20 * second < first, "read {first} bytes, then {second}");
+    world.run(volume.close()).unwrap();
+    world.assert_nothing_leaks("v");
+}

@@ -86,7 +86,7 @@ fn check(is_clean: bool, script: &str, expected: Expect) {
             "deleted" => reclaimer.deleted(&peers(&numbers)),
             "swept" => {
                 let missed = peers(&numbers_in(missed)).into_iter().collect();
-                reclaimer.swept(Some(Swept { unneeded: blocks(), missed }));
+                reclaimer.swept(Some(Swept { kept: Kept::new(), unneeded: blocks(), missed }));
             }
             "unswept" => reclaimer.swept(None),
             "ticks" => (0..numbers[0]).for_each(|_| reclaimer.tick()),
