@@ -10,6 +10,7 @@ mod drop;
 mod pace;
 mod pass;
 mod plan;
+mod push;
 mod redundancy;
 mod repair;
 mod scrub;

@@ -106,11 +106,16 @@ async fn repair_suspects(context: Context) {
 async fn rebalance(context: Context, trigger: Arc<Notify>) {
     let mut changes = Changes::new(context.view.clone(), context.peers.health());
     let mut delay = MIN_RETRY_DELAY;
+    let (mut survey, mut surveyed) = (None, (Instant::now(), 0));
     loop {
         changes.record();
         context.keeper.retry_repairs();
         let began = Instant::now();
-        let outcome = Pass::run(&context).await;
+        let blocks = context.keeper.store().used_blocks();
+        if survey.is_none() || surveyed.0 + PERIOD < began || surveyed.1 != blocks {
+            (survey, surveyed) = (None, (began, blocks));
+        }
+        let outcome = Pass::run(&context, &mut survey).await;
         tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
         delay =
             if outcome.made_progress { MIN_RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
@@ -128,14 +133,16 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
                 }
             }
         };
+        let is_stuck = outcome.to_retry > 0 && !outcome.made_progress && !outcome.is_interrupted;
+        let repeated = survey.take().filter(|_| is_stuck);
         tokio::select! {
             biased;
             () = trigger.notified() => delay = MIN_RETRY_DELAY,
-            () = next => {}
             () = changes.wait(&outcome) => {
                 delay = MIN_RETRY_DELAY;
                 sleep(DEBOUNCE).await;
             }
+            () = next => survey = repeated,
         }
     }
 }

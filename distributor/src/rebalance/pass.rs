@@ -2,7 +2,8 @@
 //! copies.
 //!
 //! The first round only counts the copies. If some must be made or dropped, more rounds follow: the
-//! blocks with the fewest copies come first, and drops last.
+//! blocks with the fewest copies come first, and drops last. They look only at the blocks that the first round has
+//! found wrong, unless these are many. So does a pass that repeats one which could do nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,18 +15,29 @@ use tokio::time::Instant;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 
 use super::context::Context;
-use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
+use super::plan::{BlockPlan, LocalCopy, RemoteCopy, plan_block};
+use super::push::move_one;
 use super::redundancy::{Copies, Redundancy};
 use super::repair::settle;
 use super::windows::has_other_placements;
-use crate::keeper::REPAIR_EPOCH;
-use crate::{PeerError, Placer, Refusal, Request};
+use crate::Placer;
 
 /// Number of blocks that are checked together.
 const BATCH: usize = 512;
 
 /// The largest number of copies that are sent at the same time.
 const MAX_PUSHES: usize = 4;
+
+/// The most blocks that are remembered as wrong.
+const MAX_WRONG: usize = 1 << 16;
+
+/// What the first round of a pass has found.
+pub(super) struct Survey {
+    /// The blocks that are not sealed on exactly the right peers.
+    wrong: Vec<BlockRef>,
+    /// The copies of the others.
+    others: Redundancy,
+}
 
 /// The result of a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,6 +76,8 @@ pub(super) struct Pass<'a> {
     /// The rounds that must follow the first, and the number of copies to make or drop in them.
     rounds: BTreeSet<Round>,
     to_move: u64,
+    /// `None` if too many blocks are wrong.
+    survey: Option<Survey>,
     redundancy: Redundancy,
     began: Instant,
     bytes_before: u64,
@@ -95,14 +109,17 @@ pub(super) struct SealedBlock {
 }
 
 impl<'a> Pass<'a> {
-    /// Checks all local blocks and does what is possible now.
-    pub(super) async fn run(context: &'a Context) -> Outcome {
+    /// Checks all local blocks and does what is possible now. With the `survey` of the last pass, it checks only
+    /// what was wrong then. Leaves its own there.
+    pub(super) async fn run(context: &'a Context, survey: &mut Option<Survey>) -> Outcome {
         let Some(ring) = context.rings.current().filter(|_| context.view.read().all.is_some())
         else {
             return Outcome { is_interrupted: true, ..Outcome::default() };
         };
         let bytes_before = context.keeper.progress().bytes_moved;
         let (outcome, began) = (Outcome::default(), Instant::now());
+        let (only, others) = survey.take().map(|last| (last.wrong, last.others)).unzip();
+        let others = others.unwrap_or_default();
         let mut pass = Pass {
             context,
             ring,
@@ -110,11 +127,12 @@ impl<'a> Pass<'a> {
             round: Round::Count,
             rounds: BTreeSet::new(),
             to_move: 0,
-            redundancy: Redundancy::default(),
+            survey: Some(Survey { wrong: Vec::new(), others }),
+            redundancy: others,
             began,
             bytes_before,
         };
-        pass.all_rounds().await;
+        *survey = pass.all_rounds(only.as_deref()).await;
         let used_blocks = context.keeper.store().used_blocks();
         let mut progress = context.keeper.progress();
         progress.unchecked_blocks = if pass.outcome.is_interrupted { used_blocks } else { 0 };
@@ -123,31 +141,38 @@ impl<'a> Pass<'a> {
         pass.outcome
     }
 
-    async fn all_rounds(&mut self) {
-        self.all_blocks().await;
+    async fn all_rounds(&mut self, only: Option<&[BlockRef]>) -> Option<Survey> {
+        self.check_blocks(only).await;
+        let survey = self.survey.take();
         if self.is_current() {
             self.context.keeper.progress().redundancy = self.redundancy;
         }
         for round in std::mem::take(&mut self.rounds) {
             if !self.is_current() {
-                return;
+                return None;
             }
             // What is left is counted again.
             (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
-            self.all_blocks().await;
+            self.check_blocks(survey.as_ref().map(|survey| &*survey.wrong)).await;
         }
+        survey
     }
 
-    async fn all_blocks(&mut self) {
+    async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {
         let store = Arc::clone(self.context.keeper.store());
         let is_placed_otherwise = |all: &_| has_other_placements(all, self.ring.version());
         self.outcome.has_other_placements =
             self.context.view.read().all.iter().any(is_placed_otherwise);
-        let mut unchecked = store.used_blocks();
+        let mut unchecked = only.map_or(store.used_blocks(), |blocks| blocks.len() as u64);
+        let with_state = |block: &BlockRef| Some((*block, store.state(*block)?));
+        let mut only = only.map(<[_]>::iter);
         let mut after = None;
         loop {
             self.context.keeper.progress().unchecked_blocks = unchecked;
-            let batch = store.list(after, BATCH);
+            let batch = match &mut only {
+                Some(blocks) => blocks.filter_map(with_state).take(BATCH).collect(),
+                None => store.list(after, BATCH),
+            };
             let Some(&(last, _)) = batch.last() else { return };
             after = Some(last);
             unchecked = unchecked.saturating_sub(batch.len() as u64);
@@ -166,6 +191,7 @@ impl<'a> Pass<'a> {
     }
 
     async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
+        let mut wrong: BTreeSet<BlockRef> = batch.iter().map(|(block, _)| *block).collect();
         let is_deleted = |id| self.context.view.read().all.iter().any(|all| all.is_deleted(id));
         let (deleted, present): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|(block, _)| is_deleted(block.volume));
@@ -200,7 +226,18 @@ impl<'a> Pass<'a> {
             let copies = Copies::of(this_peer, *seal, targets, &replies);
             Planned { sealed, plan, copies }
         });
-        self.execute(planned.collect()).await;
+        let planned: Vec<Planned> = planned.collect();
+        if let Some(survey) = &mut self.survey {
+            for Planned { sealed, plan, copies } in &planned {
+                if copies.missing == 0 && plan.local == LocalCopy::Keep {
+                    survey.others.add(copies, sealed.seal.length);
+                    wrong.remove(&sealed.block);
+                }
+            }
+            survey.wrong.extend(wrong);
+        }
+        self.survey.take_if(|survey| survey.wrong.len() > MAX_WRONG);
+        self.execute(planned).await;
     }
 
     async fn drop_deleted(&mut self, blocks: Vec<BlockRef>) {
@@ -389,65 +426,5 @@ impl<'a> Pass<'a> {
         let millis = self.began.elapsed().max(Duration::from_millis(1)).as_millis();
         let rate = u64::try_from(u128::from(moved) * 1000 / millis);
         progress.bytes_per_second = rate.unwrap_or(u64::MAX);
-    }
-}
-
-/// Executes a step. Returns whether it succeeded.
-async fn move_one(context: Context, block: BlockRef, seal: Seal, step: Step) -> bool {
-    match step {
-        Step::Push(peer) => push(&context, block, seal, peer).await,
-        Step::Settle(peer) => {
-            let seal_request = Request::Seal { block, epoch: REPAIR_EPOCH, seal };
-            // The peer already has a copy, so it needs no additional space.
-            context.peers.request(peer, seal_request).await.is_ok()
-                || send(&context, block, seal, peer).await
-        }
-    }
-}
-
-/// Sends a block to a peer that does not have it.
-async fn push(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
-    if context.peers.usage(peer).is_some_and(|usage| usage.is_full()) {
-        tracing::debug!(%block, %peer, "cannot push a block to a full peer");
-        return false;
-    }
-    send(context, block, seal, peer).await
-}
-
-async fn send(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
-    let limit = context.view.read().healing.rebuild_rate;
-    let copy = send_now(context, block, seal, peer);
-    context.pace.run(&context.keeper, seal.length, limit, copy).await
-}
-
-async fn send_now(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
-    // If the local copy is corrupt, it must be repaired first.
-    let Some(data) = context.fetch(context.this_peer, block, seal).await else {
-        drop(context.peers.request(context.this_peer, Request::Suspect { block }).await);
-        return false;
-    };
-    let put = Request::Put { block, epoch: REPAIR_EPOCH, data };
-    match context.peers.request(peer, put).await {
-        Ok(_) => {
-            let mut progress = context.keeper.progress();
-            progress.blocks_moved += 1;
-            progress.bytes_moved += u64::from(seal.length);
-            true
-        }
-        Err(PeerError::Refused(Refusal::Deleted)) => {
-            // This peer missed the deletion while it was down. If a crash undid the drop after the
-            // writer has seen that the block is gone, nobody would delete it again.
-            let dropped = context.run_blocking(move |keeper| {
-                let dropped = keeper.drop_deleted(block)?;
-                keeper.sync().map(|()| dropped)
-            });
-            let dropped = dropped.await;
-            tracing::info!(%block, %peer, "dropping a block that was deleted on another peer");
-            matches!(dropped, Some(Ok(_)))
-        }
-        Err(error) => {
-            tracing::info!(%block, %peer, %error, "cannot push a block");
-            false
-        }
     }
 }

@@ -2,6 +2,7 @@
 //! peer or a volume.
 
 mod away;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
