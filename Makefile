@@ -10,6 +10,7 @@
 #   make bench-sustained  random writes on a volume that fills much of its cluster
 #   make bench-rebuild  the latency of a client while the copies of a dead peer are made again
 #   make bench-blocks  the memory and CPU time that many blocks cost a daemon
+#   make bench-clients  the CPU time of idle clients while other volumes change
 #   make bench-metadata  the metadata service beside etcd, which it installs
 #   make soak-metadata  five daemons under faults, for MINUTES (30); what clients saw must be linearizable
 #   make simulate     the deterministic simulation, until it is stopped
@@ -28,7 +29,7 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 # One profile and one set of flags everywhere: RocksDB is compiled once.
 CARGO_FLAGS := --release --locked --workspace
 
-.PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-metadata soak-metadata \
+.PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-clients bench-metadata soak-metadata \
 	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint
 
 build:
@@ -79,6 +80,10 @@ bench-rebuild: build
 bench-blocks: build
 	@tests/setup bench
 	@tests/bench-blocks
+
+bench-clients: build
+	cargo build --release --locked -p torus-tests --bin metadata-load
+	@tests/bench-clients
 
 bench-metadata: build
 	@tests/setup bench-metadata

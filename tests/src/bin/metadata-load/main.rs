@@ -16,6 +16,7 @@ usage: metadata-load SYSTEM MEMBERS COMMAND, where SYSTEM is torus or etcd, MEMB
 
   leader                 prints the address of the leader
   fill COUNT             writes COUNT keys (volumes)
+  change RATE SECONDS    resizes the unused volumes in turn, RATE in a second; prints how many (torus only)
   peers COUNT            registers COUNT peers (torus only)
   put CLIENTS SECONDS    prints writes: count, rate per second, p50 and p99 in us
   get CLIENTS SECONDS    the same for linearizable reads
@@ -62,6 +63,9 @@ async fn run(words: &[&str]) -> Result<String, Failure> {
         }
         ["get", clients, seconds] => {
             measure::load(&system, measure::Job::Get, clients.parse()?, seconds.parse()?).await
+        }
+        ["change", rate, seconds] => {
+            measure::change(&system, rate.parse()?, seconds.parse()?).await
         }
         ["failover", pid] => measure::failover(&system, pid.parse()?).await,
         ["resync"] => measure::resync(&system).await,

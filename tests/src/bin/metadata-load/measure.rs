@@ -8,7 +8,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::Barrier;
 use torus_blockstore::PeerId;
-use torus_metadata::{Answer, Client, Command, MetadataService, Peer, Query, Revision, WatchItem};
+use torus_metadata::{
+    Answer, Client, Command, MetadataService, Peer, Queries, Query, Revision, WatchItem,
+};
 
 use crate::Failure;
 use crate::system::{Connection, System};
@@ -92,6 +94,21 @@ pub(crate) async fn fill(system: System, count: usize) -> Result<String, Failure
     let all = futures::stream::iter(0..count).map(connect).buffer_unordered(FILLERS);
     all.try_collect::<()>().await?;
     Ok(format!("{:.0}", start.elapsed().as_secs_f64() * 1000.0))
+}
+
+pub(crate) async fn change(system: &System, rate: u32, seconds: u64) -> Result<String, Failure> {
+    let client = &client_of(system)?;
+    let volumes = client.volumes().await?.volumes;
+    let unused = volumes.values().filter(|volume| volume.lock.is_none()).cycle();
+    let start = tokio::time::Instant::now();
+    let changes = futures::stream::iter(unused.zip(1_u32..)).map(async |(volume, number)| {
+        tokio::time::sleep_until(start + Duration::from_secs(number.into()) / rate).await;
+        let (volume, size) = (volume.id, volume.size + u64::from(number));
+        client.execute(Command::ResizeVolume { volume, epoch: None, size, request: None }).await
+    });
+    let end = tokio::time::sleep(Duration::from_secs(seconds));
+    let done: Vec<_> = changes.buffer_unordered(FILLERS).take_until(end).try_collect().await?;
+    Ok(done.len().to_string())
 }
 
 /// Registers peers that do not exist. The cluster only stores their records.
