@@ -39,8 +39,8 @@ impl Mutation {
             Self::StaleRead => "M11",
             Self::TermAsEpoch => "M14",
             Self::AppliedTwice => "M15",
-            Self::FullLeader => "M20",
-            Self::NoRelay => "M21",
+            Self::FullLeader => "M24",
+            Self::NoRelay => "M25",
             Self::OddVoters => "M22",
         }
     }
