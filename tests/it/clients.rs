@@ -282,5 +282,9 @@ fn an_export_that_cannot_be_opened_is_not_called_missing() {
     assert!(refused("gone").contains(UNKNOWN), "{}", refused("gone"));
     let error = refused("locked");
     assert!(!error.contains(UNKNOWN) && error.contains("the log of the server"), "{error}");
-    assert!(server.log().contains("cannot decrypt volume \"locked\""), "{}", server.log());
+    // Another thread writes the log.
+    wait_until("the log says why", BOUND, || {
+        let log = server.log();
+        if log.contains("cannot decrypt volume \"locked\"") { Ok(()) } else { Err(log) }
+    });
 }
