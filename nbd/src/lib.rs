@@ -29,6 +29,7 @@ mod transmission;
 mod listener;
 pub mod memory;
 mod places;
+mod scratch;
 mod server;
 mod tls;
 
@@ -39,6 +40,7 @@ pub use error::{Errno, ExportError, OpenError};
 pub use export::{ALLOCATION, Export, ExportInfo, Exports, Extent, ReadPiece};
 pub use listener::{ListenError, Listener};
 pub use progress::Progress;
+pub use scratch::Scratch;
 pub use server::{Server, ServerOptions};
 pub use siblings::Siblings;
 pub use tls::{Tls, TlsError};
