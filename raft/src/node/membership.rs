@@ -44,6 +44,26 @@ impl RaftNode {
         self.change(&metrics, change, true).await
     }
 
+    /// Connects to a member at another address from now on. This needs no majority, and is not stored.
+    pub fn redirect(&self, node: u64, address: String) {
+        self.network.moved().insert(node, address);
+    }
+
+    /// Stores a new address of a member. openraft warns that `SetNodes` splits the group if the address is that of
+    /// another node (`docs::cluster_control::dynamic_membership`). Here each request names its target, and others
+    /// refuse it.
+    pub async fn set_address(&self, node: u64, address: String) -> Result<(), MemberError> {
+        let metrics = self.metrics();
+        match metrics.membership_config.get_node(&node) {
+            None => Err(MemberError::NotMember { node }),
+            Some(known) if known.addr == address => self.check_leader(&metrics),
+            Some(_) => {
+                let change = Changes::SetNodes([(node, BasicNode { addr: address })].into());
+                self.change(&metrics, change, true).await
+            }
+        }
+    }
+
     /// Makes exactly these members the voters, in one change; the others become learners. This also
     /// finishes a change that a failed leader left incomplete.
     pub async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), MemberError> {

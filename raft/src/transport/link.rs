@@ -1,8 +1,9 @@
 //! Sends requests to one other member, each with a deadline.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::RPCTypes;
@@ -34,14 +35,16 @@ pub(crate) struct Network {
     dial: Dial,
     rejected: Arc<AtomicBool>,
     confirmed: Arc<Confirmed>,
+    /// New addresses of members. They go before those that the links were made with.
+    moved: Arc<Mutex<BTreeMap<u64, String>>>,
     /// The log of the node, which says whether it may ask for votes.
     log: Option<LogStore>,
 }
 
 impl Network {
     pub(crate) fn new(from: Identity, dial: Dial, blocking: Blocking) -> Self {
-        let (rejected, confirmed) = Default::default();
-        Self { from, blocking, dial, rejected, confirmed, log: None }
+        let (rejected, confirmed, moved) = Default::default();
+        Self { from, blocking, dial, rejected, confirmed, moved, log: None }
     }
 
     /// As [`new`](Self::new), for a node that stands for election if its log allows it.
@@ -63,6 +66,10 @@ impl Network {
     /// another group.
     pub(crate) fn take_rejected(&self) -> bool {
         self.rejected.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn moved(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn link(&self, target: u64, address: &str) -> Link {
@@ -113,6 +120,11 @@ impl Link {
     /// Opens a connection. An attempt that takes longer than a request may take continues for the
     /// next request.
     async fn connect(&mut self) -> io::Result<Connection> {
+        if let Some(new) =
+            self.network.moved().get(&self.target).filter(|new| **new != self.address)
+        {
+            (self.address, self.connecting) = (new.clone(), None);
+        }
         let connecting = self.connecting.get_or_insert_with(|| {
             let (dial, address) = (self.network.dial.clone(), self.address.clone());
             AbortOnDropHandle::new(tokio::spawn(
