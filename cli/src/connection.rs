@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use torus_blockstore::BlockPool;
 use torus_distributor::{Distributor, PeerServer, TcpPeers};
 use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, Queries, Scope, View};
 use torus_volume::{Groups, Services};

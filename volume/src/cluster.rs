@@ -12,8 +12,8 @@ use torus_blockstore::{
     PoolError, ReplicationError, Seal,
 };
 use torus_metadata::{
-    Applied, Command, Error as MetadataError, Followed, Head, MetadataService, Outcome, Queries,
-    Refusal, View, Volume,
+    Applied, Command, Error as MetadataError, Followed, Head, MetadataService, Outcome, Refusal,
+    View, Volume,
 };
 
 pub(crate) use self::windows::WindowPlan;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use torus_raft::{MemberError, RaftNode};
 
 use super::core::not_leader;

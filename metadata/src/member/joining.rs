@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::StreamExt;
 use torus_raft::{RaftNode, Role};
 
 use super::change::{check_leader, retry_on_conflict};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures::StreamExt;
 use torus_raft::{Role, Status};
 
 use super::core::Core;
