@@ -153,7 +153,9 @@ async fn nothing_is_dropped_during_a_metadata_outage() {
 #[tokio::test]
 async fn blocks_of_unknown_volumes_are_kept() {
     let cluster = Cluster::start(2, 1, 1).await;
-    store_blocks(&cluster, 5).await;
+    for index in 1..=5 {
+        cluster.nodes[0].store.put(block(index), &content(index)).unwrap();
+    }
     let _daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;
     let held_back = || cluster.nodes[0].server.keeper().progress().blocks_to_move;
