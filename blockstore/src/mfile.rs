@@ -30,6 +30,7 @@
 //! later syncs could succeed although data was lost. Opening the store drops cached pages, because
 //! they may differ from the disk.
 
+use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -286,6 +287,22 @@ impl Mfile {
     }
 }
 
+/// The unit of the page cache. To write a part of a page, the kernel reads the rest first
+/// (`__block_write_begin_int` in `fs/buffer.c`).
+const PAGE: u32 = 4 << 10;
+
+/// `data` with this many zeros after it.
+fn padded(data: &[u8], zeros: u32) -> Cow<'_, [u8]> {
+    if zeros == 0 {
+        return data.into();
+    }
+    let end = data.len() + zeros as usize;
+    let mut padded = Vec::with_capacity(end);
+    padded.extend_from_slice(data);
+    padded.resize(end, 0);
+    padded.into()
+}
+
 /// How many zeros to write after an append of `range`, in a slot that this block has written up to
 /// `written`.
 ///
@@ -295,7 +312,6 @@ impl Mfile {
 /// padding lets the next appends avoid that. Large appends are not padded further, as it would only
 /// add data to write.
 fn padding(written: u32, in_new_slot: bool, range: Range<u32>, block_size: u32) -> u32 {
-    const PAGE: u32 = 4 << 10;
     const SMALL: u32 = 16 << 10;
     const AHEAD: u32 = 128 << 10;
     if range.end <= written {
@@ -338,16 +354,9 @@ impl BlockStore for Mfile {
             }
         };
         let position = self.position(entry.slot, offset);
-        let written = match padding {
-            0 if is_direct => self.data.write_direct_at(position, data),
-            0 => self.data.write_at(position, data),
-            padding => {
-                let end = data.len() + padding as usize;
-                let mut padded = Vec::with_capacity(end);
-                padded.extend_from_slice(data);
-                padded.resize(end, 0);
-                self.data.write_at(position, &padded)
-            }
+        let written = match is_direct {
+            true => self.data.write_direct_at(position, data),
+            false => self.data.write_at(position, &padded(data, padding)),
         };
         self.finish(|index| match written {
             Ok(()) => index.appended(block, length, crc, length + padding),
@@ -443,7 +452,7 @@ impl BlockStore for Mfile {
     }
 
     fn put(&self, block: BlockRef, data: &[u8]) -> Result<(), Error> {
-        checked_end(block, 0, data.len(), self.geometry.block_size)?;
+        let length = checked_end(block, 0, data.len(), self.geometry.block_size)?;
         let slot = loop {
             let mut state = self.wait_until_unlocked(block)?;
             let Some(slot) = self.take_slot(&mut state)? else {
@@ -459,7 +468,9 @@ impl BlockStore for Mfile {
             }
             break slot.index;
         };
-        let written = self.data.write_direct_at(self.position(slot, 0), data);
+        // The slot may be free because it has an unreadable sector. Only a whole page can be written over that.
+        let zeros = padding(0, false, 0..length, self.geometry.block_size);
+        let written = self.data.write_direct_at(self.position(slot, 0), &padded(data, zeros));
         self.finish(|index| match written {
             Ok(()) => index.replaced(block, slot, Seal::of(data)),
             Err(_) => index.not_replaced(block, slot),

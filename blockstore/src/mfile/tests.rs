@@ -217,6 +217,16 @@ fn a_lost_sector_of_the_only_block_does_not_condemn_the_disk() {
 }
 
 #[test]
+fn a_short_block_is_put_over_a_lost_sector() {
+    let (disk, store) = new_store();
+    disk.lose_sector(Path::new("/data/block/data-current.blk"), 0);
+    store.put(block(1), &[1; 100]).unwrap();
+    let mut found = [0; 100];
+    store.read(block(1), 0, &mut found).unwrap();
+    assert_eq!(found, [1; 100]);
+}
+
+#[test]
 fn a_disk_that_reads_something_can_read() {
     let (disk, store) = new_store();
     let data = Path::new("/data/block/data-current.blk");
