@@ -63,6 +63,7 @@ test-kernel: build
 	@tests/kernel/run --timeout 600 -- tests/kernel/restarts
 	@tests/kernel/run -- tests/kernel/full
 	@tests/kernel/run -- tests/kernel/repeats
+	@tests/kernel/run -- tests/kernel/scratch
 	@tests/kernel/run --timeout 600 -- tests/kernel/continuing
 
 bench: build

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::{BlockRef, PeerId};
+use crate::{BlockRef, PeerId, Size};
 
 /// Errors of the local block store.
 #[derive(Debug, thiserror::Error)]
@@ -82,16 +82,16 @@ pub enum Error {
     #[error("block size {requested} is not a power of two from 512 to 1073741824")]
     InvalidBlockSize { requested: u32 },
     /// The store would not hold a single block.
-    #[error("a store of {requested} bytes cannot hold a block of {block_size} bytes")]
+    #[error("a store of {} cannot hold a block of {}", Size(*.requested), Size((*.block_size).into()))]
     TooSmall { requested: u64, block_size: u32 },
     /// The requested size is smaller than the space in use.
-    #[error("{} uses {used} bytes and cannot shrink to {requested}", .dir.display())]
+    #[error("{} uses {} and cannot shrink to {}", .dir.display(), Size(*.used), Size(*.requested))]
     UsedExceeds { dir: PathBuf, used: u64, requested: u64 },
     /// Stores cannot shrink. Drain the peer and start it with an empty data directory.
-    #[error("{} has a size of {size} bytes and cannot shrink to {requested}", .dir.display())]
+    #[error("{} has a size of {} and cannot shrink to {}", .dir.display(), Size(*.size), Size(*.requested))]
     Shrink { dir: PathBuf, size: u64, requested: u64 },
     /// The file system has too little free space for the store.
-    #[error("{} needs {needed} bytes, but the file system has only {free} free", .dir.display())]
+    #[error("{} needs {}, but the file system has only {} free", .dir.display(), Size(*.needed), Size(*.free))]
     NoSpace { dir: PathBuf, needed: u64, free: u64 },
 }
 

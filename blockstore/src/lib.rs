@@ -15,6 +15,7 @@ mod layer;
 mod mfile;
 mod payload;
 mod pool;
+mod size;
 mod small_file;
 mod spec;
 mod store;
@@ -36,6 +37,7 @@ pub use payload::{Payload, joined_crc};
 pub use pool::{
     Append, BlockPool, ByteRange, Placement, PoolError, PoolFuture, ReplicationError, Space,
 };
+pub use size::Size;
 pub use spec::{BlockLayer, BlockLayerKind, BlockSpec, SpecError};
 pub use store::{BlockState, BlockStore, Geometry, LARGE_TRANSFER, Seal};
 pub use temp::Temp;

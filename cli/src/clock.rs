@@ -31,6 +31,12 @@ pub(crate) fn contradiction(ms: u64, mut clocks: Vec<u64>) -> Option<u64> {
     (ms.abs_diff(usual) > DIFFERENCE_MAX_MS).then_some(usual)
 }
 
+/// Parses a time span of the command line: with a unit, or in seconds.
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
+    let parsed = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
+    parsed.map_err(|_| "write a time like 30s, 10m, 2h or 90days; a number alone is seconds")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

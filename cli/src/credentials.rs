@@ -49,7 +49,7 @@ pub(crate) struct SecurityArguments {
     #[arg(long, global = true, value_name = "FILE", env = "TORUS_CREDENTIALS")]
     credentials: Option<PathBuf>,
     /// Connect in plain text, to daemons that were started with --insecure
-    #[arg(long, global = true, env = "TORUS_INSECURE")]
+    #[arg(long, global = true, env = "TORUS_INSECURE", value_parser = clap::builder::BoolishValueParser::new())]
     pub(crate) insecure: bool,
 }
 

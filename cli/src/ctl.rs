@@ -26,6 +26,7 @@ mod rings;
 mod startup;
 
 mod content;
+mod several;
 pub(crate) mod volumes;
 mod writers;
 

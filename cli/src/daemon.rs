@@ -15,9 +15,11 @@ mod outdated;
 mod own_address;
 mod port;
 mod privacy;
+mod registration;
 mod size;
 mod storage;
 mod threads;
+mod trash;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,6 +36,7 @@ use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
 use uuid::Uuid;
 
+use self::registration::{CopiedData, PeerOptions};
 use crate::address::Address;
 use crate::credentials::token::JoinToken;
 use crate::failure::Failure;
@@ -46,7 +49,7 @@ use self::access::Access;
 use self::dev::Dev;
 use self::listen::Backends;
 use self::own_address::own_address;
-use self::storage::{CopiedData, PeerOptions, Storage, StorageOptions};
+use self::storage::{Storage, StorageOptions};
 use self::threads::DataThreads;
 
 /// The part of the data directory that belongs to the member of the metadata group.
@@ -66,7 +69,8 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug, Parser)]
 #[command(name = "torusd", version)]
 pub struct Arguments {
-    /// Directory for blocks and metadata. It is created if it does not exist.
+    /// Directory for blocks and metadata. It is created if it does not exist. The systemd service uses
+    /// /var/lib/torus.
     #[arg(long, value_name = "DIR", env = "TORUS_DATA_DIR", default_value = "torus-data")]
     data_dir: PathBuf,
     /// Space for blocks: a size, or a share of the file system such as 80%. It is reserved at once.
@@ -78,11 +82,14 @@ pub struct Arguments {
         default_value_if("dev", "true", "2GiB")
     )]
     size: StoreSize,
-    /// The address of this host that other daemons and clients connect to. It cannot change once the
-    /// daemon is in a cluster [default: 127.0.0.1:40000; with --join, this host's address in the network
-    /// of that daemon]
+    /// The address of this host that other daemons and clients connect to. To change it in a cluster, add
+    /// --moved-from [default: 127.0.0.1:40000; with --join, this host's address in the network of that daemon]
     #[arg(long, value_name = "HOST:PORT", env = "TORUS_PEER_ADDRESS")]
     peer_address: Option<Address>,
+    /// The former --peer-address of this daemon. The cluster replaces it by the new one. If other hosts have moved
+    /// too, name them with --join.
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_MOVED_FROM")]
+    moved_from: Option<Address>,
     /// The address to listen on, if it differs from --peer-address.
     #[arg(long, value_name = "HOST:PORT", env = "TORUS_LISTEN_ADDRESS")]
     listen_address: Option<Address>,
@@ -100,10 +107,10 @@ pub struct Arguments {
     token_file: Option<PathBuf>,
     /// Neither encrypt nor authenticate connections, to try Torus on one host. All daemons and clients of
     /// the cluster need this option.
-    #[arg(long, env = "TORUS_INSECURE")]
+    #[arg(long, env = "TORUS_INSECURE", value_parser = clap::builder::BoolishValueParser::new())]
     insecure: bool,
     /// Like --insecure, and let other hosts connect. Everyone who can reach them owns all data.
-    #[arg(long, env = "TORUS_INSECURE_NETWORK")]
+    #[arg(long, env = "TORUS_INSECURE_NETWORK", value_parser = clap::builder::BoolishValueParser::new())]
     insecure_network: bool,
     /// Serve metrics and health checks over HTTP on this address.
     #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
@@ -114,10 +121,10 @@ pub struct Arguments {
     #[command(flatten)]
     nbd_security: NbdSecurity,
     /// Store no blocks, and only vote on the metadata: a third vote for a cluster of two hosts.
-    #[arg(long, env = "TORUS_NO_STORAGE", conflicts_with_all = ["size", "auto_join", "zone", "dev"])]
+    #[arg(long, env = "TORUS_NO_STORAGE", conflicts_with_all = ["size", "auto_join", "zone", "dev"], value_parser = clap::builder::BoolishValueParser::new())]
     no_storage: bool,
     /// Store blocks as soon as the daemon has joined, without 'torusctl peer add'.
-    #[arg(long, env = "TORUS_AUTO_JOIN")]
+    #[arg(long, env = "TORUS_AUTO_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     auto_join: bool,
     /// What fails together with this host, such as rack-7 or room-1/rack-7. Copies of a block are stored in
     /// different zones.
@@ -161,6 +168,11 @@ pub fn run(arguments: Arguments) -> Result<(), Failure> {
             "other daemons cannot connect to {address}; set --peer-address to an address of this host, \
              and --listen-address to {address} to listen on all of its addresses"
         )));
+    }
+    if arguments.moved_from.is_some() && arguments.peer_address.is_none() {
+        return Err(Failure::usage(
+            "--moved-from needs the new address: add --peer-address HOST:PORT",
+        ));
     }
     logging::start(&arguments.log)?;
     privacy::begin();
@@ -216,7 +228,7 @@ async fn serve(
     let started = start_member(arguments, &identity, address, &stop).await?;
     let Some((member, address, port)) = started else { return Ok(()) };
     let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
-    tracing::info!(peer = %identity.peer(), %address, "torusd started");
+    tracing::info!(peer = %identity.peer(), %address, dir = ?std::path::absolute(identity.dir())?, "torusd started");
     log_state(&member.state().borrow(), &address);
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
@@ -256,7 +268,7 @@ async fn serve(
     nbd::closed(nbd, DRAIN_TIMEOUT).await;
     member.hand_over().await;
     close.cancel();
-    storage.close();
+    storage.close(result.is_err());
     if timeout(DRAIN_TIMEOUT, accepting).await.is_err() {
         tracing::info!("closing the connections that did not end in time");
     }
@@ -269,6 +281,7 @@ fn peer_options(arguments: &Arguments, address: &Address) -> PeerOptions {
         address: address.to_string(),
         zone: arguments.zone.clone().unwrap_or_default(),
         auto_join: arguments.auto_join,
+        moved_from: arguments.moved_from.as_ref().map(Address::to_string),
         data_dir: arguments.data_dir.clone(),
     }
 }
@@ -300,6 +313,7 @@ async fn start_member(
     stop: &CancellationToken,
 ) -> Result<Option<(Member, Address, TcpSocket)>, Failure> {
     let blocks_of = identity.cluster()?;
+    let mut has_moved = false;
     loop {
         // The port is bound first, so that a port in use is noticed before anything is written. It
         // accepts connections only when the member can answer them.
@@ -313,17 +327,22 @@ async fn start_member(
         let started = Member::start(MemberOptions {
             dir: arguments.data_dir.join(METADATA_DIR),
             address: address.to_string(),
+            has_moved,
             peer: identity.peer(),
             join: arguments.join.iter().map(Address::to_string).collect(),
             blocks_of,
         });
         match started.await {
             Ok(member) => return Ok(Some((member, address, port))),
-            Err(StartError::Address { known, given, dir }) => {
+            Err(StartError::Address { known, given }) => {
                 let own = known.parse()?;
                 check_alone(&own, identity).await?;
+                if arguments.moved_from.as_ref() == Some(&own) {
+                    has_moved = true;
+                    continue;
+                }
                 if arguments.peer_address.is_some() {
-                    return Err(StartError::Address { known, given, dir }.into());
+                    return Err(StartError::Address { known, given }.into());
                 }
                 // Without --peer-address, a member keeps the address that it joined with.
                 address = own;

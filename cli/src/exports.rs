@@ -170,7 +170,9 @@ impl Exports for VolumeExports {
     async fn list(&self) -> Result<Vec<String>, ExportError> {
         let list = self.opener.services.meta.volumes().await;
         let list = list.map_err(|error| ExportError::new(Errno::Io, error))?;
-        Ok(names(list.volumes.values()).filter(|name| self.serves(name)).collect())
+        Ok(names(list.into_live().collect::<Vec<_>>().iter())
+            .filter(|name| self.serves(name))
+            .collect())
     }
 
     async fn info(&self, name: &str) -> Result<ExportInfo, OpenError> {

@@ -8,6 +8,7 @@ use std::process::{ExitCode, Termination};
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use serde_json::json;
 
 use crate::output;
 
@@ -62,7 +63,7 @@ pub fn chain(error: &dyn Error) -> String {
 /// Parses the arguments, runs the program, and turns the result into an exit code.
 pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>) -> ExitCode {
     unset_empty_variables();
-    let result = match A::try_parse() {
+    let result = match parse() {
         Ok(arguments) => run(arguments).map(Termination::report),
         Err(error)
             if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) =>
@@ -70,18 +71,30 @@ pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>
             let printed = output::print(&error.render().to_string());
             printed.map(|_| ExitCode::SUCCESS).map_err(Failure::from)
         }
-        Err(error) => {
-            output::print_error(&format!("{}\n", usage_line(&error)));
-            return ExitCode::from(2);
-        }
+        Err(error) => Err(Failure::usage(usage_line(&error).trim_start_matches("error: "))),
     };
     result.unwrap_or_else(|failure| {
-        output::print_error(&format!("error: {}\n", failure.line()));
-        match failure {
-            Failure::Usage(_) => ExitCode::from(2),
-            Failure::Failed(_) => ExitCode::from(1),
-        }
+        let code = match failure {
+            Failure::Usage(_) => 2,
+            Failure::Failed(_) => 1,
+        };
+        // The arguments may be invalid, so clap cannot say it.
+        let is_json = env::args_os().take_while(|word| word != "--").any(|word| word == "--json");
+        output::print_error(&match is_json {
+            true => format!("{}\n", json!({ "error": failure.line(), "exit_code": code })),
+            false => format!("error: {}\n", failure.line()),
+        });
+        ExitCode::from(code)
     })
+}
+
+/// Parses the command line. The help lists the options of all commands apart from a command's own.
+fn parse<A: Parser>() -> Result<A, clap::Error> {
+    let apart = |option: clap::Arg| match option.is_global_set() {
+        true => option.help_heading("Options of all commands"),
+        false => option,
+    };
+    A::from_arg_matches(&A::command().mut_args(apart).try_get_matches()?)
 }
 
 /// Removes variables without a value. Scripts and Compose files leave them where there is nothing to set, but

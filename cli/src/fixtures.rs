@@ -49,6 +49,7 @@ pub(crate) fn with_snapshots(id: u64, name: &str) -> Volume {
         created_ms: 1_700_000_000_000 + id,
         needs_parent: false,
         readers: BTreeSet::new(),
+        is_protected: false,
     };
     volume.snapshots = vec![snapshot(1, "mon"), snapshot(2, "tue")];
     volume.head = Some(head);

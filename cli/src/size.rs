@@ -1,7 +1,7 @@
 //! Sizes on the command line and in output: `20G`, `512KiB`, `1.5T`, `80%`.
 //!
 //! `G`, `Gi` and `GiB` are 1024³ bytes, as in qemu-img, LVM and fio; `GB` is 1000³ bytes. A number
-//! without a unit is refused: some programs read it as bytes, others as mebibytes.
+//! without a unit is refused, except 0: some programs read it as bytes, others as mebibytes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -62,6 +62,9 @@ impl FromStr for Bytes {
         if whole.is_empty() {
             return Err(no_size());
         }
+        if trimmed == "0" {
+            return Ok(Self(0));
+        }
         if name.is_empty() {
             return Err(SizeError::NoUnit { text: trimmed.to_owned() });
         }
@@ -87,20 +90,9 @@ impl FromStr for StoreSize {
     }
 }
 
-/// Formats about three digits and a binary unit: `20.0 GiB`.
 impl fmt::Display for Bytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const NAMES: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-        let unit = (0..NAMES.len() - 1).find(|unit| self.0 >> (10 * (unit + 1)) == 0);
-        let unit = unit.unwrap_or(NAMES.len() - 1);
-        let tenths = (u128::from(self.0) * 10 + (1 << (10 * unit) >> 1)) >> (10 * unit);
-        if unit == 0 {
-            write!(f, "{} B", self.0)
-        } else if tenths < 1000 {
-            write!(f, "{}.{} {}", tenths / 10, tenths % 10, NAMES[unit])
-        } else {
-            write!(f, "{} {}", (tenths + 5) / 10, NAMES[unit])
-        }
+        torus_blockstore::Size(self.0).fmt(f)
     }
 }
 

@@ -62,8 +62,7 @@ pub(crate) fn unlock(
     }
     // The user may be asked, and to try a key is slow.
     let unlocked = spawn_blocking(move || {
-        let secret = secret(&volume)?;
-        let unlocked = VolumeKey::new(&key, &secret).map_err(io::Error::other)?;
+        let (_, unlocked) = open(&volume, &key)?;
         opened().push((key, unlocked.clone()));
         Ok(unlocked)
     });
@@ -89,9 +88,21 @@ pub(crate) fn check_unused() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The key of an encrypted volume.
-pub(crate) fn secret(volume: &str) -> io::Result<Vec<u8>> {
-    get(volume, || prompt_key(&format!("Key of volume {volume}: ")))
+/// The secret of an encrypted volume, and the key that it protects.
+pub(crate) fn open(volume: &str, key: &ProtectedKey) -> io::Result<(Vec<u8>, VolumeKey)> {
+    let given = get(volume, || prompt_key(&format!("Key of volume {volume}: ")))?;
+    let attempt = |secret: Vec<u8>| VolumeKey::new(key, &secret).map(|key| (secret, key));
+    let mut others = spellings(&given).into_iter().filter(|other| *other != given);
+    attempt(given.clone()).or_else(|error| {
+        others.find_map(|other| attempt(other).ok()).ok_or(io::Error::other(error))
+    })
+}
+
+/// A passphrase with and without what editors on Windows add. The volume may have been created with any of them.
+fn spellings(secret: &[u8]) -> [Vec<u8>; 4] {
+    const BOM: &[u8] = "\u{feff}".as_bytes();
+    let text = secret.strip_prefix(BOM).unwrap_or(secret).trim_ascii_end();
+    [text.to_vec(), [text, b"\r"].concat(), [BOM, text].concat(), [BOM, text, b"\r"].concat()]
 }
 
 /// The key for a new volume. If the user is asked, then twice.

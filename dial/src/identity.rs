@@ -8,8 +8,9 @@
 //! | a peer   | `UUID.peer.torus` and `peer.torus`                                                    |
 //! | a user   | `UUID.NAME.ROLE.torus`, where the role is `admin`, `operator` or `client`             |
 //! | a client | also `VOLUME.read.volume.torus` or `VOLUME.write.volume.torus` for each of its volumes |
+//! | a backup job | a client with `VOLUME.snapshots.volume.torus` too                                 |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -38,6 +39,10 @@ pub struct User {
     pub name: Name,
     #[n(1)]
     pub role: Role,
+    /// The volumes whose snapshots a client may create and delete: it is a backup job.
+    #[n(2)]
+    #[cbor(default)]
+    pub backs_up: BTreeSet<u64>,
 }
 
 /// What a user may do.
@@ -89,6 +94,11 @@ impl Name {
 }
 
 impl User {
+    /// A user who has only the rights of a role.
+    pub fn new(name: Name, role: Role) -> Self {
+        Self { name, role, backs_up: BTreeSet::new() }
+    }
+
     /// Whether the user may use the volume with this ID.
     pub fn may(&self, volume: u64, access: Access) -> bool {
         match &self.role {
@@ -112,14 +122,14 @@ impl Identity {
     /// An admin with new credentials.
     #[cfg(test)]
     pub(crate) fn new_admin(name: &str) -> Self {
-        Self::User(Uuid::new_v4(), User { name: Name::from_text(name), role: Role::Admin })
+        Self::User(Uuid::new_v4(), User::new(Name::from_text(name), Role::Admin))
     }
 
     /// The DNS names of its certificate. The first one is unique.
     pub(crate) fn names(&self) -> Vec<String> {
         match self {
             Self::Peer(id) => vec![peer_name(*id), ANY_PEER.to_owned()],
-            Self::User(id, User { name: Name(name), role }) => {
+            Self::User(id, User { name: Name(name), role, backs_up }) => {
                 let mut names = vec![format!("{}.{name}.{}.torus", id.simple(), role.name())];
                 if let Role::Client(volumes) = role {
                     names.extend(volumes.iter().map(|(volume, access)| match access {
@@ -127,6 +137,9 @@ impl Identity {
                         Access::Write => format!("{volume}.write.volume.torus"),
                     }));
                 }
+                names.extend(
+                    backs_up.iter().map(|volume| format!("{volume}.snapshots.volume.torus")),
+                );
                 names
             }
         }
@@ -134,7 +147,7 @@ impl Identity {
 
     /// The identity that these DNS names describe. `None` if one of them is unknown.
     pub(crate) fn from_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<Self> {
-        let (mut found, mut volumes) = (None, BTreeMap::new());
+        let (mut found, mut volumes, mut snapshots) = (None, BTreeMap::new(), BTreeSet::new());
         for name in names {
             match name.split('.').collect::<Vec<_>>()[..] {
                 ["peer", "torus"] => {}
@@ -145,6 +158,9 @@ impl Identity {
                 [volume, "write", "volume", "torus"] => {
                     volumes.insert(volume.parse().ok()?, Access::Write);
                 }
+                [volume, "snapshots", "volume", "torus"] => {
+                    snapshots.insert(volume.parse().ok()?);
+                }
                 [id, name, role, "torus"] => {
                     let role = match role {
                         "admin" => Role::Admin,
@@ -152,14 +168,14 @@ impl Identity {
                         "client" => Role::Client(BTreeMap::new()),
                         _ => return None,
                     };
-                    let user = User { name: Name(name.to_owned()), role };
+                    let user = User::new(Name(name.to_owned()), role);
                     found = Some(Self::User(id.parse().ok()?, user));
                 }
                 _ => return None,
             }
         }
-        if let Some(Self::User(_, User { role: Role::Client(found), .. })) = &mut found {
-            *found = volumes;
+        if let Some(Self::User(_, User { role: Role::Client(found), backs_up, .. })) = &mut found {
+            (*found, *backs_up) = (volumes, snapshots);
         }
         found
     }
@@ -201,9 +217,8 @@ mod tests {
 
     #[test]
     fn identities_are_found_in_their_names() {
-        let user = |name, role| {
-            Identity::User(Uuid::from_u128(7), User { name: Name::from_text(name), role })
-        };
+        let user =
+            |name, role| Identity::User(Uuid::from_u128(7), User::new(Name::from_text(name), role));
         let volumes = [(12, Access::Write), (13, Access::Read)].into();
         let identities = [
             Identity::Peer(Uuid::from_u128(7)),
@@ -247,7 +262,7 @@ mod tests {
     #[test]
     fn clients_may_only_use_their_volumes() {
         let may = |role: &Role, volume, access| {
-            User { name: Name::from_text("x"), role: role.clone() }.may(volume, access)
+            User::new(Name::from_text("x"), role.clone()).may(volume, access)
         };
         let client = Role::Client([(1, Access::Read), (2, Access::Write)].into());
         let found =

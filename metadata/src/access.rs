@@ -3,6 +3,9 @@
 //!
 //! Each daemon checks the users that call it. Other daemons, which pass calls on, may do everything.
 
+mod describe;
+
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,12 +14,13 @@ use torus_blockstore::VolumeId;
 use torus_dial::{Access, Caller, Role, User};
 use uuid::Uuid;
 
+use self::describe::describe;
 use crate::clock::now_ms;
 use crate::replica::Replica;
 use crate::rpc::Call;
 use crate::{
     Answer, AuditEntry, Command, Event, IssuedCredentials, Query, SessionId, State, Task, Token,
-    WatchItem,
+    WatchItem, WriterRequestId,
 };
 
 /// Knows whose credentials were revoked.
@@ -145,12 +149,18 @@ fn own_session(user: &User, owner: &str) -> String {
 
 /// Who may send a command.
 #[derive(Clone, Copy)]
-enum Sender {
+enum Sender<'a> {
     Everybody,
     /// Operators, and the client with this session.
     Owner(SessionId),
     /// Operators, and clients with this right to the volume.
     User(VolumeId, Access),
+    /// Operators, and the writers and backup jobs of these volumes.
+    SnapshotTaker(&'a [VolumeId]),
+    /// Operators, and clients who could have made this request.
+    Requester(WriterRequestId),
+    /// Admins, and backup jobs of this volume.
+    BackupJob(VolumeId),
     Operator,
     Admin,
     /// Only daemons.
@@ -158,7 +168,7 @@ enum Sender {
 }
 
 /// The table of commands. It has no default, so that the compiler asks about each new one.
-fn sender(command: &Command) -> Sender {
+fn sender(command: &Command) -> Sender<'_> {
     match command {
         Command::OpenSession { .. } => Sender::Everybody,
         Command::CloseSession(session) => Sender::Owner(*session),
@@ -170,29 +180,32 @@ fn sender(command: &Command) -> Sender {
         | Command::CommitWindow { volume, .. }
         | Command::CommitHead { volume, .. }
         | Command::RejectRequest { volume, .. }
+        | Command::CommitSnapshot { volume, .. }
         // What an admin has requested.
-        | Command::CommitSnapshot { volume, request: Some(_), .. }
         | Command::CommitFlattened { volume, request: Some(_), .. }
         | Command::ResizeVolume { volume, request: Some(_), .. } => {
             Sender::User(*volume, Access::Write)
         }
-        Command::CommitSnapshot { request: None, .. }
-        | Command::CommitFlattened { request: None, .. }
+        Command::SnapshotClosed { volume, .. } => Sender::SnapshotTaker(slice::from_ref(volume)),
+        Command::AskWriters { volumes, task: Task::Snapshot { .. } } => Sender::SnapshotTaker(volumes),
+        Command::WithdrawRequest { request } => Sender::Requester(*request),
+        Command::DeleteSnapshot { volume, .. } => Sender::BackupJob(*volume),
+        Command::CommitFlattened { request: None, .. }
         | Command::ResizeVolume { request: None, .. }
         | Command::CreateVolume { .. }
         | Command::RenameVolume { .. }
         | Command::CloneVolume { .. }
-        | Command::AskWriters {
-            task: Task::Snapshot { .. } | Task::Flatten | Task::Resize { discard: false, .. },
-            ..
-        }
-        | Command::WithdrawRequest { .. }
+        | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
+        | Command::UndeleteVolume { .. }
+        | Command::ProtectSnapshot { is_protected: true, .. }
         | Command::RemovePeer(_)
         | Command::SetRing(_)
         | Command::SetVotersMax(_)
         | Command::SetHealing(_) => Sender::Operator,
         Command::DeleteVolume { .. }
-        | Command::DeleteSnapshot { .. }
+        | Command::TrashVolume { .. }
+        | Command::PurgeVolume(_)
+        | Command::ProtectSnapshot { is_protected: false, .. }
         | Command::RestoreSnapshot { .. }
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
         | Command::ForgetLostVolumes
@@ -207,6 +220,7 @@ fn sender(command: &Command) -> Sender {
         | Command::RegisterPeer(_)
         | Command::OpenPeerSession { .. }
         | Command::CountAbsence { .. }
+        | Command::AgeTrash { .. }
         | Command::ExpireSessions(_)
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
@@ -216,6 +230,9 @@ fn sender(command: &Command) -> Sender {
 
 /// Whether a user may make a call.
 fn allows(state: &State, user: &User, call: &Call) -> bool {
+    let backs_up = |volume: &VolumeId| user.backs_up.contains(&volume.get());
+    let takes_snapshots =
+        |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
     match call {
         Call::KeepAlive(_) => true,
         Call::Query(query, _) => match query {
@@ -226,17 +243,29 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
             | Query::Ring(_)
             | Query::Peers
             | Query::Group => true,
-            Query::Sessions | Query::Tokens | Query::Credentials | Query::Audit => {
-                !matches!(user.role, Role::Client(_))
-            }
+            Query::Sessions
+            | Query::Tokens
+            | Query::Credentials
+            | Query::Audit
+            | Query::AuditAfter(_) => !matches!(user.role, Role::Client(_)),
         },
         Call::Execute(_, command, _) => match (sender(command), &user.role) {
             (Sender::Daemon, _) => false,
             (_, Role::Admin) => true,
             (Sender::Admin, _) => false,
+            (Sender::BackupJob(volume), _) => backs_up(&volume),
             (_, Role::Operator) | (Sender::Everybody, _) => true,
             (Sender::Operator, Role::Client(_)) => false,
             (Sender::User(volume, access), Role::Client(_)) => user.may(volume.get(), access),
+            (Sender::SnapshotTaker(volumes), Role::Client(_)) => {
+                volumes.iter().all(takes_snapshots)
+            }
+            (Sender::Requester(id), Role::Client(_)) => {
+                let requests = state.volumes.values().flat_map(|volume| &volume.requests);
+                requests.filter(|it| it.id == id).all(|it| {
+                    matches!(it.task, Task::Snapshot { .. }) && it.group.iter().all(takes_snapshots)
+                })
+            }
             (Sender::Owner(session), Role::Client(_)) => {
                 let owner = state.sessions.get(&session).map(|session| &*session.owner);
                 owner.is_none_or(|owner| owner.starts_with(&own_session(user, "")))
@@ -249,7 +278,7 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
 pub(crate) fn hide(caller: &Caller, answer: &mut Answer) {
     let Some(user) = limited(caller) else { return };
     match answer {
-        Answer::Volumes { volumes, .. } => {
+        Answer::Volumes { volumes, trash, .. } => { trash.clear();
             volumes.retain(|volume| user.may(volume.id.get(), Access::Read));
         }
         Answer::Volume { volume, .. } => {
@@ -290,98 +319,6 @@ pub(crate) fn hide_from_watch(caller: &Caller, item: &mut WatchItem) {
 fn limited(caller: &Caller) -> Option<&User> {
     let user = caller.user.as_deref().map(|(_, user)| user);
     user.filter(|user| matches!(user.role, Role::Client(_)))
-}
-
-/// Says what a command of an administrator changes. `None` for what clients and daemons do all the time. There is no
-/// default, so that the audit trail misses no new command.
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
-fn describe(state: &State, command: &Command) -> Option<String> {
-    let name = |id: &VolumeId| {
-        state.volumes.get(id).map_or_else(|| format!("with ID {id}"), |volume| volume.name.clone())
-    };
-    let snapshot = |volume, id| {
-        let snapshots = state.volumes.get(volume).map(|volume| &*volume.snapshots);
-        let found = snapshots.unwrap_or_default().iter().find(|snapshot| snapshot.id == id);
-        let snapshot = found.map_or_else(|| format!("{}", id.0), |found| found.name.clone());
-        format!("{}@{snapshot}", name(volume))
-    };
-    Some(match command {
-        Command::CreateVolume { name, size, .. } => format!("create volume {name} of {size} bytes"),
-        Command::DeleteVolume { volume, .. } => format!("delete volume {}", name(volume)),
-        Command::ChangeVolumeKey { volume, .. } => {
-            format!("change the key of volume {}", name(volume))
-        }
-        Command::RenameVolume { name, to } => format!("rename volume {name} to {to}"),
-        Command::CloneVolume { volume, snapshot: from, name } => {
-            format!("create volume {name} from {}", snapshot(volume, *from))
-        }
-        Command::ResizeVolume { volume, size, request: None, .. } => {
-            format!("resize volume {} to {size} bytes", name(volume))
-        }
-        Command::CommitSnapshot { volume, name: new, request: None, .. } => {
-            format!("create snapshot {}@{new}", name(volume))
-        }
-        Command::CommitFlattened { volume, request: None, .. } => {
-            format!("flatten volume {}", name(volume))
-        }
-        Command::DeleteSnapshot { volume, snapshot: id, .. } => {
-            format!("delete snapshot {}", snapshot(volume, *id))
-        }
-        Command::RestoreSnapshot { volume, snapshot: id, .. } => {
-            format!("restore snapshot {}", snapshot(volume, *id))
-        }
-        Command::AskWriters { volumes, task } => {
-            let volumes = volumes.iter().map(name).collect::<Vec<_>>().join(", ");
-            match task {
-                Task::Snapshot { name, .. } => format!("create snapshot {name} of {volumes}"),
-                Task::Resize { size, .. } => format!("resize volume {volumes} to {size} bytes"),
-                Task::Flatten => format!("flatten volume {volumes}"),
-            }
-        }
-        Command::RemovePeer(peer) => match state.peers.get(peer) {
-            Some(known) => format!("remove peer {peer} at {}", known.address),
-            None => format!("remove peer {peer}"),
-        },
-        Command::GiveUpPeer(peer) => match state.peers.get(peer) {
-            Some(known) => format!("give up peer {peer} at {}", known.address),
-            None => format!("give up peer {peer}"),
-        },
-        Command::SetRing(ring) => format!("change the ring to version {}", ring.version.0),
-        Command::SetVotersMax(count) => format!("set the number of voters to {count}"),
-        Command::SetHealing(_) => "change when copies are replaced".to_owned(),
-        Command::ForgetLostVolumes => "forget lost volumes".to_owned(),
-        Command::CreateToken(token) => format!("create token {}", token.id.0),
-        Command::RevokeToken(token) => format!("revoke token {}", token.0),
-        Command::AddCredentials(new) => format!("create credentials {} of {}", new.id, new.user),
-        Command::RevokeCredentials(id) => match state.find_credentials(*id) {
-            Some(known) => format!("revoke credentials {id} of {}", known.user),
-            None => format!("revoke credentials {id}"),
-        },
-        Command::Init { .. }
-        | Command::AllocateNode { .. }
-        | Command::RegisterPeer(_)
-        | Command::PinSnapshot { .. }
-        | Command::WithdrawRequest { .. }
-        | Command::OpenSession { .. }
-        | Command::CloseSession(_)
-        | Command::ExpireSessions(_)
-        | Command::LockVolume { .. }
-        | Command::RelockVolume { .. }
-        | Command::UnlockVolume { .. }
-        | Command::ReserveINodes { .. }
-        | Command::CommitWindow { .. }
-        | Command::CommitHead { .. }
-        // `AskWriters` is in the trail.
-        | Command::CommitSnapshot { request: Some(_), .. }
-        | Command::CommitFlattened { request: Some(_), .. }
-        | Command::ResizeVolume { request: Some(_), .. }
-        | Command::RejectRequest { .. }
-        | Command::OpenPeerSession { .. }
-        | Command::CountAbsence { .. }
-        | Command::UseToken { .. }
-        | Command::RenewCredentials { .. }
-        | Command::RecordChange(_) => return None,
-    })
 }
 
 #[cfg(test)]

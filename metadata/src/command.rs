@@ -325,6 +325,56 @@ pub enum Command {
     /// Adds to the audit trail what a user has changed outside of the metadata. Each daemon that was changed sends it.
     #[n(51)]
     RecordChange(#[n(0)] AuditEntry),
+    /// As `DeleteVolume`, but the volume stays in the trash for a week.
+    #[n(52)]
+    TrashVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        force: bool,
+        #[n(2)]
+        now_ms: u64,
+    },
+    /// Takes a volume out of the trash; returns it.
+    #[n(53)]
+    UndeleteVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        name: String,
+    },
+    /// Deletes a volume in the trash for good.
+    #[n(54)]
+    PurgeVolume(#[n(0)] VolumeId),
+    /// Counts time for the volumes in the trash, and purges those that have none left. Sent by the leader.
+    #[n(55)]
+    AgeTrash {
+        #[n(0)]
+        elapsed_ms: u64,
+    },
+    /// Forbids or allows the deletion of a snapshot.
+    #[n(56)]
+    ProtectSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+        #[n(2)]
+        is_protected: bool,
+    },
+    /// Takes a snapshot without a writer. Rejected unless `head` is the volume's
+    /// [closed head](Volume::closed_head).
+    #[n(57)]
+    SnapshotClosed {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        head: Head,
+        #[n(2)]
+        name: String,
+        #[n(3)]
+        created_ms: u64,
+    },
 }
 
 /// The result of a successful command.

@@ -11,7 +11,7 @@
 //! |     2 | `Command::ForgetLostVolumes`, sessions of peers, members that are away |
 //! |     3 | credentials of users, the audit trail, absence of peers that never had a session |
 //! |     4 | encrypted volumes, renewal of credentials, [`Healing::rebuild_rate`]   |
-//! |     5 | `Command::GiveUpPeer`, changes outside of the metadata in the audit trail |
+//! |     5 | `Command::GiveUpPeer`, the trash, protected snapshots, backup jobs, a long audit trail |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -46,7 +46,7 @@ impl fmt::Display for FeatureLevel {
 
 impl Command {
     /// The level that this command requires. There is no default, as a new command needs a new one.
-    pub(crate) fn level(&self) -> FeatureLevel {
+    pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Init { .. }
             | Self::AllocateNode { .. }
@@ -86,6 +86,7 @@ impl Command {
             | Self::OpenPeerSession { .. }
             | Self::CountAbsence { unknown_too: false, .. }
             | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
+            Self::AddCredentials(new) if !new.user.backs_up.is_empty() => FeatureLevel(5),
             Self::CountAbsence { unknown_too: true, .. }
             | Self::AddCredentials(_)
             | Self::RevokeCredentials(_) => FeatureLevel(3),
@@ -93,7 +94,14 @@ impl Command {
             | Self::ChangeVolumeKey { .. }
             | Self::RenewCredentials { .. }
             | Self::SetHealing(_) => FeatureLevel(4),
-            Self::GiveUpPeer(_) | Self::RecordChange(_) => FeatureLevel(5),
+            Self::GiveUpPeer(_)
+            | Self::RecordChange(_)
+            | Self::TrashVolume { .. }
+            | Self::UndeleteVolume { .. }
+            | Self::PurgeVolume(_)
+            | Self::AgeTrash { .. }
+            | Self::ProtectSnapshot { .. }
+            | Self::SnapshotClosed { .. } => FeatureLevel(5),
         }
     }
 }

@@ -78,7 +78,7 @@ pub use model::{
     AuditEntry, AuthorityId, GlobalMetadata, Group, GroupMember, Head, IssuedCredentials, Lock,
     LogPosition, NodeId, Parent, Peer, ProtectedKey, Revision, Ring, RingKind, RingKindError,
     RingMember, RingVersion, Session, SessionId, Snapshot, SnapshotId, Task, Token, TokenId,
-    Volume, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    Trashed, Volume, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};

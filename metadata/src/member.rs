@@ -17,6 +17,7 @@ mod leadership;
 mod level;
 mod lifecycle;
 mod machine;
+mod moving;
 mod operator;
 mod probes;
 #[cfg(feature = "raft")]
@@ -64,12 +65,13 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct MemberOptions {
     /// Folder of the log and the snapshots; created if it is missing.
     pub dir: PathBuf,
-    /// The address of this daemon for others, `HOST:PORT`. It cannot change once the daemon belongs
-    /// to a cluster.
+    /// The address of this daemon for others, `HOST:PORT`.
     pub address: String,
+    /// Whether the cluster may know this daemon at another address, which is then replaced.
+    pub has_moved: bool,
     pub peer: PeerId,
-    /// Addresses of members of the cluster to join. Empty: wait for `init`. Ignored once the folder
-    /// belongs to a cluster.
+    /// Addresses of members of the cluster to join. Empty: wait for `init`. A member needs them only
+    /// when it has moved.
     pub join: Vec<String>,
     /// The cluster of the blocks that the daemon stores, if it has any.
     pub blocks_of: Option<Uuid>,
@@ -138,13 +140,10 @@ pub enum StartError {
     Raft { dir: PathBuf, source: torus_raft::Error },
     /// The other members keep using the address under which it joined.
     #[error(
-        "the cluster knows this daemon at {known}, not at {given}; if it cannot use that address \
-         again, and other members are running, move {} away and start with --join: it becomes a \
-         new member and keeps its blocks; if all hosts have new addresses, first run 'torusctl \
-         recover --peer-address {given}' on one of them",
-        .dir.display()
+        "the cluster knows this daemon at {known}, not at {given}; if the host has moved, start the \
+         daemon with --moved-from {known}, and name the other hosts with --join"
     )]
-    Address { known: String, given: String, dir: PathBuf },
+    Address { known: String, given: String },
 }
 
 /// Another group has continued with the cluster's metadata, so this member is obsolete.
@@ -183,10 +182,11 @@ impl Member {
         let core = Arc::new(Core::new(options.clone(), tuning, requests));
         if identity.is_some() {
             let node = RaftNode::open(core.raft_options(), core.machine()).await.map_err(failed)?;
-            if let Some(known) = changed_address(&node, &options.address).await {
+            if let Some(known) = changed_address(&node, &options.address).await
+                && !options.has_moved
+            {
                 node.shutdown().await;
-                let (given, dir) = (options.address, options.dir);
-                return Err(StartError::Address { known, given, dir });
+                return Err(StartError::Address { known, given: options.address });
             }
             lifecycle::install(&core, node);
             core.set_running();

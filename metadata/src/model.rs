@@ -10,8 +10,8 @@ use torus_blockstore::{BlockSpec, PeerId};
 use torus_dial::User;
 
 pub use self::volume::{
-    Head, Lock, LogPosition, Parent, ProtectedKey, Snapshot, Task, Volume, Window, WriterAnswer,
-    WriterRequest,
+    Head, Lock, LogPosition, Parent, ProtectedKey, Snapshot, Task, Trashed, Volume, Window,
+    WriterAnswer, WriterRequest,
 };
 use crate::Presence;
 
@@ -230,7 +230,7 @@ impl FromStr for RingKind {
 pub struct RingMember {
     #[n(0)]
     pub peer: PeerId,
-    /// Size of its store when it joined the ring, in blocks.
+    /// Its share, in blocks: the size of its store, unless an operator has set another.
     #[n(1)]
     pub weight: u64,
     #[n(2)]

@@ -39,8 +39,12 @@ pub enum Query {
     Tokens,
     #[n(9)]
     Credentials,
+    /// The last page of the audit trail.
     #[n(10)]
     Audit,
+    /// The page after the entry with this number.
+    #[n(11)]
+    AuditAfter(#[n(0)] u64),
 }
 
 /// The answer to a query, with the revision at which the state was read.
@@ -77,6 +81,10 @@ pub enum Answer {
         lost: Vec<RangeInclusive<u64>>,
         #[n(3)]
         revision: Revision,
+        /// Apart from the others, so that old clients do not list them.
+        #[n(4)]
+        #[cbor(default)]
+        trash: Vec<Volume>,
     },
     #[n(2)]
     Volume {
@@ -121,13 +129,17 @@ pub enum Answer {
         #[n(1)]
         revision: Revision,
     },
-    /// The last changes that users have made, oldest first.
+    /// Changes that users have made, oldest first.
     #[n(9)]
     Audit {
         #[n(0)]
         entries: Vec<AuditEntry>,
         #[n(1)]
         revision: Revision,
+        /// The number of the entry before the first one.
+        #[n(2)]
+        #[cbor(default)]
+        after: u64,
     },
     /// May include tokens that have expired.
     #[n(7)]
@@ -178,9 +190,10 @@ pub trait Queries: MetadataService {
         /// `None` before `init`.
         fn settings() -> Option<(GlobalMetadata, Healing)> =
             Query::Cluster, Answer::Cluster { global, healing, .. } => global.zip(Some(healing));
+        fn level() -> FeatureLevel = Query::Cluster, Answer::Cluster { level, .. } => level;
         fn volumes() -> VolumeList =
-            Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision } =>
-            VolumeList::new(volumes, last_volume_id, lost, revision);
+            Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>
+            VolumeList::new(volumes.into_iter().chain(trash), last_volume_id, lost, revision);
         fn volume_by_name(name: &str) -> Option<Volume> =
             Query::VolumeByName(name.to_owned()), Answer::Volume { volume, .. } => volume;
         /// With the revision at which it was read.
@@ -194,7 +207,9 @@ pub trait Queries: MetadataService {
         fn tokens() -> Vec<Token> = Query::Tokens, Answer::Tokens { tokens, .. } => tokens;
         fn credentials() -> Vec<IssuedCredentials> =
             Query::Credentials, Answer::Credentials { credentials, .. } => credentials;
-        fn audit() -> Vec<AuditEntry> = Query::Audit, Answer::Audit { entries, .. } => entries;
+        /// A page of the audit trail, by default the last one, and the number of the entry before it.
+        fn audit(after: Option<u64>) -> (u64, Vec<AuditEntry>) =
+            after.map_or(Query::Audit, Query::AuditAfter), Answer::Audit { entries, after, .. } => (after, entries);
     }
 }
 
@@ -203,6 +218,7 @@ impl<T: MetadataService + ?Sized> Queries for T {}
 /// All volumes at one revision.
 #[derive(Debug)]
 pub struct VolumeList {
+    /// With those in the trash.
     pub volumes: BTreeMap<VolumeId, Volume>,
     /// The highest volume ID that was ever assigned.
     pub last_id: u64,
@@ -213,13 +229,25 @@ pub struct VolumeList {
 
 impl VolumeList {
     pub fn new(
-        volumes: Vec<Volume>,
+        volumes: impl IntoIterator<Item = Volume>,
         last_id: u64,
         lost: Vec<RangeInclusive<u64>>,
         revision: Revision,
     ) -> Self {
         let volumes = volumes.into_iter().map(|volume| (volume.id, volume)).collect();
         Self { volumes, last_id, lost, revision }
+    }
+
+    /// The volumes that can be used.
+    pub fn into_live(self) -> impl Iterator<Item = Volume> {
+        self.volumes.into_values().filter(|volume| volume.trashed.is_none())
+    }
+
+    /// The volumes in the trash, in the order of their deletion.
+    pub fn trash(&self) -> Vec<&Volume> {
+        let mut trash: Vec<_> = self.volumes.values().filter(|it| it.trashed.is_some()).collect();
+        trash.sort_by_key(|volume| volume.trashed.map(|it| it.revision));
+        trash
     }
 
     /// Whether the volume was deleted for good. An outdated list never says so wrongly: IDs are not reused.

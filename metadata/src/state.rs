@@ -8,6 +8,7 @@
 //! is stored; a snapshot is kept as long as a volume made from it may refer to its blocks; a
 //! rejected command changes nothing.
 
+mod audit;
 mod checks;
 mod clones;
 mod credentials;
@@ -23,6 +24,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod trash;
 mod volumes;
 mod writers;
 
@@ -95,6 +97,14 @@ pub struct State {
     #[n(17)]
     #[cbor(default)]
     pub(crate) audit: VecDeque<AuditEntry>,
+    /// The number of the entry before the first one in `audit`.
+    #[n(18)]
+    #[cbor(default)]
+    pub(crate) audit_dropped: u64,
+    /// Deleted volumes that can be brought back.
+    #[n(19)]
+    #[cbor(default)]
+    pub(crate) trash: BTreeMap<VolumeId, Volume>,
 }
 
 /// The result of a command that was not rejected.
@@ -146,7 +156,7 @@ impl State {
                 revision,
                 healing: self.healing,
             },
-            Query::Volumes => self.list(self.volumes.values()),
+            Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
             Query::VolumeByName(name) => {
                 let volume = self.names.get(name).and_then(|id| self.volumes.get(id));
                 Answer::Volume { volume: volume.cloned(), revision }
@@ -171,16 +181,15 @@ impl State {
             Query::Credentials => {
                 Answer::Credentials { credentials: self.credentials.clone(), revision }
             }
-            Query::Audit => {
-                Answer::Audit { entries: self.audit.iter().cloned().collect(), revision }
-            }
+            Query::Audit => self.audit_page(None),
+            Query::AuditAfter(number) => self.audit_page(Some(*number)),
         }
     }
 
     pub(crate) fn list<'a>(&self, volumes: impl Iterator<Item = &'a Volume>) -> Answer {
         let Self { last_volume_id, revision, .. } = *self;
-        let (volumes, lost) = (volumes.cloned().collect(), self.lost.clone());
-        Answer::Volumes { volumes, last_volume_id, lost, revision }
+        let (volumes, trash) = volumes.cloned().partition(|volume| volume.trashed.is_none());
+        Answer::Volumes { volumes, last_volume_id, lost: self.lost.clone(), revision, trash }
     }
 
     /// The current revision.
@@ -302,6 +311,18 @@ impl State {
             Command::AddCredentials(credentials) => self.add_credentials(credentials),
             Command::RevokeCredentials(id) => self.revoke_credentials(id),
             Command::RecordChange(entry) => self.record_change(entry),
+            Command::TrashVolume { volume, force, now_ms } => {
+                self.trash_volume(volume, force, now_ms)
+            }
+            Command::UndeleteVolume { volume, name } => self.undelete_volume(volume, name),
+            Command::PurgeVolume(volume) => self.purge_volume(volume),
+            Command::AgeTrash { elapsed_ms } => self.age_trash(elapsed_ms),
+            Command::ProtectSnapshot { volume, snapshot, is_protected } => {
+                self.protect_snapshot(volume, snapshot, is_protected)
+            }
+            Command::SnapshotClosed { volume, head, name, created_ms } => {
+                self.snapshot_closed(volume, &head, name, created_ms)
+            }
         }
     }
 

@@ -254,7 +254,7 @@ impl Backend for Core {
 
 /// Expires sessions and heals the ring, as the leader of a group does.
 async fn keep_time(core: Arc<Core>) {
-    let mut uncounted = Duration::ZERO;
+    let (mut uncounted, mut unaged) = (Duration::ZERO, Duration::ZERO);
     loop {
         tokio::time::sleep(TICK).await;
         uncounted += TICK;
@@ -264,6 +264,8 @@ async fn keep_time(core: Arc<Core>) {
             core.change(Command::ExpireSessions(expired)).ok();
         }
         let command = core.replica.read().state.next_healing_command(&mut uncounted);
+        unaged += TICK;
+        let command = command.or_else(|| core.replica.read().state.next_trash_command(&mut unaged));
         if let Some(command) = command {
             core.change(command).ok();
         }

@@ -104,7 +104,7 @@ fn volumes_can_be_used_after_all_metadata_is_restored() {
     let server = cluster.serve("new");
     server.connect().unwrap().write_through(0, &[8; 1 << 20]).unwrap();
     server.stop();
-    cluster.ctl(&["volume", "delete", "new"]).success();
+    cluster.ctl(&["volume", "delete", "--now", "new"]).success();
     let blocks = |volume: u64| {
         let list = cluster.ctl_json(&["peer", "blocks", &cluster.address(0)]);
         list["blocks"].as_array().unwrap().iter().filter(|b| b["volume"] == volume).count()

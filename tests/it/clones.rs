@@ -100,7 +100,7 @@ fn cluster_with_clone(random: &mut Random) -> (Cluster, NbdServer, History) {
 fn check_without_parent(cluster: &mut Cluster, clone: &mut History) {
     let info = cluster.info("clone");
     assert!(info["parent"].is_null() && info["space"]["in_parents"] == 0, "{info}");
-    cluster.ctl(&["volume", "delete", "--force", "disk"]).success();
+    cluster.ctl(&["volume", "delete", "--now", "--force", "disk"]).success();
     assert_eq!(cluster.volumes(), ["clone"]);
     let server = cluster.serve("clone");
     let prefix = clone.check(&mut server.connect().unwrap()).unwrap();
@@ -158,7 +158,7 @@ fn a_clones_snapshot_can_keep_the_parent_alive() {
     assert_refused(&cluster.ctl(&["snapshot", "delete", "disk@s"]), 1, "clone");
     cluster.ctl(&["snapshot", "delete", "clone@s"]).success();
     cluster.ctl(&["snapshot", "delete", "disk@s"]).success();
-    cluster.ctl(&["volume", "delete", "disk"]).success();
+    cluster.ctl(&["volume", "delete", "--now", "disk"]).success();
     let server = cluster.serve("clone");
     assert_eq!(server.connect().unwrap().read(0, 1 << 20).unwrap(), [3; 1 << 20]);
 }

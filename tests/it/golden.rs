@@ -64,6 +64,13 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
             let found = fs::read(&out).unwrap();
             assert!(found[..512 << 10] == content(line), "{from}: {source} has something else");
         }
+        if !from.ends_with("/0.1.0.tar.gz") {
+            assert!(list.contains("\"protected\": true"), "{from}: {list}");
+            ctl(&["volume", "undelete", "other"]).success();
+            assert!(
+                ctl(&["volume", "export", "other", "-"]).stdout.as_bytes() == content("second\n")
+            );
+        }
         ctl(&["volume", "create-block", "new", "1MiB"]).success();
         assert_eq!(daemon.stop(BOUND), 0, "{from}: {}", daemon.log());
     }

@@ -182,8 +182,7 @@ fn a_host_with_a_new_address_keeps_its_volumes() {
     };
     let mut refused = start("refused");
     assert_eq!(refused.wait(BOUND), 1, "{}", refused.log());
-    // What it says is right.
-    let advice = format!("'torusctl recover --peer-address {address}'");
+    let advice = format!("--moved-from {}", cluster.address(0));
     assert!(refused.log().contains(&advice), "{}", refused.log());
     recover(&cluster, 0, &["--peer-address", &address, "--yes"]).success();
     let _running = start("running");

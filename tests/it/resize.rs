@@ -157,7 +157,7 @@ fn a_volume_with_snapshots_is_deleted_only_by_force() {
     let reader = cluster.serve("disk@a");
     assert_refused(&cluster.ctl(&["volume", "delete", "disk"]), FAILURE, "--force");
     assert_page(&reader, 31, 9);
-    cluster.ctl(&["volume", "delete", "--force", "disk"]).success();
+    cluster.ctl(&["volume", "delete", "--force", "--now", "disk"]).success();
     assert!(cluster.volumes().is_empty());
     cluster.wait_for_space(0);
     // The reader gets an error now for what it has not read before, and never other data.

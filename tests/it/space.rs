@@ -32,7 +32,7 @@ fn deleting_a_volume_frees_all_its_space_even_on_a_daemon_that_was_down() {
     assert!(before.iter().all(|&used| used >= MEBIBYTES << 20), "{before:?}");
 
     cluster.kill9(2);
-    cluster.ctl(&["volume", "delete", "disk"]).success();
+    cluster.ctl(&["volume", "delete", "--now", "disk"]).success();
     cluster.restart(2);
     cluster.wait_for_peers(3);
     wait_until("no daemon holds a block", BOUND, || {

@@ -142,7 +142,25 @@ impl Cluster {
     /// Starts daemon `index` again with the same arguments.
     #[track_caller]
     pub fn restart(&mut self, index: usize) {
+        self.restart_with(index, &[]);
+    }
+
+    /// Sets `--size` for daemons that start from now on.
+    pub fn set_size(&mut self, size: &'static str) {
+        self.size = size;
+    }
+
+    /// Gives a stopped daemon another port; returns its former address.
+    pub fn change_address(&mut self, index: usize) -> String {
+        let former = self.address(index);
+        self.daemons[index].port = ports::free();
+        former
+    }
+
+    /// As [`restart`](Self::restart), with further arguments.
+    pub fn restart_with(&mut self, index: usize, arguments: &[&str]) {
         let mut command = self.daemon_command(index);
+        command.args(arguments);
         if index > 0 {
             let running = self.running().find(|&other| other != index);
             command.args(["--join", &self.address(running.unwrap_or(0))]);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::Outcome;
 use crate::cluster::{Cluster, rows};
 use crate::wait::wait_until;
 
@@ -11,6 +12,27 @@ use crate::wait::wait_until;
 const SPACE_BOUND: Duration = Duration::from_secs(60);
 
 impl Cluster {
+    /// Runs `torusctl` with the words of a line.
+    #[track_caller]
+    pub fn ctl_line(&self, line: &str) -> Outcome {
+        self.ctl(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Creates a volume that is full of one letter.
+    #[track_caller]
+    pub fn fill(&self, volume: &str, mebibytes: usize, letter: &str) {
+        let file = self.folder().join("letters");
+        std::fs::write(&file, letter.repeat(mebibytes << 20)).expect("the folder is writable");
+        self.ctl(&["volume", "import", &file.to_string_lossy(), volume]).success();
+    }
+
+    /// Asserts that a volume or a snapshot is as [`fill`](Self::fill) has made it.
+    #[track_caller]
+    pub fn assert_filled(&self, source: &str, mebibytes: usize, letter: &str) {
+        let content = self.ctl(&["volume", "export", source, "-"]).success().stdout;
+        assert!(content == letter.repeat(mebibytes << 20), "{source} has other content");
+    }
+
     /// The details of a volume as the cluster shows them.
     #[track_caller]
     pub fn info(&self, volume: &str) -> Value {

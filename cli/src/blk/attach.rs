@@ -12,6 +12,7 @@ mod open;
 pub(super) mod protect;
 mod shutdown;
 
+use std::io::{IsTerminal, stdout};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use self::open::{Opened, open};
 use self::shutdown::Shutdown;
 use super::memory::Memory;
 use super::serve::{NotClosed, too_late};
+use crate::clock::duration;
 use crate::failure::Failure;
 use crate::name::Source;
 use crate::{interrupt, output};
@@ -51,11 +53,15 @@ pub(super) struct Options {
     /// Refuse writes.
     #[arg(short, long)]
     read_only: bool,
+    /// Let a snapshot take up to 1GiB of writes in memory, so that a file system can replay its log. They are lost
+    /// when the process ends.
+    #[arg(long, conflicts_with = "read_only")]
+    scratch: bool,
     /// Keep trying while the cluster does not answer or another client has the volume open.
     #[arg(short, long)]
     wait: bool,
     /// Let I/O fail if no process has served the device for this time [default: I/O waits]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
     io_timeout: Option<u32>,
     /// What writes do while the cluster is full. File systems become read-only when a write fails.
     #[arg(long, value_name = "ACTION", default_value = "wait")]
@@ -89,6 +95,11 @@ impl Options {
     }
 }
 
+fn seconds(text: &str) -> Result<u32, &'static str> {
+    let seconds = u32::try_from(duration(text)?.as_secs()).ok();
+    seconds.filter(|seconds| *seconds > 0).ok_or("write a time from 1s to 100years")
+}
+
 fn sector_size(text: &str) -> Result<u32, &'static str> {
     match text {
         "512" => Ok(512),
@@ -106,6 +117,9 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let stop = interrupt::token()?;
     let name = options.volume.to_string();
+    if options.scratch && matches!(options.volume, Source::Volume(_)) {
+        return Err(Failure::usage(format!("--scratch needs a snapshot: write {name}@SNAPSHOT")));
+    }
     let index = options.device.as_deref().map(index_of).transpose()?;
     load_driver().await;
     let opened = tokio::select! {
@@ -201,7 +215,8 @@ fn attached_line(name: &str, device: &Path, read_only: bool) -> String {
             )
         }
     };
-    format!("Attached {name} as {device}; Ctrl-C detaches it.\nNext: {next}.")
+    let line = format!("Attached {name} as {device}; Ctrl-C detaches it.");
+    if stdout().is_terminal() { format!("{line}\nNext: {next}.") } else { line }
 }
 
 /// Detaches a device, whichever process serves it, and waits until the volume can be opened elsewhere.

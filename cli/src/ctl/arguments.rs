@@ -9,12 +9,14 @@ mod volumes;
 
 use std::convert::Infallible;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use torus_blockstore::BlockSpec;
 
 use crate::address::Address;
+use crate::clock::duration;
 use crate::credentials::SecurityArguments;
 use crate::size::Bytes;
 use crate::volume_key::KeyArguments;
@@ -23,9 +25,12 @@ pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use peers::{MemberCommand, PeerCommand, PeerName};
 pub(crate) use tokens::TokenCommand;
-pub(crate) use users::{AuthorityCommand, ClientCommand, CredentialsCommand, Grant, RoleName};
+pub(crate) use users::{
+    AuditArguments, AuthorityCommand, CredentialsCommand, Grant, NewCredentials, RoleName,
+};
 pub(crate) use volumes::{
-    Export, Format, Import, Layers, NewVolume, SnapshotCommand, VolumeCommand,
+    Export, Format, Import, Layers, NewVolume, SnapshotCommand, SnapshotOrder, VolumeCommand,
+    VolumeFilter, VolumeOrder,
 };
 
 /// Manage a Torus cluster.
@@ -73,18 +78,22 @@ impl Command {
             Self::Peer(command) => {
                 matches!(command, PeerCommand::List | PeerCommand::Blocks { .. })
             }
-            Self::Ring(command) => !matches!(command, RingCommand::SetReplication { .. }),
+            Self::Ring(command) => !matches!(
+                command,
+                RingCommand::SetReplication { .. } | RingCommand::SetWeight { .. }
+            ),
             Self::Cluster(command) => matches!(command, ClusterCommand::Get),
             Self::Volume(command) => {
-                matches!(command, VolumeCommand::List | VolumeCommand::Info { .. })
+                matches!(command, VolumeCommand::List(_) | VolumeCommand::Info { .. })
             }
             Self::Snapshot(command) => matches!(command, SnapshotCommand::List { .. }),
             Self::Status(_) | Self::Health | Self::Version | Self::Completion { .. } => true,
             Self::Token(command) => matches!(command, TokenCommand::List),
-            Self::Credentials(command) => matches!(command, CredentialsCommand::List),
-            Self::Audit => true,
-            Self::Client(_)
-            | Self::Authority(_)
+            Self::Client(command) | Self::Credentials(command) => {
+                matches!(command, CredentialsCommand::List)
+            }
+            Self::Audit(_) => true,
+            Self::Authority(_)
             | Self::Scrub { .. }
             | Self::Wait(_)
             | Self::Init(_)
@@ -143,15 +152,15 @@ pub(crate) enum Command {
     Token(TokenCommand),
     /// Allow a program or a person to use some volumes, or to operate the cluster
     #[command(subcommand)]
-    Client(ClientCommand),
-    /// List and revoke the credentials of users
+    Client(CredentialsCommand),
+    /// Create, list and revoke the credentials of users; the same as 'client'
     #[command(subcommand)]
     Credentials(CredentialsCommand),
     /// Replace the key that signs all credentials, after a disk or a host got into wrong hands
     #[command(subcommand)]
     Authority(AuthorityCommand),
-    /// Show the last thousand changes that users have made
-    Audit,
+    /// Show the changes that users have made; by default the last thousand
+    Audit(AuditArguments),
     /// Restart the metadata from one peer when most peers are lost for good
     Recover(RecoverArguments),
     /// Set the number of copies; advanced: the ring, which places blocks on peers
@@ -200,8 +209,8 @@ pub(crate) struct WaitArguments {
     #[arg(long, required = true)]
     pub(crate) healthy: bool,
     /// Fail after this time, such as 10m
-    #[arg(long, value_name = "TIME")]
-    pub(crate) timeout: Option<humantime::Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -250,6 +259,12 @@ pub(crate) enum RingCommand {
     SetReplication {
         #[arg(value_name = "COPIES")]
         replication: u32,
+    },
+    /// Set the share of peers; without this, it follows their size
+    SetWeight {
+        /// Such as 2=500GiB
+        #[arg(value_name = "PEER=SIZE", required = true)]
+        weights: Vec<Weight>,
     },
     /// Show what would move if peers came, went or changed their weight; nothing is changed
     Plan {

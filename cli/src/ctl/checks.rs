@@ -54,6 +54,10 @@ pub(crate) fn volume(name: &str, size: Bytes) -> Result<u64, Failure> {
     }
 }
 
+pub(crate) fn volume_size(size: Bytes) -> Result<u64, Failure> {
+    volume("any", size)
+}
+
 pub(crate) fn volume_name(name: &str) -> Result<(), Failure> {
     volume(name, Bytes(SIZE_UNIT)).map(drop)
 }

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
-    AdminClient, AdminError, Applied, Client, Command, Error, MetadataService, Queries, Refusal,
-    Ring, Volume,
+    AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel, MetadataService,
+    Queries, Refusal, Ring, Volume,
 };
 use uuid::Uuid;
 
@@ -146,7 +146,12 @@ impl Cluster {
     }
 
     pub(crate) async fn volumes(&self) -> Result<Vec<Volume>, Failure> {
-        Ok(self.query(Queries::volumes).await?.volumes.into_values().collect())
+        Ok(self.query(Queries::volumes).await?.into_live().collect())
+    }
+
+    /// The deleted volumes that can be brought back, in the order of their deletion.
+    pub(crate) async fn trash(&self) -> Result<Vec<Volume>, Failure> {
+        Ok(self.query(Queries::volumes).await?.trash().into_iter().cloned().collect())
     }
 
     /// The volume with this name.
@@ -171,6 +176,14 @@ impl Cluster {
         command: Command,
     ) -> Result<Result<Applied, Refusal>, Failure> {
         self.reach().await?;
+        // An old daemon cannot even decode a new command, so it gives no useful refusal.
+        let needed = command.level();
+        if needed >= FeatureLevel(5) {
+            let present = self.query(Queries::level).await?;
+            if present < needed {
+                return Ok(Err(Refusal::Level { needed, present }));
+            }
+        }
         match self.client.execute(command).await {
             Ok(applied) => Ok(Ok(applied)),
             Err(Error::Refused(refusal)) => Ok(Err(refusal)),

@@ -1,5 +1,6 @@
 //! Runs the commands.
 
+mod audit;
 mod authority;
 mod cluster;
 mod init;
@@ -26,7 +27,7 @@ use serde_json::json;
 use super::arguments::{Arguments, Command, StatusArguments};
 use super::cluster::Cluster;
 use super::first_admin;
-use super::report::Report;
+use super::report::{COLUMNS, Report};
 use crate::credentials::RENEWAL;
 use crate::failure::Failure;
 
@@ -34,6 +35,9 @@ use crate::failure::Failure;
 pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     if let Some(never) = arguments.etcd {
         match never {}
+    }
+    if let Some((width, _)) = terminal_size::terminal_size_of(std::io::stdout()) {
+        COLUMNS.get_or_init(|| width.0);
     }
     let runtime =
         tokio::runtime::Builder::new_multi_thread().thread_name("torusctl").enable_all().build()?;
@@ -75,10 +79,14 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
         Command::Snapshot(command) => snapshot::run(&cluster, command).await,
         Command::Metadata(command) => metadata::run(&cluster, command).await,
         Command::Token(command) => token::run(&cluster, command).await,
-        Command::Client(command) => users::create(&cluster, command).await,
-        Command::Credentials(command) => users::manage(&cluster, command).await,
+        Command::Client(command) | Command::Credentials(command) => {
+            users::manage(&cluster, command).await
+        }
         Command::Authority(command) => authority::run(&cluster, command, &arguments.security).await,
-        Command::Audit => users::audit(&cluster).await,
+        Command::Audit(options) if options.follow => {
+            return audit::follow(&cluster, options, arguments.json).await.map(|()| None);
+        }
+        Command::Audit(options) => audit::list(&cluster, options).await,
         Command::Recover(arguments) => recover::run(arguments).await,
         Command::Health | Command::Status(StatusArguments { check: true }) => {
             Ok(status::check(&cluster).await)

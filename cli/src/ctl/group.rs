@@ -2,8 +2,9 @@
 
 use std::future::Future;
 
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use serde::Serialize;
+use tokio::net::lookup_host;
 use tokio::time::timeout;
 use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus};
 
@@ -44,7 +45,8 @@ pub(crate) struct Member {
     pub(crate) address: String,
     /// `leader`, `voter` or `learner`.
     pub(crate) role: &'static str,
-    /// `up`, `unreachable` (only from this host), `down`, or what listens at its address instead: `other
+    /// `up`, `unreachable` (only from this host), `down`, `unresolved` (its name),
+    /// or what listens at its address instead: `other
     /// cluster`, `other member`, `no member` (a daemon that waits for a cluster).
     pub(crate) state: &'static str,
     /// Log entries that it is behind, according to the leader.
@@ -72,6 +74,8 @@ pub(crate) enum Standing {
     /// It waits to be initialised or to join.
     Waits,
     Silent,
+    /// This host finds no address for its name.
+    Unresolved,
 }
 
 pub(crate) async fn standing(
@@ -92,9 +96,15 @@ impl Group {
             let ask = async |member: &GroupMember| {
                 let own = standing(AdminClient::own_status(&member.address));
                 let other = standing(AdminClient::status_through(&through, &member.address));
-                match join(own, other).await {
-                    (Standing::Silent, Standing::Member(status)) => Standing::Unreachable(status),
-                    (own, _) => own,
+                let resolves = async {
+                    matches!(timeout(STATUS_TIMEOUT, lookup_host(&member.address)).await, Ok(Ok(_)))
+                };
+                match join3(own, other, resolves).await {
+                    (Standing::Silent, Standing::Member(status), _) => {
+                        Standing::Unreachable(status)
+                    }
+                    (Standing::Silent, _, false) => Standing::Unresolved,
+                    (own, ..) => own,
                 }
             };
             let answers = join_all(status.members.iter().map(ask)).await;
@@ -205,6 +215,7 @@ impl Member {
     fn new(status: &GroupStatus, member: &GroupMember, answer: &Standing) -> Self {
         let (state, own) = match answer {
             Standing::Silent => ("down", None),
+            Standing::Unresolved => ("unresolved", None),
             Standing::Waits => ("no member", None),
             Standing::Member(own) | Standing::Unreachable(own) if own.cluster != status.cluster => {
                 ("other cluster", None)

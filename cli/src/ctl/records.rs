@@ -93,6 +93,7 @@ pub(crate) fn snapshot(volume: &Volume, snapshot: &Snapshot, volumes: &[Volume])
         "created": utc(snapshot.created_ms),
         "head": head(&snapshot.head),
         "readers": snapshot.readers.len(),
+        "protected": snapshot.is_protected,
         "clones": clones_of(volume, snapshot, volumes),
     })
 }

@@ -1,13 +1,20 @@
 //! The result of a command, as text and as JSON.
 
 use std::fmt::Display;
+use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
 use serde_json::Value;
 
 use crate::failure::Failure;
 use crate::output;
+
+/// The width of the terminal that tables must fit. Scripts get one line for each row.
+pub(crate) static COLUMNS: OnceLock<u16> = OnceLock::new();
+/// A narrower last column is not wrapped.
+const WRAPPED_MIN: u16 = 16;
 
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -16,27 +23,41 @@ pub(crate) struct Report {
     /// Whether to print to standard error, because standard output contains data.
     pub(crate) aside: bool,
     pub(crate) exit_code: u8,
+    /// Why the command stopped after the part that is reported.
+    pub(crate) failure: Option<Failure>,
 }
 
 impl Report {
     /// `text` ends with a line break.
     pub(crate) fn new(text: impl Into<String>, json: Value) -> Self {
-        Self { text: text.into(), json, aside: false, exit_code: 0 }
+        Self { text: text.into(), json, aside: false, exit_code: 0, failure: None }
     }
 
-    pub(crate) fn print(&self, json: bool) -> Result<ExitCode, Failure> {
-        let text = if json { format!("{:#}\n", self.json) } else { self.text.clone() };
+    /// Lines that begin with "Next: " are hints, which only a terminal gets.
+    pub(crate) fn print(self, json: bool) -> Result<ExitCode, Failure> {
+        let text = if json {
+            format!("{:#}\n", self.json)
+        } else if stdout().is_terminal() {
+            self.text
+        } else {
+            self.text.split_inclusive('\n').filter(|line| !line.starts_with("Next: ")).collect()
+        };
         if self.aside {
             output::print_error(&text);
         } else {
             output::print(&text)?;
         }
-        Ok(ExitCode::from(self.exit_code))
+        self.failure.map_or(Ok(ExitCode::from(self.exit_code)), Err)
     }
 }
 
 /// Aligns rows under a heading; columns whose heading begins with `>` are numbers.
 pub(crate) fn table(heading: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    fitted(heading, &rows.into_iter().collect::<Vec<_>>(), COLUMNS.get().copied())
+}
+
+/// A table that is wider than `columns` wraps its last column, or becomes a paragraph for each row.
+fn fitted(heading: &[&str], rows: &[Vec<String>], columns: Option<u16>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(heading.iter().map(|h| h.trim_matches('>')));
     table.add_rows(rows);
@@ -46,8 +67,28 @@ pub(crate) fn table(heading: &[&str], rows: impl IntoIterator<Item = Vec<String>
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
+    if let (Some(columns), Some((last, others))) =
+        (columns, table.column_max_content_widths().split_last())
+    {
+        let room = others
+            .iter()
+            .fold(columns, |room, width| room.saturating_sub(*width).saturating_sub(2));
+        if room < WRAPPED_MIN.min(*last) && !rows.is_empty() {
+            return rows.iter().map(|row| paragraph(heading, row)).collect::<Vec<_>>().join("\n");
+        }
+        if let Some(column) = table.column_mut(others.len()).filter(|_| room < *last) {
+            column.set_constraint(ColumnConstraint::Absolute(Width::Fixed(room + 2)));
+        }
+    }
     let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
     lines.join("\n") + "\n"
+}
+
+fn paragraph(heading: &[&str], row: &[String]) -> String {
+    let names = heading.iter().map(|name| name.trim_matches('>'));
+    let width = names.clone().map(str::len).max().unwrap_or(0);
+    let cells = names.zip(row).filter(|(_, cell)| !cell.is_empty());
+    cells.map(|(name, cell)| format!("{name:width$}  {cell}\n")).collect()
 }
 
 /// The cell of a table for a value that may be missing.
@@ -74,6 +115,18 @@ pub(crate) fn percent(what: u64, whole: u64) -> f64 {
 mod tests {
     use super::*;
     use expect_test::expect;
+
+    #[test]
+    fn tables_fit_the_terminal() {
+        let rows = [vec!["admin/ann".to_owned(), "create volume disk of 1 GiB".to_owned()]];
+        let at = |columns| fitted(&["USER", "CHANGE"], &rows, columns);
+        assert_eq!(at(Some(38)), at(None));
+        assert_eq!(
+            at(Some(30)),
+            "USER       CHANGE\nadmin/ann  create volume disk\n           of 1 GiB\n"
+        );
+        assert_eq!(at(Some(20)), "USER    admin/ann\nCHANGE  create volume disk of 1 GiB\n");
+    }
 
     #[test]
     fn columns_are_as_wide_as_their_content() {

@@ -1,5 +1,7 @@
 //! How rings change, and how many copies of blocks they give.
 
+use std::collections::BTreeMap;
+
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{Peer, Ring, RingKind, RingMember, RingVersion, Volume};
 
@@ -19,6 +21,15 @@ pub(crate) fn change(ring: &Ring, joining: &[Peer], leaving: &[PeerId]) -> Optio
 /// The ring with this number of copies; `None` if it has them already.
 pub(crate) fn with_replication(ring: &Ring, replication: u32) -> Option<Ring> {
     next(ring, Ring { replication, ..ring.clone() })
+}
+
+/// The ring with these weights; `None` if it has them already.
+pub(crate) fn with_weights(ring: &Ring, weights: &BTreeMap<PeerId, u64>) -> Option<Ring> {
+    let mut new = ring.clone();
+    for member in &mut new.members {
+        member.weight = weights.get(&member.peer).copied().unwrap_or(member.weight);
+    }
+    next(ring, new)
 }
 
 fn next(ring: &Ring, new: Ring) -> Option<Ring> {

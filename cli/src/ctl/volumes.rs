@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use torus_blockstore::{BlockLayer, BlockLayerKind, BlockSpec};
-use torus_metadata::{Command, Refusal, Snapshot, Volume as Metadata};
+use torus_metadata::{Command, Refusal, Response, Snapshot, Volume as Metadata};
 use torus_volume::{Error, KeyCost, OpenError, Options, Volume, new_key};
 
 use super::advice::refused;
@@ -52,10 +52,25 @@ pub(crate) fn clones<'a>(volume: &Metadata, volumes: &'a [Metadata]) -> Vec<&'a 
     volume.snapshots.iter().flat_map(|snapshot| clones_of(volume, snapshot, volumes)).collect()
 }
 
-/// Executes a command that deletes a volume or a snapshot. If clones are in the way, the error says how to
-/// release what they share.
+/// Fails if a snapshot is protected. The metadata checks it too, but does not say which one.
+pub(crate) fn check_unprotected(volume: &Metadata, snapshot: &Snapshot) -> Result<(), Failure> {
+    if !snapshot.is_protected {
+        return Ok(());
+    }
+    let name = format!("{}@{}", volume.name, snapshot.name);
+    Err(Failure::failed(format!(
+        "{name} is protected; an admin can run 'torusctl snapshot unprotect {name}'"
+    )))
+}
+
+/// Executes a command that deletes a volume or a snapshot.
 pub(crate) async fn delete(cluster: &Cluster, command: Command) -> Result<(), Failure> {
-    match cluster.attempt(command).await? {
+    check_deleted(cluster, cluster.attempt(command).await?).await
+}
+
+/// If clones are in the way of a deletion, the error says how to release what they share.
+pub(crate) async fn check_deleted(cluster: &Cluster, response: Response) -> Result<(), Failure> {
+    match response {
         Ok(_) => Ok(()),
         Err(Refusal::HasClones { volume, snapshot, .. }) => {
             let name = SnapshotName { volume, snapshot };

@@ -2,7 +2,8 @@
 //! use, the program that has it open is asked through the metadata; otherwise the volume is opened here.
 //!
 //! Volumes that are not in use are opened first, so that nobody can write to them while the writers of the
-//! others take their snapshots: all snapshots of one command show the same moment.
+//! others take their snapshots: all snapshots of one command show the same moment. A volume that was
+//! closed properly need not be opened for a snapshot: the metadata checks that its head has not changed.
 
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub(crate) async fn perform(
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
     let mut connection = None;
+    let mut skips_opening = matches!(task, Task::Snapshot { .. });
     for _ in 0..RACES {
         let mut volumes = Vec::new();
         for name in names {
@@ -43,6 +45,8 @@ pub(crate) async fn perform(
         }
         let (used, free): (Vec<&Metadata>, Vec<_>) =
             volumes.iter().partition(|volume| volume.lock.is_some());
+        let (closed, free): (Vec<&Metadata>, Vec<_>) =
+            free.into_iter().partition(|volume| skips_opening && volume.closed_head().is_some());
         // Blocks are needed only to open a volume here.
         if connection.is_none() && !free.is_empty() {
             connection = Some(cluster.connect_for_blocks().await?);
@@ -55,6 +59,12 @@ pub(crate) async fn perform(
             }
             if !used.is_empty() {
                 ask_writers(cluster, &used, task, limit, stop).await?;
+            }
+            for volume in closed {
+                // After a refusal, the next attempt opens the volume. Old daemons need that.
+                snapshot_closed(cluster, volume, task)
+                    .await
+                    .inspect_err(|_| skips_opening = false)?;
             }
             let doing = join_all(opened.iter().map(|volume| perform_here(volume, task)));
             let done = stop.run_until_cancelled(doing).await.ok_or_else(interrupted)?;
@@ -108,6 +118,21 @@ async fn open_all(
         }
     }
     Ok(())
+}
+
+async fn snapshot_closed(cluster: &Cluster, volume: &Metadata, task: &Task) -> Result<(), Undone> {
+    let (Task::Snapshot { name, created_ms }, Some(head)) = (task.clone(), volume.head.clone())
+    else {
+        return Err(Undone::Raced);
+    };
+    match cluster
+        .attempt(Command::SnapshotClosed { volume: volume.id, head, name, created_ms })
+        .await?
+    {
+        Ok(_) => Ok(()),
+        Err(Refusal::HeadOrder | Refusal::Level { .. }) => Err(Undone::Raced),
+        Err(refusal) => Err(refused(&refusal).into()),
+    }
 }
 
 async fn perform_here(volume: &Volume, task: &Task) -> Result<(), Undone> {

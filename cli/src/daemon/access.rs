@@ -409,7 +409,7 @@ impl Access {
     fn admit_admin(self: &Arc<Self>, name: &str, is_local: bool) -> Answer {
         let why = match &*self.member.borrow() {
             MemberState::WaitingForInit if is_local => {
-                let user = User { name: Name::from_text(name), role: Role::Admin };
+                let user = User::new(Name::from_text(name), Role::Admin);
                 tracing::info!(%user, "the first admin has got credentials");
                 let (id, created_ms) = (Uuid::new_v4(), now_ms());
                 let expires_ms = created_ms + VALID.as_secs() * 1000;

@@ -57,12 +57,19 @@ fn command(text: &str, state_directory: Option<OsString>) -> Result<Command, Str
     if let Some(directory) = state_directory {
         command = command.mut_arg("data_dir", |arg| arg.default_value(directory));
     }
-    let at = |start: usize, reason: &str| {
-        let line = 1 + text.bytes().take(start).filter(|byte| *byte == b'\n').count();
-        format!("line {line}: {reason}")
-    };
-    let table = DeTable::parse(text)
-        .map_err(|error| at(error.span().unwrap_or_default().start, error.message()))?;
+    let line_of = |start| text.bytes().take(start).filter(|byte| *byte == b'\n').count();
+    let at = |start: usize, reason: &str| format!("line {}: {reason}", line_of(start) + 1);
+    let table = DeTable::parse(text).map_err(|error| {
+        let start = error.span().unwrap_or_default().start;
+        match text
+            .lines()
+            .nth(line_of(start))
+            .is_some_and(|line| line.contains(['„', '“', '”', '‚', '‘', '’', '«', '»']))
+        {
+            true => at(start, "replace the typographic quotes by straight ones: \""),
+            false => at(start, error.message()),
+        }
+    })?;
     for (key, value) in table.get_ref() {
         command = with_default(command, key.get_ref(), value.get_ref())
             .map_err(|reason| at(key.span().start, &reason))?;

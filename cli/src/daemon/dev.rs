@@ -19,7 +19,8 @@ use uuid::Uuid;
 
 use super::listen::{self, Backends};
 use super::own_address::own_address;
-use super::storage::{Blocks, PeerOptions, Storage};
+use super::registration::PeerOptions;
+use super::storage::{Blocks, Storage};
 use super::threads::DataThreads;
 use super::{Arguments, access, http, nbd, port, size};
 use crate::address::{Address, DEFAULT_PORT};
@@ -80,6 +81,7 @@ pub(super) async fn serve(
         tokio::spawn(http::serve(listener, storage, removal, stop.clone()));
     }
     let peer_options = PeerOptions {
+        moved_from: None,
         address: address.to_string(),
         zone: String::new(),
         auto_join: true,

@@ -204,7 +204,7 @@ impl Port {
             }
             return Ok(());
         };
-        let is_local = address == stream.local_addr()?.ip().to_canonical();
+        let is_local = address.is_loopback() || address == stream.local_addr()?.ip().to_canonical();
         let (stream, identity) = in_time(access.authorities.tls().accept(stream, protocol)).await?;
         if let Some(user @ Identity::User(..)) = &identity {
             access.authorities.note(user, address, stream.reader().authority());

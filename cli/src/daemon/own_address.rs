@@ -1,6 +1,6 @@
 //! Determines the address that other daemons and clients use for this daemon.
 //!
-//! It must be right when the daemon joins a cluster, because the address of a member never changes.
+//! It must be right when the daemon joins a cluster, because the address of a member changes only on request.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 

@@ -1,31 +1,27 @@
 //! The daemon's block store. It is opened when the cluster's block size is known. Then it is served to
 //! peers, and rebalanced when the ring changes.
 
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
+use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{
-    BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerId,
-    PeerIdentity,
+    BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
 };
 use torus_distributor::{
     Identity, PeerServer, PeerSession, Peers, Rebalancer, Request, Response, Stall, Status,
     TcpPeers, refuse,
 };
 use torus_metadata::{
-    AdminClient, Command, ConnectedUser, Error as MetadataError, GlobalMetadata, MetadataService,
-    Peer, Queries, Refusal, RingMember, RingVersion, Scope, View,
+    ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View,
 };
 use uuid::Uuid;
 
+use super::registration::{PeerOptions, RETRY, join_ring};
+use super::trash;
 use crate::failure::{Failure, chain};
-
-/// Interval between attempts while the metadata service does not answer.
-const RETRY: Duration = Duration::from_millis(200);
 
 /// Options for opening the store.
 pub(super) struct StorageOptions {
@@ -33,16 +29,6 @@ pub(super) struct StorageOptions {
     /// Bytes for blocks. `None`: the daemon only votes.
     pub(super) size: Option<u64>,
     pub(super) peer_options: PeerOptions,
-}
-
-/// How the daemon registers as a peer.
-pub(super) struct PeerOptions {
-    pub(super) address: String,
-    pub(super) zone: String,
-    /// Whether to join the ring.
-    pub(super) auto_join: bool,
-    /// For an error message.
-    pub(super) data_dir: PathBuf,
 }
 
 /// An open store.
@@ -82,6 +68,7 @@ struct Open {
     server: PeerServer,
     store: Arc<dyn BlockStore>,
     _rebalancer: Rebalancer,
+    _purging: AbortOnDropHandle<()>,
     /// Set when the peer is registered.
     session: OnceLock<PeerSession>,
 }
@@ -150,9 +137,20 @@ impl Storage {
         let peers: Arc<dyn Peers> =
             Arc::new(TcpPeers::start(cluster, block_size, Some(server.clone()), self.view.peers()));
         let rebalancer = Rebalancer::start(&server, peers, own_metadata, self.view.clone());
+        let purging = tokio::spawn(trash::make_room(
+            Arc::clone(&store),
+            self.view.clone(),
+            peer_options.address.clone(),
+        ));
         drop(entered);
         let keeper = Arc::clone(server.keeper());
-        let open = Open { server, store, _rebalancer: rebalancer, session: OnceLock::new() };
+        let open = Open {
+            server,
+            store,
+            _rebalancer: rebalancer,
+            _purging: AbortOnDropHandle::new(purging),
+            session: OnceLock::new(),
+        };
         let _ = self.open.set(Ok(open));
 
         let registration = peer_options.register(metadata, cluster, peer, capacity_blocks).await?;
@@ -220,11 +218,11 @@ impl Storage {
         }
     }
 
-    /// Rejects new requests and syncs the store.
-    pub(super) fn close(&self) {
+    /// Rejects new requests. Syncs the store unless the daemon has failed: then the disk may hang.
+    pub(super) fn close(&self, has_failed: bool) {
         let Some(open) = self.get() else { return };
         open.server.shut_down();
-        if let Err(error) = open.store.sync() {
+        if !has_failed && let Err(error) = open.store.sync() {
             tracing::error!(%error, "cannot sync the store at shutdown");
         }
     }
@@ -256,56 +254,6 @@ async fn open_blocks(
     Ok(opened.await?)
 }
 
-impl PeerOptions {
-    async fn register(
-        &self,
-        metadata: &Arc<dyn MetadataService>,
-        cluster: Uuid,
-        id: PeerId,
-        size_blocks: u64,
-    ) -> Result<Peer, Failure> {
-        let (address, zone) = (self.address.clone(), self.zone.clone());
-        let registration = Peer::new(id, address, zone, size_blocks);
-        check_unique(metadata, cluster, &registration, &self.data_dir).await?;
-        let register = Command::RegisterPeer(registration.clone());
-        answered(async || metadata.execute(register.clone()).await).await?;
-        Ok(registration)
-    }
-}
-
-/// Fails if a daemon with the identity of `own` runs at another address. Registering `own` would replace it.
-async fn check_unique(
-    metadata: &Arc<dyn MetadataService>,
-    cluster: Uuid,
-    own: &Peer,
-    data_dir: &Path,
-) -> Result<(), Failure> {
-    let peers = answered(async || metadata.peers().await).await?;
-    let Some(known) = peers.iter().find(|peer| peer.id == own.id) else { return Ok(()) };
-    let has_new_owner = peers.iter().any(|it| it.id != known.id && it.address == known.address);
-    if known.address == own.address || has_new_owner {
-        return Ok(());
-    }
-    match AdminClient::own_status(&known.address).await {
-        Ok(status) if status.cluster == cluster => {
-            Err(CopiedData { address: known.address.clone(), dir: data_dir.to_owned() }.into())
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Two daemons have the same identity.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "another daemon runs at {address} in place of this one; if {} was copied from there, as in a \
-     cloned host, delete it and start this daemon again; otherwise correct --peer-address",
-    .dir.display()
-)]
-pub(super) struct CopiedData {
-    pub(super) address: String,
-    pub(super) dir: PathBuf,
-}
-
 /// The settings that `torusctl init` has fixed. Waits until the metadata service answers.
 pub(super) async fn settings(metadata: &Arc<dyn MetadataService>) -> GlobalMetadata {
     loop {
@@ -316,41 +264,5 @@ pub(super) async fn settings(metadata: &Arc<dyn MetadataService>) -> GlobalMetad
         };
         tracing::info!(%error, "waiting for the metadata service");
         tokio::time::sleep(RETRY).await;
-    }
-}
-
-/// Calls the metadata service until it answers.
-async fn answered<T>(
-    mut call: impl AsyncFnMut() -> Result<T, MetadataError>,
-) -> Result<T, Refusal> {
-    loop {
-        match call().await {
-            Ok(answer) => return Ok(answer),
-            Err(MetadataError::Refused(refusal)) => return Err(refusal),
-            Err(error) => tracing::info!(%error, "waiting for the metadata service"),
-        }
-        tokio::time::sleep(RETRY).await;
-    }
-}
-
-/// Adds this peer to the ring, unless it is already a member.
-async fn join_ring(metadata: &Arc<dyn MetadataService>, peer: Peer) -> Result<(), Failure> {
-    loop {
-        let ring = answered(async || metadata.ring(None).await).await?;
-        let mut ring = ring.ok_or(Refusal::NotInitialised)?;
-        if ring.members.iter().any(|member| member.peer == peer.id) {
-            return Ok(());
-        }
-        ring.members.push(RingMember::new(peer.id, peer.size_blocks, peer.failure_domain()));
-        ring.version = RingVersion(ring.version.0 + 1);
-        match answered(async || metadata.execute(Command::SetRing(ring.clone())).await).await {
-            Ok(_) => {
-                tracing::info!("joined the ring");
-                return Ok(());
-            }
-            // The ring was changed in the meantime: read it again.
-            Err(Refusal::RingVersion { .. }) => {}
-            Err(refusal) => return Err(refusal.into()),
-        }
     }
 }

@@ -87,7 +87,7 @@ async fn replies_can_overtake_those_that_wait_for_a_sync() {
 async fn a_client_may_use_its_volumes_until_it_is_revoked() {
     let metadata = initialised(1).await;
     let role = Role::Client([(1, Access::Read)].into());
-    let (id, user) = (Uuid::from_u128(7), User { name: Name::from_text("ann"), role });
+    let (id, user) = (Uuid::from_u128(7), User::new(Name::from_text("ann"), role));
     let connected = metadata.users().connected(Arc::new((id, user.clone())));
 
     let node = Node::start(1, 10).await;

@@ -14,7 +14,7 @@ use crate::{FeatureLevel, IssuedCredentials, SnapshotId, WriterRequestId, fixtur
 const ID: Uuid = Uuid::from_u128(7);
 
 fn caller(role: Role) -> Caller {
-    let user = User { name: Name::from_text("ann"), role };
+    let user = User::new(Name::from_text("ann"), role);
     Caller { user: Some(Arc::new((ID, user))), address: [10, 0, 0, 1].into() }
 }
 

@@ -194,6 +194,17 @@ impl AdminClient {
         status_of(dial, address, None).await.ok()
     }
 
+    /// Tells the daemon at `other` the new address of a member. `None` if it does not answer.
+    #[cfg(feature = "member")]
+    pub(crate) async fn announce(
+        dial: &Dial,
+        other: &str,
+        node: NodeId,
+        address: String,
+    ) -> Option<ChangeResult> {
+        send(dial, other, &Change::Move(node, address)).await.ok()
+    }
+
     async fn change_group(&self, change: Change) -> Result<Membership, AdminError> {
         let (address, answer) = self.call_leader(change).await?;
         answer.map_err(|denied| denied.at(&address))

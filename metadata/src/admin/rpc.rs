@@ -29,6 +29,9 @@ pub(crate) enum Change {
     /// Gives a learner a vote, in place of the second member if there is one.
     #[n(5)]
     Promote(#[n(0)] NodeId, #[n(1)] Option<NodeId>),
+    /// A member says that it has this address now.
+    #[n(6)]
+    Move(#[n(0)] NodeId, #[n(1)] String),
 }
 
 pub(crate) type InitResult = Result<Initialised, Denied>;

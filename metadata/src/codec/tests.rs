@@ -156,7 +156,7 @@ proptest! {
                 revision,
                 healing: Healing::default(),
             },
-            Answer::Volumes { volumes, last_volume_id, lost: vec![4..=9, 12..=12], revision },
+            Answer::Volumes { trash: Vec::new(), volumes, last_volume_id, lost: vec![4..=9, 12..=12], revision },
             Answer::Volume { volume: Some(volume), revision },
             Answer::Volume { volume: None, revision },
             Answer::Ring { ring: Some(ring), revision },
@@ -358,7 +358,7 @@ fn backup(machine: &Machine) -> Vec<u8> {
 fn golden_backup() {
     let mut machine = Machine::default();
     machine.change(fixtures::init()).unwrap();
-    expect!["544f52555342414b010000008750000000000000000000000000000000c10119012c040506028392018350000000000000000000000000000000c11a00080000686372632c6261736500a001a1018401030280a000a0a0010180830580f4821a000927c0f4a080808000bff5e6ea"].assert_eq(&hex(&backup(&machine)));
+    expect!["544f52555342414b010000008750000000000000000000000000000000c10119012c040506028394018350000000000000000000000000000000c11a00080000686372632c6261736500a001a1018401030280a000a0a0010180830580f4821a000927c0f4a0808000a08000263c7d73"].assert_eq(&hex(&backup(&machine)));
 }
 
 #[test]

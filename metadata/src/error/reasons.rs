@@ -88,5 +88,7 @@ reasons! {
     35 TOKEN "the token" "it must have at least one use and some time"
     36 CREDENTIALS "the credentials" "they must have a new ID and some time"
     37 KEY_CHANGED "the change of the key" "someone else has changed it, or the volume is not encrypted"
+    38 PROTECTED "the deletion" "a snapshot is protected; see 'torusctl snapshot list'"
+    39 PARENT_DELETED "the volume" "it is a clone of a deleted volume; undelete that one first"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"
 }

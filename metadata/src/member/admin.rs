@@ -16,7 +16,7 @@ use torus_raft::Role;
 use super::core::Core;
 use super::operator::OperatorRequest;
 use super::voters::best_count;
-use super::{backup, group, joining, leadership};
+use super::{backup, group, joining, leadership, moving};
 use crate::access::{self, Needs};
 use crate::admin::rpc::{
     self, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult, StatusResult, Target,
@@ -214,7 +214,7 @@ impl rpc::Admin for Admin {
 
     async fn change(&self, change: Request<Change>) -> Answer<ChangeResult> {
         let needs = match change.get_ref() {
-            Change::Join(_) | Change::JoinCluster(_) => Needs::Peer,
+            Change::Join(_) | Change::JoinCluster(_) | Change::Move(..) => Needs::Peer,
             Change::Invite(_) | Change::Remove(_) | Change::Transfer(_) | Change::Promote(..) => {
                 Needs::Operator
             }
@@ -229,6 +229,7 @@ impl rpc::Admin for Admin {
                     let join = |answer| OperatorRequest::Join(members, answer);
                     self.send_request(join, JOIN_TIMEOUT).await
                 }
+                Change::Move(node, address) => moving::accept(core, node, address).await,
                 Change::Remove(node) => group::remove(core, node).await,
                 Change::Transfer(to) => leadership::transfer(core, to).await,
                 Change::Promote(node, instead_of) => {

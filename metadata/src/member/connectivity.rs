@@ -4,6 +4,7 @@
 //! long out of date. Without contact it asks the others why: the group may have a new generation, or may
 //! have removed this member, which nobody tells it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
     let mut last = Instant::now();
+    let mut addresses = BTreeMap::new();
     loop {
         if node.linearize(READ_TIMEOUT).await.is_ok() {
             last = Instant::now();
@@ -47,6 +49,15 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
             }
         } else {
             core.is_removed.send_if_modified(std::mem::take);
+        }
+        for member in node.status().members {
+            // openraft keeps its links when the address of a member changes.
+            if addresses
+                .insert(member.node, member.address.clone())
+                .is_some_and(|old| old != member.address)
+            {
+                node.redirect(member.node, member.address);
+            }
         }
         let members: Vec<_> =
             node.status().members.into_iter().map(|member| member.address).collect();

@@ -1,4 +1,4 @@
-//! Takes the steps of [`healing`](crate::healing) while this member is the leader.
+//! Takes the steps of [`healing`](crate::healing), and counts the time of the trash, while this member is the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +15,20 @@ const TICK: Duration = Duration::from_millis(500);
 pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
     let mut leadership = node.leadership();
     while leadership.wait_for(|now| now.is_self).await.is_ok() {
-        let mut uncounted = Duration::ZERO;
+        let (mut uncounted, mut unaged) = (Duration::ZERO, Duration::ZERO);
         while leadership.borrow().is_self {
             let began = Instant::now();
             tokio::time::sleep(TICK).await;
             // While this process was suspended, it could not hear the peers.
             uncounted += began.elapsed().min(2 * TICK);
             let command = core.replica.read().state.next_healing_command(&mut uncounted);
+            unaged += TICK;
+            let command =
+                command.or_else(|| core.replica.read().state.next_trash_command(&mut unaged));
             let Some(command) = command else { continue };
             // The next tick decides again.
             if let Err(error) = core.client().execute(command).await {
-                tracing::debug!(%error, "cannot record which peers are absent");
+                tracing::debug!(%error, "cannot record the time that has passed");
             }
         }
     }

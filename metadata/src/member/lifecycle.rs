@@ -12,7 +12,9 @@ use torus_raft::{Identity, RaftNode};
 
 use super::core::Core;
 use super::operator::{Answer, OperatorRequest};
-use super::{MemberState, backup, connectivity, group, healing, leadership, level, sessions};
+use super::{
+    MemberState, backup, connectivity, group, healing, leadership, level, moving, sessions,
+};
 use crate::admin::{AdminClient, Applicant, Denied, InitOptions, Membership, Restored};
 use crate::error::error_chain;
 use crate::rpc::Failure;
@@ -162,6 +164,7 @@ pub(super) fn install(core: &Arc<Core>, node: RaftNode) {
     core.spawn(group::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(leadership::keep_room(Arc::clone(core), Arc::clone(&node)));
     core.spawn(healing::run(Arc::clone(core), Arc::clone(&node)));
+    core.spawn(moving::announce(Arc::clone(core), Arc::clone(&node)));
     core.spawn(connectivity::run(Arc::clone(core), Arc::clone(&node)));
     let (core, failed) = (Arc::clone(core), node.failed());
     Arc::clone(&core).spawn(async move {

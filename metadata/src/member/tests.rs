@@ -69,6 +69,7 @@ impl Daemon {
         let listener = TcpListener::bind(at).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let options = MemberOptions {
+            has_moved: false,
             dir: dir.path().join("raft"),
             address: address.clone(),
             peer: fixtures::peer_id(number),
@@ -217,6 +218,7 @@ async fn a_daemon_waits_until_a_cluster_is_created() {
     let node = daemon.node().await;
     let (number, address, dir) = daemon.kill().await;
     let moved = MemberOptions {
+        has_moved: false,
         dir: dir.path().join("raft"),
         address: "127.0.0.1:1".to_owned(),
         peer: fixtures::peer_id(number),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, INodeRef, PeerId, VolumeId};
 
-use super::{Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId};
+use super::{Revision, Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId};
 
 /// A block volume.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -60,6 +60,23 @@ pub struct Volume {
     /// The key of an encrypted volume. Clones have the key of their parent.
     #[n(17)]
     pub key: Option<ProtectedKey>,
+    /// Set while it is deleted, but can be brought back.
+    #[n(18)]
+    pub trashed: Option<Trashed>,
+}
+
+/// The stay of a deleted volume in the trash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Trashed {
+    /// When it was deleted, in milliseconds since 1970. Only informative.
+    #[n(0)]
+    pub at_ms: u64,
+    /// Orders the deletions.
+    #[n(1)]
+    pub revision: Revision,
+    /// The time until it is purged. Watches do not report changes of it.
+    #[n(2)]
+    pub left_ms: u64,
 }
 
 impl Volume {
@@ -83,7 +100,13 @@ impl Volume {
             is_clean: true,
             writer: None,
             key: None,
+            trashed: None,
         }
+    }
+
+    /// The head, if it has all data: the volume has no writer and no log to recover.
+    pub fn closed_head(&self) -> Option<&Head> {
+        self.head.as_ref().filter(|_| self.lock.is_none() && self.windows.is_empty())
     }
 
     /// How many copies its blocks should have: its own number, or that of the ring.
@@ -130,6 +153,10 @@ pub struct Snapshot {
     /// Sessions that are reading it.
     #[n(6)]
     pub readers: BTreeSet<SessionId>,
+    /// Neither it nor its volume can be deleted.
+    #[n(7)]
+    #[cbor(default)]
+    pub is_protected: bool,
 }
 
 /// The snapshot that a clone was made from.

@@ -1,12 +1,9 @@
-//! Credentials of users, and what users have changed.
+//! Credentials of users.
 
 use uuid::Uuid;
 
 use super::{Change, State};
-use crate::{AuditEntry, AuthorityId, IssuedCredentials, Refusal};
-
-/// How many entries the audit trail has at most.
-const AUDIT_MAX: usize = 1000;
+use crate::{AuthorityId, IssuedCredentials, Refusal};
 
 impl State {
     /// Adds credentials, and forgets those that have expired.
@@ -48,23 +45,6 @@ impl State {
     pub(crate) fn find_credentials(&self, id: Uuid) -> Option<&IssuedCredentials> {
         self.credentials.iter().find(|known| known.id == id)
     }
-
-    /// Several daemons report the same change.
-    pub(super) fn record_change(&mut self, entry: AuditEntry) -> Result<Change, Refusal> {
-        let what = |it: &AuditEntry| (it.user.clone(), it.host.clone(), it.change.clone());
-        if !self.audit.iter().any(|known| what(known) == what(&entry)) {
-            self.add_audit_entry(entry);
-        }
-        Change::nothing()
-    }
-
-    /// Not a change for watches, so there is no new revision.
-    pub(crate) fn add_audit_entry(&mut self, entry: AuditEntry) {
-        self.audit.push_back(entry);
-        if self.audit.len() > AUDIT_MAX {
-            self.audit.pop_front();
-        }
-    }
 }
 
 #[cfg(test)]
@@ -75,7 +55,7 @@ mod tests {
     use crate::{Command, FeatureLevel, fixtures};
 
     fn issued(id: u128, created_ms: u64, expires_ms: u64) -> IssuedCredentials {
-        let user = User { name: Name::from_text("ann"), role: Role::Operator };
+        let user = User::new(Name::from_text("ann"), Role::Operator);
         IssuedCredentials {
             id: Uuid::from_u128(id),
             user,
@@ -108,27 +88,5 @@ mod tests {
         let found: Vec<_> =
             state.credentials.iter().map(|it| (it.id.as_u128(), it.is_revoked)).collect();
         assert_eq!(found, [(2, false), (3, false)]);
-    }
-
-    #[test]
-    fn the_audit_trail_has_a_limit() {
-        let mut state = State::default();
-        for at_ms in 0..1001 {
-            let [user, host, change] = ["admin/ann", "10.0.0.1", "x"].map(str::to_owned);
-            state.add_audit_entry(AuditEntry { at_ms, user, host, change });
-        }
-        assert_eq!((state.audit.len(), state.audit[0].at_ms), (AUDIT_MAX, 1));
-    }
-
-    #[test]
-    fn a_change_that_several_daemons_report_is_recorded_once() {
-        let mut state = State { level: FeatureLevel::OWN, ..State::default() };
-        state.apply(fixtures::init()).0.unwrap();
-        for (at_ms, change) in [(1, "a"), (2, "a"), (3, "b")] {
-            let [user, host, change] = ["admin/ann", "10.0.0.1", change].map(str::to_owned);
-            let entry = AuditEntry { at_ms, user, host, change };
-            state.apply(Command::RecordChange(entry)).0.unwrap();
-        }
-        assert_eq!(state.audit.iter().map(|it| it.at_ms).collect::<Vec<_>>(), [1, 3]);
     }
 }

@@ -54,7 +54,7 @@ impl State {
         let ended = self.expire_sessions(&sessions);
         assert!(ended.is_ok(), "the end of sessions is never refused");
         self.revision = Revision(REVISIONS.advance(self.revision.0, seconds));
-        for volume in self.volumes.values_mut() {
+        for volume in self.volumes.values_mut().chain(self.trash.values_mut()) {
             volume.epoch = Epoch(EPOCHS.advance(volume.epoch.0, seconds));
             volume.inode_index = INodeIndex(INODES.advance(volume.inode_index.0, seconds));
             let snapshots = SNAPSHOTS.advance(volume.last_snapshot_id.0, seconds);

@@ -32,6 +32,7 @@ impl State {
             let is_used = || {
                 self.volumes
                     .values()
+                    .chain(self.trash.values())
                     .any(|v| v.windows.iter().any(|window| window.ring == *version))
             };
             if *version != self.ring && !is_used() {

@@ -22,23 +22,47 @@ impl State {
         request: Option<WriterRequestId>,
     ) -> Result<Change, Refusal> {
         let volume = self.volume_locked_by(volume, epoch)?;
-        check_size(size)?;
-        check_snapshot_name(volume, &name)?;
-        check_snapshot_count(volume)?;
-        let head = volume.head.clone().ok_or(Refusal::NoCheckpoint)?;
-        requests::answer(volume, request)?;
-        let id = SnapshotId(volume.last_snapshot_id.0 + 1);
-        volume.last_snapshot_id = id;
-        volume.snapshots.push(Snapshot {
-            id,
-            name,
-            size,
-            head,
-            created_ms,
-            needs_parent: volume.parent.is_some_and(|parent| parent.needed_by_head),
-            readers: [].into(),
-        });
-        Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
+        add_snapshot(volume, name, size, created_ms, request)
+    }
+
+    pub(super) fn snapshot_closed(
+        &mut self,
+        volume: VolumeId,
+        head: &Head,
+        name: String,
+        created_ms: u64,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        if volume.closed_head() != Some(head) {
+            return Err(Refusal::HeadOrder);
+        }
+        add_snapshot(volume, name, volume.size, created_ms, None)
+    }
+
+    pub(super) fn protect_snapshot(
+        &mut self,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+        is_protected: bool,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        let found = volume.snapshots.iter_mut().find(|kept| kept.id == snapshot);
+        let found = found.ok_or_else(|| Refusal::NoSuchSnapshot { volume: volume.name.clone() })?;
+        found.is_protected = is_protected;
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
+    /// Checks what `force` does not override.
+    pub(super) fn check_deletable(
+        &self,
+        volume: &Volume,
+        snapshot: &Snapshot,
+    ) -> Result<(), Refusal> {
+        if snapshot.is_protected {
+            Err(Refusal::PROTECTED)
+        } else {
+            self.check_no_clones(volume, snapshot)
+        }
     }
 
     pub(super) fn restore_snapshot(
@@ -71,7 +95,7 @@ impl State {
     ) -> Result<Change, Refusal> {
         let volume = self.volume(id)?;
         let found = volume.snapshot(snapshot)?;
-        self.check_no_clones(volume, found)?;
+        self.check_deletable(volume, found)?;
         if !force {
             volume.check_unread(found)?;
         }
@@ -80,7 +104,12 @@ impl State {
         volume.snapshots.retain(|kept| kept.id != snapshot);
         release_checkpoint(volume, &head);
         clones::release_parent(volume);
-        Change::done(vec![Event::VolumeChanged(volume.clone())])
+        let mut events = vec![Event::VolumeChanged(volume.clone())];
+        let is_clone = |clone: &Volume| {
+            clone.parent.is_some_and(|it| (it.volume, it.snapshot) == (id, snapshot))
+        };
+        events.extend(self.purge(is_clone));
+        Change::done(events)
     }
 
     pub(super) fn pin_snapshot(
@@ -130,4 +159,32 @@ fn release_checkpoint(volume: &mut Volume, head: &Head) {
     let mut others = volume.head.iter().chain(volume.snapshots.iter().map(|kept| &kept.head));
     let is_needed = others.any(|kept| kept.has_inode_of(head));
     volume.is_clean &= is_needed || head.volume != volume.id;
+}
+
+/// Keeps the head under a name.
+fn add_snapshot(
+    volume: &mut Volume,
+    name: String,
+    size: u64,
+    created_ms: u64,
+    request: Option<WriterRequestId>,
+) -> Result<Change, Refusal> {
+    check_size(size)?;
+    check_snapshot_name(volume, &name)?;
+    check_snapshot_count(volume)?;
+    let head = volume.head.clone().ok_or(Refusal::NoCheckpoint)?;
+    requests::answer(volume, request)?;
+    let id = SnapshotId(volume.last_snapshot_id.0 + 1);
+    volume.last_snapshot_id = id;
+    volume.snapshots.push(Snapshot {
+        id,
+        name,
+        size,
+        head,
+        created_ms,
+        needs_parent: volume.parent.is_some_and(|parent| parent.needed_by_head),
+        readers: [].into(),
+        is_protected: false,
+    });
+    Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
 }

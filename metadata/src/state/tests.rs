@@ -15,6 +15,7 @@ mod random;
 mod requests;
 mod script;
 mod snapshots;
+mod trash;
 
 #[test]
 fn only_registration_is_allowed_before_init() {

@@ -1,7 +1,5 @@
 //! Volumes: their names, IDs and sizes.
 
-use std::collections::BTreeSet;
-
 use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 
 use super::checks::{NameError, check_size, in_use, name_error};
@@ -60,12 +58,19 @@ impl State {
     }
 
     pub(super) fn delete_volume(&mut self, id: VolumeId, force: bool) -> Result<Change, Refusal> {
+        let volume = self.remove_volume(id, force)?;
+        self.trash.insert(id, volume);
+        self.purge_volume(id)
+    }
+
+    /// Removes a volume, if nothing forbids its deletion.
+    pub(super) fn remove_volume(&mut self, id: VolumeId, force: bool) -> Result<Volume, Refusal> {
         let volume = self.volume(id)?;
         if let Some(lock) = &volume.lock {
             return Err(in_use(volume, lock));
         }
         for snapshot in &volume.snapshots {
-            self.check_no_clones(volume, snapshot)?;
+            self.check_deletable(volume, snapshot)?;
         }
         if !force {
             // Report readers first, because that is the stronger reason against --force.
@@ -76,11 +81,8 @@ impl State {
             }
         }
         let name = volume.name.clone();
-        let rings: BTreeSet<_> = volume.windows.iter().map(|window| window.ring).collect();
-        self.volumes.remove(&id);
         self.names.remove(&name);
-        self.drop_unused_rings(&rings);
-        Change::done(vec![Event::VolumeDeleted(id)])
+        self.volumes.remove(&id).ok_or(Refusal::NoSuchVolumeId { id })
     }
 
     pub(super) fn rename_volume(&mut self, name: &str, to: String) -> Result<Change, Refusal> {
@@ -155,7 +157,7 @@ impl State {
         volume.ok_or_else(|| Refusal::NoSuchVolume { name: name.to_owned() })
     }
 
-    fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
+    pub(super) fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
         match name_error(name) {
             Some(NameError::Length) => Err(Refusal::NAME_LENGTH),
             Some(NameError::Start) => Err(Refusal::NAME_START),

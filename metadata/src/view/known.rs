@@ -108,10 +108,17 @@ impl Known {
             }
             Answer::Ring { ring, .. } => self.ring = ring.map(Arc::new),
             // The last list.
-            Answer::Volumes { volumes, last_volume_id, lost, revision } => {
+            Answer::Volumes { volumes, last_volume_id, lost, revision, trash } => {
                 self.position = Some(revision);
                 volumes.iter().for_each(|volume| self.update(revision, volume));
-                let all = || VolumeList::new(volumes, last_volume_id, lost, revision);
+                let all = || {
+                    VolumeList::new(
+                        volumes.into_iter().chain(trash),
+                        last_volume_id,
+                        lost,
+                        revision,
+                    )
+                };
                 self.all = (self.scope == Scope::All).then(all);
             }
             _ => {}

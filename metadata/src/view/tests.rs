@@ -24,6 +24,7 @@ fn check(scope: Scope, script: &str, expected: Expect) {
         let changed = |event| WatchItem::Events { revision, events: vec![event] };
         match &step[..1] {
             "l" => known.apply(WatchItem::Listed(Answer::Volumes {
+                trash: Vec::new(),
                 volumes: vec![volume],
                 last_volume_id: number + 2,
                 lost: vec![number + 1..=number + 2],

@@ -359,7 +359,7 @@ impl World {
         let is_parent = parents.iter().any(|it| it.starts_with(&format!("{name}@")));
         let name = name.clone();
         if name != DISK && !is_parent {
-            self.cluster.ctl(&["volume", "delete", "--force", &name]).success();
+            self.cluster.ctl(&["volume", "delete", "--now", "--force", &name]).success();
             self.volumes.remove(&name);
         }
     }
@@ -370,8 +370,9 @@ impl World {
         while !self.volumes.is_empty() {
             let before = self.volumes.len();
             let cluster = &self.cluster;
-            self.volumes
-                .retain(|name, _| cluster.ctl(&["volume", "delete", "--force", name]).code != 0);
+            self.volumes.retain(|name, _| {
+                cluster.ctl(&["volume", "delete", "--now", "--force", name]).code != 0
+            });
             assert!(self.volumes.len() < before, "no volume can be deleted");
         }
         self.cluster.wait_for_space(0);

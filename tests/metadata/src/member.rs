@@ -53,6 +53,7 @@ fn tuning(world: &World, number: usize) -> Tuning {
 pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended {
     world.trace.note(&format!("{} starts", name(number)));
     let options = MemberOptions {
+        has_moved: false,
         dir,
         address: address(number),
         peer: PeerId(Uuid::from_u128(number as u128 + 1)),

@@ -62,9 +62,9 @@ fn invalid_sizes_are_rejected() {
     let odd = MfileOptions { block_size: 5000, ..OPTIONS };
     let expected = expect!["block size 5000 is not a power of two from 512 to 1073741824"];
     check_refused(&disk, odd, expected);
-    let expected = expect!["a store of 4095 bytes cannot hold a block of 4096 bytes"];
+    let expected = expect!["a store of 4.0 KiB cannot hold a block of 4.0 KiB"];
     check_refused(&disk, sized(4095), expected);
-    let expected = expect!["/data needs 1058816 bytes, but the file system has only 1048544 free"];
+    let expected = expect!["/data needs 1.0 MiB, but the file system has only 1024 KiB free"];
     check_refused(&disk, sized(1 << 20), expected);
     assert!(!disk.exists(Path::new("/data/block.new")).unwrap());
     open_as(&disk, sized(1 << 19)).unwrap();
@@ -162,7 +162,7 @@ fn a_store_grows() {
         }
         store.sync().unwrap();
     }
-    let expected = expect!["/data needs 2047320 bytes, but the file system has only 978156 free"];
+    let expected = expect!["/data needs 2.0 MiB, but the file system has only 955 KiB free"];
     check_refused(&disk, sized(2 << 20), expected);
 }
 
@@ -202,9 +202,9 @@ fn a_store_does_not_shrink() {
     store.put(block(2), &[1; 100]).unwrap();
     store.sync().unwrap();
     drop(store);
-    let expected = expect!["/data/block has a size of 32768 bytes and cannot shrink to 16384"];
+    let expected = expect!["/data/block has a size of 32.0 KiB and cannot shrink to 16.0 KiB"];
     check_refused(&disk, sized(16384), expected);
-    let expected = expect!["/data/block uses 8192 bytes and cannot shrink to 4096"];
+    let expected = expect!["/data/block uses 8.0 KiB and cannot shrink to 4.0 KiB"];
     check_refused(&disk, sized(4096), expected);
     open(&disk).unwrap();
 }

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use torus_nbd::kernel::{self, AttachOptions, Device, KernelError};
-use torus_nbd::{Progress, Server, ServerOptions, Siblings};
+use torus_nbd::{Export, Progress, Scratch, Server, ServerOptions, Siblings};
 
 use super::choice::backend;
 use super::{Options, WhenFull};
@@ -19,6 +19,8 @@ use crate::name::Source;
 
 /// Limit for the payloads of requests in flight, in bytes.
 const PAYLOADS: u64 = 8 << 20;
+/// Limit for the writes to a snapshot, in bytes.
+const SCRATCH: usize = 1 << 30;
 /// How long the kernel may take to notice that a connection was lost.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// How often the size of the volume is checked, and whether requests wait.
@@ -34,6 +36,7 @@ pub(super) struct Disk {
     options: Options,
     /// Keeps the volume open when all connections are lost.
     volume: VolumeExport,
+    scratch: Option<Scratch>,
     /// The servers of the connections. Each returns whether the kernel has disconnected.
     serving: JoinSet<bool>,
     /// Their sockets.
@@ -49,6 +52,7 @@ impl Disk {
     pub(super) fn new(options: Options, attached_as: &Source, volume: VolumeExport) -> Self {
         let backend = backend(attached_as);
         Self {
+            scratch: options.scratch.then(|| Scratch::new(SCRATCH)),
             backend,
             options,
             volume,
@@ -61,7 +65,7 @@ impl Disk {
     }
 
     pub(super) fn is_read_only(&self) -> bool {
-        self.volume.info.read_only || self.options.read_only
+        (self.volume.info.read_only && !self.options.scratch) || self.options.read_only
     }
 
     /// Attaches a new device.
@@ -99,6 +103,10 @@ impl Disk {
         // The size may change while the device is attached. The kernel checks requests against the size of the
         // device, and the volume checks them against its own.
         export.info.size = u64::MAX;
+        let export: Arc<dyn Export> = match &self.scratch {
+            Some(scratch) => Arc::new(scratch.over(export)),
+            None => Arc::new(export),
+        };
         let (ours, theirs) = kernel::connection()?;
         let socket = Arc::new(ours.as_fd().try_clone_to_owned()?);
         self.sockets.retain(|socket| socket.strong_count() > 0);
@@ -106,7 +114,7 @@ impl Disk {
         let (siblings, progress) = (self.siblings.clone(), self.progress.clone());
         let limits = ServerOptions { max_payload_bytes: PAYLOADS, ..ServerOptions::default() };
         self.serving.spawn(async move {
-            let (export, never) = (Arc::new(export), CancellationToken::new());
+            let never = CancellationToken::new();
             let ended = Server::serve_stream(ours, export, siblings, progress, never, limits).await;
             drop(socket);
             ended

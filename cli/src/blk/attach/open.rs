@@ -26,8 +26,8 @@ const ENDING: Duration = Duration::from_secs(2);
 /// The device waits, but the volume has changed.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "another client has opened {name} since {} lost its process, so what is mounted from it is outdated: \
-     unmount it, run 'torusblk detach --force {name}', and attach it again",
+    "another client has opened {name} since {} lost its process, or --scratch was used, so what is mounted \
+     from it is outdated: unmount it, run 'torusblk detach --force {name}', and attach it again",
     .device.display()
 )]
 struct Outdated {
@@ -184,7 +184,13 @@ async fn try_open(
     let connection = Connection::open(addresses.to_vec()).await?;
     let (source, found) = attachment.resolve(&connection, &options.volume, index).await?;
     let mut volume_options = memory.disk_options(connection.global.cluster)?;
-    if attachment.device.is_some() {
+    if let Some(device) = &attachment.device {
+        // The writes of --scratch were in the memory of the former process.
+        if matches!(source, Source::Snapshot(_))
+            && (options.scratch || device.attribute("ro")?.trim() == "0")
+        {
+            return Err(OpenError::Outdated { name: source.to_string() }.into());
+        }
         (volume_options.holder, volume_options.must_continue) = (attachment.claim.holder(), true);
     }
     let holder = volume_options.holder;

@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use clap::{Subcommand, ValueEnum};
 
+use crate::clock::duration;
 use crate::size::{Bytes, SizeError};
 
 #[derive(Debug, Subcommand)]
@@ -62,13 +63,13 @@ impl FromStr for RebuildRate {
 }
 
 impl FromStr for HealAfter {
-    type Err = humantime::DurationError;
+    type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Self, humantime::DurationError> {
+    fn from_str(text: &str) -> Result<Self, &'static str> {
         if text == "off" {
             return Ok(Self(None));
         }
-        let time = humantime::parse_duration(text)?;
+        let time = duration(text)?;
         Ok(Self(Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))))
     }
 }

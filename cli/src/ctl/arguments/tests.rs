@@ -93,14 +93,27 @@ fn every_command_is_understood() {
     );
     check("ring get", expect!["Ring(Get)"]);
     check("ring set-replication 3", expect!["Ring(SetReplication { replication: 3 })"]);
-    check("volume list", expect!["Volume(List)"]);
-    check("volume info disk", expect![[r#"Volume(Info { name: "disk" })"#]]);
-    check("volume delete disk", expect![[r#"Volume(Delete { name: "disk", force: false })"#]]);
+
     check("status", expect!["Status(StatusArguments { check: false })"]);
     check("status --check", expect!["Status(StatusArguments { check: true })"]);
     check("health", expect!["Health"]);
     check("version", expect!["Version"]);
     check("completion bash", expect!["Completion { shell: Bash }"]);
+}
+
+#[test]
+fn volumes_are_listed_shown_and_deleted() {
+    check(
+        "volume list",
+        expect![
+            "Volume(List(VolumeFilter { pattern: None, sort: None, in_use: false, deleted: false }))"
+        ],
+    );
+    check("volume info disk", expect![[r#"Volume(Info { name: "disk" })"#]]);
+    check(
+        "volume delete disk",
+        expect![[r#"Volume(Delete { names: ["disk"], force: false, now: false })"#]],
+    );
 }
 
 #[test]
@@ -113,13 +126,13 @@ fn commands_on_volumes_are_understood() {
     );
     check(
         "volume delete disk --force",
-        expect![[r#"Volume(Delete { name: "disk", force: true })"#]],
+        expect![[r#"Volume(Delete { names: ["disk"], force: true, now: false })"#]],
     );
     check("volume rename disk old", expect![[r#"Volume(Rename { name: "disk", to: "old" })"#]]);
     check(
         "volume resize disk 20GiB --discard --timeout 5",
         expect![[
-            r#"Volume(Resize { name: "disk", size: Bytes(21474836480), discard: true, limit: RequestLimit { timeout: 5s } })"#
+            r#"Volume(Resize { words: ["disk", "20GiB"], discard: true, limit: RequestLimit { timeout: 5s } })"#
         ]],
     );
     check(
@@ -132,7 +145,7 @@ fn commands_on_volumes_are_understood() {
         "volume clone disk copy",
         expect![[r#"Volume(Clone { source: Volume("disk"), name: "copy" })"#]],
     );
-    check("volume flatten copy", expect![[r#"Volume(Flatten { name: "copy" })"#]]);
+    check("volume flatten copy", expect![[r#"Volume(Flatten { names: ["copy"] })"#]]);
     check(
         "volume import disk.img disk --size 1GiB",
         expect![[
@@ -190,7 +203,7 @@ fn bad_snapshots_are_named() {
     check(
         "snapshot delete disk@",
         expect![[
-            r#"error: invalid value 'disk@' for '<VOLUME@SNAPSHOT>': "disk@" is not a snapshot; write VOLUME@SNAPSHOT"#
+            r#"error: invalid value 'disk@' for '<VOLUME@SNAPSHOT>...': "disk@" is not a snapshot; write VOLUME@SNAPSHOT"#
         ]],
     );
     check(
@@ -208,7 +221,7 @@ fn bad_snapshots_are_named() {
     check(
         "snapshot create a@b --timeout 0",
         expect![
-            "error: invalid value '0' for '--timeout <SECONDS>': write a number of seconds from 1 to 86400"
+            "error: invalid value '0' for '--timeout <TIME>': write a time like 5m, or a number of seconds from 1 to 86400"
         ],
     );
     check(

@@ -2,43 +2,57 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
-use humantime::Duration;
+use clap::{Args, Subcommand, ValueEnum};
 use torus_dial::Access;
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum ClientCommand {
-    /// Create credentials for a program or a person, and write them to a file
-    ///
-    /// Programs use the file with --credentials FILE, or TORUS_CREDENTIALS.
-    Create {
-        /// Who gets them, such as the host that mounts the volume
-        name: String,
-        /// A volume that may be used: V:ro to read it, V:rw or V also to write
-        #[arg(long = "volume", value_name = "VOLUME[:ro|:rw]")]
-        volumes: Vec<Grant>,
-        /// What the credentials allow
-        #[arg(long, value_name = "ROLE", default_value = "client")]
-        role: RoleName,
-        /// How long they are valid, like 90days
-        #[arg(long, value_name = "TIME", default_value = "10years")]
-        ttl: Duration,
-        /// The file [default: NAME.pem]
-        #[arg(short, long, value_name = "FILE")]
-        output: Option<PathBuf>,
-    },
+use crate::clock::duration;
+
+#[derive(Debug, Args)]
+pub(crate) struct NewCredentials {
+    /// Who gets them, such as the host that mounts the volume
+    pub(crate) name: String,
+    /// A volume that may be used: V:ro to read it, V:rw or V also to write
+    #[arg(long = "volume", value_name = "VOLUME[:ro|:rw]")]
+    pub(crate) volumes: Vec<Grant>,
+    /// What the credentials allow
+    #[arg(long, value_name = "ROLE", default_value = "client")]
+    pub(crate) role: RoleName,
+    /// How long they are valid, like 90days
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10years")]
+    pub(crate) ttl: Duration,
+    /// The file [default: NAME.pem]
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) output: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AuditArguments {
+    /// All changes of this last time, like 30days
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) since: Option<Duration>,
+    /// All changes after the one with this number in the JSON; 0 shows all
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) after: Option<u64>,
+    /// Print one line for each change, and wait for more
+    #[arg(short, long)]
+    pub(crate) follow: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CredentialsCommand {
+    /// Create credentials for a program or a person, and write them to a file
+    ///
+    /// Programs use the file with --credentials FILE, or TORUS_CREDENTIALS.
+    Create(NewCredentials),
     /// List the credentials that are valid
     List,
     /// Make credentials invalid; their open connections end too
     Revoke {
-        /// The ID, as 'torusctl credentials list' shows it
-        #[arg(value_name = "ID")]
-        id: uuid::Uuid,
+        /// The user or the ID, as 'torusctl credentials list' shows them
+        #[arg(value_name = "NAME|ID")]
+        name: String,
     },
     /// Create credentials for an admin who has none that are valid, on the host of a peer
     ///
@@ -71,6 +85,8 @@ pub(crate) enum AuthorityCommand {
 pub(crate) enum RoleName {
     /// Use the given volumes
     Client,
+    /// Read the given volumes; create, read and delete their snapshots
+    Backup,
     /// Everything, except to delete data and to manage credentials
     Operator,
     /// Everything

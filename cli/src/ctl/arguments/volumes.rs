@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use torus_blockstore::BlockSpec;
 
+use crate::clock::duration;
 use crate::name::{SnapshotName, Source};
 use crate::size::Bytes;
 
@@ -53,19 +54,40 @@ pub(crate) enum VolumeCommand {
     #[command(alias = "create-block", after_help = CREATE_EXAMPLES)]
     Create(NewVolume),
     /// List the volumes with their size, use and users.
-    List,
+    List(VolumeFilter),
     /// Show one volume in detail.
     Info {
         #[arg(value_name = "VOLUME")]
         name: String,
     },
-    /// Delete a volume and its data.
+    /// Delete volumes. They can be brought back for a week, unless their space is needed.
     Delete {
-        #[arg(value_name = "VOLUME")]
-        name: String,
-        /// Delete its snapshots too, even if they are being read. Fails if one has clones.
+        /// Names, or patterns like 'test-*'.
+        #[arg(value_name = "VOLUME", required = true)]
+        names: Vec<String>,
+        /// Delete their snapshots too, even if they are being read. Fails if one has clones or is protected.
         #[arg(long)]
         force: bool,
+        /// Delete the data at once and for good.
+        #[arg(long)]
+        now: bool,
+    },
+    /// Bring back a deleted volume with its snapshots.
+    Undelete {
+        #[arg(value_name = "VOLUME")]
+        name: String,
+        /// Give it another name.
+        #[arg(long = "as", value_name = "NEW_NAME")]
+        to: Option<String>,
+        /// Which of several with this name: see 'volume list --deleted' [default: the last one deleted]
+        #[arg(long)]
+        id: Option<u64>,
+    },
+    /// Delete the data of deleted volumes for good.
+    Purge {
+        /// Names, or patterns like 'test-*'.
+        #[arg(value_name = "VOLUME", required = true)]
+        names: Vec<String>,
     },
     /// Rename a volume.
     Rename {
@@ -75,11 +97,12 @@ pub(crate) enum VolumeCommand {
         to: String,
     },
     /// Change the size of a volume, even while it is in use.
+    #[command(override_usage = "torusctl volume resize [OPTIONS] <VOLUME>... <SIZE>")]
     Resize {
-        #[arg(value_name = "VOLUME")]
-        name: String,
-        /// The new size, like 20GiB; rounded up to a multiple of 4 KiB.
-        size: Bytes,
+        /// Names, or patterns like 'test-*'. Then the new size, like 20GiB; rounded up to a multiple of 4 KiB.
+        // With two arguments, clap would allow no option between the names and the size.
+        #[arg(value_name = "VOLUME|SIZE", required = true)]
+        words: Vec<String>,
         /// Delete the data beyond the new size. Without it, a volume shrinks only if there is none.
         #[arg(long)]
         discard: bool,
@@ -103,8 +126,9 @@ pub(crate) enum VolumeCommand {
     },
     /// Copy the data that a clone shares with its parent, so that the parent can be deleted.
     Flatten {
-        #[arg(value_name = "VOLUME")]
-        name: String,
+        /// Names, or patterns like 'test-*'.
+        #[arg(value_name = "VOLUME", required = true)]
+        names: Vec<String>,
     },
     /// Create a volume from a disk image.
     #[command(after_help = IMPORT_EXAMPLES)]
@@ -125,13 +149,33 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         limit: RequestLimit,
     },
-    /// List the snapshots of a volume.
-    List { volume: String },
-    /// Delete a snapshot.
+    /// List snapshots. For all, or for a pattern, also the space per copy that each deletion would free.
+    List {
+        /// A name, or a pattern like 'db-*' or '*@monday' [default: all]
+        #[arg(value_name = "VOLUME[@SNAPSHOT]")]
+        pattern: Option<Source>,
+        /// Sizes are sorted with the largest first.
+        #[arg(long, value_name = "COLUMN", default_value = "volume")]
+        sort: SnapshotOrder,
+    },
+    /// Forbid the deletion of snapshots and of their volumes.
+    Protect {
+        /// Names, or patterns like 'disk@night-*'.
+        #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
+        names: Vec<SnapshotName>,
+    },
+    /// Allow their deletion again.
+    Unprotect {
+        /// Names, or patterns like 'disk@night-*'.
+        #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
+        names: Vec<SnapshotName>,
+    },
+    /// Delete snapshots. This cannot be undone.
     Delete {
-        #[arg(value_name = "VOLUME@SNAPSHOT")]
-        name: SnapshotName,
-        /// Delete it even if it is being read.
+        /// Names, or patterns like 'disk@night-*'.
+        #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
+        names: Vec<SnapshotName>,
+        /// Delete them even if they are being read.
         #[arg(long)]
         force: bool,
     },
@@ -142,11 +186,41 @@ pub(crate) enum SnapshotCommand {
     },
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct VolumeFilter {
+    /// Only volumes with such a name, like 'test-*'.
+    pub(crate) pattern: Option<String>,
+    /// Sizes are sorted with the largest first [default: name]
+    #[arg(long, value_name = "COLUMN")]
+    pub(crate) sort: Option<VolumeOrder>,
+    /// Only volumes that a program has open.
+    #[arg(long)]
+    pub(crate) in_use: bool,
+    /// The deleted volumes that can be brought back.
+    #[arg(long, conflicts_with = "in_use")]
+    pub(crate) deleted: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum VolumeOrder {
+    Name,
+    Size,
+    Used,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum SnapshotOrder {
+    Volume,
+    Created,
+    Size,
+    Frees,
+}
+
 /// How long to wait for the program that has a volume in use.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RequestLimit {
     /// How long to wait for the program that has the volume in use.
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds)]
     pub(crate) timeout: Duration,
 }
 
@@ -224,8 +298,6 @@ pub(crate) enum Format {
 }
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {
-    match text.parse() {
-        Ok(seconds @ 1..=86400) => Ok(Duration::from_secs(seconds)),
-        _ => Err("write a number of seconds from 1 to 86400"),
-    }
+    let time = duration(text).ok().filter(|time| (1..=86400).contains(&time.as_secs()));
+    time.ok_or("write a time like 5m, or a number of seconds from 1 to 86400")
 }

@@ -102,13 +102,13 @@ async fn replace_now(
 
 const REPLACED_NOW: &str = "\
 All peers have a new key, and your credentials are renewed. Those of all others are worthless.
-Next: restart the peers one after another, which ends open connections, and create new credentials with
+To do: restart the peers one after another, which ends open connections, and create new credentials with
 'torusctl client create'.
 ";
 
 const REPLACED: &str = "\
 All peers have a new key, and your credentials are renewed. Running programs renew theirs within a minute.
-Next: 'torusctl authority finish' refuses everything that the old key has signed.
+To do: 'torusctl authority finish' refuses everything that the old key has signed.
 ";
 
 const FINISHED: &str = "\

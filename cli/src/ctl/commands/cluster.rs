@@ -73,11 +73,11 @@ mod tests {
     }
 
     #[test]
-    fn times_have_a_unit() {
+    fn times_have_a_unit_or_are_seconds() {
         let parse = |text: &str| text.parse::<HealAfter>().map(|HealAfter(after)| after).ok();
         assert_eq!(
             ["10m", "1h 30m", "off", "10", ""].map(parse),
-            [Some(Some(600_000)), Some(Some(5_400_000)), Some(None), None, None]
+            [Some(Some(600_000)), Some(Some(5_400_000)), Some(None), Some(Some(10_000)), None]
         );
     }
 }

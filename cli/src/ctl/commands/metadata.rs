@@ -76,7 +76,7 @@ async fn restore(cluster: &Cluster, path: &Path) -> Result<Report, Failure> {
     );
     let text = format!(
         "Cluster {} continues as generation {}, with {} and this daemon as its only member, {}.\n\
-         WARNING: {warning}\nNext: start the other daemons with --join and without their old \
+         WARNING: {warning}\nTo do: start the other daemons with --join and without their old \
          metadata; they keep their blocks\n",
         restored.cluster,
         restored.generation,
@@ -156,7 +156,9 @@ fn dump(backup: &Backup) -> Value {
             Answer::Sessions { sessions, .. } => {
                 json["sessions"] = sessions.iter().map(records::session).collect();
             }
-            Answer::Volumes { volumes, lost, last_volume_id, .. } => {
+            Answer::Volumes { volumes, lost, last_volume_id, trash, .. } => {
+                json["deleted_volumes"] =
+                    trash.iter().map(|volume| records::volume(volume, &volumes)).collect();
                 json["last_volume_id"] = last_volume_id.into();
                 json["lost_volumes"] =
                     lost.iter().map(|ids| json!([ids.start(), ids.end()])).collect();

@@ -75,7 +75,7 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
     let text = format!(
         "Cluster {} continues as generation {}, with peer {} ({address}) as its only member.\n\
          The former metadata is kept in {}.\n\
-         Next: start this daemon as before. Move the folder 'metadata' of the other daemons away, and \
+         To do: start this daemon as before. Move the folder 'metadata' of the other daemons away, and \
          start them with --join {address}: they keep their blocks. Run 'torusctl peer remove --force' \
          for those that are gone.\n",
         founded.cluster,

@@ -11,7 +11,7 @@ use crate::ctl::cluster::Cluster;
 use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
-use crate::ctl::rings::{summary, with_replication};
+use crate::ctl::rings::{summary, with_replication, with_weights};
 use crate::failure::Failure;
 use crate::size::Bytes;
 
@@ -25,6 +25,21 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             checks::replication(*replication)?;
             let ring = cluster.change_ring(|ring| with_replication(ring, *replication)).await?;
             Ok(Report::new(format!("{}\n", summary(&ring)), json!(records::ring(&ring))))
+        }
+        RingCommand::SetWeight { weights } => {
+            let mut metadata = Metadata::read(cluster).await?;
+            let weights = placement::in_blocks(&metadata, &metadata.ring, weights)?;
+            if let Some(peer) =
+                metadata.peers.iter().find(|it| weights.get(&it.id) > Some(&it.size_blocks))
+            {
+                let size = Bytes(peer.size_blocks * u64::from(metadata.global.block_size));
+                let peer = Daemon::from(peer);
+                return Err(Failure::failed(format!(
+                    "peer {peer} has only {size}; restart it with a larger size"
+                )));
+            }
+            metadata.ring = cluster.change_ring(|ring| with_weights(ring, &weights)).await?;
+            Ok(Report::new(describe(&metadata), records::ring(&metadata.ring)))
         }
         RingCommand::Plan { add, remove, weight } => {
             placement::plan(cluster, add, remove, weight).await

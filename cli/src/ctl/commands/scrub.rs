@@ -263,7 +263,7 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
         text.push_str(&format!("- and {} more\n", lost.len() - NAMED));
     }
     if !lost.is_empty() {
-        text.push_str("Next: start peers that are down, or restore the data from a backup\n");
+        text.push_str("To do: start peers that are down, or restore the data from a backup\n");
     }
     for (peer, number) in unrepaired {
         let known = metadata.peers.iter().find(|known| known.id == *peer);
@@ -324,7 +324,7 @@ mod tests {
             Verified 900 copies: 5 copies had been damaged. No peer that is up has an intact copy of 2 blocks:
             - volume disk, 508 KiB from byte 8192 on: br 1 : 3 : 7
             - volume number 9: br 9 : 3 : 7
-            Next: start peers that are down, or restore the data from a backup
+            To do: start peers that are down, or restore the data from a backup
         "#]].assert_eq(&text(5, &[block(1), block(9)]));
         let failing = report(5, &[], &[(peer, 3)]);
         assert_eq!(failing.exit_code, 1);

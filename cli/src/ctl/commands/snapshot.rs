@@ -1,27 +1,29 @@
 //! `torusctl snapshot`.
 
-use std::collections::BTreeSet;
+mod list;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
-use torus_metadata::{Command, Refusal, Snapshot, Task, Volume};
+use torus_metadata::{Command, Refusal, Task};
 use torus_volume::OpenError;
 
-use crate::clock::{now_ms, utc};
+use crate::clock::now_ms;
 use crate::ctl::advice::refused;
 use crate::ctl::arguments::SnapshotCommand;
 use crate::ctl::checks;
 use crate::ctl::cluster::Cluster;
-use crate::ctl::records;
-use crate::ctl::report::{Report, table};
+use crate::ctl::report::Report;
+use crate::ctl::several::{self, each};
 use crate::ctl::volumes::{
-    abandon, cannot_open, clones_of, delete, find_snapshot, interrupted, maintain, restore,
+    abandon, cannot_open, check_unprotected, clones_of, delete, find_snapshot, interrupted,
+    maintain, restore,
 };
 use crate::ctl::writers::perform;
 use crate::failure::Failure;
 use crate::interrupt;
 use crate::name::{SnapshotName, shown};
-use crate::size::Bytes;
 
 /// How long to wait until space is reclaimed.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,22 +31,12 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
         SnapshotCommand::Create { names, limit } => create(cluster, names, limit.timeout).await,
-        SnapshotCommand::List { volume: name } => {
-            let (volume, volumes) = (cluster.volume(name).await?, cluster.volumes().await?);
-            let snapshots = volume.snapshots.iter();
-            let records: Vec<_> =
-                snapshots.map(|it| records::snapshot(&volume, it, &volumes)).collect();
-            let json = json!({ "volume": name, "snapshots": records });
-            Ok(Report::new(list(&volume, &volumes), json))
+        SnapshotCommand::List { pattern, sort } => {
+            list::run(cluster, pattern.as_ref(), *sort).await
         }
-        SnapshotCommand::Delete { name, force } => {
-            let (volume, snapshot) = find_snapshot(cluster, name).await?;
-            let (volume, snapshot) = (volume.id, snapshot.id);
-            delete(cluster, Command::DeleteSnapshot { volume, snapshot, force: *force }).await?;
-            let space = reclaim(cluster, &name.volume).await?;
-            let text = format!("Deleted snapshot {name}. {space}\n");
-            Ok(Report::new(text, json!({ "deleted": name.to_string() })))
-        }
+        SnapshotCommand::Protect { names } => protect(cluster, names, true).await,
+        SnapshotCommand::Unprotect { names } => protect(cluster, names, false).await,
+        SnapshotCommand::Delete { names, force } => delete_all(cluster, names, *force).await,
         SnapshotCommand::Restore { name } => {
             let (_, snapshot) = find_snapshot(cluster, name).await?;
             let stop = interrupt::token()?;
@@ -57,6 +49,56 @@ pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<
             Ok(Report::new(text, json!({ "restored": name.to_string(), "size": snapshot.size })))
         }
     }
+}
+
+async fn delete_all(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    force: bool,
+) -> Result<Report, Failure> {
+    let (chosen, trash) = (several::snapshots(cluster, names).await?, cluster.trash().await?);
+    let last: BTreeMap<_, _> = chosen.iter().map(|name| (&name.volume, name)).collect();
+    let job = async |name: &SnapshotName| {
+        let (volume, snapshot) = find_snapshot(cluster, name).await?;
+        check_unprotected(&volume, &snapshot)?;
+        delete(
+            cluster,
+            Command::DeleteSnapshot { volume: volume.id, snapshot: snapshot.id, force },
+        )
+        .await?;
+        let mut text = format!("Deleted snapshot {name}.");
+        for clone in clones_of(&volume, &snapshot, &trash) {
+            text += &format!(" Its deleted clone {clone} was purged.");
+        }
+        if last[&name.volume] == name {
+            text += &format!(" {}", reclaim(cluster, &name.volume).await?);
+        }
+        Ok(Report::new(text + "\n", json!({ "deleted": name.to_string() })))
+    };
+    each(names, &chosen, job).await
+}
+
+async fn protect(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    is_protected: bool,
+) -> Result<Report, Failure> {
+    let job = async |name: &SnapshotName| {
+        let (volume, snapshot) = find_snapshot(cluster, name).await?;
+        cluster
+            .execute(Command::ProtectSnapshot {
+                volume: volume.id,
+                snapshot: snapshot.id,
+                is_protected,
+            })
+            .await?;
+        let text = format!(
+            "Snapshot {name} {}.\n",
+            if is_protected { "is protected" } else { "can be deleted" }
+        );
+        Ok(Report::new(text, json!({ "name": name.to_string(), "protected": is_protected })))
+    };
+    each(names, &several::snapshots(cluster, names).await?, job).await
 }
 
 async fn create(
@@ -129,25 +171,11 @@ async fn reclaim(cluster: &Cluster, name: &str) -> Result<&'static str, Failure>
     Ok(if matches!(reclaimed, Ok(Ok(true))) { "Its space was freed." } else { LATER })
 }
 
-fn list(volume: &Volume, volumes: &[Volume]) -> String {
-    let row = |snapshot: &Snapshot| {
-        vec![
-            format!("{}@{}", volume.name, snapshot.name),
-            Bytes(snapshot.size).to_string(),
-            utc(snapshot.created_ms),
-            snapshot.readers.len().to_string(),
-            clones_of(volume, snapshot, volumes).join(" "),
-        ]
-    };
-    table(&["SNAPSHOT", ">SIZE", "CREATED", ">READERS", "CLONES"], volume.snapshots.iter().map(row))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{clone_of, with_snapshots};
+
     use expect_test::{Expect, expect};
-    use torus_metadata::SessionId;
 
     #[track_caller]
     fn check_of(names: &[&str], expected: Expect) {
@@ -184,19 +212,5 @@ mod tests {
             ]],
         );
         check_of(&[], expect!["name a snapshot: VOLUME@SNAPSHOT"]);
-    }
-
-    #[test]
-    fn snapshots_are_listed_oldest_first() {
-        let mut disk = with_snapshots(1, "disk");
-        disk.snapshots[1].readers.insert(SessionId(4));
-        let volumes = [disk.clone(), clone_of(&disk, 2, "copy"), clone_of(&disk, 3, "other")];
-        expect![[r#"
-            SNAPSHOT      SIZE  CREATED               READERS  CLONES
-            disk@mon  10.0 GiB  2023-11-14T22:13:20Z        0  copy other
-            disk@tue  10.0 GiB  2023-11-14T22:13:20Z        1
-        "#]]
-        .assert_eq(&list(&disk, &volumes));
-        expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","readers":0,"size":10737418240}"#]].assert_eq(&records::snapshot(&disk, &disk.snapshots[0], &volumes).to_string());
     }
 }

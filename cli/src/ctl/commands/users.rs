@@ -1,8 +1,8 @@
-//! `torusctl client`, `credentials` and `audit`: who may use the cluster, and who has changed it.
+//! `torusctl client` and `credentials`: who may use the cluster.
 
 mod recover;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,19 +16,27 @@ use uuid::Uuid;
 use crate::clock::{now_ms, utc};
 use crate::credentials::request::{self, Answer as Granted, Request};
 use crate::ctl::advice::refused;
-use crate::ctl::arguments::{ClientCommand, CredentialsCommand, Grant, RoleName};
+use crate::ctl::arguments::{CredentialsCommand, Grant, NewCredentials, RoleName};
 use crate::ctl::cluster::{Cluster, wait_for};
 use crate::ctl::report::{Report, table};
 use crate::ctl::startup::START_TIMEOUT;
 use crate::failure::Failure;
+use crate::name::shown;
 
-pub(super) async fn create(cluster: &Cluster, command: &ClientCommand) -> Result<Report, Failure> {
-    let ClientCommand::Create { name, volumes, role, ttl, output } = command;
+async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Report, Failure> {
+    let NewCredentials { name, volumes, role, ttl, output } = command;
+    let mut backs_up = BTreeSet::new();
     let role = match role {
-        RoleName::Client if volumes.is_empty() => {
+        RoleName::Client | RoleName::Backup if volumes.is_empty() => {
             return Err(Failure::usage("name the volumes that may be used: --volume VOLUME:rw"));
         }
         RoleName::Client => Role::Client(rights(&cluster.volumes().await?, volumes)?),
+        RoleName::Backup => {
+            let all = cluster.volumes().await?;
+            let named = all.iter().filter(|it| volumes.iter().any(|grant| grant.volume == it.name));
+            backs_up = named.map(|volume| volume.id.get()).collect();
+            Role::Client(rights(&all, volumes)?.into_keys().map(|id| (id, Access::Read)).collect())
+        }
         _ if !volumes.is_empty() => {
             return Err(Failure::usage(
                 "only clients are limited to some volumes: leave out --role",
@@ -43,7 +51,7 @@ pub(super) async fn create(cluster: &Cluster, command: &ClientCommand) -> Result
     let (id, created_ms) = (Uuid::new_v4(), now_ms());
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let expires_ms = created_ms.saturating_add(ttl_ms);
-    let user = User { name: Name::from_text(name), role };
+    let user = User { name: Name::from_text(name), role, backs_up };
     let text = user.to_string();
     let (is_revoked, authority) = (false, None);
     let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
@@ -150,18 +158,40 @@ pub(super) async fn manage(
     command: &CredentialsCommand,
 ) -> Result<Report, Failure> {
     match command {
+        CredentialsCommand::Create(new) => create(cluster, new).await,
         CredentialsCommand::List => list(cluster).await,
         CredentialsCommand::Recover { data_dir } => recover::run(cluster, data_dir).await,
-        CredentialsCommand::Revoke { id } => {
-            cluster.execute(Command::RevokeCredentials(*id)).await?;
+        CredentialsCommand::Revoke { name } => {
+            let id = match name.parse() {
+                Ok(id) => id,
+                Err(_) => id_of(&valid(cluster).await?, name)?,
+            };
+            cluster.execute(Command::RevokeCredentials(id)).await?;
             Ok(Report::new("The credentials are no longer valid.\n", json!({ "id": id })))
         }
     }
 }
 
-async fn list(cluster: &Cluster) -> Result<Report, Failure> {
+/// The credentials of `ann` or `admin/ann`, if there is only one set.
+fn id_of(all: &[IssuedCredentials], name: &str) -> Result<Uuid, Failure> {
+    let is_meant = |user: &User| user.name == Name::from_text(name) || user.to_string() == name;
+    let ids: Vec<_> = all.iter().filter(|it| is_meant(&it.user)).map(|it| it.id).collect();
+    let problem = match ids[..] {
+        [id] => return Ok(id),
+        [] => "no valid credentials",
+        _ => "several credentials, so give the ID",
+    };
+    Err(Failure::failed(format!("{} has {problem}; see 'torusctl credentials list'", shown(name))))
+}
+
+async fn valid(cluster: &Cluster) -> Result<Vec<IssuedCredentials>, Failure> {
     let mut credentials = cluster.query(Queries::credentials).await?;
     credentials.retain(|it| !it.is_revoked && it.expires_ms > now_ms());
+    Ok(credentials)
+}
+
+async fn list(cluster: &Cluster) -> Result<Report, Failure> {
+    let credentials = valid(cluster).await?;
     let volumes = cluster.volumes().await?;
     let rights = |user: &User| match &user.role {
         Role::Client(rights) => {
@@ -170,6 +200,7 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
                 known.map_or_else(|| format!("deleted volume {id}"), |volume| volume.name.clone())
             };
             let rights = rights.iter().map(|(id, access)| match access {
+                Access::Read if user.backs_up.contains(id) => format!("{}:backup", name(id)),
                 Access::Read => format!("{}:ro", name(id)),
                 Access::Write => format!("{}:rw", name(id)),
             });
@@ -193,19 +224,6 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
     });
     let text = table(&["ID", "USER", "VOLUMES", "CREATED", "EXPIRES"], rows);
     Ok(Report::new(text, json!({ "credentials": json })))
-}
-
-/// The last changes that users have made.
-pub(super) async fn audit(cluster: &Cluster) -> Result<Report, Failure> {
-    let entries = cluster.query(Queries::audit).await?;
-    let json: Vec<_> = entries
-        .iter()
-        .map(|it| json!({ "at_ms": it.at_ms, "user": it.user, "host": it.host, "change": it.change }))
-        .collect();
-    let rows = entries.iter().map(|entry| {
-        vec![utc(entry.at_ms), entry.user.clone(), entry.host.clone(), entry.change.clone()]
-    });
-    Ok(Report::new(table(&["TIME", "USER", "HOST", "CHANGE"], rows), json!({ "changes": json })))
 }
 
 #[cfg(test)]

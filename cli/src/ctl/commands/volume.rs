@@ -3,13 +3,14 @@
 mod export;
 mod import;
 mod show;
+mod trash;
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
 use torus_metadata::{Command, Error, Outcome, Task, Volume};
-use torus_volume::{VolumeKey, change_secret};
+use torus_volume::change_secret;
 
 use crate::ctl::arguments::{NewVolume, VolumeCommand};
 use crate::ctl::checks;
@@ -17,7 +18,8 @@ use crate::ctl::cluster::Cluster;
 use crate::ctl::progress::Progress;
 use crate::ctl::records;
 use crate::ctl::report::Report;
-use crate::ctl::volumes::{creation, delete, find_snapshot, sharing_snapshots};
+use crate::ctl::several::{self, each};
+use crate::ctl::volumes::{creation, find_snapshot, sharing_snapshots};
 use crate::ctl::writers::perform;
 use crate::failure::Failure;
 use crate::interrupt;
@@ -28,15 +30,17 @@ use crate::volume_key;
 pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Report, Failure> {
     match command {
         VolumeCommand::Create(volume) => create(cluster, volume).await,
-        VolumeCommand::List => show::list(cluster).await,
+        VolumeCommand::List(filter) => show::list(cluster, filter).await,
         VolumeCommand::Info { name } => show::info(cluster, name).await,
-        VolumeCommand::Delete { name, force } => {
-            // By ID: a delayed copy of the command must not delete a new volume of the same name.
-            let volume = cluster.volume(name).await?.id;
-            delete(cluster, Command::DeleteVolume { volume, force: *force }).await?;
-            let text = format!("Deleted volume {name}. Its space is freed in the background.\n");
-            Ok(Report::new(text, json!({ "deleted": name })))
+        VolumeCommand::Delete { names, force, now } => {
+            let volumes = several::volumes(cluster, names).await?;
+            each(names, &volumes, async |volume| trash::delete(cluster, volume, *force, *now).await)
+                .await
         }
+        VolumeCommand::Undelete { name, to, id } => {
+            trash::undelete(cluster, name, to.as_deref(), *id).await
+        }
+        VolumeCommand::Purge { names } => trash::purge(cluster, names).await,
         VolumeCommand::Rename { name, to } => {
             checks::volume_name(to)?;
             let rename = Command::RenameVolume { name: name.clone(), to: to.clone() };
@@ -46,14 +50,21 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             );
             Ok(Report::new(text, json!({ "renamed": name, "name": to })))
         }
-        VolumeCommand::Resize { name, size, discard, limit } => {
-            resize(cluster, name, *size, *discard, limit.timeout).await
+        VolumeCommand::Resize { words, discard, limit } => {
+            let (names, size) = names_and_size(words)?;
+            let job = async |volume: &Volume| {
+                resize(cluster, volume, size, *discard, limit.timeout).await
+            };
+            each(names, &several::volumes(cluster, names).await?, job).await
         }
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
         VolumeCommand::Clone { source, name } => clone(cluster, source, name).await,
-        VolumeCommand::Flatten { name } => flatten(cluster, name).await,
+        VolumeCommand::Flatten { names } => {
+            let volumes = several::volumes(cluster, names).await?;
+            each(names, &volumes, async |volume| flatten(cluster, &volume.name).await).await
+        }
         VolumeCommand::Import(arguments) => import::run(cluster, arguments).await,
         VolumeCommand::Export(arguments) => export::run(cluster, arguments).await,
     }
@@ -80,9 +91,8 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
             "volume {name} is not encrypted; only new volumes can be, with --encrypt"
         )));
     };
-    let secret = volume_key::secret(name)?;
     // Before the user is asked for the new one.
-    VolumeKey::new(&former, &secret)?;
+    let (secret, _) = volume_key::open(name, &former)?;
     let key = change_secret(&former, &secret, &volume_key::replacement(name, file)?)?;
     let (volume, former) = (volume.id, former.salt);
     cluster.execute(Command::ChangeVolumeKey { volume, former, key }).await?;
@@ -160,15 +170,25 @@ fn sharing_text(volume: &Volume) -> Option<String> {
     })
 }
 
+fn names_and_size(words: &[String]) -> Result<(&[String], u64), Failure> {
+    let Some((size, names @ [_, ..])) = words.split_last() else {
+        return Err(Failure::usage("name the volume and its new size, like 'disk 20GiB'"));
+    };
+    names
+        .iter()
+        .filter(|name| !several::is_pattern(name))
+        .try_for_each(|name| checks::volume_name(name))?;
+    Ok((names, checks::volume_size(size.parse().map_err(Failure::usage)?)?))
+}
+
 async fn resize(
     cluster: &Cluster,
-    name: &str,
-    size: Bytes,
+    volume: &Volume,
+    size: u64,
     discard: bool,
     limit: Duration,
 ) -> Result<Report, Failure> {
-    let size = checks::volume(name, size)?;
-    let former = cluster.volume(name).await?.size;
+    let (name, former) = (&volume.name, volume.size);
     if size != former {
         let (names, task) = ([name.to_owned()], Task::Resize { size, discard });
         perform(cluster, &names, &task, limit, &interrupt::token()?).await?;

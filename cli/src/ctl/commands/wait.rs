@@ -13,7 +13,7 @@ use crate::ctl::volumes::recover_left;
 use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<Report, Failure> {
-    let limit = arguments.timeout.map_or(Duration::MAX, Into::into);
+    let limit = arguments.timeout.unwrap_or(Duration::MAX);
     let mut reason = String::new();
     let healthy = wait_for(limit, async || {
         let found = match Overview::read(cluster).await {

@@ -18,7 +18,9 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     let mut add = |code: Code, message: String| problems.push(code.problem(message));
     let (voters, running, needed) = group.votes();
     if group.leader.is_none() {
-        let task = if running < needed {
+        let task = if group.members.iter().any(|member| member.state == "unresolved") {
+            "make the names of the peers resolve on all hosts".to_owned()
+        } else if running < needed {
             format!(
                 "start peers until {needed} of {voters} voters are up; if they are gone for good, see \
                  'torusctl recover --help'"
@@ -128,6 +130,12 @@ pub(super) fn of_absent(group: &Group, daemon: &Daemon, state: &str) -> Option<P
     let (code, message) = match state {
         "up" => return None,
         "down" => (Code::PeerDown, format!("{name} is down: start it{remove}")),
+        "unresolved" => (
+            Code::PeerDown,
+            format!(
+                "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be running"
+            ),
+        ),
         "failed" => (
             Code::StoreFailed,
             format!(

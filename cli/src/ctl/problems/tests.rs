@@ -167,7 +167,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
     group.members[1].feature_level = Some(1);
     group.members[2].state = "other cluster";
     let mut found = find(&group, None);
-    for state in ["other member", "no member", "down", "failed", "unreachable"] {
+    for state in ["other member", "no member", "down", "unresolved", "failed", "unreachable"] {
         group.members[2].state = state;
         let third = |problem: &Problem| problem.message.contains("peer 3");
         found.extend(find(&group, None).into_iter().filter(third));
@@ -183,6 +183,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
         address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory, or if that is lost, run 'torusctl peer replace 3 127.0.0.1:40003 --force'
         peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        peer-down: the name of peer 3 (127.0.0.1:40003) does not resolve: check DNS or /etc/hosts; the peer may be running
         store-failed: the store of peer 3 (127.0.0.1:40003) failed, so the peer counts as down: check its disk and its log, then restart its daemon, or if it is gone for good, run 'torusctl peer remove 3 --force'
         peer-unreachable: peer 3 (127.0.0.1:40003) is up, but cannot be reached from this host: check the network between them"#]].assert_eq(&lines(&found));
 }

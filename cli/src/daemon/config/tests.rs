@@ -50,6 +50,10 @@ fn errors_name_the_line_and_the_problem() {
         "a = 1\nsize = 20GiB",
         expect!["line 2: string values must be quoted, expected literal string"],
     );
+    check_refused(
+        "\r\nzone = „a b“",
+        expect![[r#"line 2: replace the typographic quotes by straight ones: ""#]],
+    );
     check_refused("sizes = '20GiB'", expect!["line 1: unknown option sizes; see 'torusd --help'"]);
     check_refused(
         "config = 'other.toml'",

@@ -65,7 +65,7 @@ prop_compose! {
         readers in proptest::collection::btree_set(any::<u64>().prop_map(SessionId), 0..3),
     ) -> Snapshot {
         let (id, size, created_ms) = numbers;
-        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers }
+        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0 }
     }
 }
 
@@ -147,6 +147,7 @@ prop_compose! {
         });
         let (inode_index, epoch) = (INodeIndex(inode_index), Epoch(epoch));
         Volume {
+trashed: None,
             id,
             name,
             size,

@@ -106,6 +106,16 @@ pub(super) fn parse(line: &str) -> Command {
         word @ ("delete" | "delete!" | "delete#") => {
             Command::DeleteVolume { volume: volume(), force: word == "delete!" }
         }
+        "trash" => Command::TrashVolume { volume: volume(), force: true, now_ms: 7 },
+        "undelete" => Command::UndeleteVolume { volume: volume(), name: words[2].to_owned() },
+        "purge" => Command::PurgeVolume(volume()),
+        // age HOURS
+        "age" => Command::AgeTrash { elapsed_ms: at(1) * 3_600_000 },
+        word @ ("protect" | "unprotect") => Command::ProtectSnapshot {
+            volume: volume(),
+            snapshot: snapshot(2),
+            is_protected: word == "protect",
+        },
         "rename" => Command::RenameVolume { name: words[1].to_owned(), to: words[2].to_owned() },
         "clone" => {
             let name = words[3].to_owned();

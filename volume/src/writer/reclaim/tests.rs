@@ -42,6 +42,7 @@ fn metadata(is_clean: bool, last_snapshot_id: u64) -> Metadata {
         is_clean,
         writer: None,
         key: None,
+        trashed: None,
     }
 }
 

@@ -177,10 +177,10 @@ async fn exchange(
         ));
     }
     if !up.is_empty() {
-        text.push_str("Next: stop its daemon, and delete the data directory\n");
+        text.push_str("To do: stop its daemon, and delete the data directory\n");
     }
     if must_change_address {
-        text.push_str(&format!("Next: use another peer from now on, torusctl -C {}\n", staying[0]));
+        text.push_str(&format!("To do: use another peer, as in torusctl -C {}\n", staying[0]));
     }
     Ok(Report::new(text, json))
 }

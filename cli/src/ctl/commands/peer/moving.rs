@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use torus_blockstore::PeerId;
 use torus_distributor::Usage;
-use torus_metadata::{Peer, RingVersion};
+use torus_metadata::{Peer, Queries, RingVersion};
 
 use super::names;
 use crate::ctl::cluster::{Cluster, now};
@@ -150,8 +150,16 @@ fn blocks_left(statuses: &Statuses, ring: RingVersion) -> Option<u64> {
 /// Returns whether all volumes are written according to this ring. Recovers those whose last user died:
 /// until then, the end of their log stays where it is.
 pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Result<bool, Failure> {
-    let mut volumes = cluster.volumes().await?;
+    let mut volumes: Vec<_> =
+        cluster.query(Queries::volumes).await?.volumes.into_values().collect();
     volumes.retain(|volume| volume.windows.iter().any(|window| window.ring < ring));
+    if let Some(deleted) = volumes.iter().find(|volume| volume.trashed.is_some()) {
+        return Err(Failure::failed(format!(
+            "the deleted volume {0} was not closed properly, so its blocks cannot move: run 'torusctl volume purge \
+             {0}' or 'torusctl volume undelete {0}', then this command again",
+            deleted.name
+        )));
+    }
     let is_settled = volumes.is_empty();
     volumes.retain(|volume| volume.lock.is_none());
     if volumes.is_empty() {

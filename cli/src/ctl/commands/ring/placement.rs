@@ -13,7 +13,7 @@ use crate::ctl::cluster::Cluster;
 use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::peers::{data_path, statuses};
 use crate::ctl::report::{Report, count, table};
-use crate::ctl::rings::{change, copies_of};
+use crate::ctl::rings::{change, copies_of, with_weights};
 use crate::failure::Failure;
 use crate::size::Bytes;
 
@@ -35,15 +35,25 @@ pub(super) async fn plan(
     let leaving: Vec<PeerId> = peers(remove)?.iter().map(|peer| peer.id).collect();
     let before = &metadata.ring;
     let mut after = change(before, &peers(add)?, &leaving).unwrap_or_else(|| before.clone());
-    for Weight { peer, size } in weights {
-        let id = metadata.find(peer)?.peer();
-        let member = after.members.iter_mut().find(|member| Some(member.peer) == id);
-        let missing = || Failure::failed(format!("peer {peer} stores no blocks"));
-        member.ok_or_else(missing)?.weight = size.0 / u64::from(metadata.global.block_size);
-    }
+    after = with_weights(&after, &in_blocks(&metadata, &after, weights)?).unwrap_or(after);
     let used: u64 = statuses(&metadata).await.values().flatten().map(|it| it.used_blocks).sum();
     let used = used * u64::from(metadata.global.block_size);
     Ok(report(&metadata, &after, used))
+}
+
+/// The weights of members of a ring, in blocks.
+pub(super) fn in_blocks(
+    metadata: &Metadata,
+    ring: &Ring,
+    weights: &[Weight],
+) -> Result<BTreeMap<PeerId, u64>, Failure> {
+    let one = |Weight { peer, size }: &Weight| {
+        let id =
+            metadata.find(peer)?.peer().filter(|id| ring.members.iter().any(|it| it.peer == *id));
+        let id = id.ok_or_else(|| Failure::failed(format!("peer {peer} stores no blocks")))?;
+        Ok((id, size.0 / u64::from(metadata.global.block_size)))
+    };
+    weights.iter().map(one).collect()
 }
 
 /// How the shares of the peers change, and how much of the `used` bytes moves.

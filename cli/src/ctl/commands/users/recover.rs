@@ -30,7 +30,7 @@ pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Fa
         setgid(caller.gid)?;
         setuid(caller.uid)?;
     }
-    let user = User { name: Name::from_text(&user_name()), role: Role::Admin };
+    let user = User::new(Name::from_text(&user_name()), Role::Admin);
     let (id, created_ms) = (Uuid::new_v4(), now_ms());
     let pem = authority.issue(&Identity::User(id, user.clone()), VALID)?;
     let client = TlsClient::for_user(vec![Credentials::from_pem(&pem)?])?;

@@ -146,7 +146,8 @@ impl<'a> Job<'a> {
 fn size_of(image: Option<u64>, wanted: Option<Bytes>) -> Result<Option<Bytes>, String> {
     match (image, wanted) {
         (Some(image), Some(wanted)) if wanted.0 < image => Err(format!(
-            "--size {wanted} is smaller than the image, which has {image} bytes; leave out --size",
+            "--size {wanted} is smaller than the image, which has {} ({image} bytes); leave out --size",
+            Bytes(image)
         )),
         (Some(0), None) => {
             Err("the image is empty; set the size of the volume with --size".to_owned())
@@ -227,7 +228,7 @@ mod tests {
             Some(5000),
             Some(4096),
             expect![
-                "--size 4.0 KiB is smaller than the image, which has 5000 bytes; leave out --size"
+                "--size 4.0 KiB is smaller than the image, which has 4.9 KiB (5000 bytes); leave out --size"
             ],
         );
         check(Some(0), None, expect!["the image is empty; set the size of the volume with --size"]);

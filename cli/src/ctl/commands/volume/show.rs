@@ -2,13 +2,18 @@
 
 mod space;
 
+use std::cmp::Reverse;
+
 use serde_json::{Value, json};
 use torus_metadata::{Snapshot, Volume};
 
+use crate::clock::{span, utc};
+use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::cluster::Cluster;
 use crate::ctl::metadata::Metadata;
 use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
+use crate::ctl::several::matches;
 use crate::ctl::volumes::{clones, is_leftover, parent};
 use crate::failure::Failure;
 use crate::size::Bytes;
@@ -35,13 +40,52 @@ fn record(volume: &Volume, metadata: &Metadata) -> Value {
     let mut json = records::volume(volume, &metadata.volumes);
     json["used"] = used(volume, metadata).into();
     json["replication"] = replication(volume, metadata).into();
+    if let Some(trashed) = volume.trashed {
+        json["deleted_ms"] = trashed.at_ms.into();
+        json["left_ms"] = trashed.left_ms.into();
+    }
     json
 }
 
-pub(super) async fn list(cluster: &Cluster) -> Result<Report, Failure> {
+pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Report, Failure> {
     let metadata = Metadata::read(cluster).await?;
-    let records: Vec<_> = metadata.volumes.iter().map(|it| record(it, &metadata)).collect();
-    Ok(Report::new(list_text(&metadata), json!({ "volumes": records })))
+    let mut volumes =
+        if filter.deleted { cluster.trash().await? } else { metadata.volumes.clone() };
+    let pattern = filter.pattern.as_deref().unwrap_or("*");
+    volumes.retain(|it| matches(pattern, &it.name) && (!filter.in_use || it.lock.is_some()));
+    let sort = |volumes: &mut [Volume], order| match order {
+        VolumeOrder::Name => volumes.sort_by(|a, b| a.name.cmp(&b.name)),
+        VolumeOrder::Size => volumes.sort_by_key(|volume| Reverse(volume.size)),
+        VolumeOrder::Used => volumes.sort_by_key(|volume| Reverse(used(volume, &metadata))),
+    };
+    // Without --sort, programs get the order of the IDs.
+    if let Some(order) = filter.sort {
+        sort(&mut volumes, order);
+    }
+    let records: Vec<_> = volumes.iter().map(|it| record(it, &metadata)).collect();
+    sort(&mut volumes, filter.sort.unwrap_or(VolumeOrder::Name));
+    let text = if filter.deleted {
+        trash_text(&volumes, &metadata)
+    } else {
+        list_text(&volumes, &metadata)
+    };
+    Ok(Report::new(text, json!({ "volumes": records })))
+}
+
+fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
+    let row = |volume: &Volume| {
+        let trashed = volume.trashed?;
+        let [size, used] = [volume.size, used(volume, metadata)].map(|it| Bytes(it).to_string());
+        Some(vec![
+            volume.name.clone(),
+            volume.id.to_string(),
+            size,
+            used,
+            utc(trashed.at_ms),
+            span(trashed.left_ms),
+        ])
+    };
+    table(&["NAME", ">ID", ">SIZE", ">USED", "DELETED", "KEPT FOR"], volumes.iter().filter_map(row))
 }
 
 pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
@@ -52,15 +96,14 @@ pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failur
     Ok(Report::new(info_text(&volume, &metadata, &space), json))
 }
 
-fn list_text(metadata: &Metadata) -> String {
+fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
     if metadata.volumes.is_empty() {
         return "There are no volumes; 'torusctl volume create NAME SIZE' creates one.\n"
             .to_owned();
     }
-    let mut volumes: Vec<_> = metadata.volumes.iter().collect();
-    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+
     let has_clones = volumes.iter().any(|volume| volume.parent.is_some());
-    let row = |volume: &&Volume| {
+    let row = |volume: &Volume| {
         let mut cells = vec![
             volume.name.clone(),
             Bytes(volume.size).to_string(),
@@ -75,7 +118,7 @@ fn list_text(metadata: &Metadata) -> String {
     let mut heading = vec!["NAME", ">SIZE", ">USED", ">REPLICATION", ">SNAPSHOTS"];
     heading.extend(has_clones.then_some("CLONE OF"));
     heading.push("IN USE BY");
-    let leftovers: String = volumes.iter().filter_map(|volume| leftover(volume)).collect();
+    let leftovers: String = volumes.iter().filter_map(leftover).collect();
     table(&heading, volumes.iter().map(row)) + &leftovers
 }
 
@@ -149,10 +192,10 @@ mod tests {
         ]);
         expect![[r#"
             NAME          SIZE  USED  REPLICATION  SNAPSHOTS  IN USE BY
-            disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
             myVolume  10.0 GiB   0 B            2          0  -
+            disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
-        .assert_eq(&list_text(&metadata));
+        .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"left_by_import":false,"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&record(&metadata.volumes[1], &metadata).to_string());
         expect![[r#"
             Name:         myVolume
@@ -198,12 +241,12 @@ mod tests {
         let metadata = with(vec![disk.clone(), clone_of(&disk, 2, "copy"), left]);
         expect![[r#"
             NAME                        SIZE  USED  REPLICATION  SNAPSHOTS  CLONE OF  IN USE BY
-            copy                    10.0 GiB   0 B            2          0  disk@mon  -
             disk                    10.0 GiB   0 B            2          2  -         -
+            copy                    10.0 GiB   0 B            2          0  disk@mon  -
             new.importing-1a2b3c4d  10.0 GiB   0 B            2          0  -         -
             An interrupted import left new.importing-1a2b3c4d: 'torusctl volume delete new.importing-1a2b3c4d' deletes it.
         "#]]
-        .assert_eq(&list_text(&metadata));
+        .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"
             Name:         disk
             Size:         10.0 GiB

@@ -2,9 +2,10 @@
 //!
 //! The head and the lock are parts of a volume, but are shown as things of their own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use torus_blockstore::VolumeId;
 use torus_metadata::{Answer, Error, Event, EventKind, Peer, Revision, Session, Volume, WatchItem};
 
 use crate::clock::span;
@@ -62,11 +63,18 @@ pub(super) struct View {
     known: BTreeMap<Key, Item>,
     /// Whether everything was listed. Otherwise a thing that is not known may be an old one.
     is_complete: bool,
+    /// Volumes in the trash. They are gone already, so their purge is no news.
+    trash: BTreeSet<VolumeId>,
 }
 
 impl View {
     pub(super) fn new(kinds: &[Kind]) -> Self {
-        Self { kinds: kinds.to_vec(), known: BTreeMap::new(), is_complete: false }
+        Self {
+            kinds: kinds.to_vec(),
+            known: BTreeMap::new(),
+            is_complete: false,
+            trash: BTreeSet::new(),
+        }
     }
 
     /// Takes the next update; returns the lines to print.
@@ -76,10 +84,14 @@ impl View {
             Ok(WatchItem::Listed(answer)) => {
                 self.is_complete = true;
                 let at = answer.revision();
+                if let Answer::Volumes { trash, .. } = &answer {
+                    self.trash = trash.iter().map(|volume| volume.id).collect();
+                }
                 let items = listed(answer).into_iter().flat_map(things);
                 items.filter_map(|(key, item)| self.update(at, key, item, true)).collect()
             }
-            Ok(WatchItem::Events { revision, events }) => {
+            Ok(WatchItem::Events { revision, mut events }) => {
+                events.retain(|event| self.is_news(event));
                 let items = events.into_iter().flat_map(things);
                 items.filter_map(|(key, item)| self.update(revision, key, item, false)).collect()
             }
@@ -93,6 +105,20 @@ impl View {
                 note(Some(text), json!({ "compacted": revision.0 }))
             }
             Err(error) => note(None, json!({ "interrupted": error.to_string() })),
+        }
+    }
+
+    fn is_news(&mut self, event: &Event) -> bool {
+        match event {
+            Event::VolumeChanged(volume) if volume.trashed.is_some() => {
+                self.trash.insert(volume.id)
+            }
+            Event::VolumeChanged(volume) => {
+                self.trash.remove(&volume.id);
+                true
+            }
+            Event::VolumeDeleted(id) => !self.trash.remove(id),
+            _ => true,
         }
     }
 
@@ -211,6 +237,9 @@ fn things(event: Event) -> Vec<(Key, Option<Item>)> {
             one(Kind::Sessions, id.to_string(), text, records::session(&session))
         }
         Event::SessionEnded(id) => vec![((Kind::Sessions, id.to_string()), None)],
+        Event::VolumeChanged(Volume { id, trashed: Some(_), .. }) => {
+            things(Event::VolumeDeleted(id))
+        }
         Event::VolumeChanged(volume) => parts(&volume),
         Event::VolumeDeleted(id) => vec![((Kind::Volumes, id.to_string()), None)],
     }

@@ -1,7 +1,9 @@
 //! Converts images of virtual machines with `qemu-img`: this process serves the new volume to it over a
 //! unix socket, so that no temporary file is needed.
 
+use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -84,7 +86,9 @@ impl DiskImage {
         let exports = Arc::new(exports);
         let export = exports.take(volume).await?;
         let folder = tempfile::tempdir()?;
-        let socket = folder.path().join("socket");
+        // The name of the folder may be too long for a socket (108 bytes, unix(7)), or invalid in a URL.
+        let opened = File::open(folder.path())?;
+        let socket = format!("/proc/self/fd/{}/socket", opened.as_raw_fd());
         let listener = Listener::unix(&socket).await?;
         let done = CancellationToken::new();
         let serving = Server::serve(listener, exports, done.clone(), ServerOptions::default());
@@ -92,7 +96,7 @@ impl DiskImage {
             let _end = done.drop_guard();
             let mut command = Command::new("qemu-img");
             command.args(["convert", "-n", "-f", self.format.driver, "-O", "raw"]).arg(&self.path);
-            command.arg(format!("nbd+unix:///{volume}?socket={}", socket.display()));
+            command.arg(format!("nbd+unix:///{volume}?socket=socket")).current_dir(folder.path());
             command.kill_on_drop(true).output().await.map_err(ConvertError::Run)
         };
         let ((), converted) = tokio::join!(serving, converting);

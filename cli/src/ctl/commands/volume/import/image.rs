@@ -13,6 +13,7 @@ use nix::unistd::{Whence, lseek};
 use tokio::io::{AsyncReadExt, BufReader, Chain};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use torus_blockstore::Size;
 use torus_volume::PAGE;
 
 use super::kind::{Archive, HEAD, Kind};
@@ -47,9 +48,9 @@ pub(super) enum ImageError {
     NotSeekable { format: &'static str },
     #[error("cannot read the image")]
     Read(#[source] io::Error),
-    #[error("the image shrank below {size} bytes while it was read")]
+    #[error("the image shrank below {} while it was read", Size(*.size))]
     Shrunk { size: u64 },
-    #[error("the image is longer than {size} bytes; give a larger --size")]
+    #[error("the image is longer than {}; give a larger --size", Size(*.size))]
     Longer { size: u64 },
 }
 

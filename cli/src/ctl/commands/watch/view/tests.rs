@@ -22,6 +22,7 @@ fn changed(revision: u64, event: Event) -> Result<WatchItem, Error> {
 fn listed(revision: u64, volumes: Vec<Volume>) -> Result<WatchItem, Error> {
     let revision = Revision(revision);
     Ok(WatchItem::Listed(Answer::Volumes {
+        trash: Vec::new(),
         volumes,
         last_volume_id: 9,
         lost: Vec::new(),

@@ -110,8 +110,8 @@ async fn a_pipe_may_hold_too_much() {
         pipe(vec![1; 8192]),
         4096,
         expect![[r#"
-        0+4096: 1
-        the image is longer than 4096 bytes; give a larger --size"#]],
+            0+4096: 1
+            the image is longer than 4.0 KiB; give a larger --size"#]],
     )
     .await;
     check(pipe(vec![1; 8192]), 8192, expect!["0+8192: 1"]).await;

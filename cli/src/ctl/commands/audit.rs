@@ -1,0 +1,105 @@
+//! `torusctl audit`: who has changed the cluster.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use torus_metadata::{AuditEntry, Error, Queries};
+
+use crate::clock::{now_ms, utc};
+use crate::ctl::advice::failed;
+use crate::ctl::arguments::AuditArguments;
+use crate::ctl::cluster::Cluster;
+use crate::ctl::report::{Report, table};
+use crate::failure::Failure;
+use crate::{interrupt, output};
+
+const POLL: Duration = Duration::from_secs(1);
+
+/// An entry with its number.
+type Numbered = (u64, AuditEntry);
+
+/// Reads the trail page by page.
+struct Reader {
+    /// The last number that was read. `None`: start with the last page.
+    after: Option<u64>,
+    since_ms: u128,
+}
+
+impl Reader {
+    async fn new(cluster: &Cluster, options: &AuditArguments) -> Result<Self, Failure> {
+        cluster.reach().await?;
+        let after = options.after.or(options.since.map(|_| 0));
+        // Before that level, entries do not keep their numbers.
+        if (after.is_some() || options.follow) && cluster.query(Queries::level).await?.0 < 5 {
+            return Err(Failure::failed(
+                "the options of 'audit' need a newer torusd: upgrade all peers",
+            ));
+        }
+        let since_ms =
+            options.since.map_or(0, |time| u128::from(now_ms()).saturating_sub(time.as_millis()));
+        Ok(Self { after, since_ms })
+    }
+
+    /// `None` at the present end of the trail.
+    async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<Numbered>>, Error> {
+        let (before, entries) = cluster.meta().audit(self.after).await?;
+        if let Some(wanted) = self.after.filter(|wanted| (1..before).contains(wanted)) {
+            output::print_error(&format!(
+                "changes {} to {before} are no longer kept\n",
+                wanted + 1
+            ));
+        }
+        self.after = Some(before + entries.len() as u64);
+        let is_recent = |(_, entry): &Numbered| u128::from(entry.at_ms) >= self.since_ms;
+        Ok((!entries.is_empty()).then(|| (before + 1..).zip(entries).filter(is_recent).collect()))
+    }
+}
+
+pub(super) async fn list(cluster: &Cluster, options: &AuditArguments) -> Result<Report, Failure> {
+    let (mut reader, mut entries) = (Reader::new(cluster, options).await?, Vec::new());
+    let is_one_page = reader.after.is_none();
+    while let Some(page) = reader.next(cluster).await.map_err(|error| failed(&error))? {
+        entries.extend(page);
+        if is_one_page {
+            break;
+        }
+    }
+    let text = table(&["TIME", "USER", "HOST", "CHANGE"], entries.iter().map(cells));
+    Ok(Report::new(text, json!({ "changes": entries.iter().map(record).collect::<Value>() })))
+}
+
+/// Prints until it is interrupted, or nobody reads any more.
+pub(super) async fn follow(
+    cluster: &Cluster,
+    options: &AuditArguments,
+    json: bool,
+) -> Result<(), Failure> {
+    let (stop, mut reader) = (interrupt::token()?, Reader::new(cluster, options).await?);
+    let line = |it: &Numbered| {
+        if json { format!("{}\n", record(it)) } else { cells(it).join("  ") + "\n" }
+    };
+    while let Some(page) = stop.run_until_cancelled(reader.next(cluster)).await {
+        match page {
+            Ok(Some(page)) => match output::print(&page.iter().map(line).collect::<String>())? {
+                true => continue,
+                false => break,
+            },
+            Ok(None) => {}
+            Err(error @ Error::Unavailable { .. }) => {
+                output::print_error(&format!("{error}; trying again\n"))
+            }
+            Err(error) => return Err(failed(&error)),
+        }
+        stop.run_until_cancelled(sleep(POLL)).await;
+    }
+    Ok(())
+}
+
+fn cells((_, entry): &Numbered) -> Vec<String> {
+    vec![utc(entry.at_ms), entry.user.clone(), entry.host.clone(), entry.change.clone()]
+}
+
+fn record((number, it): &Numbered) -> Value {
+    json!({ "number": number, "at_ms": it.at_ms, "user": it.user, "host": it.host, "change": it.change })
+}

@@ -1,0 +1,134 @@
+//! `torusctl snapshot list`.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use torus_metadata::{Snapshot, Volume};
+use torus_volume::snapshot_usage;
+
+use crate::clock::utc;
+use crate::ctl::arguments::SnapshotOrder;
+use crate::ctl::cluster::Cluster;
+use crate::ctl::records;
+use crate::ctl::report::{Report, cell, table};
+use crate::ctl::several::{is_pattern, matching};
+use crate::ctl::volumes::clones_of;
+use crate::failure::Failure;
+use crate::name::{SnapshotName, Source};
+use crate::output;
+use crate::size::Bytes;
+
+/// How long reading the checkpoints of one volume may take.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Row<'a> {
+    volume: &'a Volume,
+    snapshot: &'a Snapshot,
+    /// Bytes that only this snapshot needs, if that is known.
+    frees: Option<u64>,
+}
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    pattern: Option<&Source>,
+    order: SnapshotOrder,
+) -> Result<Report, Failure> {
+    let name = match pattern {
+        Some(Source::Snapshot(name)) => name.clone(),
+        _ => SnapshotName {
+            volume: pattern.map_or("*", Source::volume).to_owned(),
+            snapshot: "*".to_owned(),
+        },
+    };
+    if !is_pattern(&name.volume) {
+        cluster.volume(&name.volume).await?;
+    }
+    let volumes = cluster.volumes().await?;
+    let found = matching(&volumes, &name).into_iter();
+    let mut rows: Vec<_> =
+        found.map(|(volume, snapshot)| Row { volume, snapshot, frees: None }).collect();
+    // The list of one volume needs only the metadata. Scripts rely on that.
+    let is_plain = matches!(pattern, Some(Source::Volume(name)) if !is_pattern(name))
+        && !matches!(order, SnapshotOrder::Frees);
+    if !is_plain
+        && !cluster.is_stale
+        && let Err(failure) = measure(cluster, &mut rows).await
+    {
+        output::print_error(&format!(
+            "the space of some snapshots is unknown: {}\n",
+            failure.line()
+        ));
+    }
+    match order {
+        SnapshotOrder::Volume => rows.sort_by_key(|row| &row.volume.name),
+        SnapshotOrder::Created => rows.sort_by_key(|row| row.snapshot.created_ms),
+        SnapshotOrder::Size => rows.sort_by_key(|row| Reverse(row.snapshot.size)),
+        SnapshotOrder::Frees => rows.sort_by_key(|row| Reverse(row.frees)),
+    }
+    let record = |row: &Row<'_>| {
+        let mut json = records::snapshot(row.volume, row.snapshot, &volumes);
+        json["volume"] = row.volume.name.clone().into();
+        json["frees"] = row.frees.into();
+        json
+    };
+    let json =
+        json!({ "volume": name.volume, "snapshots": rows.iter().map(record).collect::<Value>() });
+    Ok(Report::new(text(&rows, &volumes), json))
+}
+
+async fn measure(cluster: &Cluster, rows: &mut [Row<'_>]) -> Result<(), Failure> {
+    let connection = cluster.connect_for_blocks().await?;
+    for rows in rows.chunk_by_mut(|a, b| a.volume.id == b.volume.id) {
+        let usage = timeout(TIMEOUT, snapshot_usage(&connection.services, rows[0].volume)).await;
+        let usage =
+            usage.map_err(|_| Failure::failed("peers do not answer; see 'torusctl status'"))??;
+        rows.iter_mut().for_each(|row| row.frees = usage.own.get(&row.snapshot.id).copied());
+    }
+    Ok(())
+}
+
+fn text(rows: &[Row<'_>], volumes: &[Volume]) -> String {
+    let has_space = rows.iter().any(|row| row.frees.is_some());
+    let has_protected = rows.iter().any(|row| row.snapshot.is_protected);
+    let row = |Row { volume, snapshot, frees }: &Row<'_>| {
+        let mut cells =
+            vec![format!("{}@{}", volume.name, snapshot.name), Bytes(snapshot.size).to_string()];
+        cells.extend(has_space.then(|| cell(frees.map(Bytes), "?")));
+        cells.extend([utc(snapshot.created_ms), snapshot.readers.len().to_string()]);
+        cells.extend(has_protected.then(|| cell(snapshot.is_protected.then_some("yes"), "-")));
+        cells.push(clones_of(volume, snapshot, volumes).join(" "));
+        cells
+    };
+    let mut heading = vec!["SNAPSHOT", ">SIZE"];
+    heading.extend(has_space.then_some(">FREES"));
+    heading.extend(["CREATED", ">READERS"]);
+    heading.extend(has_protected.then_some("PROTECTED"));
+    heading.push("CLONES");
+    table(&heading, rows.iter().map(row))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{clone_of, with_snapshots};
+    use expect_test::expect;
+    use torus_metadata::SessionId;
+
+    #[test]
+    fn snapshots_are_listed_oldest_first() {
+        let mut disk = with_snapshots(1, "disk");
+        disk.snapshots[1].readers.insert(SessionId(4));
+        let volumes = [disk.clone(), clone_of(&disk, 2, "copy"), clone_of(&disk, 3, "other")];
+        let row = |snapshot| Row { volume: &disk, snapshot, frees: None };
+        let rows: Vec<_> = disk.snapshots.iter().map(row).collect();
+        expect![[r#"
+            SNAPSHOT      SIZE  CREATED               READERS  CLONES
+            disk@mon  10.0 GiB  2023-11-14T22:13:20Z        0  copy other
+            disk@tue  10.0 GiB  2023-11-14T22:13:20Z        1
+        "#]]
+        .assert_eq(&text(&rows, &volumes));
+        expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","protected":false,"readers":0,"size":10737418240}"#]].assert_eq(&records::snapshot(&disk, &disk.snapshots[0], &volumes).to_string());
+    }
+}

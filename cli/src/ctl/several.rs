@@ -1,0 +1,114 @@
+//! Commands for several volumes or snapshots. In a pattern, `*` stands for any text and `?` for one character.
+//!
+//! All names are looked up first, so a command with a wrong one changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use serde_json::json;
+use torus_metadata::{Refusal, Snapshot, Volume};
+use wildmatch::WildMatch;
+
+use super::advice::refused;
+use super::cluster::Cluster;
+use super::report::Report;
+use super::volumes::find_snapshot;
+use crate::failure::Failure;
+use crate::name::{SnapshotName, shown};
+
+pub(crate) fn is_pattern(name: &str) -> bool {
+    name.contains(['*', '?'])
+}
+
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    WildMatch::new(pattern).matches(name)
+}
+
+/// The volumes with these names, each once. Clones come before their parents.
+pub(crate) async fn volumes(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>, Failure> {
+    if let [name] = names
+        && !is_pattern(name)
+    {
+        return Ok(vec![cluster.volume(name).await?]);
+    }
+    let chosen = choose(&cluster.volumes().await?, names);
+    chosen.map_err(|name| refused(&Refusal::NoSuchVolume { name: name.to_owned() }))
+}
+
+/// The same from a list. The error is a name that matches nothing.
+pub(crate) fn choose<'a>(all: &[Volume], names: &'a [String]) -> Result<Vec<Volume>, &'a str> {
+    let mut chosen = BTreeMap::new();
+    for name in names {
+        let mut found = all.iter().filter(|volume| matches(name, &volume.name)).peekable();
+        found.peek().ok_or(name.as_str())?;
+        chosen.extend(found.map(|volume| (volume.id, volume)));
+    }
+    Ok(chosen.into_values().rev().cloned().collect())
+}
+
+/// The snapshots that match a name, with their volumes.
+pub(crate) fn matching<'a>(
+    all: &'a [Volume],
+    name: &SnapshotName,
+) -> Vec<(&'a Volume, &'a Snapshot)> {
+    let volumes = all.iter().filter(|volume| matches(&name.volume, &volume.name));
+    let snapshots = volumes.flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)));
+    snapshots.filter(|(_, snapshot)| matches(&name.snapshot, &snapshot.name)).collect()
+}
+
+/// The snapshots with these names, each once. Those of a volume follow each other.
+pub(crate) async fn snapshots(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+) -> Result<Vec<SnapshotName>, Failure> {
+    let mut chosen = BTreeSet::new();
+    for name in names {
+        if !is_pattern(&name.to_string()) {
+            chosen.insert((find_snapshot(cluster, name).await?.0.id, name.clone()));
+            continue;
+        }
+        let all = cluster.volumes().await?;
+        let found = matching(&all, name);
+        if found.is_empty() {
+            let name = shown(&name.to_string());
+            return Err(Failure::failed(format!(
+                "no snapshot matches {name}; see 'torusctl snapshot list'"
+            )));
+        }
+        chosen.extend(found.into_iter().map(|(volume, snapshot)| {
+            (
+                volume.id,
+                SnapshotName { volume: volume.name.clone(), snapshot: snapshot.name.clone() },
+            )
+        }));
+    }
+    Ok(chosen.into_iter().rev().map(|(_, name)| name).collect())
+}
+
+/// Runs `job` for what `names` have chosen, up to the first failure. The JSON for one plain name is that of the job.
+pub(crate) async fn each<T>(
+    names: &[impl Display],
+    chosen: &[T],
+    job: impl AsyncFn(&T) -> Result<Report, Failure>,
+) -> Result<Report, Failure> {
+    if let ([name], [one]) = (names, chosen)
+        && !is_pattern(&name.to_string())
+    {
+        return job(one).await;
+    }
+    let (mut text, mut results, mut failure) = (String::new(), Vec::new(), None);
+    for one in chosen {
+        match job(one).await {
+            Ok(report) => {
+                text += &report.text;
+                results.push(report.json);
+            }
+            Err(error) => {
+                let done = format!("stopped after {} of {}", results.len(), chosen.len());
+                failure = Some(Failure::failed(format!("{done}: {}", error.line())));
+                break;
+            }
+        }
+    }
+    Ok(Report { failure, ..Report::new(text, json!({ "results": results })) })
+}
