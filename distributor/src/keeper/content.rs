@@ -60,7 +60,34 @@ pub(super) fn fetch(
         BlockState::Unsettled => store.geometry().block_size,
         BlockState::Sealed(seal) => seal.length,
     };
-    Ok(Some((state, read_start(store, block, length)?)))
+    match read_start(store, block, length) {
+        Err(Refusal::Disk) if !matches!(state, BlockState::Sealed(_)) => {
+            let data = around_lost_sectors(store, block, length).ok_or(Refusal::Disk)?;
+            // An open copy whose records end before its length is damaged. An unsettled one would prove the end of the log.
+            Ok(Some((BlockState::Open { length }, data)))
+        }
+        read => Ok(Some((state, read?))),
+    }
+}
+
+/// A copy with zeros for its lost sectors. `None` if the errors may pass: each sector must fail a second time, and
+/// the disk must read another one after that.
+fn around_lost_sectors(store: &dyn BlockStore, block: BlockRef, length: u32) -> Option<Bytes> {
+    const SECTOR: usize = 512;
+    let mut data = vec![0; length as usize];
+    let (mut good, mut lost) = (None, Vec::new());
+    for (sector, offset) in data.chunks_mut(SECTOR).zip((0..).step_by(SECTOR)) {
+        match store.read(block, offset, sector) {
+            Ok(()) => good = Some(offset),
+            Err(_) => {
+                sector.fill(0);
+                lost.push(offset);
+            }
+        }
+    }
+    let reads = |offset| store.read(block, offset, &mut [0]).is_ok();
+    let is_lasting = !lost.is_empty() && !lost.into_iter().any(reads);
+    (is_lasting && reads(good?) && store.check_reads().is_ok()).then(|| data.into())
 }
 
 /// Reads a sealed block from the disk. Fails if its checksum is wrong.
@@ -99,4 +126,40 @@ fn last_before(volume: VolumeId) -> Option<BlockRef> {
         inode: INodeIndex(u64::MAX),
         index: BlockIndex(u64::MAX),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use torus_blockstore::{Mfile, MfileOptions, PeerIdentity, SimDisk};
+
+    use super::*;
+    use crate::testing::{block, peer};
+
+    #[test]
+    fn a_lost_sector_damages_an_unsealed_copy_and_a_passing_error_does_not() {
+        let disk = SimDisk::new(1, 1 << 20);
+        let open = || {
+            let identity = PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap();
+            Mfile::open(
+                Arc::new(identity),
+                MfileOptions { block_size: 4096, capacity_bytes: 16384 },
+            )
+            .unwrap()
+        };
+        let store = open();
+        store.append(block(1), 0, &[1; 1024]).unwrap();
+        store.sync().unwrap();
+        drop(store);
+        let store = open();
+        disk.fail_read(1);
+        assert_eq!(fetch(&store, block(1)), Err(Refusal::Disk));
+        disk.lose_sector(Path::new("/data/block/data-current.blk"), 512);
+        let (state, data) = fetch(&store, block(1)).unwrap().unwrap();
+        assert_eq!((state, data[511], data[512]), (BlockState::Open { length: 4096 }, 1, 0));
+        disk.fail_reads(true);
+        assert_eq!(fetch(&store, block(1)), Err(Refusal::Disk));
+    }
 }
