@@ -26,7 +26,11 @@ pub(super) async fn delete(
     let (volume, name) = (found.id, &found.name);
     let mut note = "";
     if !now && !is_leftover(found) {
-        if found.lock.is_none() && !found.windows.is_empty() && found.key.is_none() {
+        // If the lock expired from now on, the volume would go to the trash with an open log.
+        if let Some(lock) = &found.lock {
+            return Err(refused(&Refusal::InUse { name: name.clone(), owner: lock.owner.clone() }));
+        }
+        if !found.windows.is_empty() && found.key.is_none() {
             // An open log cannot move to other peers. If it stays open, the command that moves blocks says so.
             let _ = recover_left(cluster, slice::from_ref(found)).await;
         }
