@@ -59,7 +59,8 @@ pub(super) async fn serve(
     let nbd = nbd::listen(&nbd_address, &arguments.nbd_security, &thread).await?;
     let listens_on = nbd.listener.tcp_address();
     let nbd_address = listens_on.map_or(nbd_address.to_string(), |address| address.to_string());
-    let port = port::bind(arguments.listen_address.as_ref().unwrap_or(&address)).await?;
+    let binding = port::bind_when_free(arguments.listen_address.as_ref().unwrap_or(&address));
+    let Some(port) = stop.run_until_cancelled(binding).await.transpose()? else { return Ok(()) };
     let http = port::listen_http(arguments.http_address.as_ref()).await?;
 
     let service = TempService::with_clock();
