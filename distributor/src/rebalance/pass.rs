@@ -155,7 +155,25 @@ impl<'a> Pass<'a> {
             (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
             self.check_blocks(survey.as_ref().map(|survey| &*survey.wrong)).await;
         }
+        if let Some(survey) = &survey
+            && self.round != Round::Count
+            && !self.outcome.is_unfinished()
+            && self.context.keeper.progress().redundancy.incomplete > 0
+        {
+            self.recount(survey).await;
+        }
         survey
+    }
+
+    /// Counts again what was wrong. Copies that a writer has sealed meanwhile needed no work, so they still count as missing.
+    async fn recount(&mut self, survey: &Survey) {
+        let outcome = self.outcome;
+        (self.round, self.redundancy) = (Round::Count, survey.others);
+        self.check_blocks(Some(&survey.wrong)).await;
+        self.outcome = Outcome { is_interrupted: self.outcome.is_interrupted, ..outcome };
+        if self.is_current() {
+            self.context.keeper.progress().redundancy = self.redundancy;
+        }
     }
 
     async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {

@@ -10,12 +10,17 @@ struct Counting {
     peers: TcpPeers,
     asked: AtomicUsize,
     sent: AtomicUsize,
+    /// Runs before each question about one block.
+    meanwhile: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Peers for Counting {
     fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
         match &request {
             Request::State(query) => {
+                if query.blocks.len() == 1 {
+                    (self.meanwhile)();
+                }
                 _ = self.asked.fetch_add(query.blocks.len(), Ordering::Relaxed)
             }
             Request::Put { .. } if self.sent.fetch_add(1, Ordering::Relaxed) < 2 => {
@@ -39,18 +44,48 @@ impl Peers for Counting {
     }
 }
 
-#[tokio::test]
-async fn only_the_block_that_lacks_a_copy_is_looked_at_again() {
+/// Of a hundred blocks, one lacks its second copy. With `is_late`, that arrives after the first count.
+async fn start(is_late: bool) -> (Cluster, Arc<Counting>, Rebalancer) {
     let cluster = Cluster::start(2, 2, 2).await;
     cluster.create_volume(1, None).await;
     store_blocks(&cluster, 100).await;
-    cluster.nodes[1].store.delete(block(7)).unwrap();
+    let store = Arc::clone(&cluster.nodes[1].store);
+    let Some(torus_blockstore::BlockState::Sealed(seal)) = store.state(block(7)) else { panic!() };
+    let mut content = vec![0; seal.length as usize];
+    store.read(block(7), 0, &mut content).unwrap();
+    store.delete(block(7)).unwrap();
+    let meanwhile = move || {
+        if is_late {
+            store.put(block(7), &content).unwrap();
+        }
+    };
     let server = &cluster.nodes[0].server;
     let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), cluster.view.peers());
     eventually("the other peer is up", || peers.is_up(peer(2))).await;
-    let peers = Arc::new(Counting { peers, asked: 0.into(), sent: 0.into() });
-    let _rebalancer =
+    let peers = Arc::new(Counting {
+        peers,
+        asked: 0.into(),
+        sent: 0.into(),
+        meanwhile: Box::new(meanwhile),
+    });
+    let rebalancer =
         Rebalancer::start(server, peers.clone(), cluster.metadata.clone(), cluster.view.clone());
+    (cluster, peers, rebalancer)
+}
+
+#[tokio::test]
+async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
+    let (cluster, peers, _rebalancer) = start(true).await;
+    let incomplete = || cluster.nodes[0].server.keeper().progress().redundancy.incomplete;
+    eventually("it is counted again", || {
+        peers.asked.load(Ordering::Relaxed) == 102 && incomplete() == 0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_the_block_that_lacks_a_copy_is_looked_at_again() {
+    let (cluster, peers, _rebalancer) = start(false).await;
     wait_until_balanced(&cluster, 100).await;
     assert_eq!(peers.asked.load(Ordering::Relaxed), 100 + 5, "three passes of two rounds");
 }
