@@ -5,7 +5,8 @@
 PATH=${TORUS_BIN_DIR:?names the folder of the binaries; make sets it}:$PATH
 command -v torusd torusctl torusblk >/dev/null || fail "no binaries in $TORUS_BIN_DIR: make build"
 
-ports=([1]="$(free_port)" [2]="$(free_port)" [3]="$(free_port)")
+for n in 1 2 3 4 5; do ports[n]=$(free_port) http_ports[n]=$(free_port); done
+http() { echo "127.0.0.1:${http_ports[$1]}"; }
 address() { echo "127.0.0.1:${ports[$1]}"; }
 TORUS_CLUSTER=$(address 1),$(address 2),$(address 3)
 export TORUS_CLUSTER XDG_CONFIG_HOME="$folder/config"
@@ -17,10 +18,10 @@ daemon() { # N SIZE
 }
 
 # Starts daemon N and waits until it answers.
-daemon_up() { # N SIZE
+daemon_up() { # N SIZE [OPTION...]
   local command
   daemon "$1" "$2"
-  start "torusd$1" "${command[@]}"
+  start "torusd$1" "${command[@]}" "${@:3}"
   wait_for 60 answers "$(address "$1")"
 }
 

@@ -73,6 +73,15 @@ pub struct Arguments {
     /// info,torus_distributor::peers=warn; attach: warn]
     #[arg(long, value_name = "FILTER", env = "TORUS_LOG", global = true)]
     log: Option<String>,
+    /// The form of the lines of the log.
+    #[arg(
+        long,
+        value_name = "FORMAT",
+        env = "TORUS_LOG_FORMAT",
+        default_value = "text",
+        global = true
+    )]
+    log_format: logging::LogFormat,
     /// Number of threads. One serves about 50,000 small requests a second; more help only with several
     /// busy volumes.
     #[arg(
@@ -146,7 +155,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Attach(_) => "warn",
         _ => "info,torus_distributor::peers=warn",
     };
-    logging::start(arguments.log.as_deref().unwrap_or(level))?;
+    logging::start(arguments.log.as_deref().unwrap_or(level), arguments.log_format)?;
     open_files::raise_limit();
     arguments.key.apply();
     // Both must be done before the runtime starts threads.
@@ -173,6 +182,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     let memory = arguments.memory;
     arguments.security.clone().keep_renewing(arguments.cluster.clone())?;
     let result = runtime.block_on(async {
+        logging::follow_signals()?;
         match arguments.command {
             Command::Nbdserve { volumes, sockets, max_connections } => {
                 let names = volumes.iter().map(Source::to_string).collect();

@@ -8,18 +8,21 @@ mod arguments;
 
 mod advice;
 mod checks;
-mod cluster;
+pub(crate) mod cluster;
 mod first_admin;
 mod last_copies;
 mod output_file;
+mod polling;
 mod progress;
 pub(crate) mod report;
 
+pub(crate) mod events;
 pub(crate) mod group;
+pub(crate) mod load;
 pub(crate) mod metadata;
 pub(crate) mod overview;
 pub(crate) mod peers;
-mod problems;
+pub(crate) mod problems;
 mod records;
 mod redundancy;
 mod rings;

@@ -8,7 +8,9 @@ mod config;
 mod dev;
 mod http;
 mod listen;
+mod login;
 mod metadata_disk;
+mod monitor;
 mod mounted;
 mod nbd;
 mod outdated;
@@ -36,6 +38,7 @@ use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
 use uuid::Uuid;
 
+use self::monitor::Monitor;
 use self::registration::{CopiedData, PeerOptions};
 use crate::address::Address;
 use crate::credentials::token::JoinToken;
@@ -112,9 +115,8 @@ pub struct Arguments {
     /// Like --insecure, and let other hosts connect. Everyone who can reach them owns all data.
     #[arg(long, env = "TORUS_INSECURE_NETWORK", value_parser = clap::builder::BoolishValueParser::new())]
     insecure_network: bool,
-    /// Serve metrics and health checks over HTTP on this address.
-    #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
-    http_address: Option<Address>,
+    #[command(flatten)]
+    http: http::HttpArguments,
     /// Serve all volumes to NBD clients on this address [default: off; with --dev, 127.0.0.1:10809]
     #[arg(long, value_name = "HOST:PORT", env = "TORUS_NBD_ADDRESS")]
     nbd_address: Option<NbdAddress>,
@@ -139,6 +141,9 @@ pub struct Arguments {
         default_value_if("dev", "true", "warn")
     )]
     log: String,
+    /// The form of the lines of the log.
+    #[arg(long, value_name = "FORMAT", env = "TORUS_LOG_FORMAT", default_value = "text")]
+    log_format: logging::LogFormat,
     /// Configuration file [default: /etc/torus/torusd.toml, if it exists]
     #[arg(long, value_name = "FILE", env = "TORUS_CONFIG")]
     config: Option<PathBuf>,
@@ -174,7 +179,7 @@ pub fn run(arguments: Arguments) -> Result<(), Failure> {
             "--moved-from needs the new address: add --peer-address HOST:PORT",
         ));
     }
-    logging::start(&arguments.log)?;
+    logging::start(&arguments.log, arguments.log_format)?;
     privacy::begin();
     abort_on_panic();
     open_files::raise_limit();
@@ -186,6 +191,7 @@ pub fn run(arguments: Arguments) -> Result<(), Failure> {
     threads::abort_on_hang(control.handle().clone(), calls.handle());
     let data = Arc::new(DataThreads::start()?);
     let result = control.block_on(async {
+        logging::follow_signals()?;
         match arguments.dev.is_on {
             true => dev::serve(&arguments, calls.handle(), &data).await,
             false => serve(&arguments, calls.handle(), &data).await,
@@ -209,7 +215,7 @@ async fn serve(
         PeerIdentity::open(OsDisk::shared(), &arguments.data_dir, PeerId(Uuid::new_v4()))?;
     let identity = Arc::new(identity);
     let size = store_size(arguments, &identity)?;
-    let http = port::listen_http(arguments.http_address.as_ref()).await?;
+    let http = arguments.http.listen().await?;
     let address = own_address(arguments, metadata_disk::is_member(&identity)?)?;
     let own = tokio::select! {
         own = access::establish(arguments, &identity) => own?,
@@ -233,6 +239,8 @@ async fn serve(
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
     let storage = Arc::new(Storage::new(size.is_some(), member.service()));
+    let monitor = Monitor::start(&address, Arc::clone(&storage), Some(&member), stop.clone())?;
+    calls.spawn(http::serve(http, monitor, access.clone(), stop.clone()));
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
     let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
     let close = CancellationToken::new();
@@ -245,9 +253,7 @@ async fn serve(
     );
     access::announce(identity.dir(), &address);
     sd_notify::notify(&[NotifyState::Ready])?;
-    if let Some(listener) = http {
-        tokio::spawn(http::serve(listener, Arc::clone(&storage), member.removal(), stop.clone()));
-    }
+
     let nbd = nbd.map(|listener| {
         let storage = Arc::clone(&storage);
         thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))

@@ -2,7 +2,9 @@
 //! volume, which no other process can open. Snapshots, named `VOLUME@SNAPSHOT`, are read-only, and any
 //! number of processes can open them.
 
+mod allowance;
 mod export;
+mod gate;
 mod lasting;
 mod space;
 mod zeroes;
@@ -96,7 +98,15 @@ impl VolumeExports {
         // A client keeps the size that it was told when it connected.
         let info = info(name, volume.size(), volume.taken_ms());
         let (name, bases, waits_when_full) = (name.to_owned(), BTreeMap::new(), false);
-        Ok(VolumeExport { name, info, volume: lasting, slot, bases, waits_when_full })
+        Ok(VolumeExport {
+            name,
+            info,
+            volume: lasting,
+            slot,
+            bases,
+            waits_when_full,
+            is_connection: false,
+        })
     }
 
     /// Like [`take`](Self::take), for a client that uses these metadata contexts. Their snapshots
@@ -201,7 +211,7 @@ impl Exports for VolumeExports {
             }
         };
         match taken {
-            Ok(export) => Ok(Arc::new(export)),
+            Ok(export) => Ok(Arc::new(export.connected())),
             Err(VolumeError::NoSuchVolume { .. } | VolumeError::NoSuchSnapshot { .. }) => {
                 Err(OpenError::Unknown)
             }

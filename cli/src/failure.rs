@@ -63,6 +63,10 @@ pub fn chain(error: &dyn Error) -> String {
 /// Parses the arguments, runs the program, and turns the result into an exit code.
 pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>) -> ExitCode {
     unset_empty_variables();
+    // For `tests/bench`.
+    if env::var_os("TORUS_NO_COUNTERS").is_some() {
+        torus_metadata::Stopwatch::switch_off();
+    }
     let result = match parse() {
         Ok(arguments) => run(arguments).map(Termination::report),
         Err(error)

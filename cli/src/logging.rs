@@ -1,5 +1,7 @@
 //! Logging to standard error, one line per event, filtered by `--log` or `TORUS_LOG`.
 
+mod repeats;
+
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,10 +9,14 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use clap::ValueEnum;
+use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
 
+use self::repeats::Lines;
 use crate::failure::Failure;
 use crate::output;
 
@@ -29,7 +35,7 @@ fn names_a_level(filter: &str) -> bool {
 }
 
 /// Starts logging. `filter` is a level or a list like `info,torus_volume=debug`.
-pub fn start(filter: &str) -> Result<(), Failure> {
+pub fn start(filter: &str, format: LogFormat) -> Result<(), Failure> {
     let mut filter = filter.to_owned();
     if !names_a_level(&filter) {
         output::print_error(&format!(
@@ -38,18 +44,65 @@ pub fn start(filter: &str) -> Result<(), Failure> {
         ));
         filter = format!("info,{filter}").trim_end_matches([',', ' ']).to_owned();
     }
-    let filter = filter.parse::<Targets>().map_err(|error| {
-        Failure::usage(format!(
-            "invalid log filter {filter:?} ({error}); write a level like info, or a list like \
-             info,torus_raft=debug"
-        ))
-    })?;
+    let first = parse(&filter).map_err(Failure::usage)?;
+    let (filter, handle) = reload::Layer::new(first.clone());
+    FILTER.get_or_init(|| (first, handle));
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| Output)
         .with_ansi(false)
+        .event_format(Lines::new(format))
         // Otherwise it panics if standard error is closed, as by `torusd 2>&1 | head`.
         .log_internal_errors(false);
-    tracing_subscriber::registry().with(layer).with(filter).init();
+    tracing_subscriber::registry().with(filter).with(layer).init();
+    Ok(())
+}
+
+/// The form of a line of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    Text,
+    Json,
+}
+
+/// The filter of the start, and how to replace it.
+static FILTER: OnceLock<(Targets, reload::Handle<Targets, Registry>)> = OnceLock::new();
+
+pub(crate) fn parse(filter: &str) -> Result<Targets, String> {
+    let why = match filter.parse::<Targets>() {
+        Ok(targets) if names_a_level(filter) => return Ok(targets),
+        Ok(_) => "it names no level".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!(
+        "invalid log filter {filter:?} ({why}); write a level like info, or a list like \
+         info,torus_raft=debug"
+    ))
+}
+
+/// Uses another filter from now on. An empty one stands for that of the start.
+pub(crate) fn change(filter: &str) {
+    let Some((first, handle)) = FILTER.get() else { return };
+    let new = if filter.is_empty() { Ok(first.clone()) } else { parse(filter) };
+    match new.map(|new| (new.to_string(), handle.reload(new))) {
+        Ok((filter, Ok(()))) => tracing::info!(filter, "changed the log filter"),
+        Ok((_, Err(error))) => tracing::warn!(%error, "cannot change the log filter"),
+        Err(error) => tracing::warn!(error, "cannot change the log filter"),
+    }
+}
+
+/// From now on SIGUSR1 switches debug lines on, and SIGUSR2 off. Must be called on a tokio runtime.
+pub(crate) fn follow_signals() -> io::Result<()> {
+    for (kind, filter) in [
+        (SignalKind::user_defined1(), "warn,openraft=error,torus=debug"),
+        (SignalKind::user_defined2(), ""),
+    ] {
+        let mut signals = signal(kind)?;
+        tokio::spawn(async move {
+            while signals.recv().await.is_some() {
+                change(filter);
+            }
+        });
+    }
     Ok(())
 }
 

@@ -9,7 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::hmac;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, date_time_ymd,
@@ -108,6 +110,17 @@ impl Authority {
 
     pub(crate) fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
+    }
+
+    /// 128 bits of an HMAC (RFC 2104) of `text`, which only peers can compute.
+    pub fn tag(&self, text: &str) -> [u8; 16] {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.key_pem().as_bytes());
+        hmac::sign(&key, text.as_bytes()).as_ref().first_chunk().copied().unwrap_or_default()
+    }
+
+    /// Checks a [tag](Self::tag) in constant time.
+    pub fn has_tagged(&self, text: &str, tag: &[u8]) -> bool {
+        verify_slices_are_equal(&self.tag(text), tag).is_ok()
     }
 
     /// Identifies the authority.

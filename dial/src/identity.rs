@@ -43,6 +43,19 @@ pub struct User {
     #[n(2)]
     #[cbor(default)]
     pub backs_up: BTreeSet<u64>,
+    /// It changes, so only the metadata has it, and no certificate.
+    #[n(3)]
+    pub quota: Option<Quota>,
+}
+
+/// The right of a client to create volumes, and to use and delete them.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Quota {
+    /// Of all of them together, in bytes.
+    #[n(0)]
+    pub max_size: u64,
+    #[n(1)]
+    pub created: BTreeSet<u64>,
 }
 
 /// What a user may do.
@@ -96,13 +109,19 @@ impl Name {
 impl User {
     /// A user who has only the rights of a role.
     pub fn new(name: Name, role: Role) -> Self {
-        Self { name, role, backs_up: BTreeSet::new() }
+        Self { name, role, backs_up: BTreeSet::new(), quota: None }
+    }
+
+    /// Whether the volume with this ID counts against the user's quota.
+    pub fn has_created(&self, volume: u64) -> bool {
+        self.quota.as_ref().is_some_and(|quota| quota.created.contains(&volume))
     }
 
     /// Whether the user may use the volume with this ID.
     pub fn may(&self, volume: u64, access: Access) -> bool {
         match &self.role {
             Role::Admin | Role::Operator => true,
+            Role::Client(_) if self.has_created(volume) => true,
             Role::Client(volumes) => volumes.get(&volume).is_some_and(|given| *given >= access),
         }
     }
@@ -129,7 +148,7 @@ impl Identity {
     pub(crate) fn names(&self) -> Vec<String> {
         match self {
             Self::Peer(id) => vec![peer_name(*id), ANY_PEER.to_owned()],
-            Self::User(id, User { name: Name(name), role, backs_up }) => {
+            Self::User(id, User { name: Name(name), role, backs_up, .. }) => {
                 let mut names = vec![format!("{}.{name}.{}.torus", id.simple(), role.name())];
                 if let Role::Client(volumes) = role {
                     names.extend(volumes.iter().map(|(volume, access)| match access {

@@ -9,6 +9,7 @@ mod names;
 mod peeked;
 mod security;
 mod tls;
+mod web;
 
 use std::fmt;
 use std::io;
@@ -22,13 +23,14 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 pub use authority::{Authority, Credentials, CredentialsError, fingerprint_of};
-pub use identity::{Access, Caller, Identity, Name, Role, User};
+pub use identity::{Access, Caller, Identity, Name, Quota, Role, User};
 pub use peeked::{MEMBER, PeekedStream};
 pub use security::{
     Halves, Security, ask_for_credentials, authority_at, connect_for_data, is_plain,
     newest_authority_at, secure_process,
 };
 pub use tls::{Protocol, TlsClient, TlsReader, TlsServer, TlsStream, TlsWriter, peer_tls};
+pub use web::WebTls;
 
 /// How long connecting may take. A member on the same network answers at once or is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

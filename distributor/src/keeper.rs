@@ -39,6 +39,7 @@ use torus_blockstore::{
 };
 use torus_metadata::RingVersion;
 
+use crate::counters::StoreCounters;
 use crate::disk::Usability;
 use crate::{Attempt, Refusal, Request, Response, Stall, StateQuery, Status, Usage};
 
@@ -84,6 +85,7 @@ pub struct Keeper {
     failed: CancellationToken,
     usability: Usability,
     client_requests: AtomicU64,
+    counters: Mutex<StoreCounters>,
 }
 
 impl Keeper {
@@ -102,6 +104,7 @@ impl Keeper {
             failed: CancellationToken::new(),
             usability: Usability::default(),
             client_requests: AtomicU64::new(0),
+            counters: Mutex::default(),
         }
     }
 
@@ -112,6 +115,11 @@ impl Keeper {
 
     fn count_request(&self) {
         self.client_requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Requests wait for the result, so keep it for a moment only.
+    pub fn counters(&self) -> MutexGuard<'_, StoreCounters> {
+        self.counters.lock()
     }
 
     /// The block store.
@@ -199,11 +207,15 @@ impl Keeper {
 
     /// Syncs the store. Replies that are due [`Due::AfterSync`] can then be sent.
     pub fn sync(&self) -> Result<(), Refusal> {
-        self.store.sync().map_err(|error| self.refuse(error))
+        self.store
+            .sync()
+            .map_err(|error| self.refuse(error))
+            .inspect_err(|_| self.counters().errors += 1)
     }
 
     /// Adds to the mean time of a sync, in which older ones count less.
     pub(crate) fn record_sync(&self, took: Duration) {
+        self.counters().syncs.record(took);
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let mean = &mut self.progress().sync_micros;
         *mean = if *mean == 0 { took } else { (*mean * 15 + took) / 16 };
@@ -460,6 +472,12 @@ impl Keeper {
             Some(damage) => damaged.insert(block, damage),
             None => damaged.remove(&block),
         };
+    }
+
+    /// Counts a corrupt copy, unless an earlier repair of it has failed.
+    pub(crate) fn count_damage(&self, block: BlockRef) {
+        let is_new = !self.damaged.lock().contains_key(&block);
+        self.counters().damaged += u64::from(is_new);
     }
 
     /// Tries again to repair the blocks for which this failed.

@@ -21,6 +21,7 @@ mod protocol;
 
 mod space;
 
+mod counters;
 mod keeper;
 mod outbox;
 mod server;
@@ -37,6 +38,7 @@ mod session;
 #[cfg(test)]
 mod testing;
 
+pub use counters::{Count, StoreCounters, Traffic};
 pub use disk::{Attempt, Stall};
 pub use error::{FrameError, PeerError, Refusal};
 pub use keeper::{Due, Keeper};

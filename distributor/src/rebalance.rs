@@ -21,3 +21,4 @@ mod windows;
 pub use context::StoreWork;
 pub use driver::Rebalancer;
 pub use redundancy::Redundancy;
+pub(crate) use scrub::scrub_progress;

@@ -21,9 +21,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::{Append, BlockStore, FenceTable, LARGE_TRANSFER, PeerId};
-use torus_metadata::ConnectedUser;
+use torus_metadata::{ConnectedUser, Stopwatch};
 use uuid::Uuid;
 
+use crate::counters::Traffic;
 use crate::keeper::{Due, Keeper};
 use crate::outbox::Outbox;
 use crate::server::connection::ReplyTo;
@@ -52,6 +53,7 @@ struct Inner {
     keeper: Arc<Keeper>,
     syncer: Syncer,
     runtime: Handle,
+    traffic: [Arc<Traffic>; 2],
     /// Cancelled at shutdown, and when the store fails.
     stop: CancellationToken,
 }
@@ -75,7 +77,8 @@ impl PeerServer {
         let keeper = Arc::new(Keeper::new(store, fences));
         let syncer = Syncer::start(Arc::clone(&keeper))?;
         let (runtime, stop) = (Handle::current(), keeper.failed().child_token());
-        Ok(Self { inner: Arc::new(Inner { identity, keeper, syncer, runtime, stop }) })
+        let traffic = Default::default();
+        Ok(Self { inner: Arc::new(Inner { identity, keeper, syncer, runtime, traffic, stop }) })
     }
 
     /// The identity of this server.
@@ -86,6 +89,11 @@ impl PeerServer {
     /// Executes the requests.
     pub fn keeper(&self) -> &Arc<Keeper> {
         &self.inner.keeper
+    }
+
+    /// That of other daemons, and that of users. Without TLS, everybody counts as a daemon.
+    pub fn traffic(&self) -> &[Arc<Traffic>; 2] {
+        &self.inner.traffic
     }
 
     /// Closes all connections and rejects later requests.
@@ -159,7 +167,17 @@ impl PeerServer {
     }
 
     fn execute(&self, request: Request, mut responder: Responder) {
+        let is_write = match &request {
+            Request::Append(append) => append.data.length() > 0,
+            other => matches!(other, Request::Put { .. }),
+        };
+        let stopwatch = is_write.then(Stopwatch::start).flatten();
         let result = self.inner.keeper.execute(request);
+        match (&result, stopwatch) {
+            (Ok(_), Some(stopwatch)) => self.keeper().counters().writes.record(stopwatch.elapsed()),
+            (Err(Refusal::Disk), _) => self.keeper().counters().errors += 1,
+            _ => {}
+        }
         responder.release_payload();
         match result {
             Ok((response, Due::Now)) => responder.reply(Ok(response)),

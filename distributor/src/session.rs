@@ -11,10 +11,11 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
 use torus_metadata::{
-    Applied, Command, Error as MetadataError, MetadataService, Outcome, Refusal, SessionId,
+    Applied, Command, Error as MetadataError, MetadataService, Outcome, Refusal, Report, SessionId,
 };
 
 use crate::disk::{Attempt, watch};
+use crate::rebalance::scrub_progress;
 use crate::{Keeper, Refusal as PeerRefusal};
 
 /// A peer that is silent for this long counts as absent.
@@ -67,7 +68,7 @@ async fn attend(peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
         match metadata.execute(Command::OpenPeerSession { peer, ttl_ms }).await {
             Ok(Applied { outcome: Outcome::Session(session), .. }) => {
                 tokio::select! {
-                    () = keep(session, metadata) => {
+                    () = keep(session, peer, keeper, metadata) => {
                         tracing::info!("the session of this peer has expired; opening a new one");
                     }
                     () = keeper.stalled() => {}
@@ -86,10 +87,11 @@ async fn attend(peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
 }
 
 /// Returns when the session has ended.
-async fn keep(session: SessionId, metadata: &dyn MetadataService) {
+async fn keep(session: SessionId, peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
     loop {
         sleep(TTL / 4).await;
-        match metadata.keep_alive(session).await {
+        let report = Report::Scrub(peer, scrub_progress(keeper));
+        match metadata.renew(Some(session), Some(report)).await {
             Ok(()) => {}
             Err(MetadataError::Refused(_)) => return,
             Err(error) => tracing::debug!(%error, "cannot renew the session of this peer"),

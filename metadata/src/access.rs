@@ -17,10 +17,10 @@ use uuid::Uuid;
 use self::describe::describe;
 use crate::clock::now_ms;
 use crate::replica::Replica;
-use crate::rpc::Call;
+use crate::rpc::{Call, Reply};
 use crate::{
-    Answer, AuditEntry, Command, Event, IssuedCredentials, Query, SessionId, State, Task, Token,
-    WatchItem, WriterRequestId,
+    Answer, AuditEntry, Command, Event, IssuedCredentials, Query, Report, SessionId, State, Task,
+    Token, WatchItem, WriterRequestId,
 };
 
 /// Knows whose credentials were revoked.
@@ -38,6 +38,15 @@ pub struct ConnectedUser {
 impl Users {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
         Self(replica)
+    }
+
+    /// Whether credentials are known, and neither revoked nor expired.
+    pub fn are_valid(&self, id: Uuid) -> bool {
+        self.0
+            .read()
+            .state
+            .find_credentials(id)
+            .is_some_and(|it| !it.is_revoked && it.expires_ms > now_ms())
     }
 
     /// A user who has connected with these credentials.
@@ -64,7 +73,10 @@ impl ConnectedUser {
 
     /// Whether the user may use a volume.
     pub fn may(&self, volume: VolumeId, access: Access) -> bool {
-        self.credentials.1.may(volume.get(), access)
+        let (id, user) = &*self.credentials;
+        user.may(volume.get(), access)
+            || with_quota(&self.users.0.read().state, *id)
+                .is_some_and(|it| it.has_created(volume.get()))
     }
 
     /// Whether there are volumes that the user may not use.
@@ -88,6 +100,17 @@ pub(crate) fn caller<T>(request: &Request<T>) -> Option<Caller> {
     request.extensions().get::<Option<Caller>>().cloned().flatten()
 }
 
+/// The caller with its quota and the volumes that it has created. Its certificate has neither.
+pub(crate) fn complete(state: &State, caller: &Caller) -> Caller {
+    let known =
+        caller.user.as_deref().and_then(|(id, _)| Some((*id, with_quota(state, *id)?.clone())));
+    Caller { user: known.map(Arc::new).or_else(|| caller.user.clone()), ..*caller }
+}
+
+fn with_quota(state: &State, id: Uuid) -> Option<&User> {
+    state.find_credentials(id).map(|known| &known.user).filter(|user| user.quota.is_some())
+}
+
 /// Fails if the caller may not do something.
 pub(crate) fn check(state: &State, caller: Option<&Caller>, needs: Needs) -> Result<(), Status> {
     let Some((id, user)) = caller.and_then(|caller| caller.user.as_deref()) else { return Ok(()) };
@@ -109,7 +132,17 @@ pub(crate) fn admit(state: &State, caller: &Caller, call: &mut Call) -> Result<(
     if let Some(user) = user.filter(|user| !allows(state, user, call)) {
         return Err(forbidden(user));
     }
+    if let (Call::KeepAlive(_, reports), Some(user)) = (&mut *call, limited(caller)) {
+        reports
+            .retain(|it| matches!(it, Report::Volume(id, _) if user.may(id.get(), Access::Read)));
+    }
     if let Call::Execute(_, command, audit) = call {
+        if let Command::CreateVolume { name, size, key, .. } = command
+            && let Some((id, User { quota: Some(_), .. })) = caller.user.as_deref()
+        {
+            let (name, key) = (name.clone(), key.take());
+            *command = Command::CreateOwnVolume { credentials: *id, name, size: *size, key };
+        }
         match (&mut *command, user) {
             (Command::OpenSession { owner, .. }, Some(user)) => *owner = own_session(user, owner),
             // Not by the clock of the user's host, which may be wrong.
@@ -159,8 +192,12 @@ enum Sender<'a> {
     SnapshotTaker(&'a [VolumeId]),
     /// Operators, and clients who could have made this request.
     Requester(WriterRequestId),
-    /// Admins, and backup jobs of this volume.
+    /// Admins, backup jobs of this volume, and the client that has created it.
     BackupJob(VolumeId),
+    /// Operators, and clients with a quota.
+    Creator,
+    /// Admins, and the client that has created this volume.
+    CreatorOf(VolumeId),
     Operator,
     Admin,
     /// Only daemons.
@@ -190,9 +227,12 @@ fn sender(command: &Command) -> Sender<'_> {
         Command::AskWriters { volumes, task: Task::Snapshot { .. } } => Sender::SnapshotTaker(volumes),
         Command::WithdrawRequest { request } => Sender::Requester(*request),
         Command::DeleteSnapshot { volume, .. } => Sender::BackupJob(*volume),
+        Command::CreateVolume { spec: None, .. } => Sender::Creator,
+        Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } => Sender::CreatorOf(*volume),
         Command::CommitFlattened { request: None, .. }
         | Command::ResizeVolume { request: None, .. }
         | Command::CreateVolume { .. }
+        | Command::ChangeVolume { .. }
         | Command::RenameVolume { .. }
         | Command::CloneVolume { .. }
         | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
@@ -202,9 +242,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::SetRing(_)
         | Command::SetVotersMax(_)
         | Command::SetHealing(_) => Sender::Operator,
-        Command::DeleteVolume { .. }
-        | Command::TrashVolume { .. }
-        | Command::PurgeVolume(_)
+        Command::PurgeVolume(_)
         | Command::ProtectSnapshot { is_protected: false, .. }
         | Command::RestoreSnapshot { .. }
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
@@ -224,6 +262,8 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::ExpireSessions(_)
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
+        | Command::CreateOwnVolume { .. }
+        | Command::RecordIncident(_)
         | Command::RecordChange(_) => Sender::Daemon,
     }
 }
@@ -234,7 +274,7 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
     let takes_snapshots =
         |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
     match call {
-        Call::KeepAlive(_) => true,
+        Call::KeepAlive(..) | Call::Activity => true,
         Call::Query(query, _) => match query {
             Query::Cluster
             | Query::Volumes
@@ -246,6 +286,7 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
             Query::Sessions
             | Query::Tokens
             | Query::Credentials
+            | Query::IncidentsAfter(_)
             | Query::Audit
             | Query::AuditAfter(_) => !matches!(user.role, Role::Client(_)),
         },
@@ -253,9 +294,11 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
             (Sender::Daemon, _) => false,
             (_, Role::Admin) => true,
             (Sender::Admin, _) => false,
-            (Sender::BackupJob(volume), _) => backs_up(&volume),
+            (Sender::BackupJob(volume), _) => backs_up(&volume) || user.has_created(volume.get()),
+            (Sender::CreatorOf(volume), _) => user.has_created(volume.get()),
             (_, Role::Operator) | (Sender::Everybody, _) => true,
             (Sender::Operator, Role::Client(_)) => false,
+            (Sender::Creator, Role::Client(_)) => user.quota.is_some(),
             (Sender::User(volume, access), Role::Client(_)) => user.may(volume.get(), access),
             (Sender::SnapshotTaker(volumes), Role::Client(_)) => {
                 volumes.iter().all(takes_snapshots)
@@ -292,7 +335,19 @@ pub(crate) fn hide(caller: &Caller, answer: &mut Answer) {
         // Such a user cannot ask for these.
         | Answer::Tokens { .. }
         | Answer::Credentials { .. }
+        | Answer::Incidents { .. }
         | Answer::Audit { .. } => {}
+    }
+}
+
+/// The same for any reply.
+pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
+    match (reply, limited(caller)) {
+        (Reply::Answer(answer), _) => hide(caller, answer),
+        (Reply::Activity(activity), Some(user)) => {
+            activity.volumes.retain(|id, _| user.may(id.get(), Access::Read))
+        }
+        (Reply::Activity(_), None) | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
     }
 }
 

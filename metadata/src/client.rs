@@ -22,7 +22,8 @@ use crate::requests::Requests;
 use crate::rpc::{Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
 use crate::serve::Backend;
 use crate::{
-    Answer, Applied, Command, Error, Filter, MetadataService, Query, Revision, SessionId, Watch,
+    Activity, Answer, Applied, Command, Error, Filter, MetadataService, Query, Report, Revision,
+    SessionId, Watch,
 };
 use contacts::Contacts;
 use renewals::Renewals;
@@ -124,6 +125,14 @@ impl Client {
         self.contacts(|contacts| contacts.order())
     }
 
+    /// What volumes and stores have reported to the leader. Needs [`FeatureLevel::MONITORING`](crate::FeatureLevel).
+    pub async fn activity(&self) -> Result<Activity, Error> {
+        match self.call(Call::Activity).await? {
+            Reply::Activity(activity) => Ok(activity),
+            _ => Err(Error::Protocol { what: "the activity of the volumes" }),
+        }
+    }
+
     fn build(
         addresses: impl IntoIterator<Item = String>,
         dial: Dial,
@@ -146,7 +155,7 @@ impl Client {
         let end = begin + self.deadline;
         let mut pause = PAUSE_MIN;
         let mut patience = match call {
-            Call::KeepAlive(_) => KEEP_ALIVE_TIMEOUT,
+            Call::KeepAlive(..) | Call::Activity => KEEP_ALIVE_TIMEOUT,
             Call::Execute(..) | Call::Query(..) => ATTEMPT_TIMEOUT,
         };
         let mut is_outcome_unknown = false;
@@ -232,7 +241,9 @@ impl Client {
             };
             contacts.learn(members);
             match &result {
-                Ok(Reply::Response(_) | Reply::KeptAlive(_)) => contacts.set_leader(address),
+                Ok(Reply::Response(_) | Reply::KeptAlive(_) | Reply::Activity(_)) => {
+                    contacts.set_leader(address)
+                }
                 Ok(Reply::Answer(_)) => {}
                 Err(_) => contacts.not_leader(address),
             }
@@ -300,7 +311,17 @@ impl MetadataService for Client {
         watches::watch(self.clone(), from, filter).boxed()
     }
 
-    fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>> {
-        self.shared.renewals.renew(self, session).boxed()
+    fn renew(
+        &self,
+        session: Option<SessionId>,
+        report: Option<Report>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        match session {
+            Some(session) => self.shared.renewals.renew(self, session, report).boxed(),
+            None => self
+                .call(Call::KeepAlive(Vec::new(), Vec::from_iter(report)))
+                .map(|reply| reply.map(drop))
+                .boxed(),
+        }
     }
 }

@@ -4,6 +4,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
+use crate::model::{Incident, VolumeSetting};
 use crate::{
     AuditEntry, AuthorityId, GlobalMetadata, Group, Head, Healing, IssuedCredentials, NodeId, Peer,
     ProtectedKey, Refusal, Revision, Ring, Session, SessionId, SnapshotId, Task, Token, TokenId,
@@ -375,6 +376,28 @@ pub enum Command {
         #[n(3)]
         created_ms: u64,
     },
+    /// Changes limits and labels, even while the volume is locked; returns the volume.
+    #[n(58)]
+    ChangeVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        settings: Vec<VolumeSetting>,
+    },
+    /// What daemons make of the `CreateVolume` of a client with a quota.
+    #[n(59)]
+    CreateOwnVolume {
+        #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+        credentials: Uuid,
+        #[n(1)]
+        name: String,
+        #[n(2)]
+        size: u64,
+        #[n(3)]
+        key: Option<ProtectedKey>,
+    },
+    #[n(60)]
+    RecordIncident(#[n(0)] Incident),
 }
 
 /// The result of a successful command.

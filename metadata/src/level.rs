@@ -12,6 +12,7 @@
 //! |     3 | credentials of users, the audit trail, absence of peers that never had a session |
 //! |     4 | encrypted volumes, renewal of credentials, [`Healing::rebuild_rate`]   |
 //! |     5 | `Command::GiveUpPeer`, the trash, protected snapshots, backup jobs, a long audit trail |
+//! |     6 | limits and labels of volumes, quotas of clients, events                |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -29,7 +30,9 @@ pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
     /// The level of this version.
-    pub const OWN: Self = Self(5);
+    pub const OWN: Self = Self(6);
+    /// From this level on, the leader knows events and the activity of volumes.
+    pub const MONITORING: Self = Self(6);
 }
 
 impl Default for FeatureLevel {
@@ -86,6 +89,7 @@ impl Command {
             | Self::OpenPeerSession { .. }
             | Self::CountAbsence { unknown_too: false, .. }
             | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
+            Self::AddCredentials(new) if new.user.quota.is_some() => FeatureLevel(6),
             Self::AddCredentials(new) if !new.user.backs_up.is_empty() => FeatureLevel(5),
             Self::CountAbsence { unknown_too: true, .. }
             | Self::AddCredentials(_)
@@ -102,6 +106,9 @@ impl Command {
             | Self::AgeTrash { .. }
             | Self::ProtectSnapshot { .. }
             | Self::SnapshotClosed { .. } => FeatureLevel(5),
+            Self::ChangeVolume { .. } | Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => {
+                FeatureLevel(6)
+            }
         }
     }
 }

@@ -12,6 +12,7 @@
     expect(unused_imports, reason = "as above; tests without the feature use them")
 )]
 
+mod activity;
 mod command;
 mod error;
 mod healing;
@@ -39,6 +40,7 @@ mod access;
 mod admin;
 mod attempts;
 mod backup;
+mod board;
 mod client;
 mod clock;
 mod dial;
@@ -55,6 +57,10 @@ mod member;
 mod fixtures;
 
 pub use access::{ConnectedUser, Users};
+pub use activity::{
+    Activity, Counters, Latency, Meter, Minute, Operation, Reading, Report, Requests, Scrub,
+    Stopwatch, VolumeActivity,
+};
 pub use admin::{
     AdminClient, AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored,
 };
@@ -69,16 +75,17 @@ pub use healing::{Healing, Obstacle, Presence, heal};
 pub use level::FeatureLevel;
 #[cfg(feature = "member")]
 pub use member::{
-    Change, DiskLatency, Entries, FormerGeneration, Member, MemberOptions, MemberState,
+    Change, DiskLatency, Entries, FormerGeneration, Member, MemberOptions, MemberState, Observer,
     PeekedStream, Records, StartError, Storage, Timing, Tuning,
 };
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
-    AuditEntry, AuthorityId, GlobalMetadata, Group, GroupMember, Head, IssuedCredentials, Lock,
-    LogPosition, NodeId, Parent, Peer, ProtectedKey, Revision, Ring, RingKind, RingKindError,
-    RingMember, RingVersion, Session, SessionId, Snapshot, SnapshotId, Task, Token, TokenId,
-    Trashed, Volume, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    AuditEntry, AuthorityId, GlobalMetadata, Group, GroupMember, Head, Incident, IssuedCredentials,
+    Limits, Lock, LogPosition, NodeId, Parent, Peer, ProtectedKey, Revision, Ring, RingKind,
+    RingKindError, RingMember, RingVersion, Session, SessionId, Snapshot, SnapshotId, Task, Token,
+    TokenId, Trashed, Volume, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest,
+    WriterRequestId,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};

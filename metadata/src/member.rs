@@ -6,6 +6,7 @@
 //! [`connectivity`] checks whether the group can be reached.
 
 mod admin;
+mod audit;
 mod backup;
 mod change;
 mod connectivity;
@@ -18,6 +19,7 @@ mod level;
 mod lifecycle;
 mod machine;
 mod moving;
+mod observer;
 mod operator;
 mod probes;
 #[cfg(feature = "raft")]
@@ -49,6 +51,7 @@ use crate::image::Image;
 use crate::serve::Backend;
 use crate::{Client, FeatureLevel, MetadataService, NodeId, Users, serve};
 
+pub use observer::Observer;
 #[cfg(feature = "raft")]
 pub use recovery::{OfflineMember, RecoverError};
 pub use torus_raft::{Change, DiskLatency, Entries, PeekedStream, Records, Storage, Timing};
@@ -233,9 +236,9 @@ impl Member {
         self.core.state()
     }
 
-    /// Watches whether the cluster has removed this daemon.
-    pub fn removal(&self) -> watch::Receiver<bool> {
-        self.core.is_removed.subscribe()
+    /// For the monitoring of the daemon.
+    pub fn observer(&self) -> Observer {
+        Observer(Arc::clone(&self.core))
     }
 
     /// The metadata service, through this member. Commands that it cannot execute itself go to the

@@ -1,5 +1,6 @@
 //! The objects that the metadata service stores.
 
+mod settings;
 mod volume;
 
 use std::fmt;
@@ -9,6 +10,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, PeerId};
 use torus_dial::User;
 
+pub use self::settings::{Limits, VolumeSetting};
 pub use self::volume::{
     Head, Lock, LogPosition, Parent, ProtectedKey, Snapshot, Task, Trashed, Volume, Window,
     WriterAnswer, WriterRequest,
@@ -136,6 +138,22 @@ pub struct AuditEntry {
     pub host: String,
     #[n(3)]
     pub change: String,
+}
+
+/// Something that has happened to the cluster. `torusctl events` shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Incident {
+    /// Milliseconds since 1970, by the clock of the daemon that has noticed it.
+    #[n(0)]
+    pub at_ms: u64,
+    /// Such as `peer-lost`.
+    #[n(1)]
+    pub kind: String,
+    /// Such as `peer 3`. The last incident of a subject says how it is now.
+    #[n(2)]
+    pub subject: String,
+    #[n(3)]
+    pub message: String,
 }
 
 /// A storage node.

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 
+use crate::model::Incident;
 use crate::{
     AuditEntry, Error, FeatureLevel, GlobalMetadata, Group, Healing, IssuedCredentials,
     MetadataService, Peer, Revision, Ring, RingVersion, Session, Token, Volume,
@@ -45,6 +46,8 @@ pub enum Query {
     /// The page after the entry with this number.
     #[n(11)]
     AuditAfter(#[n(0)] u64),
+    #[n(12)]
+    IncidentsAfter(#[n(0)] u64),
 }
 
 /// The answer to a query, with the revision at which the state was read.
@@ -141,6 +144,14 @@ pub enum Answer {
         #[cbor(default)]
         after: u64,
     },
+    /// With their numbers, oldest first.
+    #[n(10)]
+    Incidents {
+        #[n(0)]
+        incidents: Vec<(u64, Incident)>,
+        #[n(1)]
+        revision: Revision,
+    },
     /// May include tokens that have expired.
     #[n(7)]
     Tokens {
@@ -164,6 +175,7 @@ impl Answer {
             | Self::Group { revision, .. }
             | Self::Tokens { revision, .. }
             | Self::Credentials { revision, .. }
+            | Self::Incidents { revision, .. }
             | Self::Audit { revision, .. } => *revision,
         }
     }
@@ -210,6 +222,8 @@ pub trait Queries: MetadataService {
         /// A page of the audit trail, by default the last one, and the number of the entry before it.
         fn audit(after: Option<u64>) -> (u64, Vec<AuditEntry>) =
             after.map_or(Query::Audit, Query::AuditAfter), Answer::Audit { entries, after, .. } => (after, entries);
+        fn incidents(after: u64) -> Vec<(u64, Incident)> = Query::IncidentsAfter(after),
+            Answer::Incidents { incidents, .. } => incidents;
     }
 }
 

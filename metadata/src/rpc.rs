@@ -9,7 +9,8 @@ use torus_blockstore::VolumeId;
 
 use crate::requests::RequestId;
 use crate::{
-    Answer, AuditEntry, Command, Error, EventKind, Query, Response, Revision, SessionId, WatchItem,
+    Activity, Answer, AuditEntry, Command, Error, EventKind, Query, Report, Response, Revision,
+    SessionId, WatchItem,
 };
 
 #[expect(
@@ -46,7 +47,15 @@ pub(crate) enum Call {
     Query(#[n(0)] Query, #[n(1)] Freshness),
     /// Keeps sessions open. Only the leader answers.
     #[n(2)]
-    KeepAlive(#[n(0)] Vec<SessionId>),
+    KeepAlive(
+        #[n(0)] Vec<SessionId>,
+        #[n(1)]
+        #[cbor(default)]
+        Vec<Report>,
+    ),
+    /// Only the leader answers, from feature level 6 on.
+    #[n(3)]
+    Activity,
 }
 
 /// The result of a call.
@@ -59,6 +68,8 @@ pub(crate) enum Reply {
     /// Those of the sessions that have ended.
     #[n(2)]
     KeptAlive(#[n(0)] Vec<SessionId>),
+    #[n(3)]
+    Activity(#[n(0)] Activity),
 }
 
 /// How up to date a result must be.

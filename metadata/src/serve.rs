@@ -74,13 +74,14 @@ impl Metadata for Server {
         let caller = access::caller(&request);
         let CallRequest { mut call, relay } = request.into_inner();
         if let Some(caller) = &caller {
-            access::admit(&self.replica.read().state, caller, &mut call)?;
+            let state = &self.replica.read().state;
+            access::admit(state, &access::complete(state, caller), &mut call)?;
         }
         let mut reply = self.answer(call, relay).await;
-        if let Ok(Reply::Answer(answer)) = &mut reply.result
+        if let Ok(reply) = &mut reply.result
             && let Some(caller) = &caller
         {
-            access::hide(caller, answer);
+            access::hide_from_reply(&access::complete(&self.replica.read().state, caller), reply);
         }
         Ok(Answered::new(reply))
     }
@@ -100,7 +101,7 @@ impl Metadata for Server {
                 // Again for each item, as credentials may be revoked. There is one every two seconds.
                 access::check(&replica.read().state, Some(caller), Needs::Any)?;
                 if let Ok(item) = &mut item {
-                    access::hide_from_watch(caller, item);
+                    access::hide_from_watch(&access::complete(&replica.read().state, caller), item);
                 }
             }
             let members = match item {

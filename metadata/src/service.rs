@@ -7,7 +7,9 @@ use futures::stream::BoxStream;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 
-use crate::{Answer, Applied, Command, Error, Event, EventKind, Query, Revision, SessionId};
+use crate::{
+    Answer, Applied, Command, Error, Event, EventKind, Query, Report, Revision, SessionId,
+};
 
 /// One item of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -92,5 +94,14 @@ pub trait MetadataService: Send + Sync + 'static {
 
     /// Keeps a session alive. [`Error::Refused`] with
     /// [`Refusal::NoSuchSession`](crate::Refusal::NoSuchSession) means that it has ended.
-    fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>>;
+    fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>> {
+        self.renew(Some(session), None)
+    }
+
+    /// [Keeps a session alive](Self::keep_alive), and delivers a report in the same call.
+    fn renew(
+        &self,
+        session: Option<SessionId>,
+        report: Option<Report>,
+    ) -> BoxFuture<'_, Result<(), Error>>;
 }

@@ -15,11 +15,13 @@ mod credentials;
 mod generation;
 mod group;
 mod healing;
+mod incidents;
 mod locks;
 mod peers;
 mod requests;
 mod rings;
 mod sessions;
+mod settings;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -34,6 +36,7 @@ use std::ops::RangeInclusive;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
+use crate::model::Incident;
 use crate::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
@@ -105,6 +108,13 @@ pub struct State {
     #[n(19)]
     #[cbor(default)]
     pub(crate) trash: BTreeMap<VolumeId, Volume>,
+    /// With their numbers, oldest first.
+    #[n(20)]
+    #[cbor(default)]
+    pub(crate) incidents: VecDeque<(u64, Incident)>,
+    /// Bytes of text in `audit`.
+    #[cbor(skip)]
+    pub(crate) audit_size: usize,
 }
 
 /// The result of a command that was not rejected.
@@ -181,6 +191,7 @@ impl State {
             Query::Credentials => {
                 Answer::Credentials { credentials: self.credentials.clone(), revision }
             }
+            Query::IncidentsAfter(number) => self.incidents_after(*number),
             Query::Audit => self.audit_page(None),
             Query::AuditAfter(number) => self.audit_page(Some(*number)),
         }
@@ -310,6 +321,11 @@ impl State {
             Command::RevokeToken(token) => self.revoke_token(token),
             Command::AddCredentials(credentials) => self.add_credentials(credentials),
             Command::RevokeCredentials(id) => self.revoke_credentials(id),
+            Command::ChangeVolume { volume, settings } => self.change_volume(volume, settings),
+            Command::CreateOwnVolume { credentials, name, size, key } => {
+                self.create_own_volume(credentials, name, size, key)
+            }
+            Command::RecordIncident(incident) => self.record_incident(incident),
             Command::RecordChange(entry) => self.record_change(entry),
             Command::TrashVolume { volume, force, now_ms } => {
                 self.trash_volume(volume, force, now_ms)

@@ -17,13 +17,14 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_dial::Dial;
 
 use crate::admin::rpc::AdminServer;
+use crate::board::Board;
 use crate::deadlines::Deadlines;
 use crate::machine::{Machine, Proposal};
 use crate::replica::Replica;
 use crate::rpc::{Call, Failure, Items, Reply};
 use crate::serve::{self, Backend};
 use crate::{
-    Answer, Applied, Command, Error, FeatureLevel, Filter, MetadataService, Query, Refusal,
+    Answer, Applied, Command, Error, FeatureLevel, Filter, MetadataService, Query, Refusal, Report,
     Response, Revision, SessionId, Users, Watch,
 };
 
@@ -50,6 +51,7 @@ struct Core {
     /// Without a clock, nobody ends the sessions that have expired.
     deadlines: Mutex<Deadlines>,
     reachability: Arc<Reachability>,
+    board: Board,
 }
 
 /// Whether the service answers. Wakes tasks in the order in which they started waiting, as
@@ -168,10 +170,17 @@ impl MetadataService for TempService {
             .boxed()
     }
 
-    fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>> {
+    fn renew(
+        &self,
+        session: Option<SessionId>,
+        report: Option<Report>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         async move {
-            let ended =
-                self.core.check_reachable().and_then(|()| self.core.extend_sessions(&[session]));
+            self.core.board.add(Vec::from_iter(report));
+            let ended = self
+                .core
+                .check_reachable()
+                .and_then(|()| self.core.extend_sessions(session.as_slice()));
             match ended.map_err(|failure| failure.at(ADDRESS))?.as_slice() {
                 [] => Ok(()),
                 _ => Err(Refusal::NoSuchSession.into()),
@@ -189,6 +198,7 @@ impl Core {
             replica,
             index: AtomicU64::new(0),
             deadlines: Mutex::default(),
+            board: Board::new(),
             reachability: Arc::new(Reachability {
                 is_reachable: AtomicBool::new(true),
                 changed: Notify::new(),
@@ -239,7 +249,11 @@ impl Backend for Core {
                     Reply::Response(self.replica.update(apply))
                 }
                 Call::Query(query, _) => Reply::Answer(self.replica.answer(&query)),
-                Call::KeepAlive(sessions) => Reply::KeptAlive(self.extend_sessions(&sessions)?),
+                Call::KeepAlive(sessions, reports) => {
+                    self.board.add(reports);
+                    Reply::KeptAlive(self.extend_sessions(&sessions)?)
+                }
+                Call::Activity => Reply::Activity(self.board.read(&self.replica.read().state)),
             })
         }
         .boxed()

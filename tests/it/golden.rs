@@ -71,6 +71,12 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
                 ctl(&["volume", "export", "other", "-"]).stdout.as_bytes() == content("second\n")
             );
         }
+        if from.ends_with("/level-6.tar.gz") {
+            assert!(
+                list.contains("\"iops\": 2000") && list.contains("\"team\": \"web\""),
+                "{list}"
+            );
+        }
         ctl(&["volume", "create-block", "new", "1MiB"]).success();
         assert_eq!(daemon.stop(BOUND), 0, "{from}: {}", daemon.log());
     }

@@ -2,11 +2,12 @@
 
 use std::future::ready;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use torus_metadata::ProtectedKey;
+use torus_metadata::{Meter, ProtectedKey};
 
 use crate::{HolderId, JournalDirectory, PageCache, VolumeKey};
 
@@ -46,6 +47,8 @@ pub struct Options {
     /// Open the volume only to maintain it, without a journal: its users see no change. So its last writer can
     /// continue afterwards with the writes in its journal, and take the volume back at any time.
     pub keeps_writer: bool,
+    /// Is reported with each renewal of the session.
+    pub meter: Option<Arc<Meter>>,
 }
 
 impl Options {
@@ -66,6 +69,7 @@ impl Options {
             holder: HolderId::random(),
             must_continue: false,
             keeps_writer: false,
+            meter: None,
         }
     }
 }

@@ -59,7 +59,9 @@ async fn renew(
 ) -> Error {
     loop {
         tokio::time::sleep(options.session_ttl / 4).await;
-        match meta.keep_alive(session).await {
+        let (Held::Lock { volume, .. } | Held::Pin { volume, .. }) = held;
+        let report = options.meter.as_ref().map(|meter| meter.report(volume));
+        match meta.renew(Some(session), report).await {
             Ok(()) => continue,
             Err(MetadataError::Refused(Refusal::NoSuchSession)) => {}
             Err(MetadataError::Forbidden { why }) => return Error::Forbidden { why },

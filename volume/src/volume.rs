@@ -36,7 +36,7 @@ impl Volume {
     }
 
     /// The volume, whatever its name is now.
-    pub(crate) fn id(&self) -> VolumeId {
+    pub fn id(&self) -> VolumeId {
         self.id
     }
 

@@ -37,6 +37,7 @@ mod flatten;
 mod flush;
 mod group;
 mod lookup;
+mod metering;
 mod paging;
 mod reads;
 mod reclaim;
@@ -108,6 +109,7 @@ pub(crate) struct Writer {
     tasks: tasks::Tasks,
     collector: collect::Collector,
     reclaimer: reclaim::Reclaimer,
+    metering: Option<metering::Metering>,
     status: Status,
     /// Why the volume takes no changes: it has failed, or it is a snapshot.
     stopped: Option<Error>,
@@ -144,6 +146,7 @@ impl Writer {
         let mut map = start.map;
         map.table.track_short(short_length(cluster.identity.block_size));
         let writer = Self {
+            metering: options.meter.clone().map(|meter| metering::Metering::new(meter, &map)),
             cluster,
             log,
             map,
@@ -202,6 +205,7 @@ impl Writer {
                 && (self.stopped.is_some() || self.is_idle())
                 && let Some(closer) = self.closing.take()
             {
+                self.count_space();
                 return closer;
             }
         }
@@ -283,7 +287,14 @@ impl Writer {
         self.reclaimer.tick();
         self.collector.tick();
         self.paging.tick();
+        self.count_space();
         self.buffer.journal.as_mut().map(Journal::tick);
+    }
+
+    fn count_space(&mut self) {
+        if let (Some(metering), None) = (&mut self.metering, &self.stopped) {
+            metering.count_space(&self.map);
+        }
     }
 
     fn close(&mut self, reply: Reply<()>) {

@@ -31,6 +31,8 @@ pub(crate) enum Request {
     Authorities { replacement: Option<String> },
     /// The names of users who still have credentials of a former authority, for an admin.
     Outdated,
+    /// A password for the web page, for an operator or an admin.
+    Login,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod metadata;
+mod monitoring;
 mod peers;
 mod tokens;
 mod users;
@@ -23,6 +24,7 @@ use crate::volume_key::KeyArguments;
 
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
+pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
 pub(crate) use peers::{MemberCommand, PeerCommand, PeerName};
 pub(crate) use tokens::TokenCommand;
 pub(crate) use users::{
@@ -92,14 +94,17 @@ impl Command {
             Self::Client(command) | Self::Credentials(command) => {
                 matches!(command, CredentialsCommand::List)
             }
-            Self::Audit(_) => true,
+            Self::Audit(_) | Self::Events(_) => true,
             Self::Authority(_)
             | Self::Scrub { .. }
             | Self::Wait(_)
             | Self::Init(_)
             | Self::Metadata(_)
             | Self::Recover(_)
-            | Self::Watch(_) => false,
+            | Self::Watch(_)
+            | Self::Top(_)
+            | Self::Iostat(_)
+            | Self::Login => false,
         }
     }
 }
@@ -117,6 +122,14 @@ pub(crate) enum Command {
     Status(StatusArguments),
     /// Check the cluster in scripts: exit code 0 healthy, 1 degraded, 2 unavailable
     Health,
+    /// Show the busiest volumes and the peers, and update the screen
+    Top(LabelFilter),
+    /// Print the requests, throughput and latency of volumes
+    Iostat(IostatArguments),
+    /// Show what has happened to the cluster, and who changed what
+    Events(EventsArguments),
+    /// Print a password for the web page of the daemons, for browsers on other hosts
+    Login,
     /// Wait until the cluster is healthy and every block has all its copies
     Wait(WaitArguments),
     /// Add, drain, remove and list peers, the daemons of the cluster
@@ -141,6 +154,9 @@ pub(crate) enum Command {
         /// Only the blocks of this volume
         #[arg(long, value_name = "NAME")]
         volume: Option<String>,
+        /// Verify nothing; show how far the peers are by themselves
+        #[arg(long, conflicts_with_all = ["peers", "volume"])]
+        status: bool,
     },
     /// Print changes of the cluster as they happen
     Watch(WatchArguments),

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -13,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
-    AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel, MetadataService,
-    Queries, Refusal, Ring, Volume,
+    Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
+    MetadataService, Queries, Refusal, Ring, Volume,
 };
 use uuid::Uuid;
 
@@ -40,6 +41,8 @@ pub(crate) struct Cluster {
     /// Set once a daemon has accepted a connection.
     reached: OnceCell<()>,
     client: Client,
+    /// The feature level of the cluster is at least this.
+    level: Arc<AtomicU32>,
     pub(crate) admin: AdminClient,
     /// Any member may answer with what it knows, however old that is.
     pub(crate) is_stale: bool,
@@ -52,6 +55,7 @@ impl Cluster {
         Self {
             addresses: addresses.to_vec(),
             reached: OnceCell::new(),
+            level: Arc::default(),
             client: Client::new(list()),
             admin: AdminClient::new(list()),
             is_stale: false,
@@ -63,6 +67,7 @@ impl Cluster {
         Self {
             addresses: self.addresses.clone(),
             reached: self.reached.clone(),
+            level: Arc::clone(&self.level),
             client: self.client.with_deadline(deadline),
             admin: self.admin.clone(),
             is_stale: self.is_stale,
@@ -178,17 +183,35 @@ impl Cluster {
         self.reach().await?;
         // An old daemon cannot even decode a new command, so it gives no useful refusal.
         let needed = command.level();
-        if needed >= FeatureLevel(5) {
-            let present = self.query(Queries::level).await?;
-            if present < needed {
-                return Ok(Err(Refusal::Level { needed, present }));
-            }
+        if needed >= FeatureLevel(5)
+            && let Err(refusal) = self.check_level(needed).await?
+        {
+            return Ok(Err(refusal));
         }
         match self.client.execute(command).await {
             Ok(applied) => Ok(Ok(applied)),
             Err(Error::Refused(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(failed(&error)),
         }
+    }
+
+    async fn check_level(&self, needed: FeatureLevel) -> Result<Result<(), Refusal>, Failure> {
+        // The level never falls.
+        if self.level.load(Ordering::Relaxed) < needed.0 {
+            self.level.store(self.query(Queries::level).await?.0, Ordering::Relaxed);
+        }
+        let present = FeatureLevel(self.level.load(Ordering::Relaxed));
+        Ok(if present < needed { Err(Refusal::Level { needed, present }) } else { Ok(()) })
+    }
+
+    /// Fails while some peers are too old for events and counters.
+    pub(crate) async fn check_monitoring(&self) -> Result<(), Failure> {
+        self.check_level(FeatureLevel::MONITORING).await?.map_err(|refusal| refused(&refusal))
+    }
+
+    pub(crate) async fn activity(&self) -> Result<Activity, Failure> {
+        self.check_monitoring().await?;
+        self.query(|client| Box::pin(client.activity())).await
     }
 
     /// The metadata service.

@@ -3,7 +3,9 @@
 mod audit;
 mod authority;
 mod cluster;
+mod events;
 mod init;
+mod iostat;
 mod member;
 mod metadata;
 mod peer;
@@ -13,6 +15,7 @@ mod scrub;
 mod snapshot;
 mod status;
 mod token;
+mod top;
 mod users;
 mod volume;
 mod wait;
@@ -65,39 +68,7 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     arguments.key.apply();
     let cluster = Cluster::new(&arguments.cluster);
     let cluster = if arguments.stale { cluster.stale() } else { cluster };
-    let report = match &arguments.command {
-        Command::Watch(options) => {
-            watch::run(&cluster, options, arguments.json).await?;
-            return Ok(None);
-        }
-        Command::Init(options) => init::run(&cluster, options).await,
-        Command::Member(command) => member::run(&cluster, command).await,
-        Command::Peer(command) => peer::run(&cluster, command).await,
-        Command::Ring(command) => ring::run(&cluster, command).await,
-        Command::Cluster(command) => cluster::run(&cluster, command).await,
-        Command::Volume(command) => volume::run(&cluster, command).await,
-        Command::Snapshot(command) => snapshot::run(&cluster, command).await,
-        Command::Metadata(command) => metadata::run(&cluster, command).await,
-        Command::Token(command) => token::run(&cluster, command).await,
-        Command::Client(command) | Command::Credentials(command) => {
-            users::manage(&cluster, command).await
-        }
-        Command::Authority(command) => authority::run(&cluster, command, &arguments.security).await,
-        Command::Audit(options) if options.follow => {
-            return audit::follow(&cluster, options, arguments.json).await.map(|()| None);
-        }
-        Command::Audit(options) => audit::list(&cluster, options).await,
-        Command::Recover(arguments) => recover::run(arguments).await,
-        Command::Health | Command::Status(StatusArguments { check: true }) => {
-            Ok(status::check(&cluster).await)
-        }
-        Command::Status(_) => status::run(&cluster).await,
-        Command::Scrub { peers, volume } => scrub::run(&cluster, peers, volume.as_deref()).await,
-        Command::Wait(options) => wait::run(&cluster, options).await,
-        Command::Version => Ok(version()),
-        Command::Completion { shell } => Ok(completion(*shell)),
-    };
-    let mut report = report?;
+    let Some(mut report) = dispatch(&cluster, arguments).await? else { return Ok(None) };
     arguments.security.renew(&arguments.cluster, RENEWAL).await;
     if let Some(folder) = credentials {
         first_admin::file_credentials(&cluster, &folder, &mut report).await?;
@@ -109,6 +80,51 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
         report.json["insecure"] = true.into();
     }
     Ok(Some(report))
+}
+
+async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Report>, Failure> {
+    let report = match &arguments.command {
+        Command::Watch(options) => {
+            watch::run(cluster, options, arguments.json).await?;
+            return Ok(None);
+        }
+        Command::Init(options) => init::run(cluster, options).await,
+        Command::Member(command) => member::run(cluster, command).await,
+        Command::Peer(command) => peer::run(cluster, command).await,
+        Command::Ring(command) => ring::run(cluster, command).await,
+        Command::Cluster(command) => cluster::run(cluster, command).await,
+        Command::Volume(command) => volume::run(cluster, command).await,
+        Command::Snapshot(command) => snapshot::run(cluster, command).await,
+        Command::Metadata(command) => metadata::run(cluster, command).await,
+        Command::Token(command) => token::run(cluster, command).await,
+        Command::Client(command) | Command::Credentials(command) => {
+            users::manage(cluster, command).await
+        }
+        Command::Authority(command) => authority::run(cluster, command, &arguments.security).await,
+        Command::Audit(options) if options.follow => {
+            return audit::follow(cluster, options, arguments.json).await.map(|()| None);
+        }
+        Command::Audit(options) => audit::list(cluster, options).await,
+        Command::Recover(arguments) => recover::run(arguments).await,
+        Command::Health | Command::Status(StatusArguments { check: true }) => {
+            Ok(status::check(cluster).await)
+        }
+        Command::Status(_) => status::run(cluster).await,
+        Command::Top(labels) => {
+            return top::run(cluster, labels, arguments.json).await.map(|()| None);
+        }
+        Command::Iostat(options) => {
+            return iostat::run(cluster, options, arguments.json).await.map(|()| None);
+        }
+        Command::Events(options) => return events::run(cluster, options, arguments.json).await,
+        Command::Login => users::login(cluster).await,
+        Command::Scrub { status: true, .. } => scrub::status(cluster).await,
+        Command::Scrub { peers, volume, .. } => scrub::run(cluster, peers, volume.as_deref()).await,
+        Command::Wait(options) => wait::run(cluster, options).await,
+        Command::Version => Ok(version()),
+        Command::Completion { shell } => Ok(completion(*shell)),
+    };
+    report.map(Some)
 }
 
 fn version() -> Report {

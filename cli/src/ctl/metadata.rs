@@ -122,6 +122,18 @@ impl Metadata {
         peer.map_or(Presence::Unknown, |peer| peer.presence)
     }
 
+    /// Bytes of data that the volume stores: as of the last checkpoint, plus the log since then. The metadata
+    /// knows the log by windows, so up to one window is missing.
+    pub(crate) fn used(&self, volume: &Volume) -> u64 {
+        let head = volume.head.as_ref();
+        let data = head.filter(|head| head.volume == volume.id).map_or(0, |head| head.used_bytes);
+        let log = volume.windows.last().map_or(0, |last| {
+            let position = head.map(|head| head.position).filter(|at| at.inode == last.inode);
+            last.first.0.saturating_sub(position.map_or(0, |at| at.block.0))
+        });
+        (data + log * u64::from(self.global.block_size)).min(volume.size)
+    }
+
     /// The largest number of copies of a block.
     pub(crate) fn copies_max(&self) -> u32 {
         let volumes = self.volumes.iter().filter_map(|volume| volume.block_spec.copies());

@@ -18,6 +18,7 @@ use super::overview::{Overview, Store};
 
 pub(crate) use group::no_spare_voter;
 pub(crate) use logs::exposed;
+pub(crate) use store::of_fill;
 
 /// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
 /// never change.

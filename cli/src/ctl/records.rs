@@ -1,9 +1,11 @@
 //! The objects of the metadata as JSON: what `--json`, `watch` and `metadata dump` print.
 
+use std::num::NonZero;
+
 use serde_json::{Value, json};
 use torus_metadata::{
-    GlobalMetadata, Group, GroupMember, Head, Healing, Peer, Ring, RingMember, Session, Snapshot,
-    Volume, Window,
+    GlobalMetadata, Group, GroupMember, Head, Healing, Limits, Peer, Ring, RingMember, Session,
+    Snapshot, Volume, Window,
 };
 
 use super::volumes::{clones, clones_of, is_leftover, parent};
@@ -81,6 +83,8 @@ pub(crate) fn volume(volume: &Volume, volumes: &[Volume]) -> Value {
         "requests": volume.requests.iter().map(|request| request.id.0).collect::<Vec<_>>(),
         "left_by_import": is_leftover(volume),
         "encrypted": volume.key.is_some(),
+        "limits": limits(volume.limits),
+        "labels": volume.labels,
     })
 }
 
@@ -121,4 +125,15 @@ fn window(window: &Window) -> Value {
         "count": window.count,
         "excluded": window.excluded.iter().map(|peer| peer.0).collect::<Vec<_>>(),
     })
+}
+
+pub(crate) fn limits(limits: Limits) -> Value {
+    let [iops, bytes, burst] =
+        [limits.iops, limits.bytes_per_second, limits.burst_ms].map(NonZero::new);
+    json!({ "iops": iops, "bytes_per_second": bytes, "burst_ms": burst })
+}
+
+/// `team=web tier=gold`
+pub(crate) fn labels(volume: &Volume) -> String {
+    volume.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }

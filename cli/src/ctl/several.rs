@@ -2,7 +2,7 @@
 //!
 //! All names are looked up first, so a command with a wrong one changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use serde_json::json;
@@ -12,7 +12,7 @@ use wildmatch::WildMatch;
 use super::advice::refused;
 use super::cluster::Cluster;
 use super::report::Report;
-use super::volumes::find_snapshot;
+use super::volumes::no_snapshot;
 use crate::failure::Failure;
 use crate::name::{SnapshotName, shown};
 
@@ -57,32 +57,26 @@ pub(crate) fn matching<'a>(
 }
 
 /// The snapshots with these names, each once. Those of a volume follow each other.
-pub(crate) async fn snapshots(
-    cluster: &Cluster,
+pub(crate) fn snapshots<'a>(
+    all: &'a [Volume],
     names: &[SnapshotName],
-) -> Result<Vec<SnapshotName>, Failure> {
-    let mut chosen = BTreeSet::new();
+) -> Result<Vec<(&'a Volume, &'a Snapshot)>, Failure> {
+    let mut chosen = BTreeMap::new();
     for name in names {
-        if !is_pattern(&name.to_string()) {
-            chosen.insert((find_snapshot(cluster, name).await?.0.id, name.clone()));
-            continue;
-        }
-        let all = cluster.volumes().await?;
-        let found = matching(&all, name);
+        let (found, text) = (matching(all, name), name.to_string());
         if found.is_empty() {
-            let name = shown(&name.to_string());
-            return Err(Failure::failed(format!(
-                "no snapshot matches {name}; see 'torusctl snapshot list'"
-            )));
+            return Err(match all.iter().any(|volume| volume.name == name.volume) {
+                _ if is_pattern(&text) => Failure::failed(format!(
+                    "no snapshot matches {}; see 'torusctl snapshot list'",
+                    shown(&text)
+                )),
+                true => no_snapshot(name),
+                false => refused(&Refusal::NoSuchVolume { name: name.volume.clone() }),
+            });
         }
-        chosen.extend(found.into_iter().map(|(volume, snapshot)| {
-            (
-                volume.id,
-                SnapshotName { volume: volume.name.clone(), snapshot: snapshot.name.clone() },
-            )
-        }));
+        chosen.extend(found.into_iter().map(|it| ((it.0.id, &it.1.name), it)));
     }
-    Ok(chosen.into_iter().rev().map(|(_, name)| name).collect())
+    Ok(chosen.into_values().rev().collect())
 }
 
 /// Runs `job` for what `names` have chosen, up to the first failure. The JSON for one plain name is that of the job.

@@ -110,13 +110,14 @@ pub(crate) async fn find_snapshot(
 ) -> Result<(Metadata, Snapshot), Failure> {
     let volume = cluster.volume(&name.volume).await?;
     let snapshot = volume.snapshots.iter().find(|it| it.name == name.snapshot).cloned();
-    match snapshot {
-        Some(snapshot) => Ok((volume, snapshot)),
-        None => Err(Failure::failed(format!(
-            "there is no snapshot {name}; 'torusctl snapshot list {}' lists the snapshots",
-            name.volume
-        ))),
-    }
+    Ok((volume, snapshot.ok_or_else(|| no_snapshot(name))?))
+}
+
+pub(crate) fn no_snapshot(name: &SnapshotName) -> Failure {
+    let volume = &name.volume;
+    Failure::failed(format!(
+        "there is no snapshot {name}; 'torusctl snapshot list {volume}' lists the snapshots"
+    ))
 }
 
 /// The number of copies that is asked for by `--replication` or by the layer `rep` of a block spec.

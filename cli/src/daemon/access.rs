@@ -23,7 +23,7 @@ use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
 
 use super::authorities::{self, Authorities};
-use super::{Arguments, METADATA_DIR, privacy};
+use super::{Arguments, METADATA_DIR, login, privacy};
 use crate::address::Address;
 use crate::clock::{now_ms, utc};
 use crate::credentials::request::{self, Answer, Request};
@@ -300,6 +300,7 @@ impl Access {
             (Request::Authorities { replacement }, Some(caller)) if is_admin => {
                 self.give_authorities(replacement.as_deref(), &caller, address)
             }
+            (Request::Login, caller) => login::issue(&self.authorities, caller),
             (Request::Outdated, _) if is_admin => self.authorities.outdated(),
             (Request::Authorities { .. } | Request::Outdated, _) => {
                 Answer::Refused("only an admin can replace the authority".to_owned())

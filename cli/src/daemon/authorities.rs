@@ -68,6 +68,11 @@ impl Authorities {
         self.current().all.iter().map(|authority| authority.key_pem()).collect()
     }
 
+    /// The first one signs.
+    pub(super) fn all(&self) -> Vec<Arc<Authority>> {
+        self.current().all.clone()
+    }
+
     /// The one that signs.
     pub(super) fn signer(&self) -> AuthorityId {
         AuthorityId(self.current().all[0].fingerprint())

@@ -9,7 +9,6 @@ use std::time::Duration;
 use clap::Args;
 use sd_notify::NotifyState;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use torus_blockstore::{BlockSpec, FenceTable, Geometry, PeerId, Temp};
 use torus_distributor::Identity;
 use torus_metadata::{
@@ -18,6 +17,7 @@ use torus_metadata::{
 use uuid::Uuid;
 
 use super::listen::{self, Backends};
+use super::monitor::Monitor;
 use super::own_address::own_address;
 use super::registration::PeerOptions;
 use super::storage::{Blocks, Storage};
@@ -61,7 +61,9 @@ pub(super) async fn serve(
     let nbd_address = listens_on.map_or(nbd_address.to_string(), |address| address.to_string());
     let binding = port::bind_when_free(arguments.listen_address.as_ref().unwrap_or(&address));
     let Some(port) = stop.run_until_cancelled(binding).await.transpose()? else { return Ok(()) };
-    let http = port::listen_http(arguments.http_address.as_ref()).await?;
+    let http = arguments.http.listen().await?;
+    let page =
+        http.as_ref().map(|port| format!("  {}    in a browser\n", port.url)).unwrap_or_default();
 
     let service = TempService::with_clock();
     let routes = service.routes(address.as_str());
@@ -77,10 +79,8 @@ pub(super) async fn serve(
     // There is no Raft group, so connections of members are closed.
     let demux = |connections| torus_raft::demux(connections, || None);
     listen::start(vec![port::listen(port)?], routes, demux, backends, stop.clone());
-    if let Some(listener) = http {
-        let (storage, removal) = (Arc::clone(&storage), watch::channel(false).1);
-        tokio::spawn(http::serve(listener, storage, removal, stop.clone()));
-    }
+    let monitor = Monitor::start(&address, Arc::clone(&storage), None, stop.clone())?;
+    calls.spawn(http::serve(http, monitor, None, stop.clone()));
     let peer_options = PeerOptions {
         moved_from: None,
         address: address.to_string(),
@@ -91,7 +91,7 @@ pub(super) async fn serve(
     storage.start(empty_store(&global, memory), peer_options, metadata, &thread).await?;
 
     let serving = thread.spawn(nbd::serve(nbd, global, storage, stop.clone()));
-    print_banner(&nbd_address, &address, Bytes(memory));
+    print_banner(&nbd_address, &page, &address, Bytes(memory));
     sd_notify::notify(&[NotifyState::Ready])?;
     stop.cancelled().await;
     // Requests may be cut off: their data is lost anyway.
@@ -133,7 +133,7 @@ fn memory_size(size: StoreSize) -> Result<u64, Failure> {
     }
 }
 
-fn print_banner(nbd: &str, address: &Address, memory: Bytes) {
+fn print_banner(nbd: &str, page: &str, address: &Address, memory: Bytes) {
     let is_default = *address == Address::new(Ipv4Addr::LOCALHOST.into(), DEFAULT_PORT);
     let at = if is_default { String::new() } else { format!(" -C {address}") };
     let ctl = format!("torusctl --insecure{at}");
@@ -149,6 +149,6 @@ Try:
   nbdcopy disk.img nbd://{nbd}/{VOLUME}
   {ctl} status
   {ctl} volume create more 10GiB    (then: nbd://{nbd}/more)
-"
+{page}"
     ));
 }

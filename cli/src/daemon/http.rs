@@ -1,105 +1,137 @@
-//! Metrics and health checks over HTTP.
+//! The HTTP port of a daemon. With a certificate, it takes both TLS and plain text, which Prometheus may still use.
 
-use std::future::ready;
+mod routes;
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::storage::{Storage, StoreState};
-use axum::Router;
-use axum::extract::State;
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use prometheus_client::encoding::text::encode;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Registry, Unit};
-use tokio::net::TcpListener;
-use tokio::sync::watch;
+use axum::{Extension, Router};
+use clap::Args;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use torus_distributor::Redundancy;
+use torus_dial::{Socket, WebTls};
 
-const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+use self::routes::Visitor;
+use super::access::Access;
+use super::monitor::Monitor;
+use super::port;
+use crate::address::Address;
+use crate::failure::Failure;
 
-/// Serves `/metrics` and `/healthz` until `stop`. `removal`: whether the cluster has removed this daemon.
-pub(super) async fn serve(
+/// Below the range that the kernel uses for outgoing connections.
+const DEFAULT_PORT: u16 = 4080;
+/// Further ones wait, so that they leave file descriptors to the store.
+const CONNECTIONS_MAX: usize = 256;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP method starts with it.
+const HANDSHAKE: u8 = 22;
+
+#[derive(Debug, Args)]
+pub(super) struct HttpArguments {
+    /// Serve the web page, metrics and health checks on this address [default: 127.0.0.1:4080, or a free port]
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
+    pub(super) http_address: Option<Address>,
+    /// Let other hosts see the page, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
+    #[arg(long, value_name = "DIR", env = "TORUS_HTTP_TLS")]
+    http_tls: Option<PathBuf>,
+    /// Serve nothing over HTTP.
+    #[arg(long, env = "TORUS_NO_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
+    no_http: bool,
+}
+
+pub(super) struct Port {
     listener: TcpListener,
-    storage: Arc<Storage>,
-    removal: watch::Receiver<bool>,
+    tls: Option<WebTls>,
+    pub(super) url: String,
+}
+
+impl HttpArguments {
+    pub(super) async fn listen(&self) -> Result<Option<Port>, Failure> {
+        if self.no_http {
+            return Ok(None);
+        }
+        let tls =
+            self.http_tls.as_deref().map(WebTls::from_directory).transpose().map_err(|error| {
+                Failure::usage(format!(
+                    "--http-tls needs a certificate and its key in PEM: {error}"
+                ))
+            })?;
+        let listener = match &self.http_address {
+            Some(address) => port::listen(port::bind(address).await?)?,
+            // A host may have several daemons. None may fail because of a port that nobody has asked for.
+            None => match TcpListener::bind(
+                &[DEFAULT_PORT, 0].map(|it| (Ipv4Addr::LOCALHOST, it).into())[..],
+            )
+            .await
+            {
+                Ok(listener) => listener,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot serve the page on this host; set --http-address");
+                    return Ok(None);
+                }
+            },
+        };
+        let url = format!(
+            "{}://{}/",
+            if tls.is_some() { "https" } else { "http" },
+            listener.local_addr()?
+        );
+        Ok(Some(Port { listener, tls, url }))
+    }
+}
+
+/// Serves until `stop`. `access`: `None` in an insecure cluster.
+pub(super) async fn serve(
+    port: Option<Port>,
+    monitor: Arc<Monitor>,
+    access: Option<Arc<Access>>,
     stop: CancellationToken,
 ) {
-    let health = move |storage: State<Arc<Storage>>| ready(health(&storage, *removal.borrow()));
-    let routes = Router::new()
-        .route("/metrics", get(metrics))
-        .route("/healthz", get(health))
-        .with_state(storage);
-    let served = axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled_owned());
-    if let Err(error) = served.await {
-        tracing::error!(%error, "the HTTP server failed");
+    let Some(Port { listener, tls, url }) = port else { return };
+    tracing::info!(%url, "serving the page, /metrics and /healthz");
+    let (routes, places) =
+        (routes::all(monitor, access), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let accept = || async { (Arc::clone(&places).acquire_owned().await, listener.accept().await) };
+    while let Some((place, accepted)) = stop.run_until_cancelled(accept()).await {
+        match accepted {
+            Ok((stream, _)) => {
+                let serving = connection(stream, tls.clone(), routes.clone());
+                tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+                    if let Err(error) = serving.await {
+                        tracing::debug!(%error, "an HTTP connection failed");
+                    }
+                    drop(place);
+                }));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection");
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
     }
 }
 
-/// 200 if the store is open or not used, otherwise 503.
-fn health(storage: &Storage, is_removed: bool) -> Response {
-    let problem = match storage.state() {
-        _ if is_removed => {
-            "the cluster has removed this daemon: stop it, and delete its data directory\n"
-                .to_owned()
-        }
-        StoreState::Unused | StoreState::Open(_) => {
-            return (StatusCode::OK, "ok\n").into_response();
-        }
-        StoreState::Opening => "the store is not open yet\n".to_owned(),
-        StoreState::Stalled(why) => {
-            format!(
-                "the store cannot be used: {why}; check the disk, the daemon goes on when it works\n"
-            )
-        }
-        StoreState::Failed(why) => {
-            format!("the store failed: {why}; check the disk, then restart the daemon\n")
-        }
+async fn connection(stream: TcpStream, tls: Option<WebTls>, routes: Router) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let (is_local, mut first) = (stream.peer_addr()?.ip().to_canonical().is_loopback(), [0]);
+    timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
+    let tls = tls.filter(|_| first == [HANDSHAKE]);
+    let stream: Box<dyn Socket> = match &tls {
+        Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??,
+        None => Box::new(stream),
     };
-    (StatusCode::SERVICE_UNAVAILABLE, problem).into_response()
-}
-
-async fn metrics(State(storage): State<Arc<Storage>>) -> Response {
-    let mut text = String::new();
-    match encode(&mut text, &registry(&storage.state())) {
-        Ok(()) => ([(CONTENT_TYPE, OPENMETRICS)], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
-    }
-}
-
-fn registry(state: &StoreState) -> Registry {
-    let mut registry = Registry::with_prefix("torus");
-    let mut gauge = |name: &str, help: &str, unit: Option<Unit>, value: u64| {
-        let gauge = Gauge::<i64>::default();
-        gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-        match unit {
-            Some(unit) => registry.register_with_unit(name, help, unit, gauge),
-            None => registry.register(name, help, gauge),
-        }
-    };
-    let (is_open, has_failed) =
-        (matches!(state, StoreState::Open(_)), matches!(state, StoreState::Failed(_)));
-    gauge("storage_open", "Whether the store is open", None, is_open.into());
-    let failed = "Whether the store failed and needs a restart";
-    gauge("storage_failed", failed, None, has_failed.into());
-    let StoreState::Open(status) = state else { return registry };
-    gauge("storage_blocks", "Stored blocks", None, status.used_blocks);
-    gauge("storage_blocks_total", "Capacity of the store in blocks", None, status.capacity_blocks);
-    gauge("ring_version", "Version of the ring that the peer uses", None, status.ring);
-    gauge("rebalance_blocks_unchecked", "Blocks not yet checked", None, status.unchecked_blocks);
-    gauge("rebalance_blocks_to_move", "Copies still to be moved", None, status.blocks_to_move);
-    gauge("rebalance_blocks_moved", "Copies moved since startup", None, status.blocks_moved);
-    gauge("rebalance_moved", "Data sent since startup", Some(Unit::Bytes), status.bytes_moved);
-    let Redundancy { blocks, incomplete, missing_bytes } = status.redundancy;
-    for (copies, blocks) in ["1", "2", "3", "4_or_more"].iter().zip(blocks) {
-        let help = "Blocks with this many copies, of those that this peer counts";
-        gauge(&format!("blocks_with_copies_{copies}"), help, None, blocks);
-    }
-    gauge("blocks_incomplete", "Blocks with fewer copies than they should have", None, incomplete);
-    gauge("copies_missing", "Data of missing copies", Some(Unit::Bytes), missing_bytes);
-    let damaged = "Corrupt blocks without an intact copy";
-    gauge("storage_blocks_damaged", damaged, None, status.damaged_blocks);
-    registry
+    let routes = routes.layer(Extension(Visitor { is_local, has_tls: tls.is_some() }));
+    // With a timer, hyper closes a connection that sends no request for 30 s (`header_read_timeout`).
+    let serving = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
+    serving.await.map_err(io::Error::other)
 }

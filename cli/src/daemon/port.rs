@@ -52,14 +52,6 @@ pub(super) async fn add_loopback(listener: TcpListener) -> Result<Vec<TcpListene
     Ok(listeners)
 }
 
-/// Listens for HTTP, if an address is configured.
-pub(super) async fn listen_http(address: Option<&Address>) -> Result<Option<TcpListener>, Failure> {
-    match address {
-        Some(address) => Ok(Some(listen(bind(address).await?)?)),
-        None => Ok(None),
-    }
-}
-
 /// Binds a socket without listening on it yet.
 pub(super) async fn bind(address: &Address) -> Result<TcpSocket, Failure> {
     try_bind(address).await.map_err(|error| cannot_listen(address, &error))

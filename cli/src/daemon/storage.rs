@@ -138,7 +138,7 @@ impl Storage {
             Arc::new(TcpPeers::start(cluster, block_size, Some(server.clone()), self.view.peers()));
         let rebalancer = Rebalancer::start(&server, peers, own_metadata, self.view.clone());
         let purging = tokio::spawn(trash::make_room(
-            Arc::clone(&store),
+            Arc::clone(server.keeper()),
             self.view.clone(),
             peer_options.address.clone(),
         ));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
-use torus_distributor::{Usage, reserve_blocks};
+use torus_distributor::{Keeper, Usage, reserve_blocks};
 use torus_metadata::{AuditEntry, Command, View, Volume, VolumeList, now_ms};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -18,15 +18,14 @@ fn needs_room(usage: Usage) -> bool {
 }
 
 /// Purges one volume after another while the store needs room.
-pub(super) async fn make_room(store: Arc<dyn BlockStore>, view: View, address: String) {
+pub(super) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let is_short =
-            || needs_room(Usage { used_blocks: store.used_blocks(), geometry: store.geometry() });
+        let is_short = || needs_room(keeper.usage());
         if !is_short() || view.read().all.as_ref().is_none_or(|all| all.trash().is_empty()) {
             continue;
         }
-        let stored = stored_volumes(&*store);
+        let stored = stored_volumes(&**keeper.store());
         let next = view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());
         // Blocks may have been freed since the first look.
         let Some(Volume { id, name, .. }) = next.filter(|_| is_short()) else { continue };

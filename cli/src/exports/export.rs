@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join3;
+use torus_metadata::Operation;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 
@@ -30,6 +31,7 @@ pub(crate) struct VolumeExport {
     pub(super) bases: BTreeMap<String, VolumeExport>,
     /// Whether writes wait while the cluster is full, in place of failing.
     pub(crate) waits_when_full: bool,
+    pub(super) is_connection: bool,
 }
 
 impl VolumeExport {
@@ -49,7 +51,15 @@ impl VolumeExport {
             slot: Arc::clone(&self.slot),
             bases: BTreeMap::new(),
             waits_when_full: self.waits_when_full,
+            is_connection: false,
         }
+        .connected()
+    }
+
+    /// Counts this user as the connection of a client.
+    pub(super) fn connected(self) -> Self {
+        self.volume.gate.meter.iter().for_each(|meter| meter.lock().connections += 1);
+        Self { is_connection: true, ..self }
     }
 
     /// Writes data, and waits for space if that is wanted.
@@ -58,6 +68,25 @@ impl VolumeExport {
         match self.waits_when_full {
             true => self.slot.space.wait(&self.name, attempt).await,
             false => attempt().await,
+        }
+    }
+
+    /// Writes data. Zeros at its ends use no space.
+    async fn store_sparse(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
+        let (head, tail) = zero_ends(offset, &data);
+        match data.len() - head - tail {
+            0 => self.zero(offset, data.len() as u64, fua).await,
+            length if length == data.len() => self.store(offset, data, fua).await,
+            length => {
+                let (start, end) = (offset + head as u64, offset + (head + length) as u64);
+                // The volume gets all three before the next request of the client.
+                let parts = try_join3(
+                    self.zero(offset, head as u64, fua),
+                    self.store(start, data.slice(head..head + length), fua),
+                    self.zero(end, tail as u64, fua),
+                );
+                parts.await.map(|_| ())
+            }
         }
     }
 
@@ -108,6 +137,9 @@ impl VolumeExport {
 
     /// Ends this use; the last user closes the volume.
     pub(crate) async fn release(&self) -> Result<(), Error> {
+        if let Some(meter) = &self.volume.gate.meter {
+            meter.lock().connections -= u64::from(self.is_connection);
+        }
         let mut held = self.slot.held.lock().await;
         held.users -= 1;
         if held.users > 0 {
@@ -147,7 +179,12 @@ impl Export for VolumeExport {
 
     async fn read(&self, offset: u64, length: u32) -> Result<Vec<ReadPiece>, ExportError> {
         let read = |volume: Arc<Volume>| async move { volume.read_sparse(offset, length).await };
-        let parts = self.volume.call(read).await.map_err(refuse)?;
+        let parts = self
+            .volume
+            .gate
+            .pass(Operation::Read, length.into(), || self.volume.call(read))
+            .await
+            .map_err(refuse)?;
         let piece = |part| match part {
             Content::Data(bytes) => ReadPiece::Data(bytes),
             Content::Hole(length) => ReadPiece::Hole(length),
@@ -158,33 +195,23 @@ impl Export for VolumeExport {
     async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), ExportError> {
         // The volume keeps written data in memory for a while, and a small slice would keep the
         // whole receive buffer.
-        let small = data.len() <= COPIED;
+        let (small, length) = (data.len() <= COPIED, data.len() as u64);
         let data = if small { Bytes::copy_from_slice(&data) } else { data };
-        let (head, tail) = zero_ends(offset, &data);
-        let written = match data.len() - head - tail {
-            0 => self.zero(offset, data.len() as u64, fua).await,
-            length if length == data.len() => self.store(offset, data, fua).await,
-            length => {
-                let (start, end) = (offset + head as u64, offset + (head + length) as u64);
-                // The volume gets all three before the next request of the client.
-                let parts = try_join3(
-                    self.zero(offset, head as u64, fua),
-                    self.store(start, data.slice(head..head + length), fua),
-                    self.zero(end, tail as u64, fua),
-                );
-                parts.await.map(|_| ())
-            }
-        };
-        written.map_err(refuse)
+        let write = || self.store_sparse(offset, data, fua);
+        self.volume.gate.pass(Operation::Write, length, write).await.map_err(refuse)
     }
 
     async fn flush(&self) -> Result<(), ExportError> {
-        self.sync().await.map_err(refuse)
+        self.volume.gate.pass(Operation::Flush, 0, || self.sync()).await.map_err(refuse)
     }
 
     async fn trim(&self, offset: u64, length: u64, fua: bool) -> Result<(), ExportError> {
         let trim = |volume: Arc<Volume>| async move { volume.trim(offset, length, fua).await };
-        self.volume.call(trim).await.map_err(refuse)
+        self.volume
+            .gate
+            .pass(Operation::Trim, length, || self.volume.call(trim))
+            .await
+            .map_err(refuse)
     }
 
     async fn write_zeroes(
@@ -194,9 +221,10 @@ impl Export for VolumeExport {
         fua: bool,
         no_hole: bool,
     ) -> Result<(), ExportError> {
+        let gate = &self.volume.gate;
         let zeroed = match no_hole {
-            true => self.fill(offset, length, fua).await,
-            false => self.zero(offset, length, fua).await,
+            true => gate.pass(Operation::Write, length, || self.fill(offset, length, fua)).await,
+            false => gate.pass(Operation::Trim, length, || self.zero(offset, length, fua)).await,
         };
         zeroed.map_err(refuse)
     }

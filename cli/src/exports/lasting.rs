@@ -16,9 +16,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use torus_metadata::Error as MetadataError;
+use torus_metadata::{Error as MetadataError, Meter};
 use torus_volume::{Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot};
 
+use super::gate::Gate;
 use crate::failure::chain;
 use crate::name::{SnapshotName, Source};
 
@@ -34,13 +35,15 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) async fn open(&self, name: &str) -> Result<(Lasting, Arc<Volume>), OpenError> {
-        let volume = Arc::new(self.open_once(name).await?);
+        let mut opener = self.clone();
+        opener.options.meter = Meter::start().map(Arc::new);
+        let volume = Arc::new(opener.open_once(name).await?);
+        let gate = Gate::new(&volume, self.services.view.clone(), opener.options.meter.clone());
         let (sender, now) = watch::channel(Now::Open(Arc::clone(&volume)));
         let closing = CancellationToken::new();
-        let (opener, name) = (self.clone(), name.to_owned());
-        let keeping = keep(opener, name, Arc::clone(&volume), sender, closing.clone());
+        let keeping = keep(opener, name.to_owned(), Arc::clone(&volume), sender, closing.clone());
         let keeper = Mutex::new(Some(tokio::spawn(keeping)));
-        Ok((Lasting { now, keeper, closing: closing.drop_guard() }, volume))
+        Ok((Lasting { gate, now, keeper, closing: closing.drop_guard() }, volume))
     }
 
     async fn open_once(&self, name: &str) -> Result<Volume, OpenError> {
@@ -112,6 +115,7 @@ enum Now {
 
 /// An open volume. It is closed in the background if it is dropped.
 pub(crate) struct Lasting {
+    pub(super) gate: Gate,
     now: watch::Receiver<Now>,
     keeper: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     closing: DropGuard,
@@ -150,10 +154,10 @@ impl Lasting {
     pub(super) async fn close(&self) -> Result<(), Error> {
         let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.closing.token().cancel();
-        match keeper {
-            Some(keeper) => keeper.await.unwrap_or(Err(Error::Closed)),
-            None => Ok(()),
-        }
+        let Some(keeper) = keeper else { return Ok(()) };
+        let closed = keeper.await.unwrap_or(Err(Error::Closed));
+        self.gate.close().await;
+        closed
     }
 }
 

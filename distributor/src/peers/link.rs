@@ -174,13 +174,14 @@ impl Connector {
     fn set_up(&self, connection: &Arc<Connection>) {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut *state, State::Up(Arc::clone(connection)));
+        let was_down = matches!(before, State::Down(_));
         if let State::Connecting(queue) = before {
             for (request, reply) in queue {
                 connection.send(request, reply);
             }
         }
         drop(state);
-        if self.health.is_some() {
+        if was_down && self.health.is_some() {
             tracing::info!(peer = %self.target.peer, "connected to a peer");
         }
         self.set_health(Health::Up { since: Instant::now() });

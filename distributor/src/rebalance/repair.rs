@@ -32,10 +32,12 @@ pub(super) async fn repair(context: &Context, block: BlockRef) {
         return;
     };
     tracing::warn!(%block, "the local copy of a block is corrupt");
+    context.keeper.count_damage(block);
     for (&source, _) in copies.iter().filter(|(_, copy)| **copy == RemoteCopy::Sealed(seal)) {
         match replace(context, block, seal, source).await {
             Ok(()) => {
                 tracing::info!(%block, %source, "repaired the local copy of a block");
+                context.keeper.counters().repaired += 1;
                 return context.keeper.set_damage(block, None);
             }
             Err(Unrepaired::NotStored) => {

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::{BlockRef, BlockState};
+use torus_metadata::{Scrub, now_ms};
 
 use super::context::Context;
+use crate::Keeper;
 
 /// The time in which every copy is verified once.
 const PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -19,12 +21,18 @@ const PAGE: usize = 512;
 /// peers that started at the same one would verify all copies of a block at the same time, and a
 /// peer that restarts often would never reach the last ones.
 pub(super) async fn scrub(context: Context, seed: u64) {
-    let mut last = nth_block(&context, seed);
+    let start = nth_block(&context, seed);
+    let mut last = start;
     loop {
         let store = context.keeper.store();
         sleep(pause(store.used_blocks())).await;
         let next = store.list(last, 1).pop();
-        last = next.map(|(block, _)| block);
+        let before = std::mem::replace(&mut last, next.map(|(block, _)| block));
+        context.keeper.counters().scrubbed += 1;
+        if reaches(before, last, start) {
+            let mut counters = context.keeper.counters();
+            (counters.scrubbed, counters.scrub_ended_ms) = (0, Some(now_ms()));
+        }
         if let Some((block, BlockState::Sealed(_))) = next
             && context.run_blocking(move |keeper| keeper.is_good(block)).await == Some(false)
         {
@@ -32,6 +40,18 @@ pub(super) async fn scrub(context: Context, seed: u64) {
             context.keeper.suspect(block);
         }
     }
+}
+
+pub(crate) fn scrub_progress(keeper: &Keeper) -> Scrub {
+    let (blocks, counters) = (keeper.store().used_blocks(), *keeper.counters());
+    let left_ms =
+        pause(blocks).as_millis() * u128::from(blocks.saturating_sub(counters.scrubbed) + 1);
+    Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub_ended_ms }
+}
+
+/// Whether a step comes to `start` or passes it. `None` is after the last block and before the first.
+fn reaches<T: Ord>(from: Option<T>, to: Option<T>, start: Option<T>) -> bool {
+    if to.is_none() { start.is_none() || from < start } else { from < start && start <= to }
 }
 
 fn pause(used_blocks: u64) -> Duration {
@@ -60,5 +80,17 @@ mod tests {
     fn a_million_blocks_take_two_weeks() {
         assert_eq!(pause(1_000_000), Duration::from_millis(1209) + Duration::from_micros(600));
         assert_eq!([0, 1, 2000].map(pause), [MAX_PAUSE; 3]);
+    }
+
+    #[test]
+    fn a_round_ends_once_wherever_it_began() {
+        let steps = [None, Some(2), Some(4), None];
+        for start in (1..=5).map(Some).chain([None]) {
+            assert_eq!(
+                steps.windows(2).filter(|it| reaches(it[0], it[1], start)).count(),
+                1,
+                "{start:?}"
+            );
+        }
     }
 }

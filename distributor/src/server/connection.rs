@@ -17,6 +17,7 @@ use torus_metadata::ConnectedUser;
 
 use super::access::allows;
 use super::{Identity, PeerServer, Responder};
+use crate::counters::Counted;
 use crate::keeper::total_length;
 use crate::outbox::Outbox;
 use crate::protocol::frame::{self, Frame, FrameReader, Head, REPLY};
@@ -60,6 +61,7 @@ pub(super) struct ReplyTo {
     outbox: Arc<Outbox>,
     head: Head,
     permit: OwnedSemaphorePermit,
+    counted: Counted,
 }
 
 impl ReplyTo {
@@ -76,6 +78,7 @@ impl ReplyTo {
 
     pub(super) fn queue(self, result: Result<Response, Refusal>) {
         let (status, body) = encode_reply(result);
+        self.counted.traffic.sent_bytes.add((body.fields.len() + body.payload.length()) as u64);
         let head = Head { op: self.head.op | REPLY, flags: 0, status, id: self.head.id };
         self.outbox.push(frame::encode(head, body), Some(self.permit));
     }
@@ -98,6 +101,7 @@ pub(super) async fn serve(
         budget: Arc::new(Semaphore::new(UNITS as usize)),
         block_size,
         appending: None,
+        counted: Counted::new(&server.traffic()[usize::from(user.is_some())], |it| &it.connections),
         user,
     };
     tokio::select! {
@@ -162,6 +166,7 @@ struct Session<'a> {
     block_size: u32,
     /// An append that runs on the blocking pool.
     appending: Option<JoinHandle<()>>,
+    counted: Counted,
     /// `None`: the client may make all requests.
     user: Option<ConnectedUser>,
 }
@@ -193,7 +198,9 @@ impl Session<'_> {
         let request = Request::decode(frame);
         let reply_bytes = request.as_ref().map_or(0, |request| self.reply_bytes(request));
         let permit = self.acquire_budget(body_bytes.max(reply_bytes)).await;
-        let reply_to = ReplyTo { outbox: Arc::clone(&self.outbox), head, permit };
+        self.counted.traffic.received_bytes.add(body_bytes);
+        let counted = Counted::new(&self.counted.traffic, |it| &it.queue);
+        let reply_to = ReplyTo { outbox: Arc::clone(&self.outbox), head, permit, counted };
         match request {
             Some(request) if self.user.as_ref().is_some_and(|user| !allows(user, &request)) => {
                 reply_to.queue(Err(Refusal::Forbidden));

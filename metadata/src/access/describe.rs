@@ -21,7 +21,13 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         format!("{}@{snapshot}", name(volume))
     };
     Some(match command {
-        Command::CreateVolume { name, size, .. } => format!("create volume {name} of {}", Size(*size)),
+        Command::CreateVolume { name, size, .. } | Command::CreateOwnVolume { name, size, .. } => {
+            format!("create volume {name} of {}", Size(*size))
+        }
+        Command::ChangeVolume { volume, settings } => {
+            let settings: Vec<_> = settings.iter().map(ToString::to_string).collect();
+            format!("set volume {}: {}", name(volume), settings.join(", "))
+        }
         Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } => {
             format!("delete volume {}", name(volume))
         }
@@ -111,6 +117,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::AgeTrash { .. }
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
+        | Command::RecordIncident(_)
         | Command::RecordChange(_) => return None,
     })
 }

@@ -172,6 +172,11 @@ impl AdminClient {
         status_or_error(address, status_of(&Dial::default(), address, None).await)
     }
 
+    /// Sets the log filter of the first daemon that answers. An empty one stands for that of its start.
+    pub async fn set_log_filter(&self, filter: String) -> Result<(), AdminError> {
+        self.change_group(Change::Log(filter)).await.map(drop)
+    }
+
     /// Asks the leader to add this daemon to the group; returns its answer.
     pub(crate) async fn join(
         &self,

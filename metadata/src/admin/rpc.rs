@@ -32,6 +32,9 @@ pub(crate) enum Change {
     /// A member says that it has this address now.
     #[n(6)]
     Move(#[n(0)] NodeId, #[n(1)] String),
+    /// Sets the log filter of the daemon. An empty one stands for that of its start.
+    #[n(7)]
+    Log(#[n(0)] String),
 }
 
 pub(crate) type InitResult = Result<Initialised, Denied>;

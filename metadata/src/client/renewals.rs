@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::Client;
 use crate::rpc::{Call, Reply};
-use crate::{Error, Refusal, SessionId};
+use crate::{Error, Refusal, Report, SessionId};
 
 /// How long a session waits for others, so that they share a call. From then on they are renewed
 /// at the same time.
@@ -18,15 +18,20 @@ const DELAY: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct Renewals(Mutex<Vec<Waiting>>);
 
-type Waiting = (SessionId, oneshot::Sender<Result<(), Error>>);
+type Waiting = (SessionId, Option<Report>, oneshot::Sender<Result<(), Error>>);
 
 impl Renewals {
     /// Keeps `session` open for another period.
-    pub(super) async fn renew(&self, client: &Client, session: SessionId) -> Result<(), Error> {
+    pub(super) async fn renew(
+        &self,
+        client: &Client,
+        session: SessionId,
+        report: Option<Report>,
+    ) -> Result<(), Error> {
         let (sender, answer) = oneshot::channel();
         let is_first = {
             let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.push((session, sender));
+            waiting.push((session, report, sender));
             waiting.len() == 1
         };
         if is_first {
@@ -39,10 +44,12 @@ impl Renewals {
 
     async fn call(&self, client: &Client) {
         tokio::time::sleep(DELAY).await;
-        let waiting = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let sessions = waiting.iter().map(|(session, _)| *session).collect();
-        let reply = client.call(Call::KeepAlive(sessions)).await;
-        for (session, sender) in waiting {
+        let mut waiting =
+            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let sessions = waiting.iter().map(|(session, ..)| *session).collect();
+        let reports = waiting.iter_mut().filter_map(|(_, report, _)| report.take()).collect();
+        let reply = client.call(Call::KeepAlive(sessions, reports)).await;
+        for (session, _, sender) in waiting {
             let result = match &reply {
                 Ok(Reply::KeptAlive(ended)) if ended.contains(&session) => {
                     Err(Refusal::NoSuchSession.into())

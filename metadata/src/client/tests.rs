@@ -83,7 +83,7 @@ struct SecondHasEnded(Arc<AtomicUsize>);
 
 impl Backend for SecondHasEnded {
     fn call(&self, call: Call) -> BoxFuture<'_, Result<Reply, Failure>> {
-        let Call::KeepAlive(mut sessions) = call else { panic!("{call:?}") };
+        let Call::KeepAlive(mut sessions, _) = call else { panic!("{call:?}") };
         self.0.fetch_add(1, Ordering::Relaxed);
         sessions.retain(|session| *session == SessionId(2));
         future::ready(Ok(Reply::KeptAlive(sessions))).boxed()

@@ -90,5 +90,11 @@ reasons! {
     37 KEY_CHANGED "the change of the key" "someone else has changed it, or the volume is not encrypted"
     38 PROTECTED "the deletion" "a snapshot is protected; see 'torusctl snapshot list'"
     39 PARENT_DELETED "the volume" "it is a clone of a deleted volume; undelete that one first"
+    40 LABEL "the label" "key and value may have up to 63 of A-Z, a-z, 0-9, '.', '_', '-' and '/'"
+    41 LABEL_LIMIT "the label" "a volume can have at most 32"
+    42 BANDWIDTH "the bandwidth" "it must be at least 64 KiB a second"
+    43 BURST "the burst" "it must not be longer than an hour"
+    44 QUOTA "the size" "the volumes of this client would exceed its --max-size; delete one, or ask an admin"
+    45 QUOTA_COUNT "the volume" "a client can have created at most 1000, including those in the trash"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"
 }

@@ -16,7 +16,7 @@ use torus_raft::Role;
 use super::core::Core;
 use super::operator::OperatorRequest;
 use super::voters::best_count;
-use super::{backup, group, joining, leadership, moving};
+use super::{audit, backup, group, joining, leadership, moving};
 use crate::access::{self, Needs};
 use crate::admin::rpc::{
     self, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult, StatusResult, Target,
@@ -215,12 +215,15 @@ impl rpc::Admin for Admin {
     async fn change(&self, change: Request<Change>) -> Answer<ChangeResult> {
         let needs = match change.get_ref() {
             Change::Join(_) | Change::JoinCluster(_) | Change::Move(..) => Needs::Peer,
-            Change::Invite(_) | Change::Remove(_) | Change::Transfer(_) | Change::Promote(..) => {
-                Needs::Operator
-            }
+            Change::Invite(_)
+            | Change::Remove(_)
+            | Change::Transfer(_)
+            | Change::Promote(..)
+            | Change::Log(_) => Needs::Operator,
         };
         self.check(&change, needs)?;
         let core = &self.0;
+        let (caller, asked) = (access::caller(&change), change.get_ref().clone());
         let change = async {
             match change.into_inner() {
                 Change::Join(applicant) => self.add_member(applicant).await,
@@ -230,6 +233,11 @@ impl rpc::Admin for Admin {
                     self.send_request(join, JOIN_TIMEOUT).await
                 }
                 Change::Move(node, address) => moving::accept(core, node, address).await,
+                Change::Log(filter) => {
+                    let node = core.member()?;
+                    core.log_filter.send_replace(filter);
+                    Ok(core.membership(&node, NodeId(node.identity().node)))
+                }
                 Change::Remove(node) => group::remove(core, node).await,
                 Change::Transfer(to) => leadership::transfer(core, to).await,
                 Change::Promote(node, instead_of) => {
@@ -237,7 +245,11 @@ impl rpc::Admin for Admin {
                 }
             }
         };
-        Ok(Reply::new(core.unless_stopped(change).await))
+        let result = core.unless_stopped(change).await;
+        if let Ok(done) = &result {
+            audit::record(core, caller, &asked, done.node);
+        }
+        Ok(Reply::new(result))
     }
 
     type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;

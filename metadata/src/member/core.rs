@@ -20,6 +20,7 @@ use super::operator::OperatorRequest;
 use super::transport::SharedTransport;
 use super::{MemberOptions, MemberState, Tuning};
 use crate::admin::{Denied, Membership};
+use crate::board::Board;
 use crate::deadlines::Deadlines;
 use crate::machine::{Proposal, Tenure};
 use crate::planted::{InjectedBug, is_planted};
@@ -28,8 +29,8 @@ use crate::requests::RequestId;
 use crate::rpc::{Call, Failure, Freshness, Items, Reply};
 use crate::serve::Backend;
 use crate::{
-    Applied, AuditEntry, Client, Command, FeatureLevel, Filter, NodeId, Outcome, Refusal, Response,
-    Revision, SessionId, codec,
+    Applied, AuditEntry, Client, Command, FeatureLevel, Filter, Latency, NodeId, Outcome, Refusal,
+    Response, Revision, SessionId, codec,
 };
 
 /// How long one attempt may take before the caller looks for another leader.
@@ -55,6 +56,9 @@ pub(super) struct Core {
     pub(super) requests: mpsc::Sender<OperatorRequest>,
     /// Held while the group is changed.
     pub(super) change_lock: Semaphore,
+    pub(super) board: Board,
+    pub(super) commits: Mutex<Latency>,
+    pub(super) log_filter: watch::Sender<String>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -87,6 +91,9 @@ impl Core {
             recent_joins: Mutex::default(),
             requests,
             change_lock: Semaphore::new(1),
+            board: Board::new(),
+            commits: Mutex::default(),
+            log_filter: watch::Sender::default(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         }
@@ -225,7 +232,12 @@ impl Core {
         node: &RaftNode,
         proposal: &Proposal,
     ) -> Result<Response, Failure> {
-        match node.write(codec::encode(proposal), ATTEMPT_TIMEOUT).await {
+        let began = Instant::now();
+        let written = node.write(codec::encode(proposal), ATTEMPT_TIMEOUT).await;
+        if written.is_ok() {
+            self.commits.lock().unwrap_or_else(PoisonError::into_inner).record(began.elapsed());
+        }
+        match written {
             // `Applier` returns no other type.
             Ok(response) => response.downcast().map(|it| *it).map_err(|_| Failure::Unavailable),
             Err(WriteError::NotLeader { leader }) => Err(not_leader(node, leader)),
@@ -266,13 +278,16 @@ impl Core {
         Ok(response)
     }
 
-    /// Returns those of the sessions that have ended.
-    async fn extend_sessions(&self, sessions: &[SessionId]) -> Result<Vec<SessionId>, Failure> {
+    /// The node, if this member is the leader.
+    fn leader(&self) -> Result<Arc<RaftNode>, Failure> {
         let node = self.member()?;
         let leadership = node.leadership().borrow().clone();
-        if !leadership.is_self {
-            return Err(not_leader(&node, leadership.leader));
-        }
+        if leadership.is_self { Ok(node) } else { Err(not_leader(&node, leadership.leader)) }
+    }
+
+    /// Returns those of the sessions that have ended.
+    async fn extend_sessions(&self, sessions: &[SessionId]) -> Result<Vec<SessionId>, Failure> {
+        let node = self.leader()?;
         // Confirms that there is no other leader that could be expiring the session.
         linearize(&node).await?;
         let machine = self.replica.read();
@@ -304,8 +319,14 @@ impl Backend for Core {
                     }
                     Reply::Answer(self.replica.answer(&query))
                 }
-                Call::KeepAlive(sessions) => {
-                    Reply::KeptAlive(self.extend_sessions(&sessions).await?)
+                Call::KeepAlive(sessions, reports) => {
+                    let ended = self.extend_sessions(&sessions).await?;
+                    self.board.add(reports);
+                    Reply::KeptAlive(ended)
+                }
+                Call::Activity => {
+                    self.leader()?;
+                    Reply::Activity(self.board.read(&self.replica.read().state))
                 }
             })
         })

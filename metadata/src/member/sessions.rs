@@ -66,7 +66,8 @@ async fn expire(core: &Core, node: &RaftNode, tenure: Tenure) {
             continue;
         }
         for session in &expired {
-            tracing::info!(%session, "the session has expired");
+            let owner = core.replica.read().state.sessions.get(session).map(|it| it.owner.clone());
+            tracing::info!(%session, owner, "the session has expired");
         }
         // Retried until it is decided: meanwhile the sessions can neither be extended nor reported
         // as ended.

@@ -1,11 +1,13 @@
 //! A volume and its parts, as the metadata service stores them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, INodeRef, PeerId, VolumeId};
 
-use super::{Revision, Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId};
+use super::{
+    Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId,
+};
 
 /// A block volume.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -63,6 +65,12 @@ pub struct Volume {
     /// Set while it is deleted, but can be brought back.
     #[n(18)]
     pub trashed: Option<Trashed>,
+    #[n(19)]
+    #[cbor(default)]
+    pub limits: Limits,
+    #[n(20)]
+    #[cbor(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// The stay of a deleted volume in the trash.
@@ -101,6 +109,8 @@ impl Volume {
             writer: None,
             key: None,
             trashed: None,
+            limits: Limits::default(),
+            labels: BTreeMap::new(),
         }
     }
 

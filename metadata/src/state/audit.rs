@@ -21,22 +21,21 @@ impl State {
 
     /// Not a change for watches, so there is no new revision.
     pub(crate) fn add_audit_entry(&mut self, entry: AuditEntry) {
+        self.audit_size += entry.size();
         self.audit.push_back(entry);
         let older = self.audit.len().saturating_sub(PAGE);
         if self.level < FeatureLevel(5) {
             // As old members do, so that all have the same state.
-            self.audit.drain(..older);
+            self.audit_size -= self.audit.drain(..older).map(|it| it.size()).sum::<usize>();
             return;
         }
         // One entry from a clock that is ahead must not remove others.
         let now_ms = self.audit.range(older..).map(|it| it.at_ms).min().unwrap_or(0);
-        let size_of = |it: &AuditEntry| it.user.len() + it.host.len() + it.change.len();
-        let mut size: usize = self.audit.iter().map(size_of).sum();
         while self.audit.len() > PAGE
             && let Some(oldest) = self.audit.front()
-            && (size > SIZE_MAX || now_ms.saturating_sub(oldest.at_ms) > AGE_MS)
+            && (self.audit_size > SIZE_MAX || now_ms.saturating_sub(oldest.at_ms) > AGE_MS)
         {
-            size -= size_of(oldest);
+            self.audit_size -= oldest.size();
             self.audit.pop_front();
             self.audit_dropped += 1;
         }
@@ -51,6 +50,13 @@ impl State {
             after.map_or(self.audit.len().saturating_sub(PAGE), index).min(self.audit.len());
         let entries = self.audit.range(start..).take(PAGE).cloned().collect();
         Answer::Audit { entries, revision: self.revision, after: self.audit_dropped + start as u64 }
+    }
+}
+
+impl AuditEntry {
+    /// Bytes of text.
+    pub(crate) fn size(&self) -> usize {
+        self.user.len() + self.host.len() + self.change.len()
     }
 }
 

@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata::{
     Answer, Applied, Command, Error, Event, Filter, MetadataService, Outcome, Query, Refusal,
-    Revision, SessionId, TempService, WatchItem,
+    Report, Revision, SessionId, TempService, WatchItem,
 };
 
 use super::Context;
@@ -321,10 +321,14 @@ impl MetadataService for Endpoint {
         stream::once(listed).flatten().boxed()
     }
 
-    fn keep_alive(&self, session: SessionId) -> BoxFuture<'_, Result<(), Error>> {
+    fn renew(
+        &self,
+        session: Option<SessionId>,
+        report: Option<Report>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         async move {
             self.send_request().await?;
-            let result = self.hub.service.keep_alive(session).await;
+            let result = self.hub.service.renew(session, report).await;
             self.receive_answer().await?;
             result
         }

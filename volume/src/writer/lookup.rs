@@ -40,6 +40,7 @@ impl Writer {
                 let pieces = self.pieces(page, count);
                 let skip = (offset % u64::from(PAGE)) as usize;
                 if pieces.iter().all(Piece::is_loaded) {
+                    self.metering.iter().for_each(|it| it.count_cache_hit());
                     let whole: Vec<_> = pieces.into_iter().map(Piece::into_content).collect();
                     let _ = reply.send(Ok(read::trim_to(&whole, skip, length as usize)));
                     return;

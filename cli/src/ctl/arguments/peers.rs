@@ -13,6 +13,12 @@ use crate::address::{Address, AddressError};
 pub(crate) enum PeerCommand {
     /// List the peers: state, vote, used space
     List,
+    /// Change what a peer logs, until it is restarted
+    LogLevel {
+        peer: PeerName,
+        /// A level, a list like info,torus=debug, or 'default'
+        filter: String,
+    },
     /// Add peers, so that they store blocks
     ///
     /// A daemon that waits for a cluster joins this one first.

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use torus_dial::Access;
 
 use crate::clock::duration;
+use crate::size::Bytes;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewCredentials {
@@ -16,6 +17,9 @@ pub(crate) struct NewCredentials {
     /// A volume that may be used: V:ro to read it, V:rw or V also to write
     #[arg(long = "volume", value_name = "VOLUME[:ro|:rw]")]
     pub(crate) volumes: Vec<Grant>,
+    /// Let the client create, use and delete volumes of its own, of this size in all
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) max_size: Option<Bytes>,
     /// What the credentials allow
     #[arg(long, value_name = "ROLE", default_value = "client")]
     pub(crate) role: RoleName,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use torus_blockstore::BlockSpec;
 
+use super::monitoring::{LabelFilter, VolumeSettings};
 use crate::clock::duration;
 use crate::name::{SnapshotName, Source};
 use crate::size::Bytes;
@@ -89,6 +90,8 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "VOLUME", required = true)]
         names: Vec<String>,
     },
+    /// Set limits and labels of volumes, even while they are in use.
+    Set(VolumeSettings),
     /// Rename a volume.
     Rename {
         #[arg(value_name = "VOLUME")]
@@ -157,6 +160,8 @@ pub(crate) enum SnapshotCommand {
         /// Sizes are sorted with the largest first.
         #[arg(long, value_name = "COLUMN", default_value = "volume")]
         sort: SnapshotOrder,
+        #[command(flatten)]
+        labels: LabelFilter,
     },
     /// Forbid the deletion of snapshots and of their volumes.
     Protect {
@@ -199,6 +204,8 @@ pub(crate) struct VolumeFilter {
     /// The deleted volumes that can be brought back.
     #[arg(long, conflicts_with = "in_use")]
     pub(crate) deleted: bool,
+    #[command(flatten)]
+    pub(crate) labels: LabelFilter,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

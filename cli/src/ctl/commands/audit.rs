@@ -1,20 +1,16 @@
 //! `torusctl audit`: who has changed the cluster.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tokio::time::sleep;
 use torus_metadata::{AuditEntry, Error, Queries};
 
 use crate::clock::{now_ms, utc};
 use crate::ctl::advice::failed;
 use crate::ctl::arguments::AuditArguments;
 use crate::ctl::cluster::Cluster;
+use crate::ctl::polling;
 use crate::ctl::report::{Report, table};
 use crate::failure::Failure;
-use crate::{interrupt, output};
-
-const POLL: Duration = Duration::from_secs(1);
+use crate::output;
 
 /// An entry with its number.
 type Numbered = (u64, AuditEntry);
@@ -69,31 +65,19 @@ pub(super) async fn list(cluster: &Cluster, options: &AuditArguments) -> Result<
     Ok(Report::new(text, json!({ "changes": entries.iter().map(record).collect::<Value>() })))
 }
 
-/// Prints until it is interrupted, or nobody reads any more.
 pub(super) async fn follow(
     cluster: &Cluster,
     options: &AuditArguments,
     json: bool,
 ) -> Result<(), Failure> {
-    let (stop, mut reader) = (interrupt::token()?, Reader::new(cluster, options).await?);
+    let mut reader = Reader::new(cluster, options).await?;
     let line = |it: &Numbered| {
         if json { format!("{}\n", record(it)) } else { cells(it).join("  ") + "\n" }
     };
-    while let Some(page) = stop.run_until_cancelled(reader.next(cluster)).await {
-        match page {
-            Ok(Some(page)) => match output::print(&page.iter().map(line).collect::<String>())? {
-                true => continue,
-                false => break,
-            },
-            Ok(None) => {}
-            Err(error @ Error::Unavailable { .. }) => {
-                output::print_error(&format!("{error}; trying again\n"))
-            }
-            Err(error) => return Err(failed(&error)),
-        }
-        stop.run_until_cancelled(sleep(POLL)).await;
-    }
-    Ok(())
+    polling::print(async || {
+        Ok(reader.next(cluster).await?.map(|page| page.iter().map(line).collect()))
+    })
+    .await
 }
 
 fn cells((_, entry): &Numbered) -> Vec<String> {

@@ -168,7 +168,8 @@ fn dump(backup: &Backup) -> Value {
             Answer::Volume { .. }
             | Answer::Tokens { .. }
             | Answer::Credentials { .. }
-            | Answer::Audit { .. } => {}
+            | Answer::Audit { .. }
+            | Answer::Incidents { .. } => {}
         }
     }
     json

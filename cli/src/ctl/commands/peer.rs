@@ -7,14 +7,16 @@ mod moving;
 mod stop;
 
 use serde_json::json;
+use torus_metadata::AdminClient;
 
 use self::leave::Force;
-use crate::ctl::arguments::PeerCommand;
+use crate::ctl::arguments::{PeerCommand, PeerName};
 use crate::ctl::cluster::Cluster;
 use crate::ctl::metadata::Metadata;
 use crate::ctl::overview::Overview;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
+use crate::failure::{Failure, chain};
+use crate::logging;
 
 pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Report, Failure> {
     match command {
@@ -34,6 +36,7 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
         PeerCommand::Replace { old, new, force, lose_data } => {
             leave::replace(cluster, old, new, Force::of(*force, *lose_data)).await
         }
+        PeerCommand::LogLevel { peer, filter } => set_log_filter(cluster, peer, filter).await,
         PeerCommand::OkToStop { peers } => stop::run(cluster, peers).await,
         PeerCommand::Promote { peer, instead_of } => {
             let metadata = Metadata::read(cluster).await?;
@@ -44,6 +47,29 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
         }
         PeerCommand::Blocks { peer, with_places } => blocks::run(cluster, peer, *with_places).await,
     }
+}
+
+/// Works without a majority, which is when logs are needed most.
+async fn set_log_filter(
+    cluster: &Cluster,
+    peer: &PeerName,
+    filter: &str,
+) -> Result<Report, Failure> {
+    let sent = match filter {
+        "default" => String::new(),
+        _ => logging::parse(filter).map_err(Failure::usage)?.to_string(),
+    };
+    let cluster = cluster.stale();
+    cluster.check_monitoring().await?;
+    let daemon = Metadata::read(&cluster).await?.find(peer)?;
+    let set = AdminClient::new(daemon.address.clone()).set_log_filter(sent).await;
+    set.map_err(|error| {
+        Failure::failed(format!("peer {daemon} keeps its log filter: {}", chain(&error)))
+    })?;
+    Ok(Report::new(
+        format!("Peer {daemon} logs with the filter {filter}.\n"),
+        json!({ "id": daemon.id, "filter": filter }),
+    ))
 }
 
 /// The names of peers in a sentence.

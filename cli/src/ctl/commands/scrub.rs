@@ -1,5 +1,7 @@
 //! `torusctl scrub`: verifies the copies of blocks on peers now, and waits until damaged ones are repaired.
 
+mod rounds;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, Tc
 use torus_metadata::{Peer, Volume};
 use torus_volume::{PAGE, stored_pages};
 
+pub(super) use self::rounds::status;
 use crate::ctl::arguments::PeerName;
 use crate::ctl::cluster::{Cluster, wait_for};
 use crate::ctl::metadata::{Daemon, Metadata};
@@ -85,6 +88,9 @@ pub(super) async fn run(
         })?;
         verified += found.verified;
         damaged.insert(peer.id, found.damaged);
+        if volume.is_none() {
+            rounds::record_end(cluster, peer.id).await;
+        }
     }
     let total = total(&damaged);
     wait_for_repair(&path, &mut damaged, at_once).await?;

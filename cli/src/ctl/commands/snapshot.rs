@@ -2,11 +2,12 @@
 
 mod list;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
-use torus_metadata::{Command, Refusal, Task};
+use torus_metadata::{Command, Refusal, Snapshot, Task, Volume};
 use torus_volume::OpenError;
 
 use crate::clock::now_ms;
@@ -31,8 +32,8 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
         SnapshotCommand::Create { names, limit } => create(cluster, names, limit.timeout).await,
-        SnapshotCommand::List { pattern, sort } => {
-            list::run(cluster, pattern.as_ref(), *sort).await
+        SnapshotCommand::List { pattern, sort, labels } => {
+            list::run(cluster, pattern.as_ref(), *sort, labels).await
         }
         SnapshotCommand::Protect { names } => protect(cluster, names, true).await,
         SnapshotCommand::Unprotect { names } => protect(cluster, names, false).await,
@@ -56,26 +57,34 @@ async fn delete_all(
     names: &[SnapshotName],
     force: bool,
 ) -> Result<Report, Failure> {
-    let (chosen, trash) = (several::snapshots(cluster, names).await?, cluster.trash().await?);
-    let last: BTreeMap<_, _> = chosen.iter().map(|name| (&name.volume, name)).collect();
-    let job = async |name: &SnapshotName| {
-        let (volume, snapshot) = find_snapshot(cluster, name).await?;
-        check_unprotected(&volume, &snapshot)?;
-        delete(
-            cluster,
-            Command::DeleteSnapshot { volume: volume.id, snapshot: snapshot.id, force },
-        )
-        .await?;
+    let (all, trash) = (cluster.volumes().await?, cluster.trash().await?);
+    let chosen = several::snapshots(&all, names)?;
+    let last: BTreeMap<_, _> = chosen.iter().map(|(volume, it)| (volume.id, it.id)).collect();
+    let unreclaimed = Cell::new(None);
+    let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
+        check_unprotected(volume, snapshot)?;
+        let command = Command::DeleteSnapshot { volume: volume.id, snapshot: snapshot.id, force };
+        delete(cluster, command).await?;
+        let name = format!("{}@{}", volume.name, snapshot.name);
         let mut text = format!("Deleted snapshot {name}.");
-        for clone in clones_of(&volume, &snapshot, &trash) {
+        for clone in clones_of(volume, snapshot, &trash) {
             text += &format!(" Its deleted clone {clone} was purged.");
         }
-        if last[&name.volume] == name {
-            text += &format!(" {}", reclaim(cluster, &name.volume).await?);
+        let is_last = last[&volume.id] == snapshot.id;
+        unreclaimed.set((!is_last).then(|| volume.name.clone()));
+        if is_last {
+            text += &format!(" {}", reclaim(cluster, &volume.name).await?);
         }
-        Ok(Report::new(text + "\n", json!({ "deleted": name.to_string() })))
+        Ok(Report::new(text + "\n", json!({ "deleted": name })))
     };
-    each(names, &chosen, job).await
+    let mut report = each(names, &chosen, job).await?;
+    // The command stopped halfway through a volume. The report has the failure that matters.
+    if let Some(volume) = unreclaimed.take()
+        && let Ok(sentence) = reclaim(cluster, &volume).await
+    {
+        report.text = format!("{} {sentence}\n", report.text.trim_end());
+    }
+    Ok(report)
 }
 
 async fn protect(
@@ -83,8 +92,8 @@ async fn protect(
     names: &[SnapshotName],
     is_protected: bool,
 ) -> Result<Report, Failure> {
-    let job = async |name: &SnapshotName| {
-        let (volume, snapshot) = find_snapshot(cluster, name).await?;
+    let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
+        let name = format!("{}@{}", volume.name, snapshot.name);
         cluster
             .execute(Command::ProtectSnapshot {
                 volume: volume.id,
@@ -96,9 +105,9 @@ async fn protect(
             "Snapshot {name} {}.\n",
             if is_protected { "is protected" } else { "can be deleted" }
         );
-        Ok(Report::new(text, json!({ "name": name.to_string(), "protected": is_protected })))
+        Ok(Report::new(text, json!({ "name": name, "protected": is_protected })))
     };
-    each(names, &several::snapshots(cluster, names).await?, job).await
+    each(names, &several::snapshots(&cluster.volumes().await?, names)?, job).await
 }
 
 async fn create(

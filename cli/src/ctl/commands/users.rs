@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use torus_dial::{Access, Name, Role, User};
+use torus_dial::{Access, Name, Quota, Role, User};
 use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
 
@@ -22,12 +22,17 @@ use crate::ctl::report::{Report, table};
 use crate::ctl::startup::START_TIMEOUT;
 use crate::failure::Failure;
 use crate::name::shown;
+use crate::size::Bytes;
 
 async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Report, Failure> {
-    let NewCredentials { name, volumes, role, ttl, output } = command;
+    let NewCredentials { name, volumes, max_size, role, ttl, output } = command;
+    if max_size.is_some() && *role != RoleName::Client {
+        return Err(Failure::usage("only clients have a --max-size: leave out --role"));
+    }
+    let quota = max_size.map(|Bytes(max_size)| Quota { max_size, created: BTreeSet::new() });
     let mut backs_up = BTreeSet::new();
     let role = match role {
-        RoleName::Client | RoleName::Backup if volumes.is_empty() => {
+        RoleName::Client | RoleName::Backup if volumes.is_empty() && quota.is_none() => {
             return Err(Failure::usage("name the volumes that may be used: --volume VOLUME:rw"));
         }
         RoleName::Client => Role::Client(rights(&cluster.volumes().await?, volumes)?),
@@ -51,13 +56,13 @@ async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Report, F
     let (id, created_ms) = (Uuid::new_v4(), now_ms());
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let expires_ms = created_ms.saturating_add(ttl_ms);
-    let user = User { name: Name::from_text(name), role, backs_up };
+    let user = User { name: Name::from_text(name), role, backs_up, quota };
     let text = user.to_string();
     let (is_revoked, authority) = (false, None);
     let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
     let issued = async {
         add(cluster, new).await?;
-        issue(cluster, id).await
+        obtain(cluster, &Request::Issue { id }).await
     };
     match issued.await {
         Ok(pem) => {
@@ -136,11 +141,20 @@ fn rights(all: &[Volume], granted: &[Grant]) -> Result<BTreeMap<u64, Access>, Fa
     Ok(rights)
 }
 
-/// Has a daemon sign the credentials with this ID.
-async fn issue(cluster: &Cluster, id: Uuid) -> Result<String, Failure> {
+pub(super) async fn login(cluster: &Cluster) -> Result<Report, Failure> {
+    cluster.stale().check_monitoring().await?;
+    let password = obtain(cluster, &Request::Login).await?;
+    let text = format!(
+        "{password}\nNext: paste it into the page of any daemon. It is valid for 12 hours.\n"
+    );
+    Ok(Report::new(text, json!({ "password": password })))
+}
+
+/// Has a daemon sign credentials.
+async fn obtain(cluster: &Cluster, request: &Request) -> Result<String, Failure> {
     let mut last = String::new();
     for address in &cluster.addresses {
-        match request::ask_as_user(address.as_str(), &Request::Issue { id }).await {
+        match request::ask_as_user(address.as_str(), request).await {
             Ok(Granted::Granted(pem)) => return Ok(pem),
             Ok(Granted::Refused(why)) => return Err(Failure::failed(why)),
             Ok(Granted::Later(why)) => last = why,
@@ -204,7 +218,8 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
                 Access::Read => format!("{}:ro", name(id)),
                 Access::Write => format!("{}:rw", name(id)),
             });
-            rights.collect::<Vec<_>>().join(", ")
+            let own = user.quota.iter().map(|it| format!("its own, up to {}", Bytes(it.max_size)));
+            rights.chain(own).collect::<Vec<_>>().join(", ")
         }
         Role::Admin | Role::Operator => "all".to_owned(),
     };

@@ -158,7 +158,7 @@ pub(super) fn is_full(row: &Row) -> bool {
 }
 
 /// A store that is full or nearly full.
-fn of_fill(row: &Row, name: &str) -> Option<Problem> {
+pub(crate) fn of_fill(row: &Row, name: &str) -> Option<Problem> {
     let (used, size, reserve) = (row.used?, row.size?, row.reserve?);
     let (free, share) = (size.saturating_sub(used), percent(used, size));
     let more = "add peers, start it with a larger --size, or delete volumes and snapshots";

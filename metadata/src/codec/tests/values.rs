@@ -147,7 +147,9 @@ prop_compose! {
         });
         let (inode_index, epoch) = (INodeIndex(inode_index), Epoch(epoch));
         Volume {
-trashed: None,
+            trashed: None,
+            limits: crate::Limits { iops: size, bytes_per_second: epoch.0, burst_ms: inode_index.0 },
+            labels: [("team".to_owned(), name.clone())].into(),
             id,
             name,
             size,

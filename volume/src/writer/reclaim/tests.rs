@@ -43,6 +43,8 @@ fn metadata(is_clean: bool, last_snapshot_id: u64) -> Metadata {
         writer: None,
         key: None,
         trashed: None,
+        limits: Default::default(),
+        labels: Default::default(),
     }
 }
 

@@ -9,7 +9,7 @@ use torus_metadata::{Snapshot, Volume};
 use torus_volume::snapshot_usage;
 
 use crate::clock::utc;
-use crate::ctl::arguments::SnapshotOrder;
+use crate::ctl::arguments::{LabelFilter, SnapshotOrder};
 use crate::ctl::cluster::Cluster;
 use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
@@ -34,6 +34,7 @@ pub(super) async fn run(
     cluster: &Cluster,
     pattern: Option<&Source>,
     order: SnapshotOrder,
+    labels: &LabelFilter,
 ) -> Result<Report, Failure> {
     let name = match pattern {
         Some(Source::Snapshot(name)) => name.clone(),
@@ -46,7 +47,7 @@ pub(super) async fn run(
         cluster.volume(&name.volume).await?;
     }
     let volumes = cluster.volumes().await?;
-    let found = matching(&volumes, &name).into_iter();
+    let found = matching(&volumes, &name).into_iter().filter(|(volume, _)| labels.matches(volume));
     let mut rows: Vec<_> =
         found.map(|(volume, snapshot)| Row { volume, snapshot, frees: None }).collect();
     // The list of one volume needs only the metadata. Scripts rely on that.

@@ -24,21 +24,9 @@ fn replication(volume: &Volume, metadata: &Metadata) -> u32 {
     volume.copies(&metadata.ring)
 }
 
-/// Bytes of data that the volume stores: as of the last checkpoint, plus the log since then. The metadata
-/// knows the log by windows, so up to one window is missing.
-fn used(volume: &Volume, metadata: &Metadata) -> u64 {
-    let head = volume.head.as_ref();
-    let data = head.filter(|head| head.volume == volume.id).map_or(0, |head| head.used_bytes);
-    let log = volume.windows.last().map_or(0, |last| {
-        let position = head.map(|head| head.position).filter(|at| at.inode == last.inode);
-        last.first.0.saturating_sub(position.map_or(0, |at| at.block.0))
-    });
-    (data + log * u64::from(metadata.global.block_size)).min(volume.size)
-}
-
 fn record(volume: &Volume, metadata: &Metadata) -> Value {
     let mut json = records::volume(volume, &metadata.volumes);
-    json["used"] = used(volume, metadata).into();
+    json["used"] = metadata.used(volume).into();
     json["replication"] = replication(volume, metadata).into();
     if let Some(trashed) = volume.trashed {
         json["deleted_ms"] = trashed.at_ms.into();
@@ -52,11 +40,12 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
     let mut volumes =
         if filter.deleted { cluster.trash().await? } else { metadata.volumes.clone() };
     let pattern = filter.pattern.as_deref().unwrap_or("*");
+    volumes.retain(|it| filter.labels.matches(it));
     volumes.retain(|it| matches(pattern, &it.name) && (!filter.in_use || it.lock.is_some()));
     let sort = |volumes: &mut [Volume], order| match order {
         VolumeOrder::Name => volumes.sort_by(|a, b| a.name.cmp(&b.name)),
         VolumeOrder::Size => volumes.sort_by_key(|volume| Reverse(volume.size)),
-        VolumeOrder::Used => volumes.sort_by_key(|volume| Reverse(used(volume, &metadata))),
+        VolumeOrder::Used => volumes.sort_by_key(|volume| Reverse(metadata.used(volume))),
     };
     // Without --sort, programs get the order of the IDs.
     if let Some(order) = filter.sort {
@@ -75,7 +64,7 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
 fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
     let row = |volume: &Volume| {
         let trashed = volume.trashed?;
-        let [size, used] = [volume.size, used(volume, metadata)].map(|it| Bytes(it).to_string());
+        let [size, used] = [volume.size, metadata.used(volume)].map(|it| Bytes(it).to_string());
         Some(vec![
             volume.name.clone(),
             volume.id.to_string(),
@@ -107,7 +96,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
         let mut cells = vec![
             volume.name.clone(),
             Bytes(volume.size).to_string(),
-            Bytes(used(volume, metadata)).to_string(),
+            Bytes(metadata.used(volume)).to_string(),
             replication(volume, metadata).to_string(),
             volume.snapshots.len().to_string(),
         ];
@@ -134,10 +123,12 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
     let mut lines = vec![
         ("Name", volume.name.clone()),
         ("Size", Bytes(volume.size).to_string()),
-        ("Used", Bytes(used(volume, metadata)).to_string()),
+        ("Used", Bytes(metadata.used(volume)).to_string()),
         ("Replication", replication(volume, metadata).to_string()),
         ("In use by", cell(volume.lock.as_ref().map(|lock| &lock.owner), "nobody")),
     ];
+    lines.extend(volume.limits.are_set().then(|| ("Limits", volume.limits.to_string())));
+    lines.extend((!volume.labels.is_empty()).then(|| ("Labels", records::labels(volume))));
     lines.extend(volume.key.is_some().then(|| ("Encrypted", "yes".to_owned())));
     lines.extend(parent(volume, &metadata.volumes).map(|parent| ("Clone of", parent)));
     let clones = clones(volume, &metadata.volumes);
@@ -223,15 +214,15 @@ mod tests {
             count: 128,
             after: None,
         };
-        assert_eq!(used(&disk, &metadata), 1 << 30);
+        assert_eq!(metadata.used(&disk), 1 << 30);
         disk.windows = vec![window(0)];
-        assert_eq!(used(&disk, &metadata), 1 << 30, "the newest window may be empty");
+        assert_eq!(metadata.used(&disk), 1 << 30, "the newest window may be empty");
         disk.windows.push(window(128));
-        assert_eq!(used(&disk, &metadata), (1 << 30) + 118 * (512 << 10));
+        assert_eq!(metadata.used(&disk), (1 << 30) + 118 * (512 << 10));
         disk.size = 1 << 30;
-        assert_eq!(used(&disk, &metadata), 1 << 30, "overwritten data counts once");
+        assert_eq!(metadata.used(&disk), 1 << 30, "overwritten data counts once");
         let clone = Volume { head: disk.head.clone(), ..clone_of(&disk, 2, "copy") };
-        assert_eq!(used(&clone, &metadata), 0, "its data is in the blocks of the parent");
+        assert_eq!(metadata.used(&clone), 0, "its data is in the blocks of the parent");
     }
 
     #[test]

@@ -192,7 +192,10 @@ fn listed(answer: Answer) -> Vec<Event> {
         }
         Answer::Group { group, .. } => vec![Event::GroupChanged(group)],
         // They cannot be watched.
-        Answer::Tokens { .. } | Answer::Credentials { .. } | Answer::Audit { .. } => Vec::new(),
+        Answer::Tokens { .. }
+        | Answer::Credentials { .. }
+        | Answer::Audit { .. }
+        | Answer::Incidents { .. } => Vec::new(),
     }
 }
 

@@ -1,0 +1,108 @@
+//! The arguments of the commands that show and limit what volumes do.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use torus_metadata::{Volume, VolumeSetting};
+
+use crate::clock::duration;
+use crate::size::Bytes;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
+pub(crate) struct VolumeSettings {
+    /// Names, or patterns like 'test-*'.
+    #[arg(value_name = "VOLUME", required = true)]
+    pub(crate) names: Vec<String>,
+    /// The most reads, writes and trims a second, or 'off'.
+    #[arg(long, group = "setting", value_name = "NUMBER", value_parser = iops)]
+    iops: Option<VolumeSetting>,
+    /// The most bytes a second, like 100MiB, or 'off'.
+    #[arg(long, group = "setting", value_name = "SIZE", value_parser = bandwidth)]
+    bandwidth: Option<VolumeSetting>,
+    /// A quiet volume saves up what its limits allow in this time, like 10s, or 'off'.
+    #[arg(long, group = "setting", value_name = "TIME", value_parser = burst)]
+    burst: Option<VolumeSetting>,
+    /// Add or change a label; KEY= removes it.
+    #[arg(long, group = "setting", value_name = "KEY=VALUE", value_parser = label)]
+    label: Vec<VolumeSetting>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LabelFilter {
+    /// Only volumes with this label. With several, a volume needs all.
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    label: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IostatArguments {
+    /// A name, or a pattern like 'db-*' [default: those in use]
+    pub(crate) volume: Option<String>,
+    /// Print again after each such time [default: print once]
+    pub(crate) seconds: Option<String>,
+    /// Stop after this many times
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) count: Option<u64>,
+    /// The sums of the last hour; the volume that wrote most comes first
+    #[arg(long)]
+    pub(crate) last_hour: bool,
+    #[command(flatten)]
+    pub(crate) labels: LabelFilter,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EventsArguments {
+    /// Only those of this last time, like 2h
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) since: Option<Duration>,
+    /// Print one line for each event, and wait for more
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+}
+
+impl VolumeSettings {
+    pub(crate) fn all(&self) -> Vec<VolumeSetting> {
+        [&self.iops, &self.bandwidth, &self.burst]
+            .into_iter()
+            .flatten()
+            .chain(&self.label)
+            .cloned()
+            .collect()
+    }
+}
+
+impl LabelFilter {
+    pub(crate) fn matches(&self, volume: &Volume) -> bool {
+        self.label.iter().all(|label| match label.split_once('=') {
+            Some((key, value)) => volume.labels.get(key.trim()).map_or("", |it| it) == value.trim(),
+            None => volume.labels.contains_key(label.trim()),
+        })
+    }
+}
+
+fn or_off(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<u64, String> {
+    if matches!(text.trim(), "off" | "0") { Ok(0) } else { parse(text.trim()) }
+}
+
+fn iops(text: &str) -> Result<VolumeSetting, String> {
+    or_off(text, |text| text.parse().map_err(|_| "write a number like 2000, or 'off'".into()))
+        .map(VolumeSetting::Iops)
+}
+
+fn bandwidth(text: &str) -> Result<VolumeSetting, String> {
+    or_off(text, |text| {
+        Ok(text.trim_end_matches("/s").parse::<Bytes>().map_err(|it| it.to_string())?.0)
+    })
+    .map(VolumeSetting::BytesPerSecond)
+}
+
+fn burst(text: &str) -> Result<VolumeSetting, String> {
+    or_off(text, |text| Ok(u64::try_from(duration(text)?.as_millis()).unwrap_or(u64::MAX)))
+        .map(VolumeSetting::BurstMs)
+}
+
+fn label(text: &str) -> Result<VolumeSetting, &'static str> {
+    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, like team=web")?;
+    Ok(VolumeSetting::Label(key.trim().to_owned(), value.trim().to_owned()))
+}

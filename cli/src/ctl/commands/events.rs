@@ -1,0 +1,40 @@
+//! `torusctl events`: what has happened.
+
+use serde_json::json;
+use torus_metadata::Error;
+
+use crate::clock::{now_ms, utc};
+use crate::ctl::advice::failed;
+use crate::ctl::arguments::EventsArguments;
+use crate::ctl::cluster::Cluster;
+use crate::ctl::events::{Event, Events};
+use crate::ctl::polling;
+use crate::ctl::report::{Report, table};
+use crate::failure::Failure;
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    options: &EventsArguments,
+    json: bool,
+) -> Result<Option<Report>, Failure> {
+    cluster.check_monitoring().await?;
+    let since_ms =
+        options.since.map_or(0, |it| u128::from(now_ms()).saturating_sub(it.as_millis()));
+    let (mut events, meta) = (Events::default(), cluster.meta());
+    let mut next = async || {
+        let mut found = events.next(&*meta).await?;
+        found.retain(|event| u128::from(event.at_ms) >= since_ms);
+        Ok::<_, Error>(found)
+    };
+    let cells = |it: &Event| vec![utc(it.at_ms), it.kind.clone(), it.message.clone()];
+    if options.follow {
+        let line = |it: &Event| {
+            if json { format!("{}\n", json!(it)) } else { cells(it).join("  ") + "\n" }
+        };
+        let lines = async || Ok(next().await?.iter().map(line).reduce(|all, line| all + &line));
+        return polling::print(lines).await.map(|()| None);
+    }
+    let events = next().await.map_err(|error| failed(&error))?;
+    let text = table(&["TIME", "KIND", "WHAT"], events.iter().map(cells));
+    Ok(Some(Report::new(text, json!({ "events": events }))))
+}

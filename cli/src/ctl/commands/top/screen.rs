@@ -1,0 +1,153 @@
+//! What `torusctl top` draws.
+
+use std::cmp::Reverse;
+
+use ratatui::Frame;
+use ratatui::crossterm::event::KeyCode;
+use ratatui::layout::Constraint::{Fill, Length};
+use ratatui::layout::Layout;
+use ratatui::style::Stylize;
+use ratatui::text::Line;
+use ratatui::widgets::{Paragraph, Row, Table, Wrap};
+use torus_metadata::{Activity, Volume};
+
+use crate::ctl::load::{Load, milliseconds};
+use crate::ctl::overview::Overview;
+use crate::ctl::peers::Row as Peer;
+use crate::ctl::problems::{Severity, problems};
+use crate::ctl::report::{cell, percent};
+use crate::failure::Failure;
+use crate::size::Bytes;
+
+const KEYS: &str = "Sort: i IOPS  t throughput  l latency  n name  f fill  s sync   Arrows  q quit";
+
+pub(super) struct Content {
+    pub(super) overview: Overview,
+    pub(super) volumes: Vec<Volume>,
+    pub(super) activity: Activity,
+}
+
+/// What the user has chosen.
+#[derive(Default)]
+pub(super) struct Screen {
+    order: Order,
+    is_by_sync: bool,
+    skipped: usize,
+}
+
+/// The numbers are those of the columns.
+#[derive(Clone, Copy, Default)]
+enum Order {
+    Name = 0,
+    #[default]
+    Iops = 1,
+    Throughput = 2,
+    Latency = 3,
+}
+
+impl Screen {
+    pub(super) fn press(&mut self, key: KeyCode) {
+        match key {
+            KeyCode::Char('n') => self.order = Order::Name,
+            KeyCode::Char('i') => self.order = Order::Iops,
+            KeyCode::Char('t') => self.order = Order::Throughput,
+            KeyCode::Char('l') => self.order = Order::Latency,
+            KeyCode::Char(key @ ('f' | 's')) => self.is_by_sync = key == 's',
+            KeyCode::Down => self.skipped += 1,
+            KeyCode::Up => self.skipped = self.skipped.saturating_sub(1),
+            _ => {}
+        }
+    }
+
+    pub(super) fn draw(&mut self, frame: &mut Frame<'_>, content: &Result<Content, Failure>) {
+        let wrapped = |text: String| Paragraph::new(text).wrap(Wrap { trim: true });
+        let content = match content {
+            Ok(content) => content,
+            Err(failure) => return frame.render_widget(wrapped(failure.line()), frame.area()),
+        };
+        let problems = problems(&content.overview);
+        let worst = problems.iter().find(|it| it.severity > Severity::Notice);
+        let health = format!(
+            "The cluster is {}{}",
+            Severity::of(&problems).health(),
+            cell(worst.map(|it| format!(": {}", it.message)), ".")
+        );
+        let peers: Vec<_> = content.overview.store.iter().flat_map(|it| &it.peers.peers).collect();
+        let height =
+            u16::try_from(peers.len() + 2).unwrap_or(u16::MAX).min(frame.area().height / 3);
+        let areas =
+            Layout::vertical([Length(2), Length(height), Fill(1), Length(1)]).split(frame.area());
+        frame.render_widget(wrapped(health).bold(), areas[0]);
+        frame.render_widget(self.peers(peers), areas[1]);
+        frame.render_widget(self.volumes(content), areas[2]);
+        frame.render_widget(KEYS, areas[3]);
+    }
+
+    fn peers(&self, mut peers: Vec<&Peer>) -> Table<'static> {
+        let fill = |it: &Peer| it.used.zip(it.size).map(|(used, size)| percent(used, size));
+        let sync = |it: &Peer| it.work.as_ref().map(|work| work.sync_micros).filter(|it| *it > 0);
+        match self.is_by_sync {
+            true => peers.sort_by_key(|it| Reverse(sync(it))),
+            false => {
+                peers.sort_by(|a, b| fill(b).unwrap_or(0.0).total_cmp(&fill(a).unwrap_or(0.0)))
+            }
+        }
+        let row = |it: &Peer| {
+            vec![
+                it.daemon.to_string(),
+                it.state.clone(),
+                cell(it.size.map(Bytes), "?"),
+                cell(fill(it).map(|it| format!("{it:.0}%")), "-"),
+                milliseconds(sync(it)),
+            ]
+        };
+        table(
+            &["PEER", "STATE", "SIZE", "FILL", "SYNC MS"],
+            3 + usize::from(self.is_by_sync),
+            peers.into_iter().map(row),
+        )
+    }
+
+    fn volumes(&mut self, content: &Content) -> Table<'static> {
+        let mut loads: Vec<_> =
+            content.volumes.iter().map(|it| Load::of(it, &content.activity, None)).collect();
+        loads.sort_by_key(|it| (!it.is_in_use(), it.name));
+        match self.order {
+            Order::Name => loads.sort_by_key(|it| it.name),
+            Order::Iops => loads.sort_by(|a, b| b.iops.total_cmp(&a.iops)),
+            Order::Throughput => loads.sort_by_key(|it| Reverse(it.bytes_per_second)),
+            Order::Latency => loads.sort_by_key(|it| Reverse(it.latency_micros)),
+        }
+        self.skipped = self.skipped.min(loads.len().saturating_sub(1));
+        let row = |it: &Load<'_>| {
+            it.row([
+                format!("{:.0}", it.iops),
+                format!("{}/s", Bytes(it.bytes_per_second)),
+                milliseconds(it.latency_micros),
+                it.queue.to_string(),
+                format!("{}%", it.throttled_percent),
+            ])
+        };
+        table(
+            &["VOLUME", "IOPS", "THROUGHPUT", "LATENCY MS", "QUEUE", "HELD"],
+            self.order as usize,
+            loads[self.skipped..].iter().map(row),
+        )
+    }
+}
+
+/// The first column has names, the others have figures. The heading of column `sorted` gets a star.
+fn table(
+    heading: &[&str],
+    sorted: usize,
+    rows: impl Iterator<Item = Vec<String>>,
+) -> Table<'static> {
+    let align = |(at, text): (usize, String)| {
+        if at == 0 { Line::from(text) } else { Line::from(text).right_aligned() }
+    };
+    let row = |cells: Vec<String>| Row::new(cells.into_iter().enumerate().map(align));
+    let mut names: Vec<_> = heading.iter().map(ToString::to_string).collect();
+    names[sorted].push('*');
+    let widths = (0..names.len()).map(|at| if at == 0 { Fill(1) } else { Length(11) });
+    Table::new(rows.map(row), widths).header(row(names).reversed())
+}

@@ -1,0 +1,71 @@
+//! The cluster at one moment.
+
+use std::slice;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use torus_metadata::{Activity, IssuedCredentials, Queries};
+
+use crate::address::Address;
+use crate::clock::now_ms;
+use crate::ctl::cluster::{Cluster, STATUS_TIMEOUT};
+use crate::ctl::events::{Event, Events};
+use crate::ctl::overview::{Overview, Store};
+use crate::ctl::problems::{Code, Problem, problems};
+
+/// Events on the page.
+const EVENTS: usize = 12;
+
+/// A part is missing if the cluster cannot say it. The problems say why.
+pub(super) struct Look {
+    pub(super) ended: Instant,
+    pub(super) at_ms: u64,
+    pub(super) problems: Vec<Problem>,
+    pub(super) overview: Option<Overview>,
+    pub(super) activity: Option<Arc<Activity>>,
+    /// Without revoked ones.
+    pub(super) credentials: Vec<IssuedCredentials>,
+    /// The newest first.
+    pub(super) events: Vec<Event>,
+    pub(super) page: OnceLock<Bytes>,
+}
+
+impl Look {
+    /// Asks the daemon at `address` first. No counter is lower than in `shown`.
+    pub(super) async fn take(address: &Address, shown: Option<&Activity>) -> Self {
+        let cluster = Cluster::new(slice::from_ref(address));
+        // The next call reports a failure.
+        drop(cluster.reach().await);
+        let (own, hasty) = (cluster.stale(), cluster.with_deadline(STATUS_TIMEOUT));
+        let events = async {
+            own.check_monitoring().await.ok()?;
+            Events::default().next(&*own.meta()).await.ok()
+        };
+        let (overview, mut activity, credentials, events) = tokio::join!(
+            Overview::read(&cluster),
+            hasty.activity(),
+            own.query(Queries::credentials),
+            events
+        );
+        if let (Ok(activity), Some(shown)) = (&mut activity, shown) {
+            activity.keep_up_with(shown);
+        }
+        Self {
+            ended: Instant::now(),
+            at_ms: now_ms(),
+            problems: overview
+                .as_ref()
+                .map_or_else(|it| vec![Code::Unreachable.problem(it.line())], problems),
+            overview: overview.ok(),
+            activity: activity.ok().map(Arc::new),
+            credentials: credentials.into_iter().flatten().filter(|it| !it.is_revoked).collect(),
+            events: events.into_iter().flatten().rev().take(EVENTS).collect(),
+            page: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn store(&self) -> Option<&Store> {
+        self.overview.as_ref()?.store.as_ref()
+    }
+}

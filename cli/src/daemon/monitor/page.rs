@@ -1,0 +1,55 @@
+//! The figures that `page.js` draws. They are no interface for other programs, which use `torusctl --json`.
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use torus_metadata::{Activity, Volume};
+
+use super::look::Look;
+use crate::ctl::load::Load;
+use crate::ctl::overview::Store;
+use crate::ctl::problems::Severity;
+
+pub(super) fn json(look: &Look) -> Bytes {
+    let activity = look.activity.clone().unwrap_or_default();
+    let mut json = json!({
+        "at_ms": look.at_ms,
+        "health": Severity::of(&look.problems).health(),
+        "problems": look.problems,
+        "group": look.overview.as_ref().map(|it| &it.group),
+        "quorum": look.overview.as_ref().map(|it| it.group.quorum()),
+        "events": look.events,
+    });
+    if let Some(store) = look.store() {
+        json["peers"] = json!(store.peers.peers);
+        json["space"] = store.peers.summary().into();
+        json["copies"] = store.peers.safety.line().into();
+        let scrubs = activity.scrubs.iter();
+        json["scrubs"] = scrubs
+            .map(|(peer, it)| (peer.0.to_string(), json!([it.ended_ms, it.left_ms])))
+            .collect();
+        json["volumes"] =
+            store.metadata.volumes.iter().map(|it| volume(it, store, &activity)).collect();
+    }
+    json.to_string().into()
+}
+
+fn volume(volume: &Volume, store: &Store, activity: &Activity) -> Value {
+    let load = Load::of(volume, activity, None);
+    let minutes =
+        activity.last_hour(volume.id).map(|it| it.read_bytes.saturating_add(it.written_bytes));
+    json!({
+        "name": volume.name,
+        "labels": volume.labels,
+        "size": volume.size,
+        "used": store.metadata.used(volume),
+        "client": load.in_use_by,
+        "connections": load.connections,
+        "iops": load.is_reported.then_some(load.iops),
+        "throughput": load.is_reported.then_some(load.bytes_per_second),
+        "latency": load.latency_micros,
+        "limits": volume.limits.are_set().then(|| volume.limits.to_string()),
+        "held": load.throttled_percent,
+        "written": load.last_hour.written_bytes,
+        "minutes": minutes.skip_while(|bytes| *bytes == 0).collect::<Value>(),
+    })
+}

@@ -1,0 +1,46 @@
+//! TLS for browsers. The operator supplies a certificate that they trust.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use crate::Socket;
+
+/// The server's side.
+#[derive(Clone)]
+pub struct WebTls(TlsAcceptor);
+
+impl WebTls {
+    /// Reads `server-cert.pem` and `server-key.pem`.
+    ///
+    /// # Errors
+    /// If a file is missing or damaged, or the key belongs to another certificate.
+    pub fn from_directory(directory: &Path) -> io::Result<Self> {
+        let read = |name: &str| match std::fs::read_to_string(directory.join(name)) {
+            Ok(text) => Ok(text.trim_start_matches('\u{feff}').as_bytes().to_vec()),
+            Err(error) => Err(io::Error::other(format!("{name}: {error}"))),
+        };
+        let chain = CertificateDer::pem_slice_iter(&read("server-cert.pem")?).flatten().collect();
+        let key =
+            PrivateKeyDer::from_pem_slice(&read("server-key.pem")?).map_err(io::Error::other)?;
+        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
+        Ok(Self(Arc::new(config.map_err(io::Error::other)?).into()))
+    }
+
+    /// Performs the handshake.
+    ///
+    /// # Errors
+    /// If the client refuses the certificate, or the connection breaks.
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<Box<dyn Socket>> {
+        Ok(Box::new(self.0.accept(stream).await?))
+    }
+}

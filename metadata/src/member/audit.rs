@@ -1,0 +1,39 @@
+//! Adds changes of the Raft group to the audit trail. They are no commands, so their entries follow them.
+
+use std::sync::Arc;
+
+use torus_dial::Caller;
+
+use super::core::Core;
+use crate::admin::rpc::Change;
+use crate::{AuditEntry, Command, FeatureLevel, MetadataService, NodeId, now_ms};
+
+/// `node` is the member that the answer names. `caller`: `None` for a daemon.
+pub(super) fn record(core: &Arc<Core>, caller: Option<Caller>, change: &Change, node: NodeId) {
+    let mut change = match change {
+        Change::Join(_) => format!("add member {node} to the Raft group"),
+        Change::Invite(address) => format!("invite {address} to the Raft group"),
+        Change::Move(node, address) => format!("move member {node} to {address}"),
+        Change::Remove(node) => format!("remove member {node} from the Raft group"),
+        Change::Transfer(_) => format!("make member {node} the leader"),
+        Change::Promote(node, _) => format!("give member {node} a vote"),
+        Change::JoinCluster(_) | Change::Log(_) => return,
+    };
+    let (user, host) = match (caller, core.node()) {
+        (Some(caller), Some(node)) => {
+            // The trail drops an entry that equals an earlier one, and a user may do the same twice.
+            change += &format!(" (log entry {})", node.status().last_log.unwrap_or(0));
+            (caller.to_string(), caller.address.to_string())
+        }
+        _ => ("peer".to_owned(), core.options.address.clone()),
+    };
+    if core.replica.read().state.level < FeatureLevel(5) {
+        return;
+    }
+    let (client, entry) = (core.client(), AuditEntry { at_ms: now_ms(), user, host, change });
+    core.spawn(async move {
+        if let Err(error) = client.execute(Command::RecordChange(entry.clone())).await {
+            tracing::warn!(%error, user = entry.user, change = entry.change, "cannot add to the audit trail");
+        }
+    });
+}

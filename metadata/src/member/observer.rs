@@ -1,0 +1,49 @@
+//! What the monitoring of a daemon needs from its member.
+
+use std::sync::{Arc, PoisonError};
+
+use tokio::sync::watch;
+
+use super::core::Core;
+use crate::{Activity, FeatureLevel, Latency};
+
+/// Reads the memory of one member. Nothing here waits.
+#[derive(Clone)]
+pub struct Observer(pub(super) Arc<Core>);
+
+impl Observer {
+    pub fn is_leader(&self) -> bool {
+        self.0.node().is_some_and(|node| node.leadership().borrow().is_self)
+    }
+
+    /// Whether a majority of the voters has answered in the last seconds. `None` without a cluster.
+    pub fn has_majority(&self) -> Option<bool> {
+        self.0.node().map(|_| *self.0.is_connected.borrow())
+    }
+
+    /// Whether the cluster has removed this daemon.
+    pub fn is_removed(&self) -> bool {
+        *self.0.is_removed.borrow()
+    }
+
+    pub fn level(&self) -> FeatureLevel {
+        self.0.replica.read().state.level
+    }
+
+    /// How long commits took while this member was the leader.
+    pub fn commits(&self) -> Latency {
+        *self.0.commits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a copy of what the leader knows, in case this member follows it.
+    pub fn remember(&self, activity: Activity) {
+        if !self.is_leader() {
+            self.0.board.replace(activity);
+        }
+    }
+
+    /// The log filters that operators send. An empty one stands for that of the start.
+    pub fn log_filters(&self) -> watch::Receiver<String> {
+        self.0.log_filter.subscribe()
+    }
+}

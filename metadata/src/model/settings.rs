@@ -1,0 +1,63 @@
+//! What an operator can set for a volume.
+
+use std::fmt;
+use std::time::Duration;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::Size;
+
+/// How fast NBD clients may use a volume. 0 is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Limits {
+    #[n(0)]
+    pub iops: u64,
+    #[n(1)]
+    pub bytes_per_second: u64,
+    /// A quiet volume saves up what the limits allow in this time.
+    #[n(2)]
+    pub burst_ms: u64,
+}
+
+/// One change of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum VolumeSetting {
+    #[n(0)]
+    Iops(#[n(0)] u64),
+    #[n(1)]
+    BytesPerSecond(#[n(0)] u64),
+    #[n(2)]
+    BurstMs(#[n(0)] u64),
+    /// A key and its value. An empty value removes the label.
+    #[n(3)]
+    Label(#[n(0)] String, #[n(1)] String),
+}
+
+impl Limits {
+    pub fn are_set(&self) -> bool {
+        self.iops > 0 || self.bytes_per_second > 0
+    }
+}
+
+impl fmt::Display for Limits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kinds = [VolumeSetting::Iops, VolumeSetting::BytesPerSecond, VolumeSetting::BurstMs];
+        let all = kinds.into_iter().zip([self.iops, self.bytes_per_second, self.burst_ms]);
+        let set: Vec<_> =
+            all.filter(|it| it.1 > 0).map(|(kind, value)| kind(value).to_string()).collect();
+        if self.are_set() { f.write_str(&set.join(", ")) } else { f.write_str("none") }
+    }
+}
+
+impl fmt::Display for VolumeSetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Iops(0) => write!(f, "any IOPS"),
+            Self::Iops(iops) => write!(f, "{iops} IOPS"),
+            Self::BytesPerSecond(0) => write!(f, "any bandwidth"),
+            Self::BytesPerSecond(bytes) => write!(f, "{}/s", Size(*bytes)),
+            Self::BurstMs(0) => write!(f, "no burst"),
+            Self::BurstMs(ms) => write!(f, "burst {:?}", Duration::from_millis(*ms)),
+            Self::Label(key, value) => write!(f, "label {key}={value}"),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The newest incidents. They are numbered from 1.
+
+use super::{Change, State};
+use crate::{Answer, Incident, Refusal};
+
+const KEPT: usize = 2000;
+
+impl State {
+    /// Not a change for watches, so there is no new revision.
+    pub(super) fn record_incident(&mut self, incident: Incident) -> Result<Change, Refusal> {
+        let last = self.incidents.back().map_or(0, |(number, _)| *number);
+        self.incidents.push_back((last + 1, incident));
+        if self.incidents.len() > KEPT {
+            self.incidents.pop_front();
+        }
+        Change::nothing()
+    }
+
+    pub(super) fn incidents_after(&self, after: u64) -> Answer {
+        let start = self.incidents.partition_point(|(number, _)| *number <= after);
+        let incidents = self.incidents.range(start..).cloned().collect();
+        Answer::Incidents { incidents, revision: self.revision }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_go_and_the_others_keep_their_numbers() {
+        let mut state = State::default();
+        for at_ms in 1..=2005 {
+            let [kind, subject, message] = Default::default();
+            state.record_incident(Incident { at_ms, kind, subject, message }).unwrap();
+        }
+        let first = |after| match state.incidents_after(after) {
+            Answer::Incidents { incidents, .. } => incidents.first().map(|it| (it.0, it.1.at_ms)),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!([first(0), first(99), first(2005)], [Some((6, 6)), Some((100, 100)), None]);
+    }
+}

@@ -1,0 +1,35 @@
+//! Counts what only the writer knows.
+
+use std::sync::Arc;
+
+use torus_metadata::Meter;
+
+use crate::map::Map;
+use crate::record::PAGE;
+
+pub(super) struct Metering {
+    meter: Arc<Meter>,
+    /// Stored bytes of the map that are counted, or are older than the meter.
+    counted: u64,
+}
+
+impl Metering {
+    pub(super) fn new(meter: Arc<Meter>, map: &Map) -> Self {
+        Self { meter, counted: stored(map) }
+    }
+
+    pub(super) fn count_cache_hit(&self) {
+        self.meter.lock().counters.cache_hits += 1;
+    }
+
+    pub(super) fn count_space(&mut self, map: &Map) {
+        let (mut reading, totals) = (self.meter.lock(), map.table.totals());
+        reading.counters.stored_bytes += stored(map).saturating_sub(self.counted);
+        reading.garbage = totals.own_bytes.saturating_sub(totals.own_pages * u64::from(PAGE));
+        self.counted = stored(map);
+    }
+}
+
+fn stored(map: &Map) -> u64 {
+    map.written.log + map.written.inodes
+}
