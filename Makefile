@@ -5,8 +5,12 @@
 #   make test         all tests of all crates, the system tests among them
 #   make test-fresh   `make demo` in a bare Debian root, for two releases: SUITES=trixie for one
 #   make test-kernel  the kernel's own NBD driver and a file system, under User-Mode Linux
+#   make test-monitoring  the alerts in a real Prometheus, and the web page in Chromium
 #   make bench        three daemons beside qemu-nbd on a file; CEPH=1: and beside Ceph, whose packages it installs;
 #                     DOCS=1: the results become those in docs/
+#   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
+#   make bench-counters  the same with counters on and off
+#   make bench-limits  what fio gets from a volume with limits
 #   make bench-sustained  random writes on a volume that fills much of its cluster
 #   make bench-rebuild  the latency of a client while the copies of a dead peer are made again
 #   make bench-blocks  the memory and CPU time that many blocks cost a daemon
@@ -30,7 +34,8 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-clients bench-metadata soak-metadata \
-	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint
+	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint \
+	test-monitoring bench-threads bench-counters bench-limits
 
 build:
 	@tests/setup build
@@ -66,9 +71,26 @@ test-kernel: build
 	@tests/kernel/run -- tests/kernel/scratch
 	@tests/kernel/run --timeout 600 -- tests/kernel/continuing
 
+test-monitoring: build
+	@tests/setup test-monitoring
+	@tests/alerts
+	@tests/page
+
 bench: build
 	@tests/setup bench $(if $(filter 1,$(CEPH)),bench-ceph)
 	@$(if $(filter 1,$(CEPH)),BENCH_CEPH=1) $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv) tests/bench
+
+bench-threads: build
+	@tests/setup bench
+	@$(if $(filter command,$(origin FROM)),other=$$(tests/binaries-of $(FROM)) && BENCH_OTHER=$$other) tests/bench-threads
+
+bench-counters: build
+	@tests/setup bench
+	@BENCH_OTHER_ENV=TORUS_NO_COUNTERS=1 tests/bench-threads
+
+bench-limits: build
+	@tests/setup bench
+	@tests/bench-limits
 
 bench-sustained: build
 	@tests/setup bench

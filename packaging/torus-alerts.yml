@@ -1,0 +1,79 @@
+# Rules for Prometheus. They expect all daemons of a cluster in a job named torus.
+groups:
+  - name: torus
+    rules:
+      - alert: TorusDaemonDown
+        expr: up{job="torus"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The daemon at {{ $labels.instance }} does not answer."
+          description: "Run 'torusctl status'."
+      - alert: TorusClusterUnavailable
+        expr: max by (job) (torus_cluster_health) == 2
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster is unavailable, at least for one daemon."
+          description: "'torusctl status' says what to do."
+      - alert: TorusClusterDegraded
+        expr: max by (job, code) (torus_cluster_problems{severity="warning"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has the problem {{ $labels.code }}."
+          description: "'torusctl status' says what to do."
+      - alert: TorusStoreFailed
+        expr: torus_storage_failed == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The store at {{ $labels.instance }} has failed."
+          description: "Check the disk, then restart the daemon."
+      - alert: TorusStoreNearlyFull
+        expr: max by (job) (torus_cluster_problems{code=~"peer-(nearly-)?full"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A store is full, or nearly so."
+          description: "Add a peer, or delete volumes and snapshots."
+      - alert: TorusCopiesMissing
+        expr: max by (job) (torus_cluster_blocks_incomplete) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} blocks lack copies."
+          description: "'torusctl status' shows whether they are being made."
+      - alert: TorusDamageFound
+        expr: increase(torus_scrub_damaged_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk at {{ $labels.instance }} has damaged copies."
+          description: "Check the disk, and replace it if this goes on."
+      - alert: TorusDataLost
+        expr: max by (job) (torus_storage_blocks_damaged) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Some blocks have no intact copy."
+          description: "Start peers that are down. 'torusctl scrub' says which bytes are lost."
+      - alert: TorusVolumeErrors
+        expr: max by (job, volume) (increase(torus_volume_errors_total[5m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Requests to volume {{ $labels.volume }} fail."
+          description: "See 'torusctl status', and the log of its client."
+      - alert: TorusVolumeSlow
+        expr: max by (job, volume) (histogram_quantile(0.99, rate(torus_volume_request_duration_seconds_bucket{operation="flush"}[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Some flushes of volume {{ $labels.volume }} take more than a second."
+          description: "'torusctl top' shows slow disks and busy volumes."
+      - alert: TorusCredentialsExpire
+        expr: max by (job, user) (torus_credentials_expiry_seconds) > 0 < 7 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The credentials of {{ $labels.user }} expire in {{ $value | humanizeDuration }}."
+          description: "Create new ones with 'torusctl client create', or revoke them."
