@@ -62,8 +62,10 @@ pub(super) async fn serve(
     let binding = port::bind_when_free(arguments.listen_address.as_ref().unwrap_or(&address));
     let Some(port) = stop.run_until_cancelled(binding).await.transpose()? else { return Ok(()) };
     let http = arguments.http.listen().await?;
-    let page =
-        http.as_ref().map(|port| format!("  {}    in a browser\n", port.url)).unwrap_or_default();
+    let page = http
+        .as_ref()
+        .map(|port| format!("  {}    its page, for a browser\n", port.url))
+        .unwrap_or_default();
 
     let service = TempService::with_clock();
     let routes = service.routes(address.as_str());
@@ -143,12 +145,12 @@ fn print_banner(nbd: &str, page: &str, address: &Address, memory: Bytes) {
 ALL DATA IS LOST when it stops (Ctrl-C).
 
   nbd://{nbd}/{VOLUME}    a volume of {size}; up to {memory} of memory for the blocks of all volumes
-
+{page}
 Try:
   nbdinfo nbd://{nbd}/{VOLUME}
   nbdcopy disk.img nbd://{nbd}/{VOLUME}
   {ctl} status
   {ctl} volume create more 10GiB    (then: nbd://{nbd}/more)
-{page}"
+"
     ));
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_metadata::{Client, Command, Error, FeatureLevel, Incident, Observer, Queries};
+use torus_metadata::{
+    Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, Queries,
+};
 
 use super::Monitor;
 use super::findings::Findings;
@@ -17,6 +19,7 @@ const TICKS: u64 = 10;
 
 struct Recorder<'a> {
     monitor: &'a Monitor,
+    metadata: &'a dyn MetadataService,
     /// The last event of each subject, up to the one with the number `read`.
     known: BTreeMap<String, Incident>,
     read: u64,
@@ -25,7 +28,10 @@ struct Recorder<'a> {
 }
 
 pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
-    let mut recorder = Recorder { monitor, known: BTreeMap::new(), read: 0, damage: [0; 2] };
+    // Not the client of the view: the connections that it made here would end with this thread.
+    let metadata = client.as_ref().map_or(&**monitor.storage.view.service(), |it| it);
+    let mut recorder =
+        Recorder { monitor, metadata, known: BTreeMap::new(), read: 0, damage: [0; 2] };
     let (member, mut last) = (monitor.member.as_ref(), None);
     for tick in 0_u64.. {
         sleep(TICK).await;
@@ -41,7 +47,7 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
         let step = async {
             recorder.record_damage().await?;
             match member.zip(client.as_ref()).filter(|_| !is_leader) {
-                Some((member, client)) => client.activity().await.map(|it| member.remember(it)),
+                Some((member, client)) => copy_activity(monitor, member, client).await,
                 None => recorder.record_findings().await,
             }
         };
@@ -51,10 +57,19 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
     }
 }
 
+/// Only a voter can be the next leader.
+async fn copy_activity(monitor: &Monitor, member: &Observer, client: &Client) -> Result<(), Error> {
+    let group = client.stale().group().await?;
+    if group.members.iter().any(|it| it.votes && it.address == monitor.address.as_str()) {
+        member.remember(client.activity().await?);
+    }
+    Ok(())
+}
+
 impl Recorder<'_> {
     async fn record_findings(&mut self) -> Result<(), Error> {
         let look = self.monitor.look(Duration::ZERO).await;
-        for (number, incident) in self.monitor.storage.view.service().incidents(self.read).await? {
+        for (number, incident) in self.metadata.incidents(self.read).await? {
             self.known.insert(incident.subject.clone(), incident);
             self.read = number;
         }
@@ -94,12 +109,7 @@ impl Recorder<'_> {
     }
 
     async fn record(&self, incident: Incident) -> Result<(), Error> {
-        self.monitor
-            .storage
-            .view
-            .service()
-            .execute(Command::RecordIncident(incident.clone()))
-            .await?;
+        self.metadata.execute(Command::RecordIncident(incident.clone())).await?;
         tracing::info!(event = incident.kind, subject = incident.subject, "{}", incident.message);
         Ok(())
     }

@@ -187,7 +187,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"left_by_import":false,"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&record(&metadata.volumes[1], &metadata).to_string());
+        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&record(&metadata.volumes[1], &metadata).to_string());
         expect![[r#"
             Name:         myVolume
             Size:         10.0 GiB
