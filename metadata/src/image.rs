@@ -66,6 +66,7 @@ impl Image {
         }
         let names = self.state.volumes.values().map(|volume| (volume.name.clone(), volume.id));
         self.state.names = names.collect();
+        self.state.index_credentials();
         self.state.audit_size = self.state.audit.iter().map(|entry| entry.size()).sum();
         Ok(Machine::restored(self.state, self.responses, self.tenure))
     }

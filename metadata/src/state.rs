@@ -112,6 +112,9 @@ pub struct State {
     #[n(20)]
     #[cbor(default)]
     pub(crate) incidents: VecDeque<(u64, Incident)>,
+    /// The place of each ID in `credentials`.
+    #[cbor(skip)]
+    pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
     /// Bytes of text in `audit`.
     #[cbor(skip)]
     pub(crate) audit_size: usize,

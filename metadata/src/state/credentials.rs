@@ -16,6 +16,7 @@ impl State {
         }
         self.credentials.retain(|known| known.expires_ms > new.created_ms);
         self.credentials.push(new);
+        self.index_credentials();
         Change::done(Vec::new())
     }
 
@@ -43,7 +44,11 @@ impl State {
     }
 
     pub(crate) fn find_credentials(&self, id: Uuid) -> Option<&IssuedCredentials> {
-        self.credentials.iter().find(|known| known.id == id)
+        self.credentials.get(*self.credentials_by_id.get(&id)?)
+    }
+
+    pub(crate) fn index_credentials(&mut self) {
+        self.credentials_by_id = self.credentials.iter().map(|it| it.id).zip(0..).collect();
     }
 }
 

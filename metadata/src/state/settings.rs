@@ -52,8 +52,7 @@ impl State {
         size: u64,
         key: Option<ProtectedKey>,
     ) -> Result<Change, Refusal> {
-        let at = self.credentials.iter().position(|known| known.id == credentials);
-        let at = at.ok_or(Refusal::NoSuchCredentials)?;
+        let at = *self.credentials_by_id.get(&credentials).ok_or(Refusal::NoSuchCredentials)?;
         let mut quota = self.credentials[at].user.quota.clone().ok_or(Refusal::QUOTA)?;
         let exists = |id| self.volumes.contains_key(&id) || self.trash.contains_key(&id);
         quota.created.retain(|id| VolumeId::new(*id).is_some_and(exists));
