@@ -10,6 +10,7 @@
 #                     DOCS=1: the results become those in docs/
 #   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
 #   make bench-counters  the same with counters on and off
+#   make bench-growth  what idle peers, thin volumes and snapshots cost at three sizes
 #   make bench-limits  what fio gets from a volume with limits
 #   make bench-sustained  random writes on a volume that fills much of its cluster
 #   make bench-rebuild  the latency of a client while the copies of a dead peer are made again
@@ -35,7 +36,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-clients bench-metadata soak-metadata \
 	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint \
-	test-monitoring bench-threads bench-counters bench-limits
+	test-monitoring bench-threads bench-counters bench-limits bench-growth
 
 build:
 	@tests/setup build
@@ -87,6 +88,10 @@ bench-threads: build
 bench-counters: build
 	@tests/setup bench
 	@BENCH_OTHER_ENV=TORUS_NO_COUNTERS=1 tests/bench-threads
+
+bench-growth: build
+	@tests/setup demo
+	@tests/bench-growth
 
 bench-limits: build
 	@tests/setup bench

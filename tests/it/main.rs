@@ -63,6 +63,7 @@ mod space;
 mod strangers;
 mod surroundings;
 mod syncs;
+mod thin;
 mod tidy;
 mod transfer;
 mod trash;

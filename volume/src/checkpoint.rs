@@ -160,6 +160,11 @@ impl Index {
         self.parts.get(&part).copied()
     }
 
+    /// The first branch from `first` on that exists.
+    pub(crate) fn next_branch(&self, first: u64) -> Option<u64> {
+        self.branches.range(first..).next().map(|(branch, _)| *branch)
+    }
+
     /// The branches from `first` to `last` that are not loaded.
     pub(crate) fn unloaded_branches(&self, first: u64, last: u64) -> Vec<(u64, ObjectRef)> {
         let branches = self.branches.range(first..=last);

@@ -56,6 +56,11 @@ pub(crate) enum Request {
         count: u32,
         reply: Reply<Vec<Option<LeafPlace>>>,
     },
+    /// The first page from this one on that may have data.
+    SkipHoles {
+        page: u64,
+        reply: Reply<Option<u64>>,
+    },
     Info {
         reply: Reply<Info>,
     },

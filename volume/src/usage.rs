@@ -111,12 +111,14 @@ pub async fn needed_blocks(
     let snapshots = volume.snapshots.iter().map(|snapshot| &snapshot.head);
     let (mut needed, mut read) = (BTreeSet::new(), BTreeSet::new());
     for head in snapshots.chain(&volume.head) {
-        inodes.blocks(head, volume.id, &mut read, |block| _ = needed.insert(block)).await?;
+        inodes
+            .blocks(head, volume.id, |part| read.insert(part), |block| _ = needed.insert(block))
+            .await?;
     }
     Ok(needed)
 }
 
-/// The space that the snapshots of `volume` use. Reads the block tables of all of them.
+/// The space that the snapshots of `volume` use. Reads each part of their block tables at most twice.
 ///
 /// # Errors
 /// A checkpoint cannot be read.
@@ -128,16 +130,17 @@ pub async fn snapshot_usage(
     // The blocks that the volume itself does not need, each with the snapshot that needs it if it is the
     // only one.
     let mut needed: BTreeMap<BlockRef, Option<SnapshotId>> = BTreeMap::new();
+    let mut readings = BTreeMap::new();
     for Snapshot { id, head, .. } in &volume.snapshots {
+        // After the second time, the blocks of a part are known to be shared.
+        let is_wanted = |part| *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2;
         let found = |block| {
             needed.entry(block).and_modify(|only| *only = None).or_insert(Some(*id));
         };
-        inodes.blocks(head, volume.id, &mut BTreeSet::new(), found).await?;
+        inodes.blocks(head, volume.id, is_wanted, found).await?;
     }
     if let Some(head) = &volume.head {
-        inodes
-            .blocks(head, volume.id, &mut BTreeSet::new(), |block| _ = needed.remove(&block))
-            .await?;
+        inodes.blocks(head, volume.id, |_| true, |block| _ = needed.remove(&block)).await?;
     }
     let block_size = u64::from(services.pool.block_size());
     let mut usage = SnapshotUsage { all: needed.len() as u64 * block_size, ..Default::default() };

@@ -143,6 +143,14 @@ impl Volume {
         Ok(cut.filter(|(bytes, _)| *bytes > 0).collect())
     }
 
+    /// Where data may begin again from `offset` on; `u64::MAX` if nowhere. Everything before is a hole. This finds
+    /// holes of several GiB, and costs the same for any size.
+    pub async fn skip_holes(&self, offset: u64) -> Result<u64, Error> {
+        let page = offset / u64::from(PAGE);
+        let next = self.request(|reply| Request::SkipHoles { page, reply }).await?;
+        Ok(next.map_or(u64::MAX, |page| offset.max(page * u64::from(PAGE))))
+    }
+
     /// Statistics of the volume.
     pub async fn info(&self) -> Result<Info, Error> {
         self.request(|reply| Request::Info { reply }).await

@@ -244,6 +244,7 @@ impl Writer {
             | Request::Mapped { .. }
             | Request::Places { .. }
             | Request::Leaves { .. } => self.look_up(request),
+            Request::SkipHoles { page, reply } => _ = reply.send(self.skip_holes(page)),
             Request::Info { reply } => {
                 let log = self.checkpoints.uncovered(self.log.written());
                 // The requester may be gone.

@@ -35,6 +35,7 @@ fn ranges<'a>(
     from: Option<&'a Volume>,
 ) -> impl Stream<Item = Result<Range, Error>> + 'a {
     let windows = stream::try_unfold(0, move |at| async move {
+        let at = volume.skip_holes(at).await?.min(from.unwrap_or(volume).skip_holes(at).await?);
         let left = volume.size().saturating_sub(at);
         let length = u32::try_from(left).map_or(WINDOW, |left| left.min(WINDOW));
         if length == 0 {

@@ -111,6 +111,16 @@ impl VolumeExport {
         self.volume.call(zero).await
     }
 
+    /// The length of a large hole, which the snapshot of this metadata context has too.
+    async fn hole_at(&self, offset: u64, context: &str) -> Result<u64, Error> {
+        let skip = |volume: Arc<Volume>| async move { volume.skip_holes(offset).await };
+        let mut end = self.volume.call(skip).await?;
+        if let Some(base) = self.bases.get(context) {
+            end = end.min(base.volume.call(skip).await?);
+        }
+        Ok(end - offset)
+    }
+
     /// Which parts of a range have changed since a snapshot.
     async fn changed_since(
         &self,
@@ -235,6 +245,12 @@ impl Export for VolumeExport {
         offset: u64,
         length: u64,
     ) -> Result<Vec<Extent>, ExportError> {
+        let hole = self.hole_at(offset, context).await.map_err(refuse)?.min(length);
+        if hole > 1 << 30 {
+            let status =
+                if self.bases.contains_key(context) { 0 } else { Extent::HOLE | Extent::ZERO };
+            return Ok(vec![Extent { length: hole, status }]);
+        }
         // The answer may end early; 1 GiB is a quarter of a million pages.
         let length = u32::try_from(length.min(1 << 30)).unwrap_or(1 << 30);
         if let Some(base) = self.bases.get(context) {

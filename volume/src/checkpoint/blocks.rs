@@ -1,7 +1,5 @@
 //! Finds the blocks that a checkpoint needs.
 
-use std::collections::BTreeSet;
-
 use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
 use torus_metadata::Head;
 
@@ -10,17 +8,17 @@ use crate::table::decode_part;
 
 impl INodeStore {
     /// Passes the blocks of `volume` that a checkpoint needs to `found`: the data blocks of its map and
-    /// the blocks of its INodes. Checkpoints share parts of their tables: those in `read` are skipped.
+    /// the blocks of its INodes. Checkpoints share parts of their tables: only those are read that `is_wanted`.
     pub(crate) async fn blocks(
         &self,
         head: &Head,
         volume: VolumeId,
-        read: &mut BTreeSet<(INodeRef, u64)>,
+        mut is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
         let inode = head.inode_ref();
         let root = self.root(head).await?;
-        for place in root.parts.values().filter(|it| read.insert((it.inode, it.offset))) {
+        for place in root.parts.values().filter(|it| is_wanted((it.inode, it.offset))) {
             let part = decode_part(&self.object(*place).await?);
             let entries = part.ok_or(LoadError::Format { inode })?.into_iter().flatten();
             entries.map(|entry| entry.block).filter(|it| it.volume == volume).for_each(&mut found);

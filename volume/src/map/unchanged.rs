@@ -1,10 +1,19 @@
-//! Finds what two maps have in common without loading it: leaves that are stored at the same place.
+//! Finds what two maps have in common without loading it: leaves that are stored at the same place, and
+//! large holes.
 
 use super::{Map, leaves_of};
 use crate::checkpoint::{BRANCH_LEAVES, LeafPlace};
 use crate::extent::LEAF_PAGES;
 
 impl Map {
+    /// The first page from `from` on that may be mapped, as far as is known without loading anything.
+    pub(crate) fn skip_holes(&self, from: u64) -> Option<u64> {
+        let leaf = from / LEAF_PAGES;
+        let stored = self.index.next_branch(leaf / BRANCH_LEAVES).map(|it| it * BRANCH_LEAVES);
+        let in_memory = self.leaves.range(leaf..).next().map(|(leaf, _)| *leaf);
+        stored.into_iter().chain(in_memory).min().map(|leaf| from.max(leaf * LEAF_PAGES))
+    }
+
     /// Whether it is known where the leaves of these pages are stored. If not, starts loading that.
     pub(crate) fn branches_ready(&mut self, page: u64, count: u32) -> bool {
         let branch = |page: u64| page / LEAF_PAGES / BRANCH_LEAVES;

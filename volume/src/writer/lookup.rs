@@ -32,6 +32,19 @@ impl Writer {
         }
     }
 
+    pub(super) fn skip_holes(&self, page: u64) -> Result<Option<u64>, Error> {
+        match &self.stopped {
+            Some(error @ Error::TakenOver { .. }) => Err(error.clone()),
+            _ => Ok(self
+                .buffer
+                .writes
+                .first_from(page)
+                .into_iter()
+                .chain(self.map.skip_holes(page))
+                .min()),
+        }
+    }
+
     fn answer_lookup(&self, request: Request) {
         let (page, count) = request.pages();
         // The requester may be gone.

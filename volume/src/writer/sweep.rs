@@ -85,7 +85,7 @@ async fn sweep(cluster: &Cluster, head: &Head, plan: Sweep) -> Result<Option<Swe
         return Ok(None);
     }
     let (inodes, mut needed, mut read) = (cluster.inodes(), BTreeSet::new(), BTreeSet::new());
-    inodes.blocks(head, volume, &mut read, |block| _ = needed.insert(block)).await?;
+    inodes.blocks(head, volume, |part| read.insert(part), |block| _ = needed.insert(block)).await?;
     drop(plan.reader);
     let mut kept = plan.kept;
     needed.extend(kept.values().flatten());
@@ -114,7 +114,14 @@ async fn sweep(cluster: &Cluster, head: &Head, plan: Sweep) -> Result<Option<Swe
             break;
         }
         let blocks = kept.entry(snapshot.inode_ref()).or_default();
-        inodes.blocks(snapshot, volume, &mut read, |it| blocks.extend(unneeded.take(&it))).await?;
+        inodes
+            .blocks(
+                snapshot,
+                volume,
+                |part| read.insert(part),
+                |it| blocks.extend(unneeded.take(&it)),
+            )
+            .await?;
     }
     Ok(Some(Swept { unneeded: unneeded.into_iter().collect(), missed, kept }))
 }
