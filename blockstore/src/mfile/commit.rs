@@ -16,6 +16,8 @@ struct Rounds {
     started: u64,
     finished: u64,
     failed: bool,
+    /// Callers that wait. To notify costs a system call even without any.
+    waiting: usize,
 }
 
 /// The result for one caller.
@@ -44,7 +46,9 @@ impl GroupCommit {
             if rounds.started == rounds.finished {
                 break;
             }
+            rounds.waiting += 1;
             rounds = self.round_ended.wait(rounds).unwrap_or_else(PoisonError::into_inner);
+            rounds.waiting -= 1;
         }
         rounds.started += 1;
         drop(rounds);
@@ -71,7 +75,9 @@ impl Drop for RoundGuard<'_> {
         let mut rounds = self.commit.lock();
         rounds.finished += 1;
         rounds.failed |= !self.succeeded;
-        self.commit.round_ended.notify_all();
+        if rounds.waiting > 0 {
+            self.commit.round_ended.notify_all();
+        }
     }
 }
 
