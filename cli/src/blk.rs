@@ -19,7 +19,7 @@ use crate::credentials::SecurityArguments;
 use crate::failure::Failure;
 use crate::name::Source;
 use crate::volume_key::KeyArguments;
-use crate::{logging, open_files};
+use crate::{connection, heap, logging, open_files};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -92,6 +92,9 @@ pub struct Arguments {
         global = true
     )]
     threads: u16,
+    /// Further threads, which encrypt and move large transfers [default: the processors less two, at most 6]
+    #[arg(long, value_name = "COUNT", env = "TORUS_HELPERS", global = true)]
+    helpers: Option<u8>,
     #[command(flatten)]
     memory: Memory,
     /// Only for an error message: CoreOS Torus needed etcd.
@@ -169,6 +172,8 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     let is_disk = matches!(arguments.command, Command::Attach(_) | Command::Nbd(_));
     if is_disk {
         attach::protect::protect();
+    } else {
+        heap::keep_buffers();
     }
     logging::detach()?;
     match is_disk {
@@ -179,6 +184,9 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     let mut builder = Builder::new_multi_thread();
     let threads = usize::from(arguments.threads);
     let runtime = builder.worker_threads(threads).thread_name("torusblk").enable_all().build()?;
+    // One processor is for the thread above, and one for the client.
+    let spare = std::thread::available_parallelism().map_or(0, |all| all.get().saturating_sub(2));
+    connection::start_helpers(arguments.helpers.map_or(spare.min(6), usize::from))?;
     let memory = arguments.memory;
     arguments.security.clone().keep_renewing(arguments.cluster.clone())?;
     let result = runtime.block_on(async {

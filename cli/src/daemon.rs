@@ -183,8 +183,7 @@ pub fn run(arguments: Arguments) -> Result<(), Failure> {
     privacy::begin();
     abort_on_panic();
     open_files::raise_limit();
-    // Otherwise each block that is sent or received takes new memory from the kernel, and returns it.
-    heap::configure(&[(libc::M_MMAP_THRESHOLD, 4 << 20), (libc::M_TRIM_THRESHOLD, 8 << 20)]);
+    heap::keep_buffers();
     // The metadata group has its own thread, so that busy disks do not delay its answers.
     let control = threads::runtime("control", 1)?;
     let calls = threads::runtime("calls", 2)?;

@@ -17,3 +17,8 @@ pub(crate) fn trim() {
         libc::malloc_trim(0);
     }
 }
+
+/// Keeps some free memory. Otherwise each block that is sent or received takes new memory from the kernel.
+pub(crate) fn keep_buffers() {
+    configure(&[(libc::M_MMAP_THRESHOLD, 4 << 20), (libc::M_TRIM_THRESHOLD, 8 << 20)]);
+}

@@ -42,7 +42,7 @@ pub use counters::{Count, StoreCounters, Traffic};
 pub use disk::{Attempt, Stall};
 pub use error::{FrameError, PeerError, Refusal};
 pub use keeper::{Due, Keeper};
-pub use peers::{Health, HealthMap, PeerFuture, Peers, TcpPeers};
+pub use peers::{Health, HealthMap, PeerFuture, Peers, Purpose, TcpPeers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;
 pub use protocol::{Request, Response, StateQuery, Status};

@@ -4,16 +4,20 @@
 //! thread that syncs the disk sends the replies itself, without waking another task. Only if the
 //! socket is full, the connection's task continues in [`Outbox::run`] when it is writable again.
 //! Frames that were queued in the meantime are sent in one vectored write.
+//!
+//! A sender can [leave the writing to a task](Outbox::flush_on): on another thread, or to collect more frames first.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncWrite;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +37,8 @@ pub(crate) struct Outbox {
     /// Wakes the connection's task when the socket is writable.
     writable: Arc<Writable>,
     broken: CancellationToken,
+    /// A task will write all that is queued until it clears this.
+    is_deferred: AtomicBool,
 }
 
 struct Writer {
@@ -57,6 +63,7 @@ impl Outbox {
             writer: Mutex::new(writer),
             writable: Arc::default(),
             broken: CancellationToken::new(),
+            is_deferred: AtomicBool::new(false),
         })
     }
 
@@ -67,6 +74,9 @@ impl Outbox {
 
     /// Sends queued frames until the socket is full. Does not block.
     pub(crate) fn flush(&self) {
+        if self.is_deferred.load(Ordering::SeqCst) {
+            return;
+        }
         let waker = Waker::from(Arc::clone(&self.writable));
         let mut context = Context::from_waker(&waker);
         loop {
@@ -84,7 +94,25 @@ impl Outbox {
     fn flush_when_writable(&self) {
         let waker = Waker::from(Arc::clone(&self.writable));
         let mut context = Context::from_waker(&waker);
-        while self.write_queued(self.writer.lock(), &mut context) {}
+        loop {
+            let writer = self.writer.lock();
+            self.is_deferred.store(false, Ordering::SeqCst);
+            if !self.write_queued(writer, &mut context) {
+                return;
+            }
+        }
+    }
+
+    /// Has `runtime` flush, after the tasks that are ready there.
+    pub(crate) fn flush_on(self: &Arc<Self>, runtime: &Handle) {
+        if !self.is_deferred.swap(true, Ordering::SeqCst) {
+            let this = Arc::clone(self);
+            runtime.spawn(async move {
+                // A new task would run next (the LIFO slot in the documentation of `tokio::runtime`).
+                tokio::task::yield_now().await;
+                this.flush_when_writable();
+            });
+        }
     }
 
     /// Writes the queued frames. Returns whether more frames were queued in the meantime.
@@ -102,11 +130,14 @@ impl Outbox {
         }
     }
 
-    /// Continues writing whenever the socket becomes writable, until the connection breaks.
-    pub(crate) async fn run(&self) {
+    /// Continues writing whenever the socket becomes writable, until the connection breaks. A `helper` does that work.
+    pub(crate) async fn run(self: &Arc<Self>, helper: Option<&Handle>) {
         loop {
             tokio::select! {
-                () = self.writable.0.notified() => self.flush_when_writable(),
+                () = self.writable.0.notified() => match helper {
+                    Some(helper) => self.flush_on(helper),
+                    None => self.flush_when_writable(),
+                },
                 () = self.broken.cancelled() => return,
             }
         }
@@ -167,9 +198,30 @@ mod tests {
         let mut found = vec![0; expected.len()];
         tokio::select! {
             read = near.read_exact(&mut found) => assert_eq!(read.unwrap(), expected.len()),
-            () = outbox.run() => panic!("the connection broke"),
+            () = outbox.run(None) => panic!("the connection broke"),
         }
         assert_eq!(found, expected);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn two_threads_keep_the_order_and_leave_nothing_behind() {
+        let (mut near, far) = tokio::io::duplex(7);
+        let (outbox, helper) = (Outbox::new(far), Handle::current());
+        let exchange = async {
+            for round in 0..3000_u32 {
+                for number in 0..4 {
+                    outbox.push(vec![(4 * round + number).to_be_bytes().to_vec().into()], None);
+                    if round >> number & 1 == 0 { outbox.flush() } else { outbox.flush_on(&helper) }
+                }
+                for number in 0..4 {
+                    assert_eq!(near.read_u32().await.unwrap(), 4 * round + number);
+                }
+            }
+        };
+        tokio::select! {
+            done = tokio::time::timeout(std::time::Duration::from_secs(60), exchange) => done.unwrap(),
+            () = outbox.run(Some(&helper)) => panic!("the connection broke"),
+        }
     }
 
     #[tokio::test]
@@ -179,6 +231,6 @@ mod tests {
         drop(near);
         outbox.push(vec![Bytes::from_static(b"x")], None);
         outbox.flush();
-        outbox.run().await;
+        outbox.run(None).await;
     }
 }

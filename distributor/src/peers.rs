@@ -14,7 +14,7 @@ use torus_blockstore::PeerId;
 
 use crate::{PeerError, Request, Response, Usage};
 
-pub use tcp::TcpPeers;
+pub use tcp::{Purpose, TcpPeers};
 
 /// Whether a peer is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub trait Peers: Send + Sync + 'static {
         matches!(self.health().borrow().get(&peer), Some(Health::Up { .. }))
     }
 
-    /// The space usage of `peer`, at most a second old. `None` if it is down or has not reported it
+    /// The space usage of `peer`, at most a second old, or 20 s for [`Purpose::Repair`]. `None` if it is down or has not reported it
     /// yet.
     fn usage(&self, peer: PeerId) -> Option<Usage>;
 }

@@ -409,6 +409,8 @@ impl Cluster {
         let mut command = Command::new(binary(program));
         command.args(["-C", &self.members()]).args(self.security()).args(arguments);
         command.envs(self.clock("client"));
+        // Every second client has helper threads, whatever processors this machine has.
+        command.env("TORUS_HELPERS", (self.started % 2 * 2).to_string());
         let journal = format!("journal-{}", self.client_host);
         command.env("TORUS_JOURNAL", self.folder.path().join(journal));
         Process::start(&name, &mut command, &self.log(&name))

@@ -11,8 +11,8 @@ use torus_blockstore::{
     BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
 };
 use torus_distributor::{
-    Identity, PeerServer, PeerSession, Peers, Rebalancer, Request, Response, Stall, Status,
-    TcpPeers, refuse,
+    Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
+    Status, TcpPeers, refuse,
 };
 use torus_metadata::{
     ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View,
@@ -134,8 +134,13 @@ impl Storage {
         // The tasks of the data path run on a data thread.
         let entered = data.enter();
         let server = PeerServer::start(identity, Arc::clone(&store), Arc::new(fences))?;
-        let peers: Arc<dyn Peers> =
-            Arc::new(TcpPeers::start(cluster, block_size, Some(server.clone()), self.view.peers()));
+        let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
+            Purpose::Repair,
+            cluster,
+            block_size,
+            Some(server.clone()),
+            self.view.peers(),
+        ));
         let rebalancer = Rebalancer::start(&server, peers, own_metadata, self.view.clone());
         let purging = tokio::spawn(trash::make_room(
             Arc::clone(server.keeper()),

@@ -25,7 +25,7 @@ use uuid::Uuid;
 use crate::fingerprint_of;
 
 /// The largest amount of data that is encrypted at once, in bytes.
-const WRITE_MAX: usize = 64 << 10;
+const WRITE_MAX: usize = 256 << 10;
 /// The largest amount of data in a record, in bytes. Shorter parts are joined.
 const RECORD_MAX: usize = 16 << 10;
 
@@ -419,7 +419,16 @@ impl<S: Side> AsyncWrite for TlsWriter<S> {
             let mut joined = std::mem::take(&mut this.joined);
             joined.clear();
             for part in parts {
-                joined.extend_from_slice(&part[..part.len().min(WRITE_MAX - joined.len())]);
+                // Of a long part, only enough to fill a record is copied.
+                let most = if part.len() < WRITE_MAX / 2 {
+                    WRITE_MAX - joined.len()
+                } else {
+                    RECORD_MAX.saturating_sub(joined.len())
+                };
+                joined.extend_from_slice(&part[..part.len().min(most)]);
+                if most < part.len() {
+                    break;
+                }
             }
             this.encrypt(&joined)?;
             this.joined = joined;

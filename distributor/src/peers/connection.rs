@@ -1,5 +1,5 @@
-//! A connection to one peer. Requests are sent on the caller's thread. Replies are matched by
-//! request ID.
+//! A connection to one peer. Small requests are sent on the caller's thread, large ones by a helper thread if
+//! there is one. Replies are matched by request ID.
 //!
 //! A request fails when the connection breaks, when the peer sends nothing at all for
 //! [`IDLE_TIMEOUT`], or after [`REQUEST_TIMEOUT`].
@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use torus_blockstore::PeerId;
 use uuid::Uuid;
 
@@ -38,13 +39,23 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of ticks between two status requests.
 const TICKS_PER_STATUS: u64 = 2;
 
+/// The pause of a connection that [rests](Target::rests). Servers close it after 30 s.
+const REST: Duration = Duration::from_secs(20);
+/// From this many bytes on, encrypting and sending take longer than to wake a helper.
+pub(super) const BULK: usize = 48 << 10;
+/// With this many requests in flight, the peer is busy anyway. So further reads are sent together.
+const BUSY: usize = 2;
+
 pub(super) type Reply = oneshot::Sender<Result<Response, PeerError>>;
 
 pub(super) struct Connection {
     outbox: Arc<Outbox>,
     next_id: AtomicU64,
     pending: Mutex<PendingRequests>,
-    block_size: u32,
+    target: Target,
+    runtime: Handle,
+    /// Ends a rest.
+    used: Notify,
     /// From the last status, plus blocks that were sent since.
     usage: Mutex<Option<Usage>>,
 }
@@ -77,12 +88,15 @@ pub(super) enum LinkError {
     Silent,
 }
 
-/// The expected identity of the peer.
-#[derive(Clone, Copy, Debug)]
+/// The expected identity of the peer, and how it is used.
+#[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) cluster: Uuid,
     pub(super) peer: PeerId,
     pub(super) block_size: u32,
+    pub(super) helper: Option<Handle>,
+    /// Without requests, the status is seldom asked for.
+    pub(super) rests: bool,
 }
 
 impl Connection {
@@ -110,7 +124,9 @@ impl Connection {
             outbox,
             next_id: AtomicU64::new(1),
             pending: Mutex::default(),
-            block_size: found,
+            target,
+            runtime: Handle::current(),
+            used: Notify::new(),
             usage: Mutex::default(),
         }))
     }
@@ -120,19 +136,25 @@ impl Connection {
         *self.usage.lock()
     }
 
-    /// Sends a request. Writes to the socket on this thread, as far as that does not block.
+    /// Sends a request. Does not block.
     pub(super) fn send(&self, request: Request, reply: Reply) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let begins_block = request.begins_block();
+        let is_read = matches!(request, Request::Read { .. });
         let (op, flags, body) = request.encode();
+        let is_bulk = body.payload.length() >= BULK;
         let parts = frame::encode(Head { op, flags, status: 0, id }, body);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        {
+        let in_flight = {
             let mut pending = self.pending.lock();
             if pending.is_closed {
                 return fail(reply, PeerError::NoReply);
             }
             pending.requests.insert(id, PendingRequest { op, deadline, reply });
+            pending.requests.len() - 1
+        };
+        if self.target.rests {
+            self.used.notify_waiters();
         }
         // Count new blocks at once: a fast writer could use up the reserve between two status
         // replies.
@@ -140,15 +162,19 @@ impl Connection {
             usage.used_blocks += 1;
         }
         self.outbox.push(parts, None);
-        self.outbox.flush();
+        match &self.target.helper {
+            Some(helper) if is_bulk => self.outbox.flush_on(helper),
+            _ if is_read && in_flight >= BUSY => self.outbox.flush_on(&self.runtime),
+            _ => self.outbox.flush(),
+        }
     }
 
     /// Receives replies until the connection ends. Then fails all pending requests and returns the
     /// reason.
     pub(super) async fn run(&self, reader: impl AsyncRead + Unpin) -> LinkError {
         let ended = tokio::select! {
-            ended = self.receive(FrameReader::new(reader, self.block_size)) => ended,
-            () = self.outbox.run() => Err(broken_pipe()),
+            ended = self.receive(FrameReader::new(reader, self.target.block_size)) => ended,
+            () = self.outbox.run(self.target.helper.as_ref()) => Err(broken_pipe()),
         };
         self.close();
         ended.err().unwrap_or_else(broken_pipe)
@@ -165,6 +191,17 @@ impl Connection {
         loop {
             while let Some(frame) = frames.buffered()? {
                 self.handle_reply(frame)?;
+            }
+            // Registered before the check, so that no request is missed.
+            let used = self.used.notified();
+            if self.target.rests && ticks > 0 && self.pending.lock().requests.is_empty() {
+                tokio::select! {
+                    // Nothing is expected but the end of the connection.
+                    filled = frames.fill() => if !filled? { return Ok(()) },
+                    woken = timeout(REST, used) => if woken.is_err() { ticks = 0 },
+                }
+                last_received = Instant::now();
+                continue;
             }
             tokio::select! {
                 biased;
@@ -203,7 +240,7 @@ impl Connection {
             self.request_status();
         }
         if let Ok(Response::Status(status)) = &answer {
-            *self.usage.lock() = Some(Usage::of(status, self.block_size));
+            *self.usage.lock() = Some(Usage::of(status, self.target.block_size));
         }
         // The caller may have stopped waiting.
         drop(request.reply.send(answer.map_err(PeerError::Refused)));
@@ -259,11 +296,20 @@ mod tests {
         Append, BlockIndex, BlockKind, BlockRef, Epoch, Geometry, INodeIndex, VolumeId,
     };
 
-    const TARGET: Target =
-        Target { cluster: Uuid::from_u128(7), peer: PeerId(Uuid::from_u128(9)), block_size: 65536 };
+    const TARGET: Target = Target {
+        cluster: Uuid::from_u128(7),
+        peer: PeerId(Uuid::from_u128(9)),
+        block_size: 65536,
+        helper: None,
+        rests: false,
+    };
 
     /// Returns a connection and its remote end after the handshake.
     async fn connect() -> (Arc<Connection>, impl AsyncRead + Unpin, DuplexStream) {
+        connect_to(TARGET).await
+    }
+
+    async fn connect_to(target: Target) -> (Arc<Connection>, impl AsyncRead + Unpin, DuplexStream) {
         let (near, mut far) = duplex(1 << 20);
         let (mut reader, writer) = split(near);
         let welcome = Welcome {
@@ -273,7 +319,7 @@ mod tests {
             block_size: TARGET.block_size,
         };
         far.write_all(&welcome.encode()).await.unwrap();
-        let connection = Connection::open(TARGET, &mut reader, writer).await.unwrap();
+        let connection = Connection::open(target, &mut reader, writer).await.unwrap();
         let mut hello = [0; Hello::LEN];
         far.read_exact(&mut hello).await.unwrap();
         (connection, reader, far)
@@ -292,6 +338,20 @@ mod tests {
         let (reply, answer) = oneshot::channel();
         connection.send(Request::Status, reply);
         assert_eq!(answer.await.unwrap(), Err(PeerError::NoReply));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_rests_asks_seldom_and_still_notices_silence() {
+        let (connection, reader, mut far) = connect_to(Target { rests: true, ..TARGET }).await;
+        let script = async {
+            timeout(Duration::from_secs(65), answer_status(&mut far)).await.unwrap_err();
+            assert_eq!(connection.usage().unwrap().used_blocks, 4);
+            connection.send(fetch(), oneshot::channel().0);
+            Instant::now()
+        };
+        let (ended, sent) = tokio::join!(connection.run(reader), script);
+        assert!(matches!(ended, LinkError::Silent), "{ended:?}");
+        assert!((IDLE_TIMEOUT..Duration::from_secs(3)).contains(&sent.elapsed()));
     }
 
     fn block() -> BlockRef {

@@ -157,7 +157,7 @@ impl Connector {
         let connecting = async {
             let (mut reader, writer) =
                 torus_dial::connect_for_data(address, self.target.peer.0).await?;
-            let connection = Connection::open(self.target, &mut reader, writer).await?;
+            let connection = Connection::open(self.target.clone(), &mut reader, writer).await?;
             Ok((connection, reader))
         };
         match timeout(CONNECT_TIMEOUT, connecting).await {

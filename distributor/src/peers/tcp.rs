@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use futures::{FutureExt, Stream, StreamExt};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -15,48 +16,81 @@ use torus_blockstore::PeerId;
 use torus_metadata::PeerMap;
 use uuid::Uuid;
 
-use super::connection::{REQUEST_TIMEOUT, Reply, Target};
+use super::connection::{BULK, REQUEST_TIMEOUT, Reply, Target};
 use super::link::Link;
 use super::{Health, HealthMap, PeerFuture, Peers};
+use crate::keeper::total_length;
 use crate::{PeerError, PeerServer, Request, Usage};
 
 type Links = BTreeMap<PeerId, Arc<PeerLinks>>;
 
+/// What connections are for.
+#[derive(Clone, Debug)]
+pub enum Purpose {
+    /// These threads encrypt and send large writes, and receive large reads. Each peer gets one of them.
+    Volumes { helpers: Vec<Handle> },
+    /// Each daemon has one to each other, so they rest while they are not used.
+    Repair,
+}
+
 /// The connections to a peer.
 struct PeerLinks {
-    /// Connects at the first read. Most programs and daemons never read.
-    reads: Link,
-    first_read: Arc<Notify>,
-    /// For all requests while `reads` is not connected.
+    reads: ReadLink,
+    /// Runs on the helper.
+    large_reads: Option<ReadLink>,
+    /// Also for reads while their link is not connected.
     others: Link,
+}
+
+/// Connects at the first read. Most programs and daemons never read.
+struct ReadLink {
+    link: Link,
+    needed: Arc<Notify>,
+}
+
+impl ReadLink {
+    fn start(target: &Target, address: &str) -> Self {
+        let needed = Arc::new(Notify::new());
+        let target = Target { helper: None, rests: false, ..target.clone() };
+        Self {
+            link: Link::start(
+                Arc::clone(&needed).notified_owned(),
+                target,
+                address.to_owned(),
+                None,
+            ),
+            needed,
+        }
+    }
 }
 
 impl PeerLinks {
     fn start(target: Target, address: &str, health: &Arc<watch::Sender<HealthMap>>) -> Self {
-        let first_read = Arc::new(Notify::new());
-        let needed = Arc::clone(&first_read);
-        let needed = async move { needed.notified().await };
-        let health = Some(Arc::clone(health));
+        let on = |helper: &Handle| {
+            let _entered = helper.enter();
+            ReadLink::start(&target, address)
+        };
         Self {
-            reads: Link::start(needed, target, address.to_owned(), None),
-            first_read,
-            others: Link::start(ready(()), target, address.to_owned(), health),
+            reads: ReadLink::start(&target, address),
+            large_reads: target.helper.as_ref().map(on),
+            others: Link::start(ready(()), target, address.to_owned(), Some(Arc::clone(health))),
         }
     }
 
     fn send(&self, request: Request, reply: Reply) {
-        if !matches!(request, Request::Read { .. }) {
-            return self.others.send(request, reply);
+        if let Request::Read { ranges, .. } = &request {
+            let large = self.large_reads.as_ref().filter(|_| total_length(ranges) >= BULK as u64);
+            let ReadLink { link, needed } = large.unwrap_or(&self.reads);
+            if link.is_up() {
+                return link.send(request, reply);
+            }
+            needed.notify_one();
         }
-        if self.reads.is_up() {
-            return self.reads.send(request, reply);
-        }
-        self.first_read.notify_one();
         self.others.send(request, reply);
     }
 
     fn set_address(&self, address: &str) {
-        self.reads.set_address(address);
+        self.large_reads.iter().chain([&self.reads]).for_each(|it| it.link.set_address(address));
         self.others.set_address(address);
     }
 }
@@ -81,10 +115,22 @@ impl TcpPeers {
         local: Option<PeerServer>,
         peers: impl Stream<Item = PeerMap> + Send + 'static,
     ) -> Self {
+        Self::start_for(Purpose::Volumes { helpers: Vec::new() }, cluster, block_size, local, peers)
+    }
+
+    /// As [`start`](Self::start), which is for volumes and has no helpers.
+    pub fn start_for(
+        purpose: Purpose,
+        cluster: Uuid,
+        block_size: u32,
+        local: Option<PeerServer>,
+        peers: impl Stream<Item = PeerMap> + Send + 'static,
+    ) -> Self {
         let links = Arc::new(ArcSwap::from_pointee(Links::new()));
         let health = Arc::new(watch::Sender::new(HealthMap::default()));
         let (peers_known, is_known) = watch::channel(false);
         let updater = LinkUpdater {
+            purpose,
             peers_known,
             cluster,
             block_size,
@@ -142,6 +188,7 @@ fn send(links: &ArcSwap<Links>, peer: PeerId, request: Request) -> PeerFuture {
 
 /// The task that updates the links when peers change.
 struct LinkUpdater {
+    purpose: Purpose,
     cluster: Uuid,
     block_size: u32,
     local: Option<PeerId>,
@@ -178,7 +225,19 @@ impl LinkUpdater {
                 continue;
             }
             let link = known.get(&peer).cloned().unwrap_or_else(|| {
-                let target = Target { cluster: self.cluster, peer, block_size: self.block_size };
+                let (helper, rests) = match &self.purpose {
+                    Purpose::Volumes { helpers } => {
+                        (helpers.iter().cycle().nth(links.len()).cloned(), false)
+                    }
+                    Purpose::Repair => (None, true),
+                };
+                let target = Target {
+                    cluster: self.cluster,
+                    peer,
+                    block_size: self.block_size,
+                    helper,
+                    rests,
+                };
                 Arc::new(PeerLinks::start(target, &address, &self.health))
             });
             link.set_address(&address);

@@ -106,7 +106,7 @@ pub(super) async fn serve(
     };
     tokio::select! {
         ended = session.receive(FrameReader::new(reader, block_size)) => ended,
-        () = outbox.run() => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
+        () = outbox.run(None) => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
         () = server.inner.stop.cancelled() => Ok(()),
         () = server.keeper().stalled() => Ok(()),
     }
