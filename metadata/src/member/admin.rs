@@ -184,7 +184,8 @@ impl Admin {
             members: status.members.into_iter().map(Into::into).collect(),
             leader: status.leader.map(|leader| NodeId(leader.node)),
             matched,
-            joint: status.joint,
+            // Raft uses new voters at once. Until that is committed, the next leader may still need the former ones.
+            joint: status.joint || machine.state.group.joint,
             generation: machine.state.generation(),
             level: machine.state.level(),
             known_level: self.0.tuning.level,

@@ -106,7 +106,7 @@ fn volumes_are_listed_shown_and_deleted() {
     check(
         "volume list",
         expect![
-            "Volume(List(VolumeFilter { pattern: None, sort: None, in_use: false, deleted: false }))"
+            "Volume(List(VolumeFilter { pattern: None, sort: None, in_use: false, deleted: false, labels: LabelFilter { label: [] } }))"
         ],
     );
     check("volume info disk", expect![[r#"Volume(Info { name: "disk" })"#]]);

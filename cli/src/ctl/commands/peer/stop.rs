@@ -41,6 +41,9 @@ pub(super) async fn run(cluster: &Cluster, peers: &[PeerName]) -> Result<Report,
 /// Reasons that follow from the number of peers that would be left.
 fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
     let mut reasons = Vec::new();
+    if group.joint {
+        reasons.push("the voters are changing, and the former ones are still needed".to_owned());
+    }
     let stops = |id: u64| stopping.iter().any(|daemon| daemon.id == Some(id));
     let voters = group.members.iter().filter(|member| member.role != "learner");
     let left = voters.filter(|member| is_running(member.state) && !stops(member.id)).count();
@@ -96,5 +99,14 @@ mod tests {
                 the metadata needs 2 running voters, and 0 would be left
                 volumes need 1 running peer that store blocks, and 0 would be left"#]],
         );
+    }
+
+    #[test]
+    fn nobody_may_stop_while_the_voters_change() {
+        let store = store(&[1, 2, 3], &[1, 2, 3]);
+        let reasons = |joint| {
+            too_few(&Group { joint, ..group(&[true; 3]) }, &store, &store.metadata.daemons()[..1])
+        };
+        assert_eq!([reasons(false).len(), reasons(true).len()], [0, 1]);
     }
 }
