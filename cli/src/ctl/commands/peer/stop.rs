@@ -105,7 +105,7 @@ mod tests {
     fn nobody_may_stop_while_the_voters_change() {
         let store = store(&[1, 2, 3], &[1, 2, 3]);
         let reasons = |joint| {
-            too_few(&Group { joint, ..group(&[true; 3]) }, &store, &store.metadata.daemons()[..1])
+            too_few(&Group { joint, ..group(&[true; 3]) }, &store, &store.metadata.daemons()[2..])
         };
         assert_eq!([reasons(false).len(), reasons(true).len()], [0, 1]);
     }
