@@ -120,7 +120,7 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         delay =
             if outcome.made_progress { MIN_RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
         let recount = (began.elapsed() * RECOUNT_SHARE).clamp(MIN_RECOUNT, PERIOD);
-        let used_blocks = context.keeper.store().used_blocks();
+        // Blocks that came or went during the pass count as a change too: it may have missed them.
         let next = async {
             if outcome.is_unfinished() {
                 return sleep(delay).await;
@@ -128,7 +128,7 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
             let end = Instant::now() + PERIOD;
             while Instant::now() < end {
                 sleep(recount).await;
-                if context.keeper.store().used_blocks() != used_blocks {
+                if context.keeper.store().used_blocks() != blocks {
                     return;
                 }
             }
