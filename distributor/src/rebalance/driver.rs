@@ -128,7 +128,7 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
             let end = Instant::now() + PERIOD;
             while Instant::now() < end {
                 sleep(recount).await;
-                if context.keeper.store().used_blocks() != blocks {
+                if outcome.relies_on_others || context.keeper.store().used_blocks() != blocks {
                     return;
                 }
             }

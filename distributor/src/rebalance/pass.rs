@@ -51,6 +51,8 @@ pub(super) struct Outcome {
     /// Whether an open window uses another placement than the current ring, so that its new blocks
     /// will have to be moved.
     pub(super) has_other_placements: bool,
+    /// Whether another peer should make a missing copy. It may drop its own instead, if the block was deleted.
+    pub(super) relies_on_others: bool,
     /// Whether a copy was moved, settled or dropped.
     pub(super) made_progress: bool,
     /// Whether the ring changed during the pass or the metadata service did not answer.
@@ -238,6 +240,9 @@ impl<'a> Pass<'a> {
             let replies = replies.remove(&sealed.block).unwrap_or_default();
             let (this_peer, SealedBlock { seal, targets, .. }) = (self.context.this_peer, &sealed);
             let mut plan = plan_block(this_peer, *seal, targets, &replies);
+            let is_missing = |peer| replies.get(peer) == Some(&RemoteCopy::Missing);
+            self.outcome.relies_on_others |=
+                plan.steps.is_empty() && targets.iter().any(is_missing);
             if is_away {
                 plan.local = LocalCopy::Keep;
             }
