@@ -85,6 +85,8 @@ pub struct Keeper {
     failed: CancellationToken,
     usability: Usability,
     client_requests: AtomicU64,
+    /// How often a copy was sealed or put.
+    completed: AtomicU64,
     counters: Mutex<StoreCounters>,
 }
 
@@ -104,6 +106,7 @@ impl Keeper {
             failed: CancellationToken::new(),
             usability: Usability::default(),
             client_requests: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             counters: Mutex::default(),
         }
     }
@@ -111,6 +114,11 @@ impl Keeper {
     /// How many reads and writes clients have requested.
     pub(crate) fn client_requests(&self) -> u64 {
         self.client_requests.load(Ordering::Relaxed)
+    }
+
+    /// Changes when blocks come, go or are sealed, also if their number stays the same.
+    pub(crate) fn inventory(&self) -> (u64, u64) {
+        (self.store.used_blocks(), self.completed.load(Ordering::Acquire))
     }
 
     fn count_request(&self) {
@@ -305,6 +313,7 @@ impl Keeper {
     fn seal(&self, block: BlockRef, epoch: Epoch, seal: Seal) -> Result<(Response, Due), Refusal> {
         let _admitted = self.admit(block.volume, epoch)?;
         self.store.seal(block, seal).map_err(to_refusal)?;
+        self.completed.fetch_add(1, Ordering::Release);
         Ok((Response::Done, Due::AfterSync))
     }
 
@@ -332,6 +341,7 @@ impl Keeper {
         }
         self.deleted.lock().remove(block);
         self.store.put(block, data).map_err(|error| self.refuse(error))?;
+        self.completed.fetch_add(1, Ordering::Release);
         Ok((Response::Done, Due::AfterSync))
     }
 

@@ -22,7 +22,7 @@ use crate::{Health, HealthMap, PeerServer, Peers};
 /// The longest time between two passes.
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// Copies are counted again when blocks were added or deleted. That may take a twentieth of the
+/// Copies are counted again when blocks were added, sealed or deleted. That may take a twentieth of the
 /// time, but need not happen more often than this.
 const MIN_RECOUNT: Duration = Duration::from_secs(20);
 const RECOUNT_SHARE: u32 = 20;
@@ -106,20 +106,24 @@ async fn repair_suspects(context: Context) {
 async fn rebalance(context: Context, trigger: Arc<Notify>) {
     let mut changes = Changes::new(context.view.clone(), context.peers.health());
     let mut delay = MIN_RETRY_DELAY;
-    let (mut survey, mut surveyed) = (None, (Instant::now(), 0));
+    let (mut survey, mut surveyed) = (None, (Instant::now(), (0, 0)));
     loop {
         changes.record();
         context.keeper.retry_repairs();
         let began = Instant::now();
-        let blocks = context.keeper.store().used_blocks();
+        let blocks = context.keeper.inventory();
         if survey.is_none() || surveyed.0 + PERIOD < began || surveyed.1 != blocks {
             (survey, surveyed) = (None, (began, blocks));
         }
         let outcome = Pass::run(&context, &mut survey).await;
         tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
-        delay =
-            if outcome.made_progress { MIN_RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
-        let recount = (began.elapsed() * RECOUNT_SHARE).clamp(MIN_RECOUNT, PERIOD);
+        let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
+        delay = match outcome.made_progress || is_done {
+            true => MIN_RETRY_DELAY,
+            false => (delay * 2).min(MAX_RETRY_DELAY),
+        };
+        let soonest = if outcome.found_gaps { delay } else { MIN_RECOUNT };
+        let recount = (outcome.counting * RECOUNT_SHARE).clamp(soonest, PERIOD);
         // Blocks that came or went during the pass count as a change too: it may have missed them.
         let next = async {
             if outcome.is_unfinished() {
@@ -128,13 +132,12 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
             let end = Instant::now() + PERIOD;
             while Instant::now() < end {
                 sleep(recount).await;
-                if outcome.relies_on_others || context.keeper.store().used_blocks() != blocks {
+                if outcome.found_gaps || context.keeper.inventory() != blocks {
                     return;
                 }
             }
         };
-        let is_stuck = outcome.to_retry > 0 && !outcome.made_progress && !outcome.is_interrupted;
-        let repeated = survey.take().filter(|_| is_stuck);
+        let repeated = survey.take().filter(|_| !is_done && !outcome.is_interrupted);
         tokio::select! {
             biased;
             () = trigger.notified() => delay = MIN_RETRY_DELAY,

@@ -3,7 +3,7 @@
 //!
 //! The first round only counts the copies. If some must be made or dropped, more rounds follow: the
 //! blocks with the fewest copies come first, and drops last. They look only at the blocks that the first round has
-//! found wrong, unless these are many. So does a pass that repeats one which could do nothing.
+//! found wrong, unless these are many. So does a pass that repeats one while the store is unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,8 +51,11 @@ pub(super) struct Outcome {
     /// Whether an open window uses another placement than the current ring, so that its new blocks
     /// will have to be moved.
     pub(super) has_other_placements: bool,
-    /// Whether another peer should make a missing copy. It may drop its own instead, if the block was deleted.
-    pub(super) relies_on_others: bool,
+    /// Whether a peer that answers lacked its copy. Only the next pass shows that it has one: another peer
+    /// that was to make it may have dropped its own instead, because the block was deleted.
+    pub(super) found_gaps: bool,
+    /// How long the first round took.
+    pub(super) counting: Duration,
     /// Whether a copy was moved, settled or dropped.
     pub(super) made_progress: bool,
     /// Whether the ring changed during the pass or the metadata service did not answer.
@@ -145,6 +148,7 @@ impl<'a> Pass<'a> {
 
     async fn all_rounds(&mut self, only: Option<&[BlockRef]>) -> Option<Survey> {
         self.check_blocks(only).await;
+        self.outcome.counting = self.began.elapsed();
         let survey = self.survey.take();
         if self.is_current() {
             self.context.keeper.progress().redundancy = self.redundancy;
@@ -157,25 +161,7 @@ impl<'a> Pass<'a> {
             (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
             self.check_blocks(survey.as_ref().map(|survey| &*survey.wrong)).await;
         }
-        if let Some(survey) = &survey
-            && self.round != Round::Count
-            && !self.outcome.is_unfinished()
-            && self.context.keeper.progress().redundancy.incomplete > 0
-        {
-            self.recount(survey).await;
-        }
         survey
-    }
-
-    /// Counts again what was wrong. Copies that a writer has sealed meanwhile needed no work, so they still count as missing.
-    async fn recount(&mut self, survey: &Survey) {
-        let outcome = self.outcome;
-        (self.round, self.redundancy) = (Round::Count, survey.others);
-        self.check_blocks(Some(&survey.wrong)).await;
-        self.outcome = Outcome { is_interrupted: self.outcome.is_interrupted, ..outcome };
-        if self.is_current() {
-            self.context.keeper.progress().redundancy = self.redundancy;
-        }
     }
 
     async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {
@@ -240,9 +226,10 @@ impl<'a> Pass<'a> {
             let replies = replies.remove(&sealed.block).unwrap_or_default();
             let (this_peer, SealedBlock { seal, targets, .. }) = (self.context.this_peer, &sealed);
             let mut plan = plan_block(this_peer, *seal, targets, &replies);
-            let is_missing = |peer| replies.get(peer) == Some(&RemoteCopy::Missing);
-            self.outcome.relies_on_others |=
-                plan.steps.is_empty() && targets.iter().any(is_missing);
+            let lacks = |peer| {
+                matches!(replies.get(peer), Some(RemoteCopy::Missing | RemoteCopy::Unsealed))
+            };
+            self.outcome.found_gaps |= targets.iter().any(lacks);
             if is_away {
                 plan.local = LocalCopy::Keep;
             }

@@ -2,6 +2,7 @@
 //! peer or a volume.
 
 mod away;
+mod deletions;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -87,5 +87,6 @@ async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
 async fn only_the_block_that_lacks_a_copy_is_looked_at_again() {
     let (cluster, peers, _rebalancer) = start(false).await;
     wait_until_balanced(&cluster, 100).await;
-    assert_eq!(peers.asked.load(Ordering::Relaxed), 100 + 5, "three passes of two rounds");
+    let asked = || peers.asked.load(Ordering::Relaxed);
+    eventually("three passes of two rounds, and one that confirms", || asked() == 100 + 6).await;
 }
