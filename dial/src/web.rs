@@ -27,7 +27,9 @@ impl WebTls {
             Ok(text) => Ok(text.trim_start_matches('\u{feff}').as_bytes().to_vec()),
             Err(error) => Err(io::Error::other(format!("{name}: {error}"))),
         };
-        let chain = CertificateDer::pem_slice_iter(&read("server-cert.pem")?).flatten().collect();
+        let chain: Result<_, _> =
+            CertificateDer::pem_slice_iter(&read("server-cert.pem")?).collect();
+        let chain = chain.map_err(|error| io::Error::other(format!("server-cert.pem: {error}")))?;
         let key =
             PrivateKeyDer::from_pem_slice(&read("server-key.pem")?).map_err(io::Error::other)?;
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
