@@ -69,7 +69,17 @@ static FILTER: OnceLock<(Targets, reload::Handle<Targets, Registry>)> = OnceLock
 
 pub(crate) fn parse(filter: &str) -> Result<Targets, String> {
     let why = match filter.parse::<Targets>() {
-        Ok(targets) if names_a_level(filter) => return Ok(targets),
+        Ok(targets) if names_a_level(filter) => {
+            // It warns of each heartbeat that a learner is spared.
+            let heartbeats = "openraft::core::heartbeat";
+            let is_noisy = targets.would_enable(heartbeats, &tracing::Level::WARN)
+                && !filter.contains("openraft");
+            return Ok(if is_noisy {
+                targets.with_target(heartbeats, LevelFilter::ERROR)
+            } else {
+                targets
+            });
+        }
         Ok(_) => "it names no level".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -83,7 +93,9 @@ pub(crate) fn parse(filter: &str) -> Result<Targets, String> {
 pub(crate) fn change(filter: &str) {
     let Some((first, handle)) = FILTER.get() else { return };
     let new = if filter.is_empty() { Ok(first.clone()) } else { parse(filter) };
-    match new.map(|new| (new.to_string(), handle.reload(new))) {
+    match new.map(|new| {
+        (if filter.is_empty() { new.to_string() } else { filter.to_owned() }, handle.reload(new))
+    }) {
         Ok((filter, Ok(()))) => tracing::info!(filter, "changed the log filter"),
         Ok((_, Err(error))) => tracing::warn!(%error, "cannot change the log filter"),
         Err(error) => tracing::warn!(error, "cannot change the log filter"),

@@ -25,8 +25,13 @@ impl Watcher {
     /// Waits for metrics newer than those that [`now`](Self::now) returned; `None` if the node has
     /// stopped.
     pub(crate) async fn next(&mut self) -> Option<Metrics> {
+        self.read_next(Metrics::clone).await
+    }
+
+    /// Like [`next`](Self::next), without a copy: a leader's metrics grow with the group. `read` must not wait.
+    pub(crate) async fn read_next<T>(&mut self, read: impl FnOnce(&Metrics) -> T) -> Option<T> {
         self.0.changed().await.ok()?;
-        Some(self.now())
+        Some(read(&self.0.borrow_and_update()))
     }
 
     /// Waits until `condition` holds; `None` if the node stops first.

@@ -298,7 +298,7 @@ impl RaftNode {
             Raft::new(identity.node, Arc::new(engine), network.clone(), log.clone(), machine)
                 .await
                 .map_err(|err| start_error(err.into()))?;
-        let (leadership, leadership_task) = monitor::leadership(&raft);
+        let (leadership, leadership_task) = monitor::leadership(&raft, network.clone());
         let (failure, failure_task) = monitor::failure(&raft, log.health(), DiskLimits::default());
         let reads = Reads::start(raft.clone(), network.clone());
         let readmission =

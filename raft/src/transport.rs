@@ -8,6 +8,7 @@ mod appends;
 mod confirmed;
 mod connection;
 mod demux;
+mod learners;
 mod link;
 mod network;
 mod server;

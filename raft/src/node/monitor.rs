@@ -9,10 +9,12 @@ use tokio::task::JoinHandle;
 
 use super::membership::successor;
 use crate::apply::Raft;
+use crate::config::Metrics;
 use crate::error::Failure;
 use crate::log::Health;
 use crate::metrics::Watcher;
 use crate::status::Leadership;
+use crate::transport::Network;
 
 /// Limits for the duration of a write to the log.
 #[derive(Clone, Copy)]
@@ -33,13 +35,25 @@ impl Default for DiskLimits {
     }
 }
 
-/// Publishes the current leader until the node stops.
-pub(super) fn leadership(raft: &Raft) -> (watch::Receiver<Leadership>, JoinHandle<()>) {
+/// Publishes the current leader, and follows who votes, until the node stops.
+pub(super) fn leadership(
+    raft: &Raft,
+    network: Network,
+) -> (watch::Receiver<Leadership>, JoinHandle<()>) {
     let mut metrics = Watcher::of(raft);
     let (publish, published) = watch::channel(Leadership::of(&metrics.now()));
+    let raft = raft.clone();
     let follow = async move {
-        while let Some(now) = metrics.next().await {
-            let now = Leadership::of(&now);
+        let mut known = None;
+        let mut read = |now: &Metrics| {
+            // Only a committed membership counts: until then, former voters may have to be elected.
+            let settled = now.membership_config.log_id().filter(|id| Some(*id) <= now.last_applied);
+            if known.replace((settled, now.state)) != Some((settled, now.state)) {
+                rest_learners(&raft, &network, now, settled.is_some());
+            }
+            Leadership::of(now)
+        };
+        while let Some(now) = metrics.read_next(&mut read).await {
             publish.send_if_modified(|last| {
                 let changed = *last != now;
                 *last = now;
@@ -48,6 +62,13 @@ pub(super) fn leadership(raft: &Raft) -> (watch::Receiver<Leadership>, JoinHandl
         }
     };
     (published, tokio::spawn(follow))
+}
+
+/// Learners need few heartbeats, and no ticks: those are for elections and heartbeats (`RaftCore::handle_tick`).
+fn rest_learners(raft: &Raft, network: &Network, now: &Metrics, is_settled: bool) {
+    let mut learners = network.learners();
+    *learners = now.membership_config.membership().learner_ids().filter(|_| is_settled).collect();
+    raft.runtime_config().tick(!(now.state.is_learner() && learners.contains(&now.id)));
 }
 
 /// Publishes the failure of openraft or of the disk, once.
@@ -75,14 +96,14 @@ pub(super) fn failure(
 /// Returns when openraft has stopped because of an error.
 async fn fatal(raft: &Raft) -> String {
     let mut metrics = Watcher::of(raft);
-    let mut now = metrics.now();
+    let mut now = metrics.now().running_state;
     loop {
-        match now.running_state {
+        match now {
             Err(Fatal::Stopped) => std::future::pending().await,
             Err(fatal) => return fatal.to_string(),
             Ok(()) => {}
         }
-        now = match metrics.next().await {
+        now = match metrics.read_next(|now| now.running_state.clone()).await {
             Some(next) => next,
             None => return "its core task has ended".to_owned(),
         };

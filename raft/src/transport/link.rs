@@ -1,6 +1,6 @@
 //! Sends requests to one other member, each with a deadline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,14 +37,15 @@ pub(crate) struct Network {
     confirmed: Arc<Confirmed>,
     /// New addresses of members. They go before those that the links were made with.
     moved: Arc<Mutex<BTreeMap<u64, String>>>,
+    learners: Arc<Mutex<BTreeSet<u64>>>,
     /// The log of the node, which says whether it may ask for votes.
     log: Option<LogStore>,
 }
 
 impl Network {
     pub(crate) fn new(from: Identity, dial: Dial, blocking: Blocking) -> Self {
-        let (rejected, confirmed, moved) = Default::default();
-        Self { from, blocking, dial, rejected, confirmed, moved, log: None }
+        let (rejected, confirmed, moved, learners) = Default::default();
+        Self { from, blocking, dial, rejected, confirmed, moved, learners, log: None }
     }
 
     /// As [`new`](Self::new), for a node that stands for election if its log allows it.
@@ -72,9 +73,14 @@ impl Network {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The members that certainly do not vote.
+    pub(crate) fn learners(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.learners.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn link(&self, target: u64, address: &str) -> Link {
         let (network, address) = (self.clone(), address.to_owned());
-        Link { network, target, address, connection: None, connecting: None }
+        Link { network, target, address, connection: None, connecting: None, last_heartbeat: None }
     }
 }
 
@@ -86,6 +92,8 @@ pub(crate) struct Link {
     address: String,
     /// `None` before the first request, and while a request has no response.
     pub(super) connection: Option<Connection>,
+    /// Only a link for heartbeats has it.
+    pub(super) last_heartbeat: Option<Instant>,
     /// A connection attempt in progress.
     connecting: Option<AbortOnDropHandle<io::Result<Connection>>>,
 }

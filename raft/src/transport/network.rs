@@ -16,7 +16,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::appends::AppendResult;
 use super::link::{Link, Network, RpcError, unexpected};
@@ -33,6 +33,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Link {
         self.link(target, &node.addr)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Link {
+        let mut link = self.link(target, &node.addr);
+        link.last_heartbeat = Some(Instant::now());
+        link
     }
 }
 
@@ -142,6 +148,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if self.skips_heartbeat() {
+            // No response confirms nothing (`HeartbeatWorker::do_run`).
+            return future::ready(Ok(futures::stream::empty().boxed())).boxed();
+        }
         future::ready(Ok(self.appends(input, option.soft_ttl()).boxed())).boxed()
     }
 

@@ -250,3 +250,24 @@ async fn a_slow_connection_attempt_serves_the_next_request() {
     let (result, ()) = tokio::join!(link.append(request(4, 4, 4), BASE_TIMEOUT), follower);
     assert!(matches!(result, Ok(AppendEntriesResponse::Success)), "{result:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_connected_learner_is_spared_heartbeats() {
+    let Pair { mut link, .. } = Pair::new();
+    let (here, there) = tokio::io::duplex(64);
+    link.connection = Some(Connection::new(Box::new(here)));
+    link.network.learners().insert(2);
+    assert!(!link.skips_heartbeat(), "this link is for entries");
+    link.last_heartbeat = Some(Instant::now());
+    let mut sent = 0;
+    for _ in 0..30 {
+        tokio::time::advance(Duration::from_millis(100)).await;
+        sent += u32::from(!link.skips_heartbeat());
+    }
+    assert_eq!(sent, 3);
+    link.network.learners().clear();
+    assert!(!link.skips_heartbeat(), "it votes");
+    link.network.learners().insert(2);
+    drop(there);
+    assert!(!link.skips_heartbeat(), "it was restarted");
+}
