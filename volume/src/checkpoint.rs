@@ -15,7 +15,7 @@ mod blocks;
 mod format;
 mod inode_store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use torus_blockstore::{BlockRef, INodeRef, VolumeId};
 
@@ -81,6 +81,8 @@ pub(crate) enum LeafPlace {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     branches: BTreeMap<u64, Branch>,
+    /// The branches in memory, in the order in which they are unloaded.
+    loaded: VecDeque<u64>,
     parts: BTreeMap<u32, ObjectRef>,
     inodes: BTreeMap<INodeRef, Inode>,
 }
@@ -142,7 +144,12 @@ impl Index {
             .iter()
             .map(|(branch, place)| (*branch, Branch::Unloaded(*place)))
             .collect();
-        Self { branches, parts: root.parts.clone(), inodes: root.inodes.clone() }
+        Self {
+            branches,
+            loaded: VecDeque::new(),
+            parts: root.parts.clone(),
+            inodes: root.inodes.clone(),
+        }
     }
 
     pub(crate) fn leaf(&self, leaf: u64) -> LeafPlace {
@@ -194,13 +201,35 @@ impl Index {
         let leaves = format::decode_branch(bytes, branch)?;
         if let Branch::Unloaded(place) = *state {
             *state = Branch::Loaded { place: Some(place), leaves };
+            self.loaded.push_back(branch);
         }
         Some(())
     }
 
+    /// Number of branches in memory.
+    pub(crate) fn loaded_branches(&self) -> usize {
+        self.loaded.len()
+    }
+
+    /// Unloads stored branches that are not needed, except for the `kept` that were loaded last.
+    pub(crate) fn unload(&mut self, kept: usize, mut is_needed: impl FnMut(u64) -> bool) {
+        let newest = self.loaded.split_off(self.loaded.len().saturating_sub(kept));
+        self.loaded.retain(|number| match self.branches.get(number) {
+            Some(&Branch::Loaded { place: Some(place), .. }) if !is_needed(*number) => {
+                self.branches.insert(*number, Branch::Unloaded(place));
+                false
+            }
+            _ => true,
+        });
+        self.loaded.extend(newest);
+    }
+
     /// Sets the place of a leaf. If its branch exists, it must be loaded.
     pub(crate) fn put_leaf(&mut self, leaf: u64, place: Option<ObjectRef>) {
-        let fresh = || Branch::Loaded { place: None, leaves: BTreeMap::new() };
+        let fresh = || {
+            self.loaded.push_back(leaf / BRANCH_LEAVES);
+            Branch::Loaded { place: None, leaves: BTreeMap::new() }
+        };
         let branch = self.branches.entry(leaf / BRANCH_LEAVES).or_insert_with(fresh);
         let Branch::Loaded { leaves, .. } = branch else {
             unreachable!("leaf {leaf} changed before its branch was read")
@@ -231,6 +260,7 @@ impl Index {
         *place = after;
         if after.is_none() {
             self.branches.remove(&branch);
+            self.loaded.retain(|loaded| *loaded != branch);
         }
         self.move_live(before, after);
     }

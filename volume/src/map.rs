@@ -10,6 +10,7 @@
 //! page counts as live in its new block as soon as it is mapped. It stops counting in its old block
 //! at the latest when its leaf is loaded. So live counts are never too low.
 
+mod eviction;
 mod preparation;
 mod unchanged;
 
@@ -461,35 +462,6 @@ impl Map {
         self.loading_branches.values().all(Vec::is_empty)
             && self.pending_leaves.is_empty()
             && self.table.is_dirty_loaded()
-    }
-
-    /// Drops unchanged leaves that were not used recently until the rest takes at most `limit`
-    /// bytes. Returns whether that was possible. Leaves in INode `not_in` are kept, as it is not
-    /// written yet.
-    pub(crate) fn evict(&mut self, limit: usize, not_in: Option<INodeRef>) -> bool {
-        // Two rounds: the first clears the marks.
-        for _ in 0..2 * self.leaves.len() {
-            if self.memory <= limit {
-                break;
-            }
-            let next = self.leaves.range_mut(self.clock_hand..).next();
-            let Some((&number, slot)) = next else {
-                self.clock_hand = 0;
-                continue;
-            };
-            self.clock_hand = number + 1;
-            if let Slot::Loaded { leaf, is_touched } = slot
-                && !std::mem::take(is_touched)
-                && !self.dirty.contains(&number)
-                // Nor does a checkpoint that is being encoded have it.
-                && Arc::strong_count(leaf) == 1
-                && !matches!(self.index.leaf(number), LeafPlace::At(at) if Some(at.inode) == not_in)
-            {
-                self.memory -= leaf.memory();
-                self.leaves.remove(&number);
-            }
-        }
-        self.memory <= limit
     }
 
     fn request_branch(&mut self, branch: u64, place: ObjectRef) -> &mut Vec<Change> {

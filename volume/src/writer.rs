@@ -288,6 +288,9 @@ impl Writer {
         self.reclaimer.tick();
         self.collector.tick();
         self.paging.tick();
+        if self.checkpoints.waits_for_branches && !self.checkpoints.is_running() {
+            self.rewrite_sparse_inodes();
+        }
         self.count_space();
         self.buffer.journal.as_mut().map(Journal::tick);
     }

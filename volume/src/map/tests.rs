@@ -278,3 +278,31 @@ proptest! {
         prop_assert!(!streams.0.is_empty());
     }
 }
+
+#[test]
+fn unchanged_branches_are_unloaded_and_come_back() {
+    let (mut map, mut streams) = (map(), Streams::default());
+    let (location, page) = (block(&mut map, 0), |branch| branch * BRANCH_LEAVES * LEAF_PAGES);
+    let unload = |map: &mut Map, kept| {
+        // The first time only clears the marks of leaves that were used.
+        (0..2).for_each(|_| map.unload_branches(kept));
+        map.index().loaded_branches()
+    };
+    (0..100).for_each(|branch| map.set(page(branch), 1, Some(location)));
+    streams.prepare(&mut map, 2);
+    map.set(page(0) + 1, 1, Some(location));
+    assert_eq!(unload(&mut map, 10), 11, "the changed one stays too");
+    map.set(page(1) + 1, 1, Some(location));
+    map.set(page(2), 1, None);
+    streams.load_requested(&mut map);
+    assert_eq!(unload(&mut map, 0), 3);
+    streams.prepare(&mut map, 3);
+    assert_eq!((unload(&mut map, 0), map.leaf_memory()), (0, 0));
+    for branch in 0..100 {
+        while !map.ready(page(branch), 2) {
+            streams.load_requested(&mut map);
+        }
+        let found = [0, 1].map(|at| runs(&map, page(branch) + at, 1)[0].location.is_some());
+        assert_eq!(found, [branch != 2, branch < 2], "branch {branch}");
+    }
+}

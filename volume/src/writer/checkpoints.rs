@@ -131,6 +131,8 @@ pub(super) struct Checkpoints {
     pub(super) is_append_paused: bool,
     /// Whether sparse INodes were rewritten for the last one before the volume is closed.
     is_last_tidy: bool,
+    /// Whether all branches are being loaded, to find what is stored in sparse INodes.
+    pub(super) waits_for_branches: bool,
     /// Ticks since the last one.
     ticks: u32,
     /// Reserved indexes for the next ones.
@@ -154,6 +156,7 @@ impl Checkpoints {
             is_due: false,
             is_append_paused: false,
             is_last_tidy: false,
+            waits_for_branches: false,
             ticks: 0,
             inodes: inodes.into(),
             are_inodes_requested: false,
@@ -424,9 +427,10 @@ impl Writer {
     }
 
     /// Makes the next checkpoint rewrite the live objects of INodes that are mostly garbage.
-    fn rewrite_sparse_inodes(&mut self) {
+    pub(super) fn rewrite_sparse_inodes(&mut self) {
         let sparse = self.map.index().sparse_inodes(self.cluster.identity.block_size);
-        if !sparse.is_empty() && self.map.request_branches() {
+        self.checkpoints.waits_for_branches = !sparse.is_empty() && !self.map.request_branches();
+        if !sparse.is_empty() && !self.checkpoints.waits_for_branches {
             self.map.rewrite_inodes(&sparse);
         }
     }

@@ -10,6 +10,11 @@ use crate::checkpoint::LoadError;
 use crate::map::ObjectName;
 use crate::request::Request;
 
+/// The memory of a full branch, in bytes.
+const BRANCH_BYTES: usize = 32 << 10;
+/// Garbage collection may need a branch for each page of a record at once.
+const MIN_BRANCHES: usize = 128;
+
 /// The requests that wait for the map, and its memory.
 pub(super) struct Paging {
     pub(super) parked: Vec<Request>,
@@ -19,11 +24,13 @@ pub(super) struct Paging {
     pub(super) limit: usize,
     /// Leaves are evicted when they take more memory than this, in bytes.
     evict_above: usize,
+    /// Branches are unloaded when there are more than these.
+    unload_above: usize,
 }
 
 impl Paging {
     pub(super) fn new(limit: usize) -> Self {
-        Self { parked: Vec::new(), lost: Vec::new(), limit, evict_above: limit }
+        Self { parked: Vec::new(), lost: Vec::new(), limit, evict_above: limit, unload_above: 0 }
     }
 
     /// The error for requests to pages whose part of the map cannot be read.
@@ -35,6 +42,7 @@ impl Paging {
 
     pub(super) fn tick(&mut self) {
         self.lost.clear();
+        self.unload_above = 0;
     }
 
     /// The leaves that the checkpoint stored can be evicted now.
@@ -50,6 +58,7 @@ impl Writer {
             let loaded = self.cluster.clone().load(place);
             self.start(loaded, move |bytes| Event::MapLoaded(name, bytes));
         }
+        self.unload_branches();
         if self.map.leaf_memory() <= self.paging.evict_above {
             return;
         }
@@ -62,6 +71,19 @@ impl Writer {
         // that are made while it is stored.
         let is_full = !fits && running.is_none();
         self.checkpoints.is_due |= is_full || self.map.dirty_bytes() > limit as u64 / 2;
+    }
+
+    /// Branches may take a quarter of what leaves may take.
+    fn unload_branches(&mut self) {
+        let kept = (self.paging.limit / 4 / BRANCH_BYTES).max(MIN_BRANCHES);
+        let needs_all = self.checkpoints.is_running()
+            || self.checkpoints.waits_for_branches
+            || !self.tasks.flattening.is_empty()
+            || self.tasks.resizing.shrinking.is_some();
+        if !needs_all && self.map.index().loaded_branches() > kept.max(self.paging.unload_above) {
+            self.map.unload_branches(kept);
+            self.paging.unload_above = self.map.index().loaded_branches() + kept / 8;
+        }
     }
 
     pub(super) fn object_loaded(&mut self, name: ObjectName, bytes: Result<Bytes, LoadError>) {
