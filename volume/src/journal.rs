@@ -78,6 +78,8 @@ pub(crate) struct Journal {
     is_lost: bool,
     /// Whether that was checked since the last call of [`release`](Self::release).
     is_checked: bool,
+    /// Whether an entry was added since the last tick. A busy ring is empty after each flush.
+    is_busy: bool,
     /// The size of the ring while it is empty.
     smallest: u64,
     /// The buffered operations in the ring, oldest first: their numbers and the ends of their entries.
@@ -117,6 +119,7 @@ impl Journal {
             ring,
             is_lost: false,
             is_checked: false,
+            is_busy: false,
             smallest,
             entries: VecDeque::new(),
             appended: VecDeque::new(),
@@ -194,6 +197,7 @@ impl Journal {
             tracing::debug!(%error, "no memory for a larger journal");
             return false;
         }
+        self.is_busy = true;
         self.ring.push(page, count, data);
         self.entries.push_back((number, self.ring.range.end));
         true
@@ -226,14 +230,14 @@ impl Journal {
 
     /// Periodic work: makes sure that the file is there, and returns memory that an idle volume does not need.
     pub(crate) fn tick(&mut self) {
-        if self.is_there() {
+        if self.is_there() && !std::mem::take(&mut self.is_busy) {
             self.shrink();
         }
     }
 
     /// The volume is closed. Returns all memory but what the next process needs to know whether it continues.
     pub(crate) fn close(&mut self) {
-        self.smallest = SMALLEST_RING;
+        (self.smallest, self.is_busy) = (SMALLEST_RING, false);
         self.tick();
     }
 

@@ -205,9 +205,10 @@ impl DiskFile for OsFile {
 
     fn map(&self, length: u64) -> io::Result<Box<dyn Mapping>> {
         let length = usize::try_from(length).map_err(io::Error::other)?;
+        // `populate` saves a fault for each page (mmap(2), `MAP_POPULATE`).
         // SAFETY: the file is at least as long as the mapping. It is in a directory that `lock_dir`
         // locked for this process, which never truncates it. No other process maps it.
-        let map = unsafe { MmapOptions::new().len(length).map_mut(&self.file)? };
+        let map = unsafe { MmapOptions::new().len(length).populate().map_mut(&self.file)? };
         Ok(Box::new(OsMapping(map)))
     }
 }

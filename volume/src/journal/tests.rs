@@ -173,7 +173,11 @@ fn the_ring_grows_and_shrinks_with_its_content() {
         host.durable(round);
         assert_eq!(host.journal().ring.used(), 0);
     }
-    assert!(host.journal().ring.size > SMALLEST_RING);
+    host.write(1, 1, Some(1));
+    host.append(1000);
+    host.durable(1000);
+    host.journal().tick();
+    assert!(host.journal().ring.size > SMALLEST_RING, "it was used just now");
     host.journal().tick();
     assert_eq!(host.journal().ring.size, SMALLEST_RING);
     host.restart().unwrap();
