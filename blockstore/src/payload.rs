@@ -1,9 +1,21 @@
 //! Data and its checksum. The writer computes it once for all peers, and each peer checks it once.
 
 use std::ops::Deref;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use crc32fast::Hasher;
+
+const PAGE: usize = 4096;
+
+/// What each byte of a CRC adds to the CRC after another page. That step is linear, so four lookups do it.
+static AFTER_PAGE: LazyLock<[[u32; 256]; 4]> = LazyLock::new(|| {
+    [0, 8, 16, 24].map(|shift| {
+        let mut table = [0; 256];
+        (0..).zip(&mut table).for_each(|(byte, crc)| *crc = joined_crc(byte << shift, 0, PAGE));
+        table
+    })
+});
 
 /// Data in consecutive parts.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +46,19 @@ impl Payload {
         crc.update(&part);
         self.crc = crc.finalize();
         self.parts.push(part);
+    }
+
+    /// Adds parts of whole pages of 4096 bytes, without reading them: `crcs` has the CRC-32 of each page.
+    ///
+    /// # Panics
+    /// If the number of pages differs.
+    pub fn push_pages(&mut self, parts: Vec<Bytes>, crcs: &[u32]) {
+        assert_eq!(parts.iter().map(Bytes::len).sum::<usize>(), crcs.len() * PAGE);
+        for page in crcs {
+            let bytes = self.crc.to_le_bytes().into_iter().zip(&*AFTER_PAGE);
+            self.crc = bytes.fold(*page, |crc, (byte, table)| crc ^ table[usize::from(byte)]);
+        }
+        self.parts.extend(parts);
     }
 
     /// The parts without their checksum.
@@ -76,6 +101,15 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
+        #[test]
+        fn the_checksums_of_pages_give_that_of_all(first: Vec<u8>, fills: Vec<u8>) {
+            let pages: Vec<Bytes> = fills.iter().map(|fill| vec![*fill; PAGE].into()).collect();
+            let crcs: Vec<_> = pages.iter().map(|page| crc32fast::hash(page)).collect();
+            let mut payload = Payload::from(Bytes::from(first));
+            payload.push_pages(pages, &crcs);
+            proptest::prop_assert_eq!(payload.crc(), crc32fast::hash(&payload.concat()));
+        }
+
         #[test]
         fn the_checksum_is_that_of_all_parts(first: Vec<u8>, second: Vec<u8>) {
             let whole = crc32fast::hash(&[&first[..], &second].concat());

@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
 use memmap2::{Advice, MmapMut, MmapOptions, UncheckedAdvice};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use torus_blockstore::{BlockRef, VolumeId};
 
 use crate::extent::StoredRun;
@@ -28,10 +30,17 @@ const LARGE: usize = 64 << 10;
 const PART: usize = 512;
 /// Pages that are taken from the kernel at once.
 const POPULATED: usize = 64;
+/// From this many writes on, to copy them takes longer than to wake the helper.
+const BATCH: usize = 8;
+const MAX_BATCHES: usize = 8;
 
 /// A cache for the pages of any number of volumes. Clones share it. The default keeps nothing.
 #[derive(Clone, Default)]
-pub struct PageCache(Option<Arc<Mutex<Ring>>>);
+pub struct PageCache {
+    ring: Option<Arc<Mutex<Ring>>>,
+    /// With a permit for each batch that may wait for it.
+    helper: Option<(Handle, Arc<Semaphore>)>,
+}
 
 struct Ring {
     memory: MmapMut,
@@ -67,20 +76,27 @@ impl PageCache {
     pub fn new(bytes: usize) -> io::Result<Self> {
         let length = bytes - bytes % PAGE_BYTES;
         let memory = MmapOptions::new().len(length).no_reserve_swap().map_anon()?;
-        Ok(Self(Some(Arc::new(Mutex::new(Ring {
+        let ring = Ring {
             memory,
             entries: Vec::new(),
             index: HashTable::new(),
             hasher: RandomState::new(),
             next: 0,
             is_memory_short: false,
-        })))))
+        };
+        Ok(Self { ring: Some(Arc::new(Mutex::new(ring))), helper: None })
+    }
+
+    /// Lets another thread copy the pages of busy writers.
+    #[must_use]
+    pub fn with_helper(self, helper: Option<Handle>) -> Self {
+        Self { helper: helper.map(|it| (it, Arc::new(Semaphore::new(MAX_BATCHES)))), ..self }
     }
 
     /// While memory is short, the kernel may take back what the cache has and what it gets. Not at other times, because
     /// it would take this memory before everything else, even the pages of files that nobody uses.
     pub fn set_memory_short(&self, is_short: bool) {
-        let Some(ring) = &self.0 else { return };
+        let Some(ring) = &self.ring else { return };
         let lock = || ring.lock().unwrap_or_else(PoisonError::into_inner);
         let was_short = std::mem::replace(&mut lock().is_memory_short, is_short);
         if is_short && !was_short {
@@ -92,13 +108,13 @@ impl PageCache {
 
     /// Whether there are other clones.
     pub fn is_shared(&self) -> bool {
-        self.0.as_ref().is_some_and(|ring| Arc::strong_count(ring) > 1)
+        self.ring.as_ref().is_some_and(|ring| Arc::strong_count(ring) > 1)
     }
 
     /// Keeps the content of these pages, unless there are many: to copy them makes large
     /// writes 15 % slower, and those are seldom read again soon.
     pub(crate) fn put(&self, run: StoredRun, content: &[u8]) {
-        let Some(ring) = self.0.as_ref().filter(|_| content.len() < LARGE) else { return };
+        let Some(ring) = self.ring.as_ref().filter(|_| content.len() < LARGE) else { return };
         let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
         for (run, content) in run.pages().zip(content.chunks_exact(PAGE_BYTES)) {
             let (page, place) = (run.page, (run.block, run.offset));
@@ -106,13 +122,33 @@ impl PageCache {
         }
     }
 
+    /// [Keeps](Self::put) what was written, now or soon. A version that comes too late only causes a miss.
+    pub(crate) fn put_all(&self, mut written: Vec<(StoredRun, Bytes)>) {
+        written.retain(|(_, content)| content.len() < LARGE);
+        let helper = self.helper.as_ref().filter(|_| written.len() >= BATCH);
+        let put =
+            move |cache: &Self| written.iter().for_each(|(run, content)| cache.put(*run, content));
+        if let Some((helper, batches)) = helper
+            && let Ok(permit) = Arc::clone(batches).try_acquire_owned()
+        {
+            let cache = self.clone();
+            helper.spawn(async move {
+                put(&cache);
+                drop(permit);
+            });
+        } else {
+            put(self);
+        }
+    }
+
     /// The content of these pages, if it has all of them.
     pub(crate) fn get(&self, run: StoredRun) -> Option<Bytes> {
-        let ring = self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut pages = BytesMut::with_capacity((run.count * PAGE) as usize);
+        let ring = self.ring.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pages = BytesMut::new();
         for page in run.pages() {
             let at = ring.find(page)?;
             let start = pages.len();
+            pages.reserve((run.count * PAGE) as usize - start);
             pages.extend_from_slice(&ring.memory[at * PAGE_BYTES..][..PAGE_BYTES]);
             // Of the copy: the kernel may take the page back at any time.
             let is_there = crc32fast::hash(&pages[start..]) == ring.entries[at].crc;
@@ -125,7 +161,7 @@ impl PageCache {
 
     /// A page is stored at another place now, with the same content.
     pub(crate) fn moved(&self, from: StoredRun, to: StoredRun) {
-        let Some(ring) = &self.0 else { return };
+        let Some(ring) = &self.ring else { return };
         let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = ring.find(from) {
             ring.unlink(at);
@@ -137,7 +173,7 @@ impl PageCache {
     /// Takes all memory back, as the kernel does when it is short.
     #[cfg(any(test, feature = "sim"))]
     pub fn lose_memory(&self) -> io::Result<()> {
-        let Some(ring) = &self.0 else { return Ok(()) };
+        let Some(ring) = &self.ring else { return Ok(()) };
         let ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
         // SAFETY: the mutex is locked, so nothing refers to the memory, and any content is valid.
         unsafe { ring.memory.unchecked_advise(UncheckedAdvice::DontNeed) }
@@ -318,7 +354,7 @@ mod tests {
     fn the_kernel_takes_pages_back_only_while_memory_is_short() {
         let cache = PageCache::new(PART * PAGE_BYTES).unwrap();
         let are_there_after_reclaim = || {
-            let mut ring = cache.0.as_ref().unwrap().lock().unwrap();
+            let mut ring = cache.ring.as_ref().unwrap().lock().unwrap();
             let memory = &mut ring.memory;
             // SAFETY: this is a whole mapping, and any content is valid.
             let done = unsafe {

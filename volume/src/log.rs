@@ -206,7 +206,7 @@ impl Log {
         overlay: &mut Overlay,
         map: &mut Map,
         enough: u64,
-        mut placed: impl FnMut(StoredRun, &[u8]),
+        mut placed: impl FnMut(StoredRun, Bytes),
     ) -> Vec<PoolOp> {
         let mut ops = Vec::new();
         let before = self.written;
@@ -382,11 +382,11 @@ impl OpenBlock {
         mut batch: Batch,
         cipher: Option<&VolumeKey>,
         map: &mut Map,
-        placed: &mut impl FnMut(StoredRun, &[u8]),
+        placed: &mut impl FnMut(StoredRun, Bytes),
         pieces: &mut Payload,
     ) {
         let mut contents = batch.data.clone().into_iter();
-        let header = encode(place, &mut batch, cipher);
+        let (header, page_crcs) = encode(place, &mut batch, cipher);
         let header_unit = (self.length / UNIT) as u16;
         let mut offset = self.length + header.len() as u32;
         for extent in &batch.extents {
@@ -399,15 +399,16 @@ impl OpenBlock {
             if location.is_some() {
                 let (page, count) = (extent.page, extent.count);
                 let run = StoredRun { page, count, block: self.block, offset, header: self.length };
-                contents.next().iter().for_each(|content| placed(run, content));
+                contents.next().into_iter().for_each(|content| placed(run, content));
                 offset += extent.count * PAGE;
             }
         }
-        for piece in std::iter::once(header).chain(batch.data) {
+        for piece in std::iter::once(&header).chain(&batch.data) {
             self.pieces.insert(self.length, piece.clone());
             self.length += piece.len() as u32;
-            pieces.push(piece);
         }
+        pieces.push(header);
+        pieces.push_pages(batch.data, &page_crcs);
         self.records.push_back((self.length, place.sequence));
     }
 

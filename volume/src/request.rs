@@ -1,6 +1,7 @@
 //! What can be asked of an open volume or snapshot.
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use torus_metadata::{SnapshotId, WriterRequestId};
 
@@ -20,6 +21,8 @@ pub(crate) enum Request {
     Read {
         offset: u64,
         length: u32,
+        /// The caller's, which does the work for what must come from peers.
+        runtime: Handle,
         reply: Reply<Vec<Content>>,
     },
     Write {

@@ -1,6 +1,7 @@
 //! The handle of an open volume.
 
 use bytes::{Bytes, BytesMut};
+use tokio::runtime::Handle;
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 
 use torus_blockstore::VolumeId;
@@ -74,7 +75,8 @@ impl Volume {
     /// Reads a range; the result says where it has holes.
     pub async fn read_sparse(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
         self.check(offset, u64::from(length))?;
-        self.request(|reply| Request::Read { offset, length, reply }).await
+        self.request(|reply| Request::Read { offset, length, runtime: Handle::current(), reply })
+            .await
     }
 
     /// Writes a range. It is durable after the next [`flush`](Self::flush), or on return with

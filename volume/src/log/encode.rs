@@ -6,8 +6,12 @@ use crate::key::VolumeKey;
 use crate::overlay::Batch;
 use crate::record::{PAGE, Place, encode_header};
 
-/// Encrypts the pages of `batch` if there is a key. Returns the header that comes before them.
-pub(super) fn encode(place: &Place, batch: &mut Batch, cipher: Option<&VolumeKey>) -> Bytes {
+/// Encrypts the pages of `batch` if there is a key. Returns the header that comes before them, and their CRCs.
+pub(super) fn encode(
+    place: &Place,
+    batch: &mut Batch,
+    cipher: Option<&VolumeKey>,
+) -> (Bytes, Vec<u32>) {
     let tags = cipher.map(|cipher| cipher.encrypt(place, batch)).unwrap_or_default();
     let page_crcs: Vec<u32> = batch
         .data
@@ -15,5 +19,5 @@ pub(super) fn encode(place: &Place, batch: &mut Batch, cipher: Option<&VolumeKey
         .flat_map(|data| data.chunks_exact(PAGE as usize))
         .map(crc32fast::hash)
         .collect();
-    encode_header(place, &batch.extents, &page_crcs, &tags)
+    (encode_header(place, &batch.extents, &page_crcs, &tags), page_crcs)
 }

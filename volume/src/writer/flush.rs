@@ -29,6 +29,9 @@ pub(super) const IN_FLIGHT: usize = 1 << 20;
 /// of sixteen.
 const BATCH_BYTES: usize = 64 << 10;
 const LINGER: Duration = Duration::from_millis(2);
+/// A client that has just flushed will do it again. A short timer would wake this thread between its requests, and send
+/// some writes without their sync.
+const LINGER_AFTER_FLUSH: Duration = Duration::from_millis(20);
 /// The most blocks that may wait for their seal.
 const MAX_OPEN_BLOCKS: usize = 16;
 
@@ -48,6 +51,8 @@ pub(super) struct Buffer {
     pub(super) writes: Overlay,
     pub(super) journal: Option<Journal>,
     pub(super) linger: Linger,
+    /// Whether a flush was requested since the timer was last started.
+    has_flushed: bool,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
     requested: VecDeque<(u64, Reply<()>)>,
     /// Flushes with a sync, oldest first. Each with the last record that must be durable.
@@ -76,6 +81,7 @@ impl Buffer {
 
     /// Answers `reply` when all writes that were accepted so far are durable.
     pub(super) fn flush(&mut self, reply: Reply<()>) {
+        self.has_flushed = true;
         self.requested.push_back((self.writes.accepted(), reply));
     }
 
@@ -125,7 +131,9 @@ impl Writer {
             (Linger::Over, true) => self.buffer.linger = Linger::No,
             (Linger::No, false) => {
                 self.buffer.linger = Linger::Waiting;
-                self.start(tokio::time::sleep(LINGER), |()| Event::LingerOver);
+                let has_flushed = std::mem::take(&mut self.buffer.has_flushed);
+                let linger = if has_flushed { LINGER_AFTER_FLUSH } else { LINGER };
+                self.start(tokio::time::sleep(linger), |()| Event::LingerOver);
             }
             _ => {}
         }
@@ -155,7 +163,8 @@ impl Writer {
     /// task goes on. Requests a sync when all that a flush covers is in records.
     pub(super) fn append(&mut self) {
         let enough = self.cluster.identity.block_size.into();
-        let cache = |run, content: &[u8]| self.cluster.cache.put(run, content);
+        let mut placed = Vec::new();
+        let cache = |run, content| placed.push((run, content));
         let mut ops = self.log.append(&mut self.buffer.writes, &mut self.map, enough, cache);
         if let Some(journal) = &mut self.buffer.journal {
             journal.appended(self.log.sequence(), self.buffer.writes.taken());
@@ -169,6 +178,8 @@ impl Writer {
             self.buffer.sync_requested(self.log.sequence());
         }
         ops.into_iter().for_each(|op| self.send(op));
+        // The peers work meanwhile.
+        self.cluster.cache.put_all(placed);
     }
 
     pub(super) fn send(&self, op: PoolOp) {

@@ -49,7 +49,7 @@ impl Writer {
         let (page, count) = request.pages();
         // The requester may be gone.
         match request {
-            Request::Read { offset, length, reply } => {
+            Request::Read { offset, length, runtime, reply } => {
                 let pieces = self.pieces(page, count);
                 let skip = (offset % u64::from(PAGE)) as usize;
                 if pieces.iter().all(Piece::is_loaded) {
@@ -59,7 +59,7 @@ impl Writer {
                     return;
                 }
                 let (cluster, reader) = (self.cluster.clone(), self.reclaimer.reader());
-                tokio::spawn(async move {
+                runtime.spawn(async move {
                     let whole = read::fetch(&cluster, pieces).await;
                     drop(reader);
                     let _ = reply.send(whole.map(|it| read::trim_to(&it, skip, length as usize)));
