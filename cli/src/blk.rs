@@ -8,7 +8,6 @@ mod serve;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tokio::runtime::Builder;
 use torus_nbd::ServerOptions;
 
 use self::attach::background::{self, Process};
@@ -16,10 +15,11 @@ use self::memory::Memory;
 use self::serve::Sockets;
 use crate::address::Address;
 use crate::credentials::SecurityArguments;
+use crate::daemon::threads;
 use crate::failure::Failure;
 use crate::name::Source;
 use crate::volume_key::KeyArguments;
-use crate::{connection, heap, logging, open_files};
+use crate::{heap, helpers, logging, open_files};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -92,7 +92,7 @@ pub struct Arguments {
         global = true
     )]
     threads: u16,
-    /// Further threads, which encrypt and move large transfers [default: the processors less two, at most 6]
+    /// Further threads, for busy clients and for transfers to peers [default: the processors less two, at most 12]
     #[arg(long, value_name = "COUNT", env = "TORUS_HELPERS", global = true)]
     helpers: Option<u8>,
     #[command(flatten)]
@@ -181,12 +181,10 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
         false => arguments.security.apply(),
     }
     let cluster: Vec<String> = arguments.cluster.iter().map(Address::to_string).collect();
-    let mut builder = Builder::new_multi_thread();
-    let threads = usize::from(arguments.threads);
-    let runtime = builder.worker_threads(threads).thread_name("torusblk").enable_all().build()?;
-    // One processor is for the thread above, and one for the client.
-    let spare = std::thread::available_parallelism().map_or(0, |all| all.get().saturating_sub(2));
-    connection::start_helpers(arguments.helpers.map_or(spare.min(6), usize::from))?;
+    let runtime = threads::runtime("torusblk", arguments.threads.into())?;
+    if is_disk || matches!(arguments.command, Command::Nbdserve { .. }) {
+        helpers::start(arguments.helpers)?;
+    }
     let memory = arguments.memory;
     arguments.security.clone().keep_renewing(arguments.cluster.clone())?;
     let result = runtime.block_on(async {
@@ -200,6 +198,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
                     max_connections_per_address: places,
                     max_payload_bytes: memory::for_payloads(),
                     tls: sockets.tls().await?,
+                    helpers: helpers::for_clients(),
                     ..ServerOptions::default()
                 };
                 serve::run(cluster, names, sockets, memory, limits).await

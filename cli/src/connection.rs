@@ -1,10 +1,8 @@
 //! A client's connection to the metadata and the blocks of a cluster.
 
-use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
 use torus_distributor::{Distributor, PeerServer, Purpose, TcpPeers};
 use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, Queries, Scope, View};
 use torus_volume::{Groups, Services};
@@ -14,19 +12,6 @@ use crate::failure::Failure;
 
 /// Timeout of the first query.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The threads that move large transfers for all connections of this process.
-static HELPERS: OnceLock<Vec<Runtime>> = OnceLock::new();
-
-/// Starts the helpers at once: a process that serves a disk may get no memory for a thread later.
-pub(crate) fn start_helpers(count: usize) -> io::Result<()> {
-    let start = |_| {
-        Builder::new_multi_thread().worker_threads(1).thread_name("helper").enable_all().build()
-    };
-    let helpers = (0..count).map(start).collect::<io::Result<_>>()?;
-    HELPERS.get_or_init(|| helpers);
-    Ok(())
-}
 
 /// The services of a cluster that are needed to open volumes.
 pub struct Connection {
@@ -55,9 +40,8 @@ impl Connection {
     /// Like [`open`](Self::open), but with the view of a daemon. `local` is the block server of
     /// this process, if it has one. Must be called on a tokio runtime.
     pub fn over(view: View, global: GlobalMetadata, local: Option<PeerServer>) -> Self {
-        let helpers = HELPERS.get().into_iter().flatten().map(|it| it.handle().clone()).collect();
         let peers = TcpPeers::start_for(
-            Purpose::Volumes { helpers },
+            Purpose::Volumes { helpers: crate::helpers::for_peers() },
             global.cluster,
             global.block_size,
             local,

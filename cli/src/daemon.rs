@@ -20,7 +20,7 @@ mod privacy;
 mod registration;
 mod size;
 mod storage;
-mod threads;
+pub(crate) mod threads;
 mod trash;
 
 use std::path::PathBuf;

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep};
-use torus_metadata::{Error as MetadataError, Queries, Snapshot, Volume as Metadata};
-use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, OpenError};
+use torus_metadata::{Queries, Snapshot, Volume as Metadata};
+use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
 pub(crate) use export::VolumeExport;
@@ -134,12 +134,6 @@ impl VolumeExports {
     fn serves(&self, name: &str) -> bool {
         self.named.as_ref().is_none_or(|named| named.contains(name))
     }
-
-    /// Describes a volume or a snapshot without opening it; `None` if it does not exist.
-    async fn describe(&self, source: &Source) -> Result<Option<ExportInfo>, MetadataError> {
-        let volume = self.opener.services.meta.volume_by_name(source.volume()).await?;
-        Ok(volume.and_then(|volume| describe(&volume, source)))
-    }
 }
 
 fn describe(volume: &Metadata, source: &Source) -> Option<ExportInfo> {
@@ -186,15 +180,28 @@ impl Exports for VolumeExports {
     }
 
     async fn info(&self, name: &str) -> Result<ExportInfo, OpenError> {
+        self.info_with(name, &mut None).await
+    }
+
+    /// Reads a volume once for all its snapshots, which do not change.
+    async fn info_with(&self, name: &str, memo: &mut Memo) -> Result<ExportInfo, OpenError> {
         if !self.serves(name) {
             return Err(OpenError::Unknown);
         }
-        let source = name.parse().map_err(|_| OpenError::Unknown)?;
-        match self.describe(&source).await {
-            Ok(Some(info)) => Ok(info),
-            Ok(None) => Err(OpenError::Unknown),
-            Err(error) => Err(OpenError::Failed(Box::new(error))),
+        let source: Source = name.parse().map_err(|_| OpenError::Unknown)?;
+        if let Source::Snapshot(_) = source
+            && let Some(last) = memo.as_ref().and_then(|it| it.downcast_ref::<Metadata>())
+            && last.name == source.volume()
+            && let Some(info) = describe(last, &source)
+        {
+            return Ok(info);
         }
+        let found = self.opener.services.meta.volume_by_name(source.volume()).await;
+        let found = found.map_err(|error| OpenError::Failed(Box::new(error)))?;
+        let volume = found.ok_or(OpenError::Unknown)?;
+        let info = describe(&volume, &source);
+        *memo = Some(Box::new(volume));
+        info.ok_or(OpenError::Unknown)
     }
 
     async fn open(&self, name: &str, contexts: &[String]) -> Result<Arc<dyn Export>, OpenError> {

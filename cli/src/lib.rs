@@ -13,6 +13,7 @@ pub mod failure;
 #[cfg(test)]
 mod fixtures;
 mod heap;
+mod helpers;
 pub mod interrupt;
 pub mod logging;
 pub mod name;

@@ -148,6 +148,9 @@ pub trait Export: Send + Sync + 'static {
     async fn close(&self);
 }
 
+/// What [`Exports`] keep during one handshake.
+pub type Memo = Option<Box<dyn std::any::Any + Send>>;
+
 /// The exports of a server.
 #[async_trait]
 pub trait Exports: Send + Sync + 'static {
@@ -156,6 +159,12 @@ pub trait Exports: Send + Sync + 'static {
 
     /// Describes an export without opening or locking it.
     async fn info(&self, name: &str) -> Result<ExportInfo, OpenError>;
+
+    /// Like [`info`](Self::info), with what earlier calls of the same handshake have kept. A client may ask for thousands.
+    async fn info_with(&self, name: &str, memo: &mut Memo) -> Result<ExportInfo, OpenError> {
+        let _ = memo;
+        self.info(name).await
+    }
 
     /// Opens an export for one connection, whose client has selected these metadata contexts.
     async fn open(&self, name: &str, contexts: &[String]) -> Result<Arc<dyn Export>, OpenError>;

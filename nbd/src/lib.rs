@@ -23,6 +23,7 @@ mod outbox;
 mod pending;
 mod progress;
 mod reservation;
+mod roaming;
 mod siblings;
 mod transmission;
 
@@ -37,9 +38,10 @@ pub mod kernel;
 mod netlink;
 
 pub use error::{Errno, ExportError, OpenError};
-pub use export::{ALLOCATION, Export, ExportInfo, Exports, Extent, ReadPiece};
+pub use export::{ALLOCATION, Export, ExportInfo, Exports, Extent, Memo, ReadPiece};
 pub use listener::{ListenError, Listener};
 pub use progress::Progress;
+pub use roaming::Helpers;
 pub use scratch::Scratch;
 pub use server::{Server, ServerOptions};
 pub use siblings::Siblings;

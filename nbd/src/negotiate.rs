@@ -12,7 +12,7 @@ use tracing::{debug, warn};
 
 use crate::error::Chain;
 use crate::handshake::{Agreement, Answer, Close, Found, Handshake, Question, Step};
-use crate::{Export, ExportInfo, Exports, OpenError};
+use crate::{Export, ExportInfo, Exports, Memo, OpenError};
 
 /// What follows a handshake.
 pub(crate) enum Next {
@@ -58,7 +58,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let mut left = time_limit;
-    let mut export = None;
+    let (mut export, mut memo) = (None, None);
     let mut step = Step::Receive;
     loop {
         let started = Instant::now();
@@ -78,7 +78,7 @@ where
         step = match step {
             Step::Receive => handshake.step(&mut out),
             Step::Ask(question) => {
-                let answer = answer_from(exports, question, &mut export).await;
+                let answer = answer_from(exports, question, &mut export, &mut memo).await;
                 // Describing many exports takes longer than a handshake.
                 left = time_limit;
                 handshake.answer(answer, &mut out)
@@ -132,10 +132,15 @@ async fn close(opened: Opened) {
     }
 }
 
-async fn answer_from(exports: &dyn Exports, question: Question, opened: &mut Opened) -> Answer {
+async fn answer_from(
+    exports: &dyn Exports,
+    question: Question,
+    opened: &mut Opened,
+    memo: &mut Memo,
+) -> Answer {
     match question {
         Question::List => Answer::Listed(exports.list().await.map_err(OpenError::from)),
-        Question::Describe(name) => Answer::Described(describe(exports, &name).await),
+        Question::Describe(name) => Answer::Described(describe(exports, &name, memo).await),
         Question::Open(name, contexts) => {
             Answer::Opened(match open(exports, &name, &contexts).await {
                 Ok((name, export)) => {
@@ -149,10 +154,10 @@ async fn answer_from(exports: &dyn Exports, question: Question, opened: &mut Ope
     }
 }
 
-async fn describe(exports: &dyn Exports, name: &str) -> Result<Found, OpenError> {
+async fn describe(exports: &dyn Exports, name: &str, memo: &mut Memo) -> Result<Found, OpenError> {
     let found = async {
         let name = resolve(exports, name).await?;
-        let info = bounded(exports.info(&name).await?);
+        let info = bounded(exports.info_with(&name, memo).await?);
         Ok(Found { name, info })
     };
     found.await.inspect_err(|error| report(name, error))

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, debug, debug_span, warn};
+use tracing::{Instrument, Span, debug, debug_span, warn};
 
 use crate::check::ConnectionParams;
 use crate::error::Chain;
@@ -19,6 +20,7 @@ use crate::listener::{Connection, Listener};
 use crate::negotiate::{Negotiated, Next, negotiate};
 use crate::places::{Permit, Places};
 use crate::reservation::Budget;
+use crate::roaming::{Helpers, Movable, Roaming, Socket};
 use crate::siblings::{Families, Siblings};
 use crate::tls::exports_for;
 use crate::transmission::{End, Settings, transmit};
@@ -52,6 +54,7 @@ pub struct ServerOptions {
     pub max_payload_bytes: u64,
     /// All clients must use TLS, with certificates.
     pub tls: Option<Tls>,
+    pub helpers: Helpers,
 }
 
 impl Default for ServerOptions {
@@ -64,6 +67,7 @@ impl Default for ServerOptions {
             drain_timeout: Duration::from_secs(30),
             max_payload_bytes: 1 << 30,
             tls: None,
+            helpers: Helpers::default(),
         }
     }
 }
@@ -116,15 +120,16 @@ impl Server {
                 budget: budget.clone(),
                 socket: Some(connection.socket()),
                 families: families.clone(),
+                roaming: Roaming::new(&options.helpers),
                 _permit: place,
             };
             match connection {
                 Connection::Tcp(stream, peer) => {
                     let span = debug_span!("nbd", %peer);
-                    connections.spawn(context.run(stream).instrument(span));
+                    connections.spawn(context.roam(stream, span));
                 }
                 Connection::Unix(stream) => {
-                    connections.spawn(context.run(stream).instrument(debug_span!("nbd")));
+                    connections.spawn(context.roam(stream, debug_span!("nbd")));
                 }
             }
         }
@@ -153,6 +158,7 @@ impl Server {
             budget,
             socket: None,
             families: Families::default(),
+            roaming: Roaming::new(&Helpers::default()),
             _permit: Permit::default(),
         };
         context.run(stream).await;
@@ -165,30 +171,32 @@ impl Server {
     ///
     /// `progress` is shared by the connections of a device. While requests wait for long, the limit for payloads does not
     /// apply: otherwise a few writes that wait for space would keep all reads behind them from being received.
-    pub async fn serve_stream<S>(
-        stream: S,
+    pub async fn serve_stream(
+        stream: UnixStream,
         export: Arc<dyn Export>,
         siblings: Siblings,
         progress: Progress,
         shutdown: CancellationToken,
         options: ServerOptions,
-    ) -> bool
-    where
-        S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send,
-    {
-        let params = ConnectionParams::new(&export.info(), Headers::Simple, Vec::new());
-        let settings = Settings {
-            shutdown: &shutdown,
-            budget: Budget::new(options.max_payload_bytes),
-            // The kernel is trusted, and losing its connection would interrupt the users of the
-            // device.
-            stall_timeout: None,
-            drain_timeout: options.drain_timeout,
-            member: Some(siblings.join(stream.as_raw_fd())),
-            progress: Some(progress),
-        };
-        let end = serve_requests(stream, BytesMut::new(), export, params, settings).await;
-        matches!(end, End::Disconnected)
+    ) -> bool {
+        let roaming = Roaming::new(&options.helpers);
+        let serving = Arc::clone(&roaming).run(async move {
+            let params = ConnectionParams::new(&export.info(), Headers::Simple, Vec::new());
+            let settings = Settings {
+                shutdown: &shutdown,
+                roaming: &roaming,
+                budget: Budget::new(options.max_payload_bytes),
+                // The kernel is trusted, and losing its connection would interrupt the users of the
+                // device.
+                stall_timeout: None,
+                drain_timeout: options.drain_timeout,
+                member: Some(siblings.join(stream.as_raw_fd())),
+                progress: Some(progress),
+            };
+            let stream = Movable::new(stream, &roaming);
+            serve_requests(stream, BytesMut::new(), export, params, settings).await
+        });
+        matches!(serving.await, End::Disconnected)
     }
 }
 
@@ -216,10 +224,16 @@ struct ConnectionContext {
     /// Is open until the connection has ended.
     socket: Option<RawFd>,
     families: Families,
+    roaming: Arc<Roaming>,
     _permit: Permit,
 }
 
 impl ConnectionContext {
+    async fn roam(self, stream: impl Socket, span: Span) {
+        let stream = Movable::new(stream, &self.roaming);
+        Arc::clone(&self.roaming).run(self.run(stream).instrument(span)).await;
+    }
+
     async fn run<S>(mut self, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -264,6 +278,7 @@ impl ConnectionContext {
                     ConnectionParams::new(&agreement.info, agreement.headers, agreement.contexts);
                 let settings = Settings {
                     shutdown: &self.shutdown,
+                    roaming: &self.roaming,
                     budget: self.budget.clone(),
                     stall_timeout: Some(self.options.stall_timeout),
                     drain_timeout: self.options.drain_timeout,

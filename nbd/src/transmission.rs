@@ -40,6 +40,7 @@ use crate::inbox::Inbox;
 use crate::outbox::Outbox;
 use crate::pending::{Finished, PendingRequest, RequestInfo};
 use crate::reservation::{Budget, Reservation};
+use crate::roaming::Roaming;
 use crate::siblings::Member;
 use crate::wire::reply::RequestId;
 use crate::wire::request::{BadMagic, RequestHeader};
@@ -56,6 +57,7 @@ const MAX_UNSENT: usize = 4 << 20;
 /// The limits of a connection, and the shutdown signal of its server.
 pub(crate) struct Settings<'e> {
     pub(crate) shutdown: &'e CancellationToken,
+    pub(crate) roaming: &'e Roaming,
     pub(crate) budget: Budget,
     /// See [`ServerOptions::stall_timeout`](crate::ServerOptions::stall_timeout).
     pub(crate) stall_timeout: Option<Duration>,
@@ -105,6 +107,7 @@ where
         stream,
         export,
         stop: &stop,
+        roaming: settings.roaming,
         params: &params,
         inbox: Inbox::new(input, params.is_extended()),
         outbox: Outbox::default(),
@@ -164,6 +167,7 @@ struct Transmission<'e, S> {
     stream: &'e mut S,
     export: &'e dyn Export,
     stop: &'e AtomicBool,
+    roaming: &'e Roaming,
     params: &'e ConnectionParams,
     inbox: Inbox,
     outbox: Outbox,
@@ -390,6 +394,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
     /// Passes a request to the export.
     fn start(&mut self, request: RequestInfo, payload: Bytes, cx: &mut Context<'_>) {
         self.receiving = Receiving::Header;
+        self.roaming.count(request.cost(), self.in_flight.len());
         let (export, contexts) = (self.export, &self.params.contexts);
         let mut pending = PendingRequest::new(export, contexts, self.stop, request, payload);
         match Pin::new(&mut pending).poll(cx) {

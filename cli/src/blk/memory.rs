@@ -39,7 +39,7 @@ pub(super) struct Memory {
     /// or service; none for a disk of this host, which the kernel caches itself]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     cache: Option<usize>,
-    /// Memory per volume for its map. Changes since the last checkpoint are kept in addition [default:
+    /// Memory per volume for its map, and a quarter more (at least 4MiB) for the index of that. Changes since the last checkpoint are kept in addition [default:
     /// 256MiB, or an eighth of the memory if that is less; 16MiB for a disk of this host]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     map_memory: Option<usize>,
@@ -97,6 +97,7 @@ fn page_cache(bytes: usize) -> Result<PageCache, Failure> {
         let size = Bytes(bytes as u64);
         Failure::failed(format!("cannot reserve {size} for the cache, set --cache: {error}"))
     })?;
+    let cache = cache.with_helper(crate::helpers::for_cache());
     tokio::spawn(watch_memory(cache.clone()));
     Ok(cache)
 }

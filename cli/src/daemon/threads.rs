@@ -18,10 +18,10 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 /// The operating system refused to start a thread.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start a thread ({0}); raise the limits on processes and open files of this user")]
-pub(super) struct ThreadError(io::Error);
+pub(crate) struct ThreadError(io::Error);
 
 /// Starts a runtime with this number of threads.
-pub(super) fn runtime(name: &str, threads: usize) -> Result<Runtime, ThreadError> {
+pub(crate) fn runtime(name: &str, threads: usize) -> Result<Runtime, ThreadError> {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(threads).thread_name(name).enable_all().build().map_err(ThreadError)
 }

@@ -245,8 +245,10 @@ impl Export for VolumeExport {
         offset: u64,
         length: u64,
     ) -> Result<Vec<Extent>, ExportError> {
-        let hole = self.hole_at(offset, context).await.map_err(refuse)?.min(length);
-        if hole > 1 << 30 {
+        if length > 1 << 30
+            && let hole = self.hole_at(offset, context).await.map_err(refuse)?.min(length)
+            && hole > 1 << 30
+        {
             let status =
                 if self.bases.contains_key(context) { 0 } else { Extent::HOLE | Extent::ZERO };
             return Ok(vec![Extent { length: hole, status }]);

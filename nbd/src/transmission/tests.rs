@@ -74,6 +74,7 @@ impl Client {
             contexts.retain(|_| headers.have_chunks());
             let params = ConnectionParams::new(&export.info(), headers, contexts);
             let settings = Settings {
+                roaming: &Roaming::new(&crate::Helpers::default()),
                 shutdown: &token,
                 budget,
                 stall_timeout: Some(Duration::from_secs(30)),

@@ -112,7 +112,11 @@ impl Disk {
         self.sockets.retain(|socket| socket.strong_count() > 0);
         self.sockets.push(Arc::downgrade(&socket));
         let (siblings, progress) = (self.siblings.clone(), self.progress.clone());
-        let limits = ServerOptions { max_payload_bytes: PAYLOADS, ..ServerOptions::default() };
+        let limits = ServerOptions {
+            max_payload_bytes: PAYLOADS,
+            helpers: crate::helpers::for_clients(),
+            ..ServerOptions::default()
+        };
         self.serving.spawn(async move {
             let never = CancellationToken::new();
             let ended = Server::serve_stream(ours, export, siblings, progress, never, limits).await;
