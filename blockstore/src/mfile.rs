@@ -10,7 +10,7 @@
 //! | `block/superblock`       | block size, capacity and owner of the other files               |
 //!
 //! [`slot`] describes the two tables, [`superblock`] the superblock. The tables are read when the store
-//! is opened. After that, only the leader of a sync writes them.
+//! is opened. After that, only the leader of a sync writes them. Short blocks can share a slot ([`cells`]).
 //!
 //! # Order of a sync
 //!
@@ -41,9 +41,11 @@ use crate::store::{LARGE_TRANSFER, check_append, check_crc, check_seal, checked_
 use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, PeerIdentity, Seal, joined_crc};
 
 mod blocks;
+mod cells;
 mod commit;
 mod files;
 mod index;
+mod pack;
 mod recover;
 mod slot;
 mod superblock;
@@ -54,7 +56,7 @@ use commit::{CommitResult, GroupCommit};
 pub(crate) use files::owner;
 use index::{Changes, FreeSlot, Index, SealEntry};
 use recover::{checksum, recover};
-use slot::{FREE, SlotIndex};
+use slot::SlotIndex;
 use tables::Tables;
 
 /// The size of a store.
@@ -117,7 +119,7 @@ impl Mfile {
     pub fn open(identity: Arc<PeerIdentity>, options: MfileOptions) -> Result<Self, Error> {
         let files = files::open(&identity, options)?;
         let geometry = files.geometry;
-        let mut index = Index::new(geometry.capacity_blocks);
+        let mut index = Index::new(geometry);
         let content = recover(&files)?;
         let may_hide_blocks =
             !content.nameless.is_empty() || content.blocks.iter().any(|found| found.is_doubtful);
@@ -181,7 +183,7 @@ impl Mfile {
     }
 
     fn position(&self, slot: SlotIndex, offset: u32) -> u64 {
-        slot.0 * u64::from(self.geometry.block_size) + u64::from(offset)
+        slot.start(self.geometry.block_size) + u64::from(offset)
     }
 
     /// Locks `block` for an append at `offset`. Creates it if necessary.
@@ -263,27 +265,15 @@ impl Mfile {
         if changes.data {
             self.data.sync().map_err(Error::io("sync", &self.data_path))?;
         }
-        for (&slot, block) in &changes.map {
-            tables.map.write(slot, &block.encode())?;
+        for (&slot, name) in &changes.map {
+            tables.map.write(slot, name)?;
         }
         if !changes.map.is_empty() {
             tables.map.sync()?;
         }
-        for (&slot, &entry) in &changes.seals {
-            let entry = match entry {
-                SealEntry::Open(block) => slot::encode(slot, block, None),
-                SealEntry::Sealed(block, seal) => slot::encode(slot, block, Some(seal)),
-                SealEntry::Clear => FREE,
-            };
-            tables.seals.write(slot, &entry)?;
-        }
-        if !changes.seals.is_empty() {
-            tables.seals.sync()?;
-        }
-        for &slot in &changes.replaced {
-            tables.seals.write(slot, &FREE)?;
-        }
-        if changes.replaced.is_empty() { Ok(()) } else { tables.seals.sync() }
+        let data = (&*self.data, &*self.data_path, self.geometry.block_size);
+        tables.store_seals(data, changes.seals.iter().map(|(slot, entry)| (*slot, *entry)))?;
+        tables.store_seals(data, changes.replaced.iter().map(|slot| (*slot, SealEntry::Clear)))
     }
 }
 
@@ -301,6 +291,16 @@ fn padded(data: &[u8], zeros: u32) -> Cow<'_, [u8]> {
     padded.extend_from_slice(data);
     padded.resize(end, 0);
     padded.into()
+}
+
+/// Writes `data` and zeros after it. For much data, a second call costs less than a copy.
+fn write_padded(file: &dyn DiskFile, position: u64, data: &[u8], zeros: u32) -> io::Result<()> {
+    if zeros == 0 || data.len() < LARGE_TRANSFER {
+        return file.write_at(position, &padded(data, zeros));
+    }
+    let (pages, rest) = data.split_at(data.len() - PAGE.saturating_sub(zeros) as usize);
+    file.write_at(position, pages)?;
+    file.write_at(position + pages.len() as u64, &padded(rest, zeros))
 }
 
 /// How many zeros to write after an append of `range`, in a slot that this block has written up to
@@ -328,7 +328,25 @@ impl BlockStore for Mfile {
     }
 
     fn used_blocks(&self) -> u64 {
+        self.lock().index.used_slots()
+    }
+
+    fn stored_blocks(&self) -> u64 {
         self.lock().index.len()
+    }
+
+    fn short_blocks(&self) -> usize {
+        self.lock().index.short.len()
+    }
+
+    fn pack(&self, limit: usize) -> Result<(), Error> {
+        let blocks: Vec<_> = self.lock().index.short.iter().take(limit).copied().collect();
+        for block in blocks {
+            if !self.pack_block(block)? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn may_hide_blocks(&self) -> bool {
@@ -356,7 +374,7 @@ impl BlockStore for Mfile {
         let position = self.position(entry.slot, offset);
         let written = match is_direct {
             true => self.data.write_direct_at(position, data),
-            false => self.data.write_at(position, &padded(data, padding)),
+            false => write_padded(&*self.data, position, data, padding),
         };
         self.finish(|index| match written {
             Ok(()) => index.appended(block, length, crc, length + padding),
@@ -452,7 +470,7 @@ impl BlockStore for Mfile {
     }
 
     fn put(&self, block: BlockRef, data: &[u8]) -> Result<(), Error> {
-        let length = checked_end(block, 0, data.len(), self.geometry.block_size)?;
+        checked_end(block, 0, data.len(), self.geometry.block_size)?;
         let slot = loop {
             let mut state = self.wait_until_unlocked(block)?;
             let Some(slot) = self.take_slot(&mut state)? else {
@@ -468,14 +486,7 @@ impl BlockStore for Mfile {
             }
             break slot.index;
         };
-        // The slot may be free because it has an unreadable sector. Only a whole page can be written over that.
-        let zeros = padding(0, false, 0..length, self.geometry.block_size);
-        let written = self.data.write_direct_at(self.position(slot, 0), &padded(data, zeros));
-        self.finish(|index| match written {
-            Ok(()) => index.replaced(block, slot, Seal::of(data)),
-            Err(_) => index.not_replaced(block, slot),
-        });
-        written.map_err(Error::io("write", &self.data_path))
+        self.replace(block, slot, data)
     }
 
     fn state(&self, block: BlockRef) -> Option<BlockState> {

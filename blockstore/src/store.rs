@@ -58,8 +58,25 @@ pub trait BlockStore: Send + Sync + 'static {
     /// The size of the store.
     fn geometry(&self) -> Geometry;
 
-    /// Number of stored blocks.
+    /// The space in use, in whole blocks.
     fn used_blocks(&self) -> u64;
+
+    /// Number of stored blocks. Short ones may share their space.
+    fn stored_blocks(&self) -> u64 {
+        self.used_blocks()
+    }
+
+    /// Number of blocks that [`pack`](Self::pack) would move.
+    fn short_blocks(&self) -> usize {
+        0
+    }
+
+    /// Lets up to `limit` short, sealed blocks share their space. It is free after the next [`sync`](Self::sync).
+    /// Versions before feature level 7 do not find these blocks.
+    fn pack(&self, limit: usize) -> Result<(), Error> {
+        let _ = limit;
+        Ok(())
+    }
 
     /// Whether the names of stored blocks were damaged when the store was opened. Then a block that
     /// seems to be missing may have been stored here.

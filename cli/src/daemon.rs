@@ -15,6 +15,7 @@ mod mounted;
 mod nbd;
 mod outdated;
 mod own_address;
+mod packing;
 mod port;
 mod privacy;
 mod registration;

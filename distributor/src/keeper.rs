@@ -118,7 +118,7 @@ impl Keeper {
 
     /// Changes when blocks come, go or are sealed, also if their number stays the same.
     pub(crate) fn inventory(&self) -> (u64, u64) {
-        (self.store.used_blocks(), self.completed.load(Ordering::Acquire))
+        (self.store.stored_blocks(), self.completed.load(Ordering::Acquire))
     }
 
     fn count_request(&self) {
@@ -219,6 +219,12 @@ impl Keeper {
             .sync()
             .map_err(|error| self.refuse(error))
             .inspect_err(|_| self.counters().errors += 1)
+    }
+
+    /// [Packs](BlockStore::pack) short blocks, and frees their space. Blocks the thread.
+    pub fn pack(&self, limit: usize) -> Result<(), Refusal> {
+        self.store.pack(limit).map_err(|error| self.refuse(error))?;
+        self.sync()
     }
 
     /// Adds to the mean time of a sync, in which older ones count less.
@@ -385,7 +391,7 @@ impl Keeper {
     /// Returns the sealed blocks whose content is corrupt, and schedules their repair. All others
     /// are durable.
     fn verify(&self, blocks: &[BlockRef]) -> Result<BTreeSet<BlockRef>, Refusal> {
-        self.sync()?;
+        self.store.sync().map_err(|error| self.refuse(error))?;
         let bad: BTreeSet<BlockRef> =
             blocks.iter().copied().filter(|&block| !self.is_good(block)).collect();
         bad.iter().for_each(|&block| self.suspect(block));
@@ -430,7 +436,7 @@ impl Keeper {
     /// Changes to another version of the ring. Invalidates state replies for the old one.
     pub(crate) fn set_ring(&self, version: RingVersion) {
         // Until the next pass nobody knows which blocks must move.
-        self.progress().unchecked_blocks = self.store.used_blocks();
+        self.progress().unchecked_blocks = self.store.stored_blocks();
         *self.ring.write() = version;
     }
 

@@ -10,9 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocks::{Blocks, Entry};
+use super::cells::{self, Cells};
 use super::recover::Recovered;
 use super::slot::SlotIndex;
-use crate::{BlockRef, BlockState, Seal};
+use crate::{BlockRef, BlockState, Geometry, Seal};
 
 /// A slot that was free.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +28,8 @@ pub(super) struct FreeSlot {
 pub(super) enum SealEntry {
     Open(BlockRef),
     Sealed(BlockRef, Seal),
+    /// With the size of its cells.
+    Shared(u32),
     Clear,
 }
 
@@ -35,7 +38,7 @@ pub(super) enum SealEntry {
 pub(super) struct Changes {
     /// Whether the data file was written.
     pub(super) data: bool,
-    pub(super) map: BTreeMap<SlotIndex, BlockRef>,
+    pub(super) map: BTreeMap<SlotIndex, [u8; BlockRef::LEN]>,
     pub(super) seals: BTreeMap<SlotIndex, SealEntry>,
     /// Slots with old copies of replaced blocks, whose seal entries are cleared last.
     pub(super) replaced: BTreeSet<SlotIndex>,
@@ -44,7 +47,13 @@ pub(super) struct Changes {
 #[derive(Debug, Default)]
 pub(super) struct Index {
     capacity: u64,
+    block_size: u32,
     blocks: Blocks,
+    cells: Cells,
+    /// Number of blocks in cells.
+    packed: u64,
+    /// Sealed blocks that have a slot and would fit into a cell.
+    pub(super) short: BTreeSet<BlockRef>,
     /// Slots from this one on have not been used since the store was opened.
     unused_from: u64,
     /// Free slots before `unused_from`.
@@ -56,8 +65,12 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn new(capacity: u64) -> Self {
-        Self { capacity, ..Self::default() }
+    pub(super) fn new(geometry: Geometry) -> Self {
+        Self {
+            capacity: geometry.capacity_blocks,
+            block_size: geometry.block_size,
+            ..Self::default()
+        }
     }
 
     /// Adds a block that was found when the store was opened. Slots may come in any order.
@@ -68,8 +81,9 @@ impl Index {
         self.blocks.settle(found.block);
     }
 
-    /// Marks a slot as used. Slots may come in any order.
+    /// Marks a slot or a cell as used. They may come in any order.
     pub(super) fn reserve(&mut self, slot: SlotIndex) {
+        let slot = if slot.is_cell() { self.cells.take(slot, self.block_size) } else { slot };
         let skipped = (self.unused_from..slot.0).map(SlotIndex);
         self.free.extend(skipped);
         self.unused_from = self.unused_from.max(slot.0 + 1);
@@ -78,6 +92,10 @@ impl Index {
 
     pub(super) fn len(&self) -> u64 {
         self.blocks.len()
+    }
+
+    pub(super) fn used_slots(&self) -> u64 {
+        self.len() - self.packed + self.cells.slots()
     }
 
     /// The entry of a visible block.
@@ -109,6 +127,18 @@ impl Index {
         Some(FreeSlot { index: SlotIndex(self.unused_from - 1), is_new: true })
     }
 
+    pub(super) fn take_cell(&mut self, size: u32) -> Option<SlotIndex> {
+        self.cells.first_free(size).inspect(|cell| self.reserve(*cell))
+    }
+
+    /// Divides a slot whose empty directory was written, and takes its first cell.
+    pub(super) fn share(&mut self, slot: SlotIndex, size: u32) -> Option<SlotIndex> {
+        self.changes.data = true;
+        self.changes.map.insert(slot, cells::mark(size).0);
+        self.changes.seals.insert(slot, SealEntry::Shared(size));
+        slot.cells(size, self.block_size).next().inspect(|cell| self.reserve(*cell))
+    }
+
     /// Number of slots, from the first on, of which most were written at some time.
     pub(super) fn written_slots(&self) -> u64 {
         self.unused_from
@@ -124,9 +154,19 @@ impl Index {
         0 < self.being_freed
     }
 
-    /// Frees a slot whose seal entry is clear.
-    fn free_slot(&mut self, slot: SlotIndex) {
-        assert!(self.free.insert(slot), "slot {} is freed twice", slot.0);
+    /// Frees a slot or a cell whose seal entry is clear.
+    pub(super) fn free_slot(&mut self, slot: SlotIndex) {
+        if !slot.is_cell() {
+            assert!(self.free.insert(slot), "slot {} is freed twice", slot.0);
+        } else if let Some(empty) = self.cells.free(slot, self.block_size) {
+            self.clear(empty);
+        }
+    }
+
+    /// Lets the next sync free a slot or a cell.
+    fn clear(&mut self, slot: SlotIndex) {
+        self.changes.seals.insert(slot, SealEntry::Clear);
+        self.being_freed += 1;
     }
 
     /// Locks a block for a change by the caller.
@@ -168,7 +208,7 @@ impl Index {
         let (slot, was_hidden) = (entry.slot, std::mem::take(&mut entry.hidden));
         self.changes.data = true;
         if was_hidden {
-            self.changes.map.insert(slot, block);
+            self.changes.map.insert(slot, block.encode());
             self.changes.seals.insert(slot, SealEntry::Open(block));
         }
     }
@@ -180,6 +220,7 @@ impl Index {
         entry.locked = false;
         entry.is_doubtful = false;
         let slot = entry.slot;
+        self.count(block, slot, BlockState::Sealed(seal));
         self.blocks.settle(block);
         self.changes.seals.insert(slot, SealEntry::Sealed(block, seal));
     }
@@ -188,10 +229,13 @@ impl Index {
     pub(super) fn replaced(&mut self, block: BlockRef, slot: SlotIndex, seal: Seal) {
         let entry = self.entry_mut(block);
         let old = entry.slot;
+        self.uncount(block, old);
         self.insert(block, slot, BlockState::Sealed(seal), false);
         self.blocks.settle(block);
         self.changes.data = true;
-        self.changes.map.insert(slot, block);
+        if !slot.is_cell() {
+            self.changes.map.insert(slot, block.encode());
+        }
         self.changes.seals.insert(slot, SealEntry::Sealed(block, seal));
         if old != slot {
             self.changes.replaced.insert(old);
@@ -213,8 +257,8 @@ impl Index {
             return false;
         };
         assert!(!entry.locked, "{block} is deleted while it is locked");
-        self.changes.seals.insert(entry.slot, SealEntry::Clear);
-        self.being_freed += 1;
+        self.uncount(block, entry.slot);
+        self.clear(entry.slot);
         true
     }
 
@@ -234,6 +278,23 @@ impl Index {
     fn insert(&mut self, block: BlockRef, slot: SlotIndex, state: BlockState, hidden: bool) {
         self.stamps = (self.stamps + 1) % (1 << 24);
         self.blocks.insert(block, Entry { hidden, ..Entry::new(slot, state, self.stamps) });
+        self.count(block, slot, state);
+    }
+
+    /// Adds a block to `packed` or `short`, if it belongs there.
+    fn count(&mut self, block: BlockRef, slot: SlotIndex, state: BlockState) {
+        if slot.is_cell() {
+            self.packed += 1;
+        } else if let BlockState::Sealed(seal) = state
+            && cells::size_for(seal.length, self.block_size).is_some()
+        {
+            self.short.insert(block);
+        }
+    }
+
+    fn uncount(&mut self, block: BlockRef, slot: SlotIndex) {
+        self.packed -= u64::from(slot.is_cell());
+        self.short.remove(&block);
     }
 
     #[expect(clippy::expect_used, reason = "a locked block cannot be deleted")]

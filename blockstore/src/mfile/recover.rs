@@ -10,13 +10,16 @@
 //! 3. sealed, with a wrong checksum
 //! 4. unverified: its seal entry is damaged
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::warn;
 
 use super::files::Files;
-use super::slot::{FREE, Found, SlotIndex, classify};
+use super::index::SealEntry;
+use super::slot::{Found, SEAL_LEN, SlotIndex, classify};
+use super::{PAGE, cells};
 use crate::disk::DiskFile;
+use crate::field::array;
 use crate::{BlockRef, BlockState, Error, Geometry, Seal};
 
 /// A block that was found.
@@ -57,8 +60,8 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
     let mut copies: BTreeMap<BlockRef, Vec<Copy>> = BTreeMap::new();
     let mut freed = Vec::new();
     let Geometry { block_size, capacity_blocks } = files.geometry;
-    files.tables.for_each(capacity_blocks, |slot, name, entry| {
-        let (block, seal, verified) = match classify(slot, name, entry, block_size) {
+    let mut add = |slot: SlotIndex, found| {
+        let (block, seal, verified) = match found {
             Found::Free => return,
             Found::InvalidRef => {
                 warn!(
@@ -76,6 +79,18 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
             Found::Sealed(block, seal) => (block, Some(seal), true),
         };
         copies.entry(block).or_default().push(Copy { slot, seal, verified });
+    };
+    let mut shared = BTreeSet::new();
+    files.tables.for_each(capacity_blocks, |slot, name, entry| {
+        let found = classify(slot, name, entry, block_size);
+        let is_unknown = matches!(found, Found::InvalidRef | Found::Unverified(_));
+        match is_unknown.then(|| read_cells(files, slot, name, entry)).flatten() {
+            Some(cells) => {
+                shared.insert(slot);
+                cells.into_iter().for_each(|(cell, found)| add(cell, found));
+            }
+            None => add(slot, found),
+        }
     })?;
     for (block, copies) in copies {
         let (best, others) = best_of(files, copies);
@@ -84,8 +99,40 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
         let (slot, is_doubtful) = (best.slot, !best.verified);
         content.blocks.push(Recovered { block, slot, state, is_doubtful });
     }
-    free(files, freed)?;
+    for slot in content.blocks.iter().map(|found| &found.slot).chain(&content.nameless) {
+        shared.remove(&slot.whole());
+    }
+    let cleared = freed.into_iter().chain(shared).map(|slot| (slot, SealEntry::Clear));
+    files.tables.store_seals((&*files.data, &files.data_path, block_size), cleared)?;
     Ok(content)
+}
+
+/// What the cells of a slot hold. `None` if it is not shared, or its directory cannot be read.
+fn read_cells(
+    files: &Files,
+    slot: SlotIndex,
+    name: &[u8; BlockRef::LEN],
+    entry: &[u8; SEAL_LEN],
+) -> Option<Vec<(SlotIndex, Found)>> {
+    let block_size = files.geometry.block_size;
+    let is_marked = |size: &u32| cells::mark(*size).0 == *name || cells::mark(*size).1 == *entry;
+    let size = cells::sizes(block_size).find(is_marked)?;
+    let (start, mut directory) = (slot.start(block_size), [0; PAGE as usize]);
+    // As for the tables: a cached page may differ from the disk.
+    let evicted = files.data.evict(start..start + u64::from(block_size));
+    if let Err(error) = evicted.and_then(|()| files.data.read_from_disk(start, &mut directory)) {
+        warn!(slot = slot.0, %error, "cannot read which blocks share a slot");
+        return None;
+    }
+    let entries = directory.chunks_exact(cells::ENTRY_LEN).skip(1);
+    let found = slot.cells(size, block_size).zip(entries).map(|(cell, entry)| {
+        match classify(cell, &array(entry, 0), &array(entry, BlockRef::LEN), size) {
+            found @ (Found::Free | Found::Sealed(..)) => (cell, found),
+            // An unsettled block could be read past the end of its cell.
+            _ => (cell, Found::InvalidRef),
+        }
+    });
+    Some(found.collect())
 }
 
 fn best_of(files: &Files, mut copies: Vec<Copy>) -> (Copy, Vec<SlotIndex>) {
@@ -108,15 +155,6 @@ fn rank(files: &Files, copy: &Copy) -> Rank {
     }
 }
 
-fn free(files: &Files, slots: Vec<SlotIndex>) -> Result<(), Error> {
-    if slots.is_empty() {
-        return Ok(());
-    }
-    let seals = &files.tables.seals;
-    slots.into_iter().try_for_each(|slot| seals.write(slot, &FREE))?;
-    seals.sync()
-}
-
 /// CRC-32 of the first `length` bytes of a slot, as they are on the disk.
 pub(super) fn checksum(
     data: &dyn DiskFile,
@@ -126,7 +164,7 @@ pub(super) fn checksum(
 ) -> std::io::Result<u32> {
     let mut buffer = vec![0; (length as usize).min(1 << 18)];
     let mut crc = crc32fast::Hasher::new();
-    let start = slot.0 * u64::from(geometry.block_size);
+    let start = slot.start(geometry.block_size);
     let mut done = 0;
     while done < length as usize {
         let part = buffer.len().min(length as usize - done);

@@ -37,7 +37,7 @@
 use crate::field::{array, u32_at};
 use crate::{BlockRef, Seal};
 
-/// The number of a slot, from 0.
+/// The number of a slot, from 0, or that of a [cell](super::cells).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotIndex(pub(super) u64);
 

@@ -1,8 +1,10 @@
 //! The two tables of a store on its disk. [`super::slot`] describes their entries.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::slot::{SEAL_LEN, SlotIndex};
+use super::cells;
+use super::index::SealEntry;
+use super::slot::{self, FREE, SEAL_LEN, SlotIndex};
 use crate::disk::DiskFile;
 use crate::{BlockRef, Error};
 
@@ -52,6 +54,38 @@ impl<const LEN: usize> Table<LEN> {
 }
 
 impl Tables {
+    /// Writes and syncs seal entries. Those of cells are in the data file.
+    pub(super) fn store_seals(
+        &self,
+        (data, path, block_size): (&dyn DiskFile, &Path, u32),
+        entries: impl Iterator<Item = (SlotIndex, SealEntry)>,
+    ) -> Result<(), Error> {
+        let (mut has_slots, mut has_cells) = (false, false);
+        for (slot, entry) in entries {
+            let (name, seal) = match entry {
+                SealEntry::Open(block) => (block.encode(), slot::encode(slot, block, None)),
+                SealEntry::Sealed(block, seal) => {
+                    (block.encode(), slot::encode(slot, block, Some(seal)))
+                }
+                SealEntry::Shared(size) => cells::mark(size),
+                SealEntry::Clear => ([0; BlockRef::LEN], FREE),
+            };
+            if slot.is_cell() {
+                has_cells = true;
+                let written =
+                    data.write_at(slot.entry_start(block_size), &[&name[..], &seal].concat());
+                written.map_err(Error::io("write", path))?;
+            } else {
+                has_slots = true;
+                self.seals.write(slot, &seal)?;
+            }
+        }
+        if has_cells {
+            data.sync().map_err(Error::io("sync", path))?;
+        }
+        if has_slots { self.seals.sync() } else { Ok(()) }
+    }
+
     /// Calls `visit` with the map entry and the seal entry of each slot.
     pub(super) fn for_each(
         &self,

@@ -1,5 +1,6 @@
 //! Tests of `Mfile` on a disk that crashes and fails.
 
+mod cells;
 mod copies;
 mod crash;
 mod open;

@@ -20,7 +20,7 @@ use torus_metadata::{
 use uuid::Uuid;
 
 use super::registration::{PeerOptions, RETRY, join_ring};
-use super::trash;
+use super::{packing, trash};
 use crate::failure::{Failure, chain};
 
 /// Options for opening the store.
@@ -68,7 +68,7 @@ struct Open {
     server: PeerServer,
     store: Arc<dyn BlockStore>,
     _rebalancer: Rebalancer,
-    _purging: AbortOnDropHandle<()>,
+    _tasks: [AbortOnDropHandle<()>; 2],
     /// Set when the peer is registered.
     session: OnceLock<PeerSession>,
 }
@@ -149,11 +149,12 @@ impl Storage {
         ));
         drop(entered);
         let keeper = Arc::clone(server.keeper());
+        let packing = tokio::spawn(packing::run(Arc::clone(&keeper), Arc::clone(metadata)));
         let open = Open {
             server,
             store,
             _rebalancer: rebalancer,
-            _purging: AbortOnDropHandle::new(purging),
+            _tasks: [purging, packing].map(AbortOnDropHandle::new),
             session: OnceLock::new(),
         };
         let _ = self.open.set(Ok(open));

@@ -138,9 +138,9 @@ impl<'a> Pass<'a> {
             bytes_before,
         };
         *survey = pass.all_rounds(only.as_deref()).await;
-        let used_blocks = context.keeper.store().used_blocks();
+        let stored_blocks = context.keeper.store().stored_blocks();
         let mut progress = context.keeper.progress();
-        progress.unchecked_blocks = if pass.outcome.is_interrupted { used_blocks } else { 0 };
+        progress.unchecked_blocks = if pass.outcome.is_interrupted { stored_blocks } else { 0 };
         progress.bytes_per_second = 0;
         progress.blocks_to_move = pass.outcome.to_retry + pass.outcome.blocked;
         pass.outcome
@@ -169,7 +169,7 @@ impl<'a> Pass<'a> {
         let is_placed_otherwise = |all: &_| has_other_placements(all, self.ring.version());
         self.outcome.has_other_placements =
             self.context.view.read().all.iter().any(is_placed_otherwise);
-        let mut unchecked = only.map_or(store.used_blocks(), |blocks| blocks.len() as u64);
+        let mut unchecked = only.map_or(store.stored_blocks(), |blocks| blocks.len() as u64);
         let with_state = |block: &BlockRef| Some((*block, store.state(*block)?));
         let mut only = only.map(<[_]>::iter);
         let mut after = None;

@@ -25,7 +25,7 @@ pub(super) async fn scrub(context: Context, seed: u64) {
     let mut last = start;
     loop {
         let store = context.keeper.store();
-        sleep(pause(store.used_blocks())).await;
+        sleep(pause(store.stored_blocks())).await;
         let next = store.list(last, 1).pop();
         let before = std::mem::replace(&mut last, next.map(|(block, _)| block));
         context.keeper.counters().scrubbed += 1;
@@ -43,7 +43,7 @@ pub(super) async fn scrub(context: Context, seed: u64) {
 }
 
 pub(crate) fn scrub_progress(keeper: &Keeper) -> Scrub {
-    let (blocks, counters) = (keeper.store().used_blocks(), *keeper.counters());
+    let (blocks, counters) = (keeper.store().stored_blocks(), *keeper.counters());
     let left_ms =
         pause(blocks).as_millis() * u128::from(blocks.saturating_sub(counters.scrubbed) + 1);
     Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub_ended_ms }
@@ -54,15 +54,15 @@ fn reaches<T: Ord>(from: Option<T>, to: Option<T>, start: Option<T>) -> bool {
     if to.is_none() { start.is_none() || from < start } else { from < start && start <= to }
 }
 
-fn pause(used_blocks: u64) -> Duration {
-    let seconds = PERIOD.as_secs_f64() / used_blocks.max(1) as f64;
+fn pause(stored_blocks: u64) -> Duration {
+    let seconds = PERIOD.as_secs_f64() / stored_blocks.max(1) as f64;
     Duration::from_secs_f64(seconds).min(MAX_PAUSE)
 }
 
 /// The block before the one at which the scrub begins.
 fn nth_block(context: &Context, seed: u64) -> Option<BlockRef> {
     let store = context.keeper.store();
-    let mut left = seed.checked_rem(store.used_blocks())?;
+    let mut left = seed.checked_rem(store.stored_blocks())?;
     let mut last = None;
     while left > 0 {
         let count = usize::try_from(left).unwrap_or(PAGE).min(PAGE);

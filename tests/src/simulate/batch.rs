@@ -33,6 +33,7 @@ pub struct Batch {
 const EXPECTED: &[&str] = &[
     "a flush was answered",
     "a checkpoint was stored",
+    "short blocks were packed",
     "a volume was closed",
     "a volume was taken over",
     "a client died",

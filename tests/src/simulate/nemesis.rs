@@ -92,7 +92,19 @@ impl Nemesis {
         }
         loop {
             sleep(self.chance.millis(0..2 * self.cluster.context.swarm.pace_ms)).await;
+            if self.cluster.context.seed.is_multiple_of(3) {
+                self.pack();
+            }
             self.inject(*self.chance.pick(&self.kinds)).await;
+        }
+    }
+
+    /// Moves short blocks into shared slots. The next fault may come before their sync.
+    fn pack(&self) {
+        for running in self.cluster.nodes.iter().filter_map(|node| node.incarnation()) {
+            if running.store().short_blocks() > 0 && running.store().pack(usize::MAX).is_ok() {
+                self.cluster.context.trace.sometimes("short blocks were packed");
+            }
         }
     }
 

@@ -23,6 +23,7 @@ enum Step {
     Seal(u64),
     Put(u64, usize),
     Delete(u64),
+    Pack,
     Sync,
 }
 
@@ -114,6 +115,7 @@ impl Model {
                 self.set(index, Content::Absent);
                 store.delete(block(index)).is_ok()
             }
+            Step::Pack => store.pack(usize::MAX).is_ok(),
             Step::Sync => {
                 let synced = store.sync().is_ok();
                 if synced {
@@ -162,9 +164,22 @@ fn describe(content: &Content) -> String {
 }
 
 fn open_small(disk: &SimDisk) -> Mfile {
+    open_with(disk, SMALL)
+}
+
+/// `block_size` applies to a new store.
+pub(super) fn open_with(disk: &SimDisk, block_size: u32) -> Mfile {
     let identity = PeerIdentity::open(disk.shared(), Path::new(DIR), PEER).unwrap();
-    let options = MfileOptions { block_size: SMALL, capacity_bytes: SLOTS * u64::from(SMALL) };
+    let block_size = Mfile::block_size_of(&identity).unwrap().unwrap_or(block_size);
+    let options = MfileOptions { block_size, capacity_bytes: SLOTS * u64::from(block_size) };
     Mfile::open(Arc::new(identity), options).unwrap()
+}
+
+/// Its slots are large enough for seven cells.
+fn disk_with_cells() -> SimDisk {
+    let disk = SimDisk::new(1, 1 << 20);
+    open_with(&disk, 32 << 10);
+    disk
 }
 
 fn disk_with_earlier_blocks() -> SimDisk {
@@ -197,6 +212,8 @@ fn check_after(disk: &SimDisk, model: &Model, seed: u64, case: &str) -> SimDisk 
     let list = store.list(None, usize::MAX);
     assert_eq!(found.list(None, usize::MAX), list, "{case}: the second recovery differs");
     model.check(&found, case);
+    assert!(!found.may_hide_blocks(), "{case}: an entry is damaged");
+    assert!(found.used_blocks() <= found.stored_blocks(), "{case}: a slot is lost");
     disk.after_crash(1)
 }
 
@@ -306,6 +323,19 @@ fn slots_are_reused() {
     explore(&disk_with_earlier_blocks(), &first, &second, 6);
 }
 
+#[test]
+fn blocks_are_packed_replaced_and_deleted() {
+    use Step::{Append, Delete, Pack, Put, Seal, Sync};
+    // The first shared slot has held a block before, and holds one afterwards.
+    let mut first: Vec<_> = (0..10).map(|index| Put(index, 900)).collect();
+    first.extend([Sync, Delete(0), Sync, Pack, Sync, Put(1, 700), Delete(2), Sync]);
+    first.extend([Append(2, 600), Seal(2), Pack, Delete(1), Sync]);
+    first.extend((2..9).map(Delete));
+    first.extend([Sync, Sync, Append(0, 1000), Sync]);
+    let second = [Pack, Put(3, 50), Pack, Sync, Delete(9), Delete(3), Sync, Put(4, 9), Pack, Sync];
+    explore(&disk_with_cells(), &first, &second, 12);
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let index = 0..5_u64;
     prop_oneof![
@@ -313,6 +343,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => index.clone().prop_map(Step::Seal),
         2 => (index.clone(), 0..1024_usize).prop_map(|(index, length)| Step::Put(index, length)),
         2 => index.prop_map(Step::Delete),
+        2 => prop::strategy::Just(Step::Pack),
         3 => prop::strategy::Just(Step::Sync),
     ]
 }
@@ -326,12 +357,13 @@ proptest! {
         second in prop::collection::vec(step(), 1..10),
     ) {
         explore(&disk_with_earlier_blocks(), &first, &second, 5);
+        explore(&disk_with_cells(), &first, &second, 5);
     }
 
     /// Each operation fails once. Acknowledged data must survive.
     #[test]
-    fn any_fault(steps in prop::collection::vec(step(), 1..14)) {
-        let base = disk_with_earlier_blocks();
+    fn any_fault(steps in prop::collection::vec(step(), 1..14), has_cells: bool) {
+        let base = if has_cells { disk_with_cells() } else { disk_with_earlier_blocks() };
         for nth in 1.. {
             let disk = base.after_crash(1);
             let store = open_small(&disk);

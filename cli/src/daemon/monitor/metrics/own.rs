@@ -57,7 +57,9 @@ fn add_blocks(metrics: &mut Metrics, state: &StoreState) {
         });
     metrics
         .one(status)
-        .add("storage_blocks", "Stored blocks", |it| it.used_blocks)
+        .add("storage_blocks", "Stored blocks; short ones that share a slot count as one", |it| {
+            it.used_blocks
+        })
         .add("storage_capacity_blocks", "Capacity of the store", |it| it.capacity_blocks)
         .add("storage_blocks_total", "Old name of torus_storage_capacity_blocks", |it| {
             it.capacity_blocks

@@ -1,0 +1,73 @@
+//! Moves short blocks into [cells](super::cells).
+//!
+//! A move is like a `put` of the same content: the old slot is freed only when the new copy is durable.
+
+use super::slot::SlotIndex;
+use super::{Mfile, PAGE, cells, padded, padding};
+use crate::{BlockRef, BlockState, Error, Seal};
+
+impl Mfile {
+    /// Moves a block if it is still short and has a slot of its own. Returns `false` if there is no space for that.
+    pub(super) fn pack_block(&self, block: BlockRef) -> Result<bool, Error> {
+        let (slot, seal) = {
+            let mut state = self.wait_until_unlocked(block)?;
+            let entry = state.index.get(block).filter(|_| state.index.short.contains(&block));
+            let Some((slot, BlockState::Sealed(seal))) = entry.map(|it| (it.slot, it.state)) else {
+                return Ok(true);
+            };
+            state.index.lock(block);
+            (slot, seal)
+        };
+        let mut data = vec![0; seal.length as usize];
+        if self.data.read_at(self.position(slot, 0), &mut data).is_err() || Seal::of(&data) != seal
+        {
+            tracing::warn!(%block, "a damaged copy keeps its slot until it is repaired");
+            self.finish(|index| {
+                index.short.remove(&block);
+                index.unlock(block);
+            });
+            return Ok(true);
+        }
+        let cell = match self.take_cell(seal.length) {
+            Ok(Some(cell)) => cell,
+            other => {
+                self.finish(|index| index.unlock(block));
+                return other.map(|_| false);
+            }
+        };
+        self.replace(block, cell, &data).map(|()| true)
+    }
+
+    /// Takes a free cell, or divides another slot.
+    fn take_cell(&self, length: u32) -> Result<Option<SlotIndex>, Error> {
+        let Some(size) = cells::size_for(length, self.geometry.block_size) else { return Ok(None) };
+        if let Some(cell) = self.lock().index.take_cell(size) {
+            return Ok(Some(cell));
+        }
+        let Some(slot) = self.lock().index.take_slot() else { return Ok(None) };
+        // The empty directory is durable before the mark, as the content of a block is before its seal.
+        if let Err(error) = self.data.write_at(self.position(slot.index, 0), &[0; PAGE as usize]) {
+            self.lock().index.free_slot(slot.index);
+            return Err(Error::io("write", &self.data_path)(error));
+        }
+        Ok(self.lock().index.share(slot.index, size))
+    }
+
+    /// Writes the new copy of a locked block, and unlocks it.
+    pub(super) fn replace(
+        &self,
+        block: BlockRef,
+        slot: SlotIndex,
+        data: &[u8],
+    ) -> Result<(), Error> {
+        let seal = Seal::of(data);
+        // The slot may be free because it has an unreadable sector. Only a whole page can be written over that.
+        let zeros = padding(0, false, 0..seal.length, self.geometry.block_size);
+        let written = self.data.write_direct_at(self.position(slot, 0), &padded(data, zeros));
+        self.finish(|index| match written {
+            Ok(()) => index.replaced(block, slot, seal),
+            Err(_) => index.not_replaced(block, slot),
+        });
+        written.map_err(Error::io("write", &self.data_path))
+    }
+}
