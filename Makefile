@@ -9,6 +9,7 @@
 #   make bench        three daemons beside qemu-nbd on a file; CEPH=1: and beside Ceph, whose packages it installs;
 #                     DOCS=1: the results become those in docs/
 #   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
+#   make bench-peer   CPU time of the threads of one daemon that serves many volumes
 #   make bench-counters  the same with counters on and off
 #   make bench-growth  what idle peers, thin volumes and snapshots cost at three sizes
 #   make bench-limits  what fio gets from a volume with limits
@@ -36,7 +37,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-clients bench-metadata soak-metadata \
 	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint \
-	test-monitoring bench-threads bench-counters bench-limits bench-growth
+	test-monitoring bench-threads bench-peer bench-counters bench-limits bench-growth
 
 build:
 	@tests/setup build
@@ -89,8 +90,12 @@ bench-counters: build
 	@tests/setup bench
 	@BENCH_OTHER_ENV=TORUS_NO_COUNTERS=1 tests/bench-threads
 
+bench-peer: build
+	@tests/setup bench
+	@tests/bench-peer
+
 bench-growth: build
-	@tests/setup demo
+	@tests/setup demo bench
 	@tests/bench-growth
 
 bench-limits: build
