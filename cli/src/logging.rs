@@ -45,7 +45,7 @@ pub fn start(filter: &str, format: LogFormat) -> Result<(), Failure> {
         filter = format!("info,{filter}").trim_end_matches([',', ' ']).to_owned();
     }
     let first = parse(&filter).map_err(Failure::usage)?;
-    let (filter, handle) = reload::Layer::new(first.clone());
+    let (filter, handle) = reload::Layer::new(without_heartbeats(first.clone()));
     FILTER.get_or_init(|| (first, handle));
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| Output)
@@ -69,17 +69,7 @@ static FILTER: OnceLock<(Targets, reload::Handle<Targets, Registry>)> = OnceLock
 
 pub(crate) fn parse(filter: &str) -> Result<Targets, String> {
     let why = match filter.parse::<Targets>() {
-        Ok(targets) if names_a_level(filter) => {
-            // It warns of each heartbeat that a learner is spared.
-            let heartbeats = "openraft::core::heartbeat";
-            let is_noisy = targets.would_enable(heartbeats, &tracing::Level::WARN)
-                && !filter.contains("openraft");
-            return Ok(if is_noisy {
-                targets.with_target(heartbeats, LevelFilter::ERROR)
-            } else {
-                targets
-            });
-        }
+        Ok(targets) if names_a_level(filter) => return Ok(targets),
         Ok(_) => "it names no level".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -89,13 +79,21 @@ pub(crate) fn parse(filter: &str) -> Result<Targets, String> {
     ))
 }
 
+/// openraft warns of each heartbeat that a learner is spared. Only a filter that names openraft shows that.
+fn without_heartbeats(filter: Targets) -> Targets {
+    const TARGET: &str = "openraft::core::heartbeat";
+    let is_named = filter.iter().any(|(target, _)| target.starts_with("openraft"));
+    match !is_named && filter.would_enable(TARGET, &tracing::Level::WARN) {
+        true => filter.with_target(TARGET, LevelFilter::ERROR),
+        false => filter,
+    }
+}
+
 /// Uses another filter from now on. An empty one stands for that of the start.
 pub(crate) fn change(filter: &str) {
     let Some((first, handle)) = FILTER.get() else { return };
     let new = if filter.is_empty() { Ok(first.clone()) } else { parse(filter) };
-    match new.map(|new| {
-        (if filter.is_empty() { new.to_string() } else { filter.to_owned() }, handle.reload(new))
-    }) {
+    match new.map(|new| (new.to_string(), handle.reload(without_heartbeats(new)))) {
         Ok((filter, Ok(()))) => tracing::info!(filter, "changed the log filter"),
         Ok((_, Err(error))) => tracing::warn!(%error, "cannot change the log filter"),
         Err(error) => tracing::warn!(error, "cannot change the log filter"),
