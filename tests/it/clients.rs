@@ -79,6 +79,22 @@ fn random_writes_of_fio_verify() {
 }
 
 #[test]
+fn busy_connections_on_helper_threads_verify() {
+    let mut cluster = Cluster::start(&ClusterOptions::default());
+    cluster.create_volume("disk", "128MiB");
+    let socket = cluster.folder().join("nbd.sock");
+    let options = ["--helpers", "5", "--cache", "8MiB", "--unix", text(&socket)];
+    let server = cluster.torusblk(&[&["nbdserve", "disk"][..], &options].concat());
+    wait_until("it listens", BOUND, || if socket.exists() { Ok(()) } else { Err(server.log()) });
+    // The pauses bring the connections back to the writer's thread.
+    let job = "--name=verify --ioengine=nbd --rw=randwrite --size=32m --numjobs=4 --offset_increment=32m \
+        --bssplit=4k/90:256k/10 --iodepth=16 --thinktime=300ms --thinktime_blocks=400 \
+        --verify=crc32c --do_verify=1 --verify_fatal=1 --verify_state_save=0";
+    let uri = format!("--uri=nbd+unix:///disk?socket={}", text(&socket));
+    client("fio", &job.split(' ').chain([&*uri]).collect::<Vec<_>>());
+}
+
+#[test]
 fn every_volume_is_served_on_a_unix_socket() {
     let mut cluster = Cluster::start(&ClusterOptions::default());
     cluster.create_volume("one", "16MiB");
