@@ -1,4 +1,4 @@
-//! Generates the two gRPC services. Their messages are types of this crate (`src/rpc.rs`,
+//! Generates the gRPC services. Their messages are types of this crate (`src/rpc.rs`,
 //! `src/admin/rpc.rs`), in the encoding of `src/codec.rs`.
 
 use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
@@ -28,7 +28,12 @@ fn main() {
                 .build(),
         )
         .build();
-    Builder::new().compile(&[metadata, admin]);
+    let orders = Service::builder()
+        .package("torus")
+        .name("Orders")
+        .method(method("Run", "admin::rpc::Chunk", "admin::rpc::Chunk").build())
+        .build();
+    Builder::new().compile(&[metadata, admin, orders]);
 }
 
 fn method(name: &str, input: &str, output: &str) -> MethodBuilder {

@@ -16,10 +16,12 @@ mod polling;
 mod progress;
 pub(crate) mod report;
 
+pub(crate) mod copies;
 pub(crate) mod events;
 pub(crate) mod group;
 pub(crate) mod load;
 pub(crate) mod metadata;
+mod orders;
 pub(crate) mod overview;
 pub(crate) mod peers;
 pub(crate) mod problems;
@@ -31,7 +33,7 @@ mod startup;
 mod content;
 mod several;
 pub(crate) mod volumes;
-mod writers;
+pub(crate) mod writers;
 
 mod commands;
 

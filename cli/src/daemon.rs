@@ -3,6 +3,7 @@
 mod access;
 mod advice;
 mod authorities;
+mod backups;
 mod clocks;
 mod config;
 mod dev;
@@ -241,12 +242,13 @@ async fn serve(
     let storage = Arc::new(Storage::new(size.is_some(), member.service()));
     let monitor = Monitor::start(&address, Arc::clone(&storage), Some(&member), stop.clone())?;
     calls.spawn(http::serve(http, monitor, access.clone(), stop.clone()));
+    let routes = backups::start(member.routes(), &address, &storage, Some(&member), &stop)?;
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
     let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
     let close = CancellationToken::new();
     let accepting = listen::start(
         listeners,
-        member.routes(),
+        routes,
         |connections| member.demux(connections),
         backends,
         close.clone(),
@@ -469,11 +471,14 @@ fn log_state(state: &MemberState, address: &Address) {
 #[error("the metadata member failed")]
 struct SharedError(#[source] Arc<dyn std::error::Error + Send + Sync>);
 
-/// Aborts the process if any thread panics. Otherwise the daemon would run on without the panicked task.
+/// Aborts the process if a thread panics. Otherwise the daemon would run on without the panicked task.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        std::process::abort();
+        // Such a job fails, and says so. Otherwise it would move from peer to peer, and stop them all.
+        if std::thread::current().name() != Some(backups::THREAD) {
+            std::process::abort();
+        }
     }));
 }

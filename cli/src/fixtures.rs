@@ -164,5 +164,5 @@ pub(crate) fn store(ring: &[u16], answer: &[u16]) -> Store {
     let metadata = Metadata { volumes, ..metadata(ring) };
     let states = [1, 2, 3].map(|number| answer.contains(&number));
     let peers = Peers::new(&metadata, &group(&states), &up(answer));
-    Store { metadata, peers }
+    Store { metadata, peers, copies: Default::default() }
 }

@@ -119,7 +119,10 @@ pub(crate) fn replacement(volume: &str, file: Option<&Path>) -> io::Result<Vec<u
 }
 
 fn get(volume: &str, ask: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
-    let arguments = ARGUMENTS.get().cloned().unwrap_or_default();
+    // A daemon has no such arguments, and must not ask.
+    let none =
+        "peers have no keys, and it is new or was not closed properly; open it once with torusblk";
+    let arguments = ARGUMENTS.get().cloned().ok_or_else(|| io::Error::other(none))?;
     if let Some(file) = arguments.key_file {
         let named = |error| io::Error::other(format!("cannot read {}: {error}", file.display()));
         return fs::read(&file).map_err(named).and_then(checked);

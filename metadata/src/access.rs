@@ -19,8 +19,8 @@ use crate::clock::now_ms;
 use crate::replica::Replica;
 use crate::rpc::{Call, Reply};
 use crate::{
-    Answer, AuditEntry, Command, Event, IssuedCredentials, Query, Report, SessionId, State, Task,
-    Token, WatchItem, WriterRequestId,
+    Answer, AuditEntry, Command, Event, IssuedCredentials, Query, Report, SessionId, State, Table,
+    Task, Token, WatchItem, WriterRequestId,
 };
 
 /// Knows whose credentials were revoked.
@@ -209,8 +209,9 @@ fn sender(command: &Command) -> Sender<'_> {
     match command {
         Command::OpenSession { .. } => Sender::Everybody,
         Command::CloseSession(session) => Sender::Owner(*session),
-        Command::PinSnapshot { volume, .. } => Sender::User(*volume, Access::Read),
+        Command::PinSnapshot { volume, .. } | Command::WantPage { volume, .. } => Sender::User(*volume, Access::Read),
         Command::LockVolume { volume, .. }
+        | Command::LockFedVolume { volume, .. }
         | Command::RelockVolume { volume, .. }
         | Command::UnlockVolume { volume, .. }
         | Command::ReserveINodes { volume, .. }
@@ -264,6 +265,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::RenewCredentials { .. }
         | Command::CreateOwnVolume { .. }
         | Command::RecordIncident(_)
+        | Command::Transact(_)
         | Command::RecordChange(_) => Sender::Daemon,
     }
 }
@@ -283,7 +285,10 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
             | Query::Ring(_)
             | Query::Peers
             | Query::Group => true,
-            Query::Sessions
+            Query::Record(Table::Secrets, _) | Query::Records(Table::Secrets, _) => false,
+            Query::Record(..)
+            | Query::Records(..)
+            | Query::Sessions
             | Query::Tokens
             | Query::Credentials
             | Query::IncidentsAfter(_)
@@ -336,6 +341,8 @@ pub(crate) fn hide(caller: &Caller, answer: &mut Answer) {
         | Answer::Tokens { .. }
         | Answer::Credentials { .. }
         | Answer::Incidents { .. }
+        | Answer::Record { .. }
+        | Answer::Records { .. }
         | Answer::Audit { .. } => {}
     }
 }

@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
-use crate::model::{Incident, VolumeSetting};
+use crate::model::{Incident, Transaction, VolumeSetting};
 use crate::{
     AuditEntry, AuthorityId, GlobalMetadata, Group, Head, Healing, IssuedCredentials, NodeId, Peer,
     ProtectedKey, Refusal, Revision, Ring, Session, SessionId, SnapshotId, Task, Token, TokenId,
@@ -398,6 +398,28 @@ pub enum Command {
     },
     #[n(60)]
     RecordIncident(#[n(0)] Incident),
+    #[n(61)]
+    Transact(#[n(0)] Transaction),
+    /// A reader waits for this page of a volume that is being filled.
+    #[n(62)]
+    WantPage {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        page: u64,
+    },
+    /// As `LockVolume`, for a volume that [needs a new client](Volume::needs_new_client).
+    #[n(63)]
+    LockFedVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        session: SessionId,
+        #[n(2)]
+        writer: Option<WriterId>,
+        #[n(3)]
+        former: Option<Epoch>,
+    },
 }
 
 /// The result of a successful command.

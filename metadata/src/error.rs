@@ -188,6 +188,24 @@ pub enum Refusal {
     #[error("there are no such credentials, or they were revoked; see 'torusctl credentials list'")]
     #[n(30)]
     NoSuchCredentials,
+    /// A transaction was made for a state that has changed since.
+    #[error("something else has changed it at the same time; try again")]
+    #[n(31)]
+    Conflict,
+    #[error("volume {name:?} is still being filled; 'torusctl backup wait {name}' waits for that")]
+    #[n(32)]
+    NotFilled {
+        #[n(0)]
+        name: String,
+    },
+    #[error(
+        "volume {name:?} is the standby of a mirror, so only its snapshots can be used; see 'torusctl mirror list'"
+    )]
+    #[n(33)]
+    Standby {
+        #[n(0)]
+        name: String,
+    },
 }
 
 /// Why a call of the metadata service failed.

@@ -44,6 +44,12 @@ impl Image {
         }
     }
 
+    /// For a backup: operators may make one, and its file may be kept anywhere.
+    pub(crate) fn without_secrets(mut self) -> Self {
+        self.state.tables.remove(&crate::Table::Secrets);
+        self
+    }
+
     pub(crate) fn write(&self, to: &mut dyn Write) -> io::Result<()> {
         let mut to = BufWriter::new(to);
         minicbor::encode(self, Writer::new(&mut to)).map_err(io::Error::other)?;

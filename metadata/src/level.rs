@@ -13,6 +13,7 @@
 //! |     4 | encrypted volumes, renewal of credentials, [`Healing::rebuild_rate`]   |
 //! |     5 | `Command::GiveUpPeer`, the trash, protected snapshots, backup jobs, a long audit trail |
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
+//! |     7 | records and feeds: schedules, backups, mirrors, live imports           |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -30,7 +31,9 @@ pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
     /// The level of this version.
-    pub const OWN: Self = Self(6);
+    pub const OWN: Self = Self(7);
+    /// From this level on, there are schedules, backups and mirrors.
+    pub const BACKUPS: Self = Self(7);
     /// From this level on, the leader knows events and the activity of volumes.
     pub const MONITORING: Self = Self(6);
 }
@@ -106,6 +109,9 @@ impl Command {
             | Self::AgeTrash { .. }
             | Self::ProtectSnapshot { .. }
             | Self::SnapshotClosed { .. } => FeatureLevel(5),
+            Self::Transact(_) | Self::WantPage { .. } | Self::LockFedVolume { .. } => {
+                FeatureLevel(7)
+            }
             Self::ChangeVolume { .. } | Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => {
                 FeatureLevel(6)
             }

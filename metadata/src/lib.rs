@@ -45,6 +45,7 @@ mod client;
 mod clock;
 mod dial;
 mod follow;
+mod orders;
 mod relay;
 mod serve;
 mod temp;
@@ -81,12 +82,13 @@ pub use member::{
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
-    AuditEntry, AuthorityId, GlobalMetadata, Group, GroupMember, Head, Incident, IssuedCredentials,
-    Limits, Lock, LogPosition, NodeId, Parent, Peer, ProtectedKey, Revision, Ring, RingKind,
-    RingKindError, RingMember, RingVersion, Session, SessionId, Snapshot, SnapshotId, Task, Token,
-    TokenId, Trashed, Volume, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest,
-    WriterRequestId,
+    AuditEntry, AuthorityId, Feed, GlobalMetadata, Group, GroupMember, Head, Incident,
+    IssuedCredentials, Limits, Lock, LogPosition, NodeId, Parent, Peer, ProtectedKey, Record,
+    RecordEdit, Revision, Ring, RingKind, RingKindError, RingMember, RingVersion, Session,
+    SessionId, Snapshot, SnapshotId, Table, Task, Token, TokenId, Transaction, Trashed, Volume,
+    VolumeEdit, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
 };
+pub use orders::{ReceivedOrder, receive_orders, send_order};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
 pub use query::{Answer, Queries, Query, VolumeList};

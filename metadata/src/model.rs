@@ -1,5 +1,6 @@
 //! The objects that the metadata service stores.
 
+mod records;
 mod settings;
 mod volume;
 
@@ -10,6 +11,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, PeerId};
 use torus_dial::User;
 
+pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::settings::{Limits, VolumeSetting};
 pub use self::volume::{
     Head, Lock, LogPosition, Parent, ProtectedKey, Snapshot, Task, Trashed, Volume, Window,

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 
-use crate::model::Incident;
+use crate::model::{Incident, Record, Table};
 use crate::{
     AuditEntry, Error, FeatureLevel, GlobalMetadata, Group, Healing, IssuedCredentials,
     MetadataService, Peer, Revision, Ring, RingVersion, Session, Token, Volume,
@@ -48,6 +48,11 @@ pub enum Query {
     AuditAfter(#[n(0)] u64),
     #[n(12)]
     IncidentsAfter(#[n(0)] u64),
+    #[n(13)]
+    Record(#[n(0)] Table, #[n(1)] String),
+    /// All records of a table, if one has changed after this revision.
+    #[n(14)]
+    Records(#[n(0)] Table, #[n(1)] Revision),
 }
 
 /// The answer to a query, with the revision at which the state was read.
@@ -152,6 +157,20 @@ pub enum Answer {
         #[n(1)]
         revision: Revision,
     },
+    #[n(11)]
+    Record {
+        #[n(0)]
+        record: Option<Record>,
+        #[n(1)]
+        revision: Revision,
+    },
+    #[n(12)]
+    Records {
+        #[n(0)]
+        records: Option<BTreeMap<String, Record>>,
+        #[n(1)]
+        revision: Revision,
+    },
     /// May include tokens that have expired.
     #[n(7)]
     Tokens {
@@ -176,6 +195,8 @@ impl Answer {
             | Self::Tokens { revision, .. }
             | Self::Credentials { revision, .. }
             | Self::Incidents { revision, .. }
+            | Self::Record { revision, .. }
+            | Self::Records { revision, .. }
             | Self::Audit { revision, .. } => *revision,
         }
     }
@@ -183,10 +204,10 @@ impl Answer {
 
 /// Makes a method of each line: the query that it sends, and what it takes from the answer.
 macro_rules! queries {
-    ($($(#[$doc:meta])* fn $name:ident($($argument:ident: $type:ty)?) -> $result:ty =
+    ($($(#[$doc:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty =
         $query:expr, $answer:pat => $value:expr;)*) => {$(
         $(#[$doc])*
-        fn $name(&self $(, $argument: $type)?) -> BoxFuture<'_, Result<$result, Error>> {
+        fn $name(&self $(, $argument: $type)*) -> BoxFuture<'_, Result<$result, Error>> {
             let result = |answer| match answer? {
                 $answer => Ok($value),
                 _ => Err(Error::Protocol { what: "the answer is for another query" }),
@@ -222,6 +243,11 @@ pub trait Queries: MetadataService {
         /// A page of the audit trail, by default the last one, and the number of the entry before it.
         fn audit(after: Option<u64>) -> (u64, Vec<AuditEntry>) =
             after.map_or(Query::Audit, Query::AuditAfter), Answer::Audit { entries, after, .. } => (after, entries);
+        fn record(table: Table, key: &str) -> Option<Record> =
+            Query::Record(table, key.to_owned()), Answer::Record { record, .. } => record;
+        /// `None` if none has changed after `known`.
+        fn records(table: Table, known: Revision) -> Option<(Revision, BTreeMap<String, Record>)> =
+            Query::Records(table, known), Answer::Records { records, revision } => Some(revision).zip(records);
         fn incidents(after: u64) -> Vec<(u64, Incident)> = Query::IncidentsAfter(after),
             Answer::Incidents { incidents, .. } => incidents;
     }

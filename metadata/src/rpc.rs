@@ -23,6 +23,7 @@ use crate::{
 pub(crate) mod generated {
     include!(concat!(env!("OUT_DIR"), "/torus.Metadata.rs"));
     include!(concat!(env!("OUT_DIR"), "/torus.Admin.rs"));
+    include!(concat!(env!("OUT_DIR"), "/torus.Orders.rs"));
 }
 
 pub(crate) use generated::metadata_client::MetadataClient as MetadataStub;

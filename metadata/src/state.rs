@@ -12,12 +12,14 @@ mod audit;
 mod checks;
 mod clones;
 mod credentials;
+mod feeds;
 mod generation;
 mod group;
 mod healing;
 mod incidents;
 mod locks;
 mod peers;
+mod records;
 mod requests;
 mod rings;
 mod sessions;
@@ -36,7 +38,7 @@ use std::ops::RangeInclusive;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
-use crate::model::Incident;
+use crate::model::{Incident, Table};
 use crate::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
@@ -112,6 +114,9 @@ pub struct State {
     #[n(20)]
     #[cbor(default)]
     pub(crate) incidents: VecDeque<(u64, Incident)>,
+    #[n(21)]
+    #[cbor(default)]
+    pub(crate) tables: BTreeMap<Table, records::Rows>,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
@@ -195,6 +200,8 @@ impl State {
                 Answer::Credentials { credentials: self.credentials.clone(), revision }
             }
             Query::IncidentsAfter(number) => self.incidents_after(*number),
+            Query::Record(table, key) => self.one_record(*table, key),
+            Query::Records(table, known) => self.records(*table, *known),
             Query::Audit => self.audit_page(None),
             Query::AuditAfter(number) => self.audit_page(Some(*number)),
         }
@@ -251,6 +258,7 @@ impl State {
             return Err(Refusal::NotInitialised);
         }
         self.check_level(&command)?;
+        self.check_feed(&command)?;
         match command {
             Command::Init { global, ring } => self.init(global, ring),
             Command::AllocateNode { peer } => self.allocate_node(peer),
@@ -287,7 +295,8 @@ impl State {
             Command::OpenSession { owner, ttl_ms } => self.open_session(owner, ttl_ms),
             Command::CloseSession(session) => self.close_session(session),
             Command::ExpireSessions(sessions) => self.expire_sessions(&sessions),
-            Command::LockVolume { volume, session, writer, former } => {
+            Command::LockVolume { volume, session, writer, former }
+            | Command::LockFedVolume { volume, session, writer, former } => {
                 self.lock_volume(volume, session, writer, former)
             }
             Command::RelockVolume { volume, session, epoch } => {
@@ -329,6 +338,8 @@ impl State {
                 self.create_own_volume(credentials, name, size, key)
             }
             Command::RecordIncident(incident) => self.record_incident(incident),
+            Command::Transact(transaction) => self.transact(transaction),
+            Command::WantPage { volume, page } => self.want_page(volume, page),
             Command::RecordChange(entry) => self.record_change(entry),
             Command::TrashVolume { volume, force, now_ms } => {
                 self.trash_volume(volume, force, now_ms)

@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("torus-metadata", &["torus-raft", "torus-dial", "torus-blockstore"]),
     ("torus-distributor", &["torus-blockstore", "torus-dial", "torus-metadata"]),
     ("torus-volume", &["torus-blockstore", "torus-metadata"]),
+    ("torus-backup", &["torus-blockstore", "torus-metadata", "torus-volume"]),
     (
         "torus-cli",
         &[
@@ -28,6 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-metadata",
             "torus-distributor",
             "torus-volume",
+            "torus-backup",
             "torus-nbd",
         ],
     ),
@@ -46,6 +48,7 @@ const OWNED: &[(&str, &[&str])] = &[
     ("rocksdb", &["torus-rocksdb"]),
     ("memmap2", &["torus-blockstore", "torus-volume"]),
     ("rcgen", &["torus-dial"]),
+    ("object_store", &["torus-backup"]),
     ("rustls", &["torus-dial", "torus-nbd"]),
 ];
 

@@ -36,6 +36,12 @@ pub enum Error {
     /// The peers are full. Accepted writes are kept. Trims and deletions free space.
     #[error("the cluster is full; delete data or add peers")]
     NoSpace,
+    /// The peers have not taken a block of a volume that is being fed.
+    #[error("too few peers accept {block}; see 'torusctl status'")]
+    NotStored { block: BlockRef },
+    /// The pages for a block are not those that the map has there.
+    #[error("the pages for {block} do not fit the volume's map")]
+    Misfit { block: BlockRef },
     /// Snapshots cannot be written.
     #[error("snapshots are read-only")]
     ReadOnly,

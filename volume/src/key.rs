@@ -8,6 +8,9 @@
 //! volume are part of what the tag authenticates. The nonce is the sequence number of the record and the
 //! number of the page in it. Another generation of the log uses the same nonces in other blocks. This mode
 //! of AES allows that, unlike GCM.
+//!
+//! Peers restore and mirror pages without the key. Such a page keeps its first block and record in its envelope, so
+//! only its place in the volume is checked.
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::error::Unspecified;
@@ -78,7 +81,11 @@ fn protect(
     Ok(protected)
 }
 
-fn unprotect(key: &ProtectedKey, secret: &[u8]) -> Result<[u8; KEY_BYTES], WrongKey> {
+/// The bytes of a key.
+///
+/// # Errors
+/// If the secret is wrong.
+pub fn unprotect(key: &ProtectedKey, secret: &[u8]) -> Result<[u8; KEY_BYTES], WrongKey> {
     let ProtectedKey { salt, memory_kib, passes, encrypted } = key;
     let (encrypted, tag) = encrypted.split_at(KEY_BYTES);
     let mut key = [0; KEY_BYTES];
@@ -191,12 +198,11 @@ impl VolumeKey {
         from: &[u8],
         to: &mut [u8],
     ) -> Option<()> {
-        let Place { block, sequence, .. } = header.place;
         let pages = from.chunks_exact(PAGE as usize).zip(to.chunks_exact_mut(PAGE as usize));
         for (number, (from, to)) in pages.enumerate() {
-            let tag = header.tags.get(index + number)?;
-            let (nonce, context) = context(block, sequence, index + number, first + number as u64);
-            self.0.open_separate_gather(nonce, context, from, tag, to).ok()?;
+            let (block, sequence, index, tag) = header.origin(index + number)?;
+            let (nonce, context) = context(block, sequence, index, first + number as u64);
+            self.0.open_separate_gather(nonce, context, from, &tag, to).ok()?;
         }
         Some(())
     }

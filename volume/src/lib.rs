@@ -36,6 +36,7 @@ mod session;
 mod snapshot;
 mod status;
 mod table;
+mod transfer;
 mod usage;
 mod volume;
 mod writer;
@@ -47,16 +48,17 @@ pub use error::{Error, OpenError};
 pub use extent::StoredRun;
 pub use groups::Groups;
 pub use journal::{HolderId, JournalDirectory};
-pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key};
+pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, unprotect};
 pub use open::{open, open_again, restore};
 pub use options::Options;
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
 pub use read::Content;
-pub use record::PAGE;
+pub use record::{Envelope, PAGE};
 pub use recovery::{LogNeeds, log_needs};
 pub use request::Info;
 pub use snapshot::{Change, changes, open_snapshot};
+pub use transfer::{BlockLayout, Builder, StoredPage, StoredReader, page_ranges};
 pub use usage::{
     SnapshotUsage, VolumeUsage, needed_blocks, snapshot_usage, stored_pages, volume_usage,
 };

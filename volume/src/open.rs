@@ -330,7 +330,10 @@ pub(crate) async fn lock(
     writer: Option<WriterId>,
 ) -> Result<Epoch, OpenError> {
     let former = writer.map(|_| volume.epoch);
-    let command = Command::LockVolume { volume: volume.id, session, writer, former };
+    let command = match volume.needs_new_client() {
+        true => Command::LockFedVolume { volume: volume.id, session, writer, former },
+        false => Command::LockVolume { volume: volume.id, session, writer, former },
+    };
     match services.meta.execute(command).await {
         Ok(applied) => match applied.outcome {
             Outcome::Epoch(epoch) => Ok(epoch),

@@ -10,6 +10,7 @@ use crate::key::VolumeKey;
 use crate::log::Log;
 use crate::record::{Header, PAGE, decode_header, max_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
+use crate::transfer::{is_to_come, wait_for_page};
 use crate::{Error, PageCache};
 
 /// A part of the content of a volume.
@@ -101,10 +102,26 @@ impl StoredRun {
         cache.get(self).map_or(Piece::Stored(self), Piece::data)
     }
 
-    /// Reads the pages from one replica after another until an intact copy is found.
+    /// Reads and decrypts the pages.
     async fn fetch(self, cluster: &Cluster) -> Result<Bytes, Error> {
-        let (pool, cipher) = (&*cluster.pool, cluster.cipher.as_ref());
-        let max_header = max_header(cipher.is_some());
+        let cipher = cluster.cipher.as_ref();
+        let open = |header: &Header, pages: Bytes| match cipher {
+            Some(cipher) => self.decrypt(cipher, header, 0, &pages),
+            None => Some(pages),
+        };
+        let data = self.fetch_with(cluster, cipher.is_some(), open).await?;
+        cluster.cache.put(self, &data);
+        Ok(data)
+    }
+
+    /// Reads the pages from one replica after another until an intact copy is found that `open` accepts.
+    pub(crate) async fn fetch_with<T>(
+        self,
+        cluster: &Cluster,
+        is_encrypted: bool,
+        open: impl Fn(&Header, Bytes) -> Option<T>,
+    ) -> Result<T, Error> {
+        let (pool, max_header) = (&*cluster.pool, max_header(is_encrypted));
         let pages = ByteRange { offset: self.offset, length: self.count * PAGE };
         let is_near = self.offset - self.header <= max_header;
         let ranges = if is_near {
@@ -114,11 +131,19 @@ impl StoredRun {
             vec![ByteRange { offset: self.header, length: max_header }, pages]
         };
         let mut avoid: Vec<PeerId> = Vec::new();
-        let mut misses = 0;
+        let (mut misses, mut waits) = (0, 0);
         loop {
             let found = pool.read(self.block, ranges.clone(), avoid.clone()).await;
             let (peer, bytes) = match found {
                 Ok(found) => found,
+                Err(PoolError::NoSuchBlock { .. } | PoolError::Unavailable { .. })
+                    if is_to_come(cluster, self.block) =>
+                {
+                    // Boxed, so that other reads do not pay for the size of this future.
+                    Box::pin(wait_for_page(cluster, self.page, waits)).await?;
+                    waits += 1;
+                    continue;
+                }
                 // All copies were read, or refused for a while, and none is intact.
                 Err(PoolError::Damaged { peers, .. })
                     if misses >= MAX_MISSES || peers.iter().all(|peer| avoid.contains(peer)) =>
@@ -150,8 +175,7 @@ impl StoredRun {
                 Err(source) => return Err(Error::Read { block: self.block, source }),
             };
             let data = bytes.slice(bytes.len() - pages.length as usize..);
-            if let Some(data) = self.verify(&bytes, data, cipher) {
-                cluster.cache.put(self, &data);
+            if let Some(data) = self.verify(&bytes, &data).and_then(|header| open(&header, data)) {
                 return Ok(data);
             }
             tracing::warn!(%peer, block = %self.block, "a copy fails its checksum");
@@ -160,18 +184,12 @@ impl StoredRun {
         }
     }
 
-    /// The content of pages that were read together with their header. `None` if they are damaged.
-    fn verify(&self, header: &[u8], pages: Bytes, cipher: Option<&VolumeKey>) -> Option<Bytes> {
+    /// The header of pages that were read together with it. `None` if they are damaged.
+    fn verify(&self, header: &[u8], pages: &[u8]) -> Option<Header> {
         let header = decode_header(header, self.block, self.header).ok()?;
         let first = self.index_in(&header)?;
         let mut numbered = pages.chunks_exact(PAGE as usize).enumerate();
-        if !numbered.all(|(index, page)| header.page_is_intact(first + index, page)) {
-            return None;
-        }
-        match cipher {
-            Some(cipher) => self.decrypt(cipher, &header, 0, &pages),
-            None => Some(pages),
-        }
+        numbered.all(|(index, page)| header.page_is_intact(first + index, page)).then_some(header)
     }
 
     /// Decrypts pages that follow the first `before` of this run.
@@ -187,7 +205,7 @@ impl StoredRun {
     }
 
     /// The number of the first page in its record.
-    fn index_in(&self, header: &Header) -> Option<usize> {
+    pub(crate) fn index_in(&self, header: &Header) -> Option<usize> {
         let behind = (self.offset - self.header).checked_sub(header.length)?;
         Some((behind / PAGE) as usize)
     }

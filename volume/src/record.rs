@@ -9,7 +9,7 @@
 //! | offset | size | field        | meaning                                                    |
 //! |-------:|-----:|--------------|------------------------------------------------------------|
 //! |      0 |    4 | magic        | `TREC`                                                     |
-//! |      4 |    2 | version      | 1; 2 if the pages are encrypted                            |
+//! |      4 |    2 | version      | 1; 2 if the pages are encrypted; 3 if for another record   |
 //! |      6 |    2 | header units | size of the header, padding included, in 512 bytes         |
 //! |      8 |   24 | block        | the [`BlockRef`] of its block                              |
 //! |     32 |    8 | epoch        | of the writer                                              |
@@ -23,6 +23,7 @@
 //! |     72 |   16 | extent…      | u64 first page of the volume, u32 count, u32 kind          |
 //! |      … |    4 | page CRC…    | CRC-32 of each page that follows                           |
 //! |      … |   16 | tag…         | of each encrypted page; only in version 2                  |
+//! |      … |   48 | envelope…    | [`Envelope`] of each page; only in version 3               |
 //!
 //! Extents are applied in order. Kind 0 writes the next pages that follow the header; kind 1 zeroes
 //! its pages and has no data. In the first record of a generation, `previous` is 2^64-1.
@@ -44,10 +45,16 @@ pub(crate) const MAX_EXTENTS: usize = 64;
 
 /// Authenticates an encrypted page.
 pub(crate) type Tag = [u8; 16];
+/// What the key needs to decrypt a page, wherever the page is now: the [`BlockRef`] of the record that it was
+/// encrypted for, 7 bytes of that record's sequence number, 1 byte for its number there, and its tag.
+pub type Envelope = [u8; 48];
+/// An envelope takes the room of this many tags.
+pub(crate) const ENVELOPE_TAGS: usize = size_of::<Envelope>() / size_of::<Tag>();
 
 const MAGIC: [u8; 4] = *b"TREC";
 const VERSION: u16 = 1;
 const VERSION_ENCRYPTED: u16 = 2;
+const VERSION_COPIED: u16 = 3;
 const BLOCK: usize = 8;
 const EPOCH: usize = 32;
 const SEQUENCE: usize = 40;
@@ -97,7 +104,7 @@ pub(crate) struct Header {
     pub(crate) length: u32,
     pub(crate) extents: Vec<RecordExtent>,
     pub(crate) page_crcs: Vec<u32>,
-    /// Only if the pages are encrypted.
+    /// Only if the pages are encrypted. In version 3, the parts of their envelopes.
     pub(crate) tags: Vec<Tag>,
 }
 
@@ -141,7 +148,11 @@ pub(crate) fn encode_header(
     let length = header_length(extents.len(), page_crcs.len(), tags.len());
     let mut out = BytesMut::with_capacity(length as usize);
     out.put_slice(&MAGIC);
-    out.put_u16_le(if tags.is_empty() { VERSION } else { VERSION_ENCRYPTED });
+    out.put_u16_le(match tags.len() {
+        0 => VERSION,
+        count if count == page_crcs.len() => VERSION_ENCRYPTED,
+        _ => VERSION_COPIED,
+    });
     out.put_u16_le((length / UNIT) as u16);
     out.put_slice(&place.block.encode());
     out.put_u64_le(place.epoch.0);
@@ -197,14 +208,15 @@ pub(crate) fn decode_header(
     if bytes.len() < FIXED || bytes[..4] != MAGIC {
         return Err(RecordError::Magic);
     }
-    let is_encrypted = match u16_at(bytes, 4) {
-        VERSION => false,
-        VERSION_ENCRYPTED => true,
+    let tags_per_page = match u16_at(bytes, 4) {
+        VERSION => 0,
+        VERSION_ENCRYPTED => 1,
+        VERSION_COPIED => ENVELOPE_TAGS,
         version => return Err(RecordError::Version(version)),
     };
     let length = u32::from(u16_at(bytes, 6)) * UNIT;
     let (pages, extents) = (usize::from(u16_at(bytes, PAGES)), usize::from(u16_at(bytes, EXTENTS)));
-    let tags = if is_encrypted { pages } else { 0 };
+    let tags = pages * tags_per_page;
     if pages > MAX_PAGES
         || extents > MAX_EXTENTS
         || length != header_length(extents, pages, tags)
@@ -248,12 +260,39 @@ pub(crate) fn decode_header(
     }
     let page_crcs =
         bytes[extents_end..crcs_end].chunks_exact(4).map(|crc| u32_at(crc, 0)).collect();
-    let (tags, _) = bytes[crcs_end..].as_chunks();
-    let tags = if is_encrypted { tags[..pages].to_vec() } else { Vec::new() };
+    let tags = bytes[crcs_end..].as_chunks().0[..tags].to_vec();
     Ok(Header { place, length, extents, page_crcs, tags })
 }
 
 impl Header {
+    /// The envelope of page number `index`, if it is encrypted.
+    pub(crate) fn envelope(&self, index: usize) -> Option<Envelope> {
+        if self.tags.len() > self.page_crcs.len() {
+            return self.tags.as_flattened().as_chunks().0.get(index).copied();
+        }
+        let mut envelope = [0; size_of::<Envelope>()];
+        envelope[..24].copy_from_slice(&self.place.block.encode());
+        envelope[24..31].copy_from_slice(&self.place.sequence.to_le_bytes()[..7]);
+        envelope[31] = index as u8;
+        envelope[32..].copy_from_slice(self.tags.get(index)?);
+        Some(envelope)
+    }
+
+    /// The block, the sequence number and the number that page `index` was encrypted for, and its tag.
+    pub(crate) fn origin(&self, index: usize) -> Option<(BlockRef, u64, usize, Tag)> {
+        if self.tags.len() <= self.page_crcs.len() {
+            return Some((self.place.block, self.place.sequence, index, *self.tags.get(index)?));
+        }
+        let envelope = self.envelope(index)?;
+        let block = BlockRef::decode(envelope.first_chunk()?).ok()?;
+        Some((
+            block,
+            u64_at(&envelope, 24) & (u64::MAX >> 8),
+            envelope[31].into(),
+            *envelope.last_chunk()?,
+        ))
+    }
+
     /// Size of the whole record in bytes.
     pub(crate) fn record_length(&self) -> u32 {
         self.length + PAGE * self.page_crcs.len() as u32

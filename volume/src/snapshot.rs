@@ -42,8 +42,18 @@ pub async fn open_snapshot(
     let volume = find(&services, name).await?;
     let found = find_snapshot(&volume, snapshot)?;
     let cipher = cipher(&volume, &options).await?;
-    let session = open_session(&services.meta, &options).await?;
-    let result = pin_and_start(&services, &volume, found, &options, session, cipher).await;
+    open_found(&services, &volume, found, &options, cipher).await
+}
+
+pub(crate) async fn open_found(
+    services: &Services,
+    volume: &Metadata,
+    found: &Snapshot,
+    options: &Options,
+    cipher: Option<VolumeKey>,
+) -> Result<Volume, OpenError> {
+    let session = open_session(&services.meta, options).await?;
+    let result = pin_and_start(services, volume, found, options, session, cipher).await;
     if result.is_err() {
         // Unpins the snapshot now instead of when the session expires.
         let _ = services.meta.execute(Command::CloseSession(session)).await;

@@ -72,6 +72,8 @@ use crate::{Error, Options};
 
 #[cfg(feature = "bench")]
 pub(crate) use checkpoints::ENCODED_AT_ONCE;
+pub(crate) use collect::read_whole;
+pub(crate) use sweep::sweep_now;
 
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
 const TICK: Duration = Duration::from_secs(5);

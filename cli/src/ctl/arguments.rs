@@ -1,5 +1,6 @@
 //! The arguments of `torusctl`.
 
+mod backups;
 mod cluster;
 mod metadata;
 mod monitoring;
@@ -22,6 +23,9 @@ use crate::credentials::SecurityArguments;
 use crate::size::Bytes;
 use crate::volume_key::KeyArguments;
 
+pub(crate) use backups::{
+    BackupCommand, Backups, Destination, Fill, MirrorCommand, NewStore, StoreAccess, StoreCommand,
+};
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
@@ -90,6 +94,10 @@ impl Command {
             }
             Self::Snapshot(command) => matches!(command, SnapshotCommand::List { .. }),
             Self::Status(_) | Self::Health | Self::Version | Self::Completion { .. } => true,
+            Self::Backup(command) => {
+                matches!(command, BackupCommand::Status | BackupCommand::Store(StoreCommand::List))
+            }
+            Self::Mirror(command) => matches!(command, MirrorCommand::List),
             Self::Token(command) => matches!(command, TokenCommand::List),
             Self::Client(command) | Self::Credentials(command) => {
                 matches!(command, CredentialsCommand::List)
@@ -141,6 +149,12 @@ pub(crate) enum Command {
     /// Create, restore and delete snapshots of volumes
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Back up volumes to S3, SSH or a folder, and restore them
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Keep a current copy of volumes in a second cluster
+    #[command(subcommand)]
+    Mirror(MirrorCommand),
     /// Settings of the cluster: when the blocks of a dead peer are copied, and maintenance
     #[command(subcommand)]
     Cluster(ClusterCommand),

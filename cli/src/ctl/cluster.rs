@@ -195,7 +195,10 @@ impl Cluster {
         }
     }
 
-    async fn check_level(&self, needed: FeatureLevel) -> Result<Result<(), Refusal>, Failure> {
+    pub(super) async fn check_level(
+        &self,
+        needed: FeatureLevel,
+    ) -> Result<Result<(), Refusal>, Failure> {
         // The level never falls.
         if self.level.load(Ordering::Relaxed) < needed.0 {
             self.level.store(self.query(Queries::level).await?.0, Ordering::Relaxed);

@@ -2,12 +2,14 @@
 
 mod audit;
 mod authority;
+mod backup;
 mod cluster;
 mod events;
 mod init;
 mod iostat;
 mod member;
 mod metadata;
+mod mirror;
 mod peer;
 mod recover;
 mod ring;
@@ -95,6 +97,8 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
         Command::Cluster(command) => cluster::run(cluster, command).await,
         Command::Volume(command) => volume::run(cluster, command).await,
         Command::Snapshot(command) => snapshot::run(cluster, command).await,
+        Command::Backup(command) => backup::run(cluster, command).await,
+        Command::Mirror(command) => mirror::run(cluster, command).await,
         Command::Metadata(command) => metadata::run(cluster, command).await,
         Command::Token(command) => token::run(cluster, command).await,
         Command::Client(command) | Command::Credentials(command) => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use super::cluster::Cluster;
+use super::copies::Copies;
 use super::group::Group;
 use super::metadata::Metadata;
 use super::peers::{Peers, Statuses, statuses};
@@ -29,6 +30,7 @@ pub(crate) struct Overview {
 pub(crate) struct Store {
     pub(crate) metadata: Metadata,
     pub(crate) peers: Peers,
+    pub(crate) copies: Copies,
 }
 
 impl Overview {
@@ -52,18 +54,19 @@ impl Overview {
             read = self::read(&cluster.stale()).await.ok();
         }
         let is_old = cluster.is_stale || is_silent;
-        let store = read.map(|(metadata, statuses)| {
+        let store = read.map(|(metadata, statuses, copies)| {
             let peers = Peers::new(&metadata, &group, &statuses);
-            Store { metadata, peers }
+            Store { metadata, peers, copies }
         });
         Ok(Self { group, store, is_old, is_silent })
     }
 }
 
-async fn read(cluster: &Cluster) -> Result<(Metadata, Statuses), Failure> {
+async fn read(cluster: &Cluster) -> Result<(Metadata, Statuses, Copies), Failure> {
     let metadata = Metadata::read(cluster).await?;
-    let statuses = statuses(&metadata).await;
-    Ok((metadata, statuses))
+    let (statuses, copies) =
+        tokio::join!(statuses(&metadata), Copies::read(cluster, &metadata.volumes));
+    Ok((metadata, statuses, copies?))
 }
 
 impl Store {

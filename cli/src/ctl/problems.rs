@@ -61,6 +61,16 @@ pub(crate) enum Code {
     SnapshotOverdue,
     /// A peer is far behind with the metadata.
     PeerBehind,
+    /// A scheduled snapshot, a backup, a restore, an import or a mirror fails, and is tried again.
+    JobFailing,
+    /// A backup is damaged or was given up, or old ones cannot be deleted.
+    BackupFailed,
+    /// A schedule of backups or snapshots is late.
+    BackupOverdue,
+    /// The copy of a mirror is too old.
+    MirrorBehind,
+    /// The other side of a mirror was promoted by force.
+    MirrorSuperseded,
     /// The blocks of absent peers are not copied during maintenance.
     Maintenance,
     /// A change of the voters was interrupted.
@@ -83,6 +93,8 @@ pub(crate) enum Code {
     Overprovisioned,
     /// An import that was killed left a volume.
     ImportLeft,
+    /// A mirror has no complete copy yet.
+    MirrorStarting,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -145,6 +157,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
         Some(store) => problems.extend(store::of_store(group, store)),
         None => problems.extend(group::of_absent_members(group)),
     }
+    problems.extend(store.iter().flat_map(|store| store.copies.problems()));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     problems
 }

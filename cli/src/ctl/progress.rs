@@ -26,6 +26,11 @@ impl Progress {
         Self { bar, began: Instant::now() }
     }
 
+    /// Replaces the text.
+    pub(crate) fn say(&self, what: String) {
+        self.bar.set_message(what);
+    }
+
     /// The transfer has this many bytes; shows a bar.
     pub(crate) fn expect(&self, total: u64) {
         self.bar.set_style(style(BAR));

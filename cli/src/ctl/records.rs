@@ -4,8 +4,8 @@ use std::num::NonZero;
 
 use serde_json::{Value, json};
 use torus_metadata::{
-    GlobalMetadata, Group, GroupMember, Head, Healing, Limits, Peer, Ring, RingMember, Session,
-    Snapshot, Volume, Window,
+    Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Limits, Peer, Ring, RingMember,
+    Session, Snapshot, Volume, Window,
 };
 
 use super::volumes::{clones, clones_of, is_leftover, parent};
@@ -85,6 +85,7 @@ pub(crate) fn volume(volume: &Volume, volumes: &[Volume]) -> Value {
         "encrypted": volume.key.is_some(),
         "limits": limits(volume.limits),
         "labels": volume.labels,
+        "feed": feed(volume),
     })
 }
 
@@ -124,6 +125,15 @@ fn window(window: &Window) -> Value {
         "first": window.first.0,
         "count": window.count,
         "excluded": window.excluded.iter().map(|peer| peer.0).collect::<Vec<_>>(),
+    })
+}
+
+/// What peers do to bring data into a volume.
+pub(crate) fn feed(volume: &Volume) -> Option<&'static str> {
+    volume.feed.as_ref().map(|feed| match feed {
+        Feed::Preparing => "preparing",
+        Feed::Filling { .. } => "filling",
+        Feed::Standby => "standby",
     })
 }
 

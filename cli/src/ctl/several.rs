@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use serde_json::json;
+use torus_blockstore::VolumeId;
 use torus_metadata::{Refusal, Snapshot, Volume};
 use wildmatch::WildMatch;
 
@@ -44,6 +45,11 @@ pub(crate) fn choose<'a>(all: &[Volume], names: &'a [String]) -> Result<Vec<Volu
         chosen.extend(found.map(|volume| (volume.id, volume)));
     }
     Ok(chosen.into_values().rev().cloned().collect())
+}
+
+/// One group of all volumes, or a group for each.
+pub(crate) fn groups(volumes: &[Volume], together: bool) -> impl Iterator<Item = Vec<VolumeId>> {
+    volumes.chunk_by(move |_, _| together).map(|group| group.iter().rev().map(|it| it.id).collect())
 }
 
 /// The snapshots that match a name, with their volumes.

@@ -152,7 +152,10 @@ pub(crate) async fn creation(
 }
 
 /// The block spec for a new volume; `None` is that of the cluster.
-async fn block_spec(cluster: &Cluster, layers: &Layers) -> Result<Option<BlockSpec>, Failure> {
+pub(crate) async fn block_spec(
+    cluster: &Cluster,
+    layers: &Layers,
+) -> Result<Option<BlockSpec>, Failure> {
     copies_wanted(layers.replication, layers.block_spec.as_ref())?;
     let Some(copies) = layers.replication else { return Ok(layers.block_spec.clone()) };
     // An invalid number is refused before the cluster is asked.

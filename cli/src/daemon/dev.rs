@@ -22,7 +22,7 @@ use super::own_address::own_address;
 use super::registration::PeerOptions;
 use super::storage::{Blocks, Storage};
 use super::threads::DataThreads;
-use super::{Arguments, access, http, nbd, port, size};
+use super::{Arguments, access, backups, http, nbd, port, size};
 use crate::address::{Address, DEFAULT_PORT};
 use crate::failure::Failure;
 use crate::nbd_address::NbdAddress;
@@ -78,6 +78,7 @@ pub(super) async fn serve(
         calls: calls.clone(),
         access: None,
     };
+    let routes = backups::start(routes, &address, &storage, None, &stop)?;
     // There is no Raft group, so connections of members are closed.
     let demux = |connections| torus_raft::demux(connections, || None);
     listen::start(vec![port::listen(port)?], routes, demux, backends, stop.clone());

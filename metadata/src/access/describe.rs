@@ -118,6 +118,9 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
         | Command::RecordIncident(_)
+        | Command::Transact(_)
+        | Command::WantPage { .. }
+        | Command::LockFedVolume { .. }
         | Command::RecordChange(_) => return None,
     })
 }

@@ -26,7 +26,7 @@ const CHUNKS: usize = 4;
 pub(super) async fn create(core: &Core) -> Result<mpsc::Receiver<Vec<u8>>, Denied> {
     let node = core.member()?;
     linearize(&node).await?;
-    let image = Image::of(&core.replica.read());
+    let image = Image::of(&core.replica.read()).without_secrets();
     // Read after the state, so it is not older.
     let status = node.status();
     let global = image.state.global.as_ref().ok_or(Failure::NotInitialised)?;

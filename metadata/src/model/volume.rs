@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, INodeRef, PeerId, VolumeId};
 
 use super::{
-    Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId,
+    Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId,
 };
 
 /// A block volume.
@@ -71,6 +71,12 @@ pub struct Volume {
     #[n(20)]
     #[cbor(default)]
     pub labels: BTreeMap<String, String>,
+    #[n(21)]
+    pub feed: Option<Feed>,
+    /// It may have pages that were encrypted for another volume, which clients before level 7 cannot read.
+    #[n(22)]
+    #[cbor(default)]
+    pub has_copied_pages: bool,
 }
 
 /// The stay of a deleted volume in the trash.
@@ -111,7 +117,14 @@ impl Volume {
             trashed: None,
             limits: Limits::default(),
             labels: BTreeMap::new(),
+            feed: None,
+            has_copied_pages: false,
         }
+    }
+
+    /// Whether only clients of level 7 may write it.
+    pub fn needs_new_client(&self) -> bool {
+        self.feed.is_some() || self.has_copied_pages
     }
 
     /// The head, if it has all data: the volume has no writer and no log to recover.
@@ -167,6 +180,20 @@ pub struct Snapshot {
     #[n(7)]
     #[cbor(default)]
     pub is_protected: bool,
+}
+
+impl Snapshot {
+    /// How the names begin of those that schedules, backups and mirrors take.
+    pub const SCHEDULED: &str = "auto-";
+    pub const OF_BACKUP: &str = "backup-";
+    pub const OF_MIRROR: &str = "mirror-";
+
+    /// Whether its name says that a newer one will replace it.
+    pub fn is_rotated(&self) -> bool {
+        [Self::SCHEDULED, Self::OF_BACKUP, Self::OF_MIRROR]
+            .iter()
+            .any(|it| self.name.starts_with(it))
+    }
 }
 
 /// The snapshot that a clone was made from.

@@ -155,14 +155,14 @@ impl Head {
 
 /// After this head was replaced, or its snapshot deleted: the volume is not clean unless something
 /// else needs the checkpoint.
-fn release_checkpoint(volume: &mut Volume, head: &Head) {
+pub(super) fn release_checkpoint(volume: &mut Volume, head: &Head) {
     let mut others = volume.head.iter().chain(volume.snapshots.iter().map(|kept| &kept.head));
     let is_needed = others.any(|kept| kept.has_inode_of(head));
     volume.is_clean &= is_needed || head.volume != volume.id;
 }
 
 /// Keeps the head under a name.
-fn add_snapshot(
+pub(super) fn add_snapshot(
     volume: &mut Volume,
     name: String,
     size: u64,

@@ -7,6 +7,7 @@ use super::State;
 use crate::{Command, FeatureLevel, fixtures};
 
 mod clones;
+mod feeds;
 mod generation;
 mod heads;
 mod healing;

@@ -49,8 +49,16 @@ impl State {
         let Some(global) = &self.global else { return Err(Refusal::NotInitialised) };
         let id = VolumeId::new(self.last_volume_id + 1).ok_or(Refusal::VOLUMES_EXHAUSTED)?;
         let block_spec = block_spec.unwrap_or_else(|| global.block_spec.clone());
-        let volume =
-            Volume { head, parent, key, ..Volume::new(id, name.clone(), size, block_spec) };
+        let has_copied_pages = parent
+            .and_then(|it| self.volumes.get(&it.volume))
+            .is_some_and(|it| it.has_copied_pages);
+        let volume = Volume {
+            head,
+            parent,
+            key,
+            has_copied_pages,
+            ..Volume::new(id, name.clone(), size, block_spec)
+        };
         self.last_volume_id = id.get();
         self.names.insert(name, id);
         self.volumes.insert(id, volume.clone());

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, ByteRange, PeerId, Space};
+use torus_metadata::{LogPosition, Snapshot};
 
 use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
@@ -59,6 +60,8 @@ pub(super) struct Collector {
     is_last: bool,
     /// Whether garbage grows faster than one victim at a time frees it.
     is_behind: bool,
+    /// The position of the newest snapshot that is not rotated, if there is a rotated one.
+    lasting: Option<Option<LogPosition>>,
 }
 
 impl Collector {
@@ -79,6 +82,12 @@ impl Collector {
     /// Snapshots or the map changed, so a new survey may find victims.
     pub(super) fn map_changed(&mut self) {
         self.found_nothing_at = None;
+    }
+
+    pub(super) fn snapshots_changed(&mut self, snapshots: &[Snapshot]) {
+        let lasting =
+            snapshots.iter().filter(|it| !it.is_rotated()).map(|it| it.head.position).max();
+        self.lasting = snapshots.iter().any(Snapshot::is_rotated).then_some(lasting);
     }
 
     /// Retries blocks that could not be read.
@@ -200,9 +209,17 @@ impl Writer {
             self.log.end().map_or_else(Default::default, |end| end.0),
         );
         let block_size = self.cluster.identity.block_size;
-        let survey = survey(&self.map.table, block_size, self.reclaimer.pinned(), end, limit);
+        let choose =
+            |pinned, limit| survey(&self.map.table, block_size, pinned, end, limit).victims;
+        let mut victims = choose(self.reclaimer.pinned(), limit);
+        // With a schedule there is always a new snapshot, so old blocks would never be collected. Their copies
+        // take space until the snapshots are replaced, so half of them may be garbage.
+        if let Some(lasting) = self.collector.lasting.filter(|_| victims.is_empty() && to_free == 0)
+        {
+            victims = choose(lasting, GarbageLimit { spare: live * 2 / 3, ..limit });
+        }
         let block = |number| Some((number, self.map.table.get(number)?.block));
-        let blocks = survey.victims.into_iter().filter_map(block);
+        let blocks = victims.into_iter().filter_map(block);
         let skipped = &self.collector.skipped;
         self.collector.victims = blocks.filter(|(_, block)| !skipped.contains(block)).collect();
         let found_nothing = self.collector.victims.is_empty();
@@ -314,7 +331,7 @@ impl Writer {
 }
 
 /// The whole block and its records, from any peer with an intact copy.
-async fn read_whole(
+pub(crate) async fn read_whole(
     cluster: &Cluster,
     block: BlockRef,
     length: u32,

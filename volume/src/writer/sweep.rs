@@ -70,6 +70,19 @@ impl Writer {
     }
 }
 
+/// Sweeps a volume that has no writer. What a peer misses is left to the next sweep.
+pub(crate) async fn sweep_now(
+    cluster: &Cluster,
+    head: &Head,
+    snapshots: Vec<Head>,
+) -> Result<(), Error> {
+    let (kept, awaited, reader) = Default::default();
+    if let Some(swept) = sweep(cluster, head, Sweep { snapshots, kept, awaited, reader }).await? {
+        cluster.free(swept.unneeded).await?;
+    }
+    Ok(())
+}
+
 /// Finds the blocks that neither `head` nor a snapshot needs. `None` if none of the awaited peers
 /// answers.
 async fn sweep(cluster: &Cluster, head: &Head, plan: Sweep) -> Result<Option<Swept>, Error> {

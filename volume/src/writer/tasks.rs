@@ -52,6 +52,7 @@ impl Writer {
         self.tasks.started.retain(|request| open.contains(request));
         self.tasks.group.retain(&open);
         self.reclaimer.metadata_changed(&volume);
+        self.collector.snapshots_changed(&volume.snapshots);
         for request in volume.requests {
             if self.stopped.is_none() && self.tasks.started.insert(request.id) {
                 self.begin(request);

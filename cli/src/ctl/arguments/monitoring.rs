@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use torus_metadata::{Volume, VolumeSetting};
 
+use super::backups::{Destination, NewSchedule};
 use crate::clock::duration;
 use crate::size::Bytes;
 
@@ -26,6 +27,14 @@ pub(crate) struct VolumeSettings {
     /// Add or change a label; KEY= removes it.
     #[arg(long, group = "setting", value_name = "KEY=VALUE", value_parser = label)]
     label: Vec<VolumeSetting>,
+    /// When to take snapshots and how many to keep, like "hourly:24 daily:7 weekly:4", or 'off'.
+    #[arg(long, group = "setting", value_name = "SCHEDULE")]
+    pub(crate) snapshots: Option<NewSchedule>,
+    /// The same for backups.
+    #[arg(long, group = "setting", value_name = "SCHEDULE")]
+    pub(crate) backups: Option<NewSchedule>,
+    #[command(flatten)]
+    pub(crate) target: Destination,
 }
 
 #[derive(Debug, Args)]
@@ -91,10 +100,13 @@ fn iops(text: &str) -> Result<VolumeSetting, String> {
 }
 
 fn bandwidth(text: &str) -> Result<VolumeSetting, String> {
+    bytes_per_second(text).map(VolumeSetting::BytesPerSecond)
+}
+
+pub(super) fn bytes_per_second(text: &str) -> Result<u64, String> {
     or_off(text, |text| {
         Ok(text.trim_end_matches("/s").parse::<Bytes>().map_err(|it| it.to_string())?.0)
     })
-    .map(VolumeSetting::BytesPerSecond)
 }
 
 fn burst(text: &str) -> Result<VolumeSetting, String> {

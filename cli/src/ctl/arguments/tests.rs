@@ -149,13 +149,13 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume import disk.img disk --size 1GiB",
         expect![[
-            r#"Volume(Import(Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, force: false }))"#
+            r#"Volume(Import(Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, force: false, fill: Fill { wait: false, rate: None } }))"#
         ]],
     );
     check(
         "volume import - disk --replication 2 --force",
         expect![[
-            r#"Volume(Import(Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, force: true }))"#
+            r#"Volume(Import(Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, force: true, fill: Fill { wait: false, rate: None } }))"#
         ]],
     );
     check(

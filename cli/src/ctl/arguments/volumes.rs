@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use torus_blockstore::BlockSpec;
 
+use super::backups::Fill;
 use super::monitoring::{LabelFilter, VolumeSettings};
 use crate::clock::duration;
 use crate::name::{SnapshotName, Source};
@@ -32,6 +33,7 @@ const IMPORT_EXAMPLES: &str = "\
 Examples:
   torusctl volume import disk.img disk
   torusctl volume import debian-13.qcow2 disk
+  torusctl volume import nbd://old-host/disk disk
   zcat disk.img.gz | torusctl volume import - disk";
 
 const EXPORT_EXAMPLES: &str = "\
@@ -90,7 +92,7 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "VOLUME", required = true)]
         names: Vec<String>,
     },
-    /// Set limits and labels of volumes, even while they are in use.
+    /// Set limits, labels and schedules of volumes, even while they are in use.
     Set(VolumeSettings),
     /// Rename a volume.
     Rename {
@@ -259,7 +261,7 @@ pub(crate) struct NewVolume {
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// A raw, qcow2, VMDK, VHD, VHDX or VDI image, a block device, or a stream of 'volume export'; - is
-    /// standard input.
+    /// standard input. Peers copy a raw image at an nbd://, http:// or https:// address while the volume is in use.
     pub(crate) file: PathBuf,
     /// The new volume; for a stream of changes, the volume to update.
     #[arg(value_name = "VOLUME")]
@@ -275,6 +277,8 @@ pub(crate) struct Import {
     /// For a stream of changes: first reset the volume to the snapshot that they are based on.
     #[arg(long)]
     pub(crate) force: bool,
+    #[command(flatten, next_help_heading = "Options for an address")]
+    pub(crate) fill: Fill,
 }
 
 #[derive(Debug, Args)]

@@ -169,7 +169,9 @@ fn dump(backup: &Backup) -> Value {
             | Answer::Tokens { .. }
             | Answer::Credentials { .. }
             | Answer::Audit { .. }
-            | Answer::Incidents { .. } => {}
+            | Answer::Incidents { .. }
+            | Answer::Record { .. }
+            | Answer::Records { .. } => {}
         }
     }
     json

@@ -44,6 +44,8 @@ fn report(overview: &Overview) -> Report {
             text.push_str("(as one peer knew it last; no majority confirms it)\n");
         }
         text.push_str(&format!("{}{quorum}\n{}", capacity(store), store.peers.table()));
+        text.push_str(&store.copies.summary());
+        json["backups"] = store.copies.json();
         let (global, ring) = (&store.metadata.global, &store.metadata.ring);
         json["is_old"] = overview.is_old.into();
         json["block_size"] = global.block_size.into();

@@ -2,6 +2,7 @@
 
 mod export;
 mod import;
+mod set;
 mod show;
 mod trash;
 
@@ -12,7 +13,7 @@ use serde_json::json;
 use torus_metadata::{Command, Error, Outcome, Task, Volume};
 use torus_volume::change_secret;
 
-use crate::ctl::arguments::{NewVolume, VolumeCommand, VolumeSettings};
+use crate::ctl::arguments::{NewVolume, VolumeCommand};
 use crate::ctl::checks;
 use crate::ctl::cluster::Cluster;
 use crate::ctl::progress::Progress;
@@ -40,7 +41,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Undelete { name, to, id } => {
             trash::undelete(cluster, name, to.as_deref(), *id).await
         }
-        VolumeCommand::Set(settings) => set(cluster, settings).await,
+        VolumeCommand::Set(settings) => set::run(cluster, settings).await,
         VolumeCommand::Purge { names } => trash::purge(cluster, names).await,
         VolumeCommand::Rename { name, to } => {
             checks::volume_name(to)?;
@@ -83,19 +84,6 @@ async fn create(cluster: &Cluster, volume: &NewVolume) -> Result<Report, Failure
         size = Bytes(volume.size),
     );
     Ok(Report::new(text, records::volume(&volume, &[])))
-}
-
-async fn set(cluster: &Cluster, settings: &VolumeSettings) -> Result<Report, Failure> {
-    let job = async |volume: &Volume| {
-        let volume =
-            execute(cluster, Command::ChangeVolume { volume: volume.id, settings: settings.all() })
-                .await?;
-        let Volume { name, limits, labels, .. } = &volume;
-        let list = if labels.is_empty() { "none".to_owned() } else { records::labels(&volume) };
-        let json = json!({ "name": name, "limits": records::limits(*limits), "labels": labels });
-        Ok(Report::new(format!("Changed volume {name}. Limits: {limits}. Labels: {list}.\n"), json))
-    };
-    each(&settings.names, &several::volumes(cluster, &settings.names).await?, job).await
 }
 
 async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<Report, Failure> {

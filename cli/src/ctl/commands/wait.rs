@@ -51,6 +51,8 @@ fn obstacle(overview: &Overview) -> Option<String> {
     let mut problems = problems(overview);
     // Hosts are restarted one by one during maintenance, and scripts wait for the copies in between.
     problems.retain(|problem| problem.code != Code::Maintenance);
+    // Nor do they depend on a backup store or on another cluster.
+    problems.retain(|problem| !(Code::JobFailing..=Code::MirrorSuperseded).contains(&problem.code));
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }

@@ -14,7 +14,8 @@ use crate::ctl::problems::{Code, of_fill};
 use crate::ctl::report::count;
 
 /// These kinds are events only after another kind.
-const NORMAL: [&str; 4] = ["peer-back", "space-ok", "copies-restored", "data-readable"];
+const NORMAL: [&str; 5] =
+    ["peer-back", "space-ok", "copies-restored", "data-readable", "backup-on-time"];
 /// These are events again when their message changes.
 const CHANGING: [&str; 2] = ["new-leader", "group-changed"];
 
@@ -118,6 +119,19 @@ impl Findings<'_> {
                     "data-readable",
                     format!("no peer reports lost blocks of volume {name} any more"),
                 );
+            }
+        }
+    }
+
+    pub(super) fn of_schedules(&mut self, store: &Store) {
+        for target in store.copies.targets.iter().filter(|it| it.schedule.is_some()) {
+            match target.is_overdue {
+                true => self.add(target.subject(), "backup-overdue", target.overdue_text()),
+                false => self.add(
+                    target.subject(),
+                    "backup-on-time",
+                    format!("the {} are on time again", target.subject()),
+                ),
             }
         }
     }

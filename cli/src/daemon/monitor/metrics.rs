@@ -1,6 +1,7 @@
 //! The metrics for Prometheus. A test writes `docs/metrics.md` from them.
 
 mod cluster;
+mod copies;
 mod own;
 mod volumes;
 
@@ -57,6 +58,7 @@ impl Metrics {
         let mut metrics = Self::default();
         cluster::add(&mut metrics, look);
         volumes::add(&mut metrics, look);
+        copies::add(&mut metrics, look);
         own::add(&mut metrics, storage, member);
         metrics
     }
@@ -192,7 +194,7 @@ mod tests {
 What `/metrics` of each daemon has. [Monitoring](monitoring.md) says how to use it. This table comes from the code:
 `UPDATE_EXPECT=1 cargo test --release -p torus-cli metrics` writes it.
 
-All daemons show the same `cluster`, `peer`, `credentials` and `volume` metrics, so take their `max`, and no `sum`.
+All daemons show the same `cluster`, `peer`, `credentials`, `volume` and `mirror` metrics, so take their `max`, and no `sum`.
 The others are about the daemon that answers.
 
 | name | type | labels | meaning |

@@ -81,6 +81,7 @@ impl Recorder<'_> {
             findings.of_group(&overview.group);
             findings.of_peers(store);
             findings.of_data(store);
+            findings.of_schedules(store);
             findings.of_credentials(&look.credentials);
         }
         for incident in findings.new {

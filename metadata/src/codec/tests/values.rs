@@ -150,6 +150,8 @@ prop_compose! {
             trashed: None,
             limits: crate::Limits { iops: size, bytes_per_second: epoch.0, burst_ms: inode_index.0 },
             labels: [("team".to_owned(), name.clone())].into(),
+            feed: Some(crate::Feed::Filling { snapshot: SnapshotId(size), wanted: vec![epoch.0] }),
+            has_copied_pages: true,
             id,
             name,
             size,

@@ -45,6 +45,8 @@ fn metadata(is_clean: bool, last_snapshot_id: u64) -> Metadata {
         trashed: None,
         limits: Default::default(),
         labels: Default::default(),
+        feed: None,
+        has_copied_pages: false,
     }
 }
 

@@ -5,6 +5,7 @@ mod convert;
 mod fill;
 mod image;
 mod kind;
+mod live;
 mod new;
 mod old;
 
@@ -46,6 +47,12 @@ struct Imported {
 }
 
 pub(super) async fn run(cluster: &Cluster, arguments: &Import) -> Result<Report, Failure> {
+    if let Some(url) = live::address(&arguments.file) {
+        return live::run(cluster, url, arguments).await;
+    }
+    if arguments.fill.rate.is_some() {
+        return Err(Failure::usage("--rate is only for imports from an address"));
+    }
     let stop = interrupt::token()?;
     let (path, format) = (arguments.file.clone(), arguments.format);
     // Opening a pipe blocks until somebody writes to it.

@@ -10,6 +10,7 @@ use torus_metadata::{Snapshot, Volume};
 use crate::clock::{span, utc};
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::cluster::Cluster;
+use crate::ctl::copies::Copies;
 use crate::ctl::metadata::Metadata;
 use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
@@ -82,7 +83,13 @@ pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failur
     let space = Space::read(cluster, &volume).await;
     let mut json = record(&volume, &metadata);
     json["space"] = space.as_ref().map_or(Value::Null, |space| space.json(&volume));
-    Ok(Report::new(info_text(&volume, &metadata, &space), json))
+    let mut text = info_text(&volume, &metadata, &space);
+    let copies = Copies::read(cluster, std::slice::from_ref(&volume)).await?;
+    if !copies.targets.is_empty() {
+        text += &format!("\n{}", copies.table(&copies.targets));
+    }
+    json["backups"] = copies.json();
+    Ok(Report::new(text, json))
 }
 
 fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
@@ -127,6 +134,7 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         ("Replication", replication(volume, metadata).to_string()),
         ("In use by", cell(volume.lock.as_ref().map(|lock| &lock.owner), "nobody")),
     ];
+    lines.extend(records::feed(volume).map(|feed| ("State", feed.to_owned())));
     lines.extend(volume.limits.are_set().then(|| ("Limits", volume.limits.to_string())));
     lines.extend((!volume.labels.is_empty()).then(|| ("Labels", records::labels(volume))));
     lines.extend(volume.key.is_some().then(|| ("Encrypted", "yes".to_owned())));
@@ -187,7 +195,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&record(&metadata.volumes[1], &metadata).to_string());
+        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&record(&metadata.volumes[1], &metadata).to_string());
         expect![[r#"
             Name:         myVolume
             Size:         10.0 GiB

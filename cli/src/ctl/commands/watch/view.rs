@@ -195,7 +195,9 @@ fn listed(answer: Answer) -> Vec<Event> {
         Answer::Tokens { .. }
         | Answer::Credentials { .. }
         | Answer::Audit { .. }
-        | Answer::Incidents { .. } => Vec::new(),
+        | Answer::Incidents { .. }
+        | Answer::Record { .. }
+        | Answer::Records { .. } => Vec::new(),
     }
 }
 

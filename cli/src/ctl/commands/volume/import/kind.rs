@@ -75,17 +75,19 @@ const fn archive(name: &'static str, program: &'static str) -> Kind {
 }
 
 impl Kind {
-    /// The kind of a file that begins with `head`. `file` has `size` bytes if it can be read at any offset.
-    pub(super) fn detect(head: &[u8], file: &File, size: Option<u64>) -> Self {
-        if has_magic(head) {
-            return Self::Stream;
-        }
+    /// The kind that the first bytes tell, if they tell one.
+    pub(super) fn of_head(head: &[u8]) -> Option<Self> {
         let matches = |offset: usize, magic: &[u8]| {
             head.get(offset..).is_some_and(|rest| rest.starts_with(magic))
         };
-        if let Some((_, _, kind)) = MAGIC.iter().find(|(offset, magic, _)| matches(*offset, magic))
-        {
-            return *kind;
+        let found = MAGIC.iter().find(|(offset, magic, _)| matches(*offset, magic));
+        has_magic(head).then_some(Self::Stream).or(found.map(|(_, _, kind)| *kind))
+    }
+
+    /// The kind of a file that begins with `head`. `file` has `size` bytes if it can be read at any offset.
+    pub(super) fn detect(head: &[u8], file: &File, size: Option<u64>) -> Self {
+        if let Some(kind) = Self::of_head(head) {
+            return kind;
         }
         let mut footer = [0; VHD_MAGIC.len()];
         let last_sector = size.and_then(|size| size.checked_sub(HEAD));

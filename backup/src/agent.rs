@@ -1,0 +1,185 @@
+//! What the jobs and the orders of one daemon share. They all run on one thread.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep};
+use torus_blockstore::{PeerId, VolumeId};
+use torus_metadata::{
+    Command, Feed, GlobalMetadata, Incident, MetadataService, Queries, Refusal, Snapshot, View,
+    Volume, VolumeEdit, now_ms,
+};
+use torus_volume::{Options, Services};
+
+use crate::error::{Cause, Result};
+use crate::pace::Courtesy;
+use crate::source::Packs;
+use crate::store::Store;
+use crate::{Description, Error, Row, Secret, StoreSettings, Tables};
+
+/// Volumes that one peer fills in the background at the same time.
+const FILLS: usize = 2;
+/// 64 MiB.
+const PACKS: usize = 32;
+/// A writer refuses a second snapshot of a group while it takes one, and schedules are often due at the same time.
+const GROUP_PATIENCE: Duration = Duration::from_secs(3);
+
+/// What the daemon does for its agent.
+#[async_trait(?Send)]
+pub trait Host {
+    /// The daemon's view, which has all volumes if it stores blocks.
+    fn view(&self) -> &View;
+    /// The peer, and how many syncs it has made for writers. `None` without an open store.
+    fn peer(&self) -> Option<(PeerId, u64)>;
+    /// New connections to all peers.
+    fn connect(&self) -> Services;
+    /// Takes a snapshot of all these volumes at one moment, or of none.
+    async fn snapshot(&self, volumes: &[Volume], name: &str, created_ms: u64) -> Result<(), Cause>;
+}
+
+/// The part of a daemon that makes copies. It needs a `LocalSet`.
+pub struct Agent {
+    pub(crate) host: Box<dyn Host>,
+    pub(crate) tables: Tables,
+    pub(crate) global: GlobalMetadata,
+    pub(crate) options: Options,
+    pub(crate) courtesy: Courtesy,
+    pub(crate) packs: Packs,
+    pub(crate) fills: Semaphore,
+    /// There may be a new job.
+    pub(crate) wake: Notify,
+    /// An idle agent has no connections.
+    services: RefCell<Weak<Services>>,
+}
+
+impl Agent {
+    pub fn new(
+        host: Box<dyn Host>,
+        metadata: Arc<dyn MetadataService>,
+        global: GlobalMetadata,
+        options: Options,
+    ) -> Rc<Self> {
+        let (courtesy, wake, services) = Default::default();
+        let (tables, packs, fills) = (Tables(metadata), Packs::new(PACKS), Semaphore::new(FILLS));
+        Rc::new(Self { host, tables, global, options, courtesy, packs, fills, wake, services })
+    }
+
+    pub(crate) fn services(&self) -> Rc<Services> {
+        let services =
+            self.services.borrow().upgrade().unwrap_or_else(|| Rc::new(self.host.connect()));
+        self.services.replace(Rc::downgrade(&services));
+        services
+    }
+
+    pub(crate) async fn settings(&self, name: &str) -> Result<Row<StoreSettings>> {
+        self.tables.get(name).await?.ok_or_else(|| Error::NoSuchStore { name: name.to_owned() })
+    }
+
+    pub(crate) async fn store_rows(&self, name: &str) -> Result<(Row<StoreSettings>, Row<Secret>)> {
+        let settings = self.settings(name).await?;
+        Ok((
+            settings,
+            self.tables
+                .get(name)
+                .await?
+                .ok_or_else(|| Error::KeysGone { name: name.to_owned() })?,
+        ))
+    }
+
+    pub(crate) async fn store(&self, name: &str) -> Result<Store> {
+        let (settings, secret) = self.store_rows(name).await?;
+        Store::open(settings.value, &secret.value).await
+    }
+
+    pub(crate) async fn find_volume(&self, id: VolumeId) -> Result<Option<Volume>> {
+        Ok(self.tables.0.volume_by_id(id).await?.map(|(_, volume)| volume))
+    }
+
+    pub(crate) async fn volume(&self, id: VolumeId) -> Result<Volume> {
+        Ok(self.find_volume(id).await?.ok_or(Refusal::NoSuchVolumeId { id })?)
+    }
+
+    pub(crate) async fn volumes(&self, ids: &[VolumeId]) -> Result<Vec<Volume>> {
+        futures::future::try_join_all(ids.iter().map(|id| self.volume(*id))).await
+    }
+
+    /// For messages.
+    pub(crate) async fn names(&self, ids: &[VolumeId]) -> String {
+        let mut names = Vec::new();
+        for id in ids {
+            names
+                .push(self.volume(*id).await.map_or_else(|_| format!("volume {id}"), |it| it.name));
+        }
+        names.join(", ")
+    }
+
+    /// The edits that create volumes, with the IDs that come next.
+    pub(crate) async fn creations(
+        &self,
+        volumes: Vec<Description>,
+        feed: &Feed,
+    ) -> Result<Vec<(VolumeId, VolumeEdit)>> {
+        let ids = (self.tables.0.volumes().await?.last_id + 1..).map_while(VolumeId::new);
+        Ok(ids.zip(volumes).map(|(id, volume)| (id, volume.creation(id, feed.clone()))).collect())
+    }
+
+    pub(crate) async fn snapshot(
+        &self,
+        ids: &[VolumeId],
+        name: &str,
+        created_ms: u64,
+    ) -> Result<()> {
+        let (volumes, began) = (self.volumes(ids).await?, Instant::now());
+        loop {
+            match self.host.snapshot(&volumes, name, created_ms).await {
+                Err(_) if ids.len() > 1 && began.elapsed() < GROUP_PATIENCE => {
+                    sleep(GROUP_PATIENCE / 8).await
+                }
+                taken => return taken.map_err(Error::Snapshot),
+            }
+        }
+    }
+
+    /// Deletes snapshots. One that is protected, cloned or being read stays until the next time.
+    pub(crate) async fn drop_snapshots(
+        &self,
+        volume: VolumeId,
+        snapshots: impl IntoIterator<Item = &Snapshot>,
+    ) -> Result<()> {
+        for snapshot in snapshots {
+            match self
+                .tables
+                .0
+                .execute(Command::DeleteSnapshot { volume, snapshot: snapshot.id, force: false })
+                .await
+            {
+                Err(torus_metadata::Error::Refused(why)) => {
+                    tracing::debug!(%why, snapshot.name, "a snapshot stays")
+                }
+                deleted => _ = deleted?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Records an event. The work goes on if that fails.
+    pub(crate) async fn event(&self, kind: &str, subject: String, message: String) {
+        tracing::info!(event = kind, subject, "{message}");
+        let incident = Incident { at_ms: now_ms(), kind: kind.to_owned(), subject, message };
+        if let Err(error) = self.tables.0.execute(Command::RecordIncident(incident)).await {
+            tracing::warn!(%error, "cannot record an event");
+        }
+    }
+}
+
+pub(crate) fn find_snapshot<'a>(volume: &'a Volume, name: &str) -> Result<&'a Snapshot> {
+    let found = volume.snapshots.iter().find(|it| it.name == name);
+    found.ok_or_else(|| Error::SnapshotGone {
+        volume: volume.name.clone(),
+        snapshot: name.to_owned(),
+    })
+}

@@ -1,0 +1,139 @@
+//! Errors of backups, mirrors and imports.
+
+use std::iter::successors;
+
+use torus_metadata::Refusal;
+
+pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The metadata keeps this many characters of an error. A server may answer with a whole web page.
+const LINE_MAX: usize = 700;
+
+/// Why an order or a job failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error(transparent)]
+    Metadata(#[from] torus_metadata::Error),
+    #[error(transparent)]
+    Open(#[from] torus_volume::OpenError),
+    #[error(transparent)]
+    Volume(#[from] torus_volume::Error),
+    #[error("Torus has a bug; please report it with the log of the daemon")]
+    Panicked,
+    #[error("a thread of the daemon has stopped")]
+    Stopped(#[from] tokio::task::JoinError),
+    #[error("{name} has a format that this version does not know; upgrade Torus")]
+    Format { name: String },
+    #[error("{what} is not valid: {why}")]
+    Invalid { what: &'static str, why: &'static str },
+    #[error("cannot take the snapshot")]
+    Snapshot(#[source] Cause),
+    #[error("snapshot {volume}@{snapshot} was deleted while it was needed")]
+    SnapshotGone { volume: String, snapshot: String },
+    #[error("the metadata was restored while it ran")]
+    SeriesGone,
+    /// The job was cancelled, another peer has it now, or it must wait for another one.
+    #[error("it is not the turn of this job")]
+    NotNow,
+    #[error("it waits for an earlier one: {failure}")]
+    Behind { failure: String },
+    #[error("no backup, restore or import of this volume is running; see 'torusctl backup status'")]
+    NoJob,
+    #[error(
+        "what is not filled yet would be lost; add --force to keep the rest, or delete the volume"
+    )]
+    WouldLose,
+
+    #[error("cannot {verb} {url}")]
+    Store { verb: &'static str, url: String, source: Cause },
+    #[error(
+        "{url} is not the store that was added; check that it is mounted on every peer, and not emptied"
+    )]
+    OtherStore { url: String },
+    #[error("there is no backup store at {url}; check the address")]
+    NoStoreAt { url: String },
+    #[error("{url} gives incomplete lists; check its server, and try again")]
+    IncompleteList { url: String },
+    #[error("object {name} of the store is missing or damaged")]
+    Damaged { name: String },
+    #[error(
+        "backups of the metadata have no keys; repeat 'torusctl backup store add' for the store {name:?}"
+    )]
+    KeysGone { name: String },
+    #[error(
+        "backups of the metadata have no addresses; import it again, or keep what is there with 'torusctl backup cancel --force'"
+    )]
+    AddressGone,
+    #[error("the store was added with --read-only")]
+    ReadOnly,
+    #[error("there is no backup store {name:?}; see 'torusctl backup store list'")]
+    NoSuchStore { name: String },
+    #[error(
+        "this cluster already has the store {name:?}; 'torusctl backup store set' changes it, --name names another"
+    )]
+    StoreExists { name: String },
+    #[error(
+        "schedules, jobs or mirrors use the store; see 'torusctl backup status' and 'torusctl mirror list'"
+    )]
+    StoreInUse,
+    #[error("the store has no backup of {name}; see 'torusctl backup list'")]
+    NoSuchBackup { name: String },
+    #[error(
+        "several clusters have backups of {name}; choose one with --origin, as 'torusctl backup list' shows it"
+    )]
+    SeveralOrigins { name: String },
+    #[error(
+        "volume {name:?} already exists; restore it with --as NEW_NAME, or rename the existing one"
+    )]
+    NameTaken { name: String },
+
+    #[error("cannot read {url}")]
+    Source { url: String, source: Cause },
+    #[error(
+        "{url} has changed since the import began; bring the former content back, or import it again"
+    )]
+    SourceChanged { url: String },
+
+    #[error(
+        "there is no mirror {name:?}; 'torusctl mirror add' makes one, and 'torusctl mirror list' shows its name"
+    )]
+    NoSuchMirror { name: String },
+    #[error("mirror {name}: {why}")]
+    Mirror { name: String, why: &'static str },
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::Metadata(refusal.into())
+    }
+}
+
+impl Error {
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        match self {
+            Self::Metadata(torus_metadata::Error::Refused(refusal)) => Some(refusal),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_conflict(&self) -> bool {
+        self.refusal() == Some(&Refusal::Conflict)
+    }
+
+    /// The error and its causes in one line of limited length. `object_store` repeats its causes in its texts.
+    pub fn line(&self) -> String {
+        let causes =
+            successors(std::error::Error::source(self), |it| it.source()).map(ToString::to_string);
+        let add = |line: String, cause: String| {
+            if line.contains(&cause) { line } else { format!("{line}: {cause}") }
+        };
+        causes
+            .fold(self.to_string(), add)
+            .replace(char::is_control, " ")
+            .chars()
+            .take(LINE_MAX)
+            .collect()
+    }
+}

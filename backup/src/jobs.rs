@@ -1,0 +1,187 @@
+//! Finds the jobs that this peer can do.
+//!
+//! A peer takes a part of a job by writing its session into it. When that session has ended, another peer takes it. The
+//! first one may still run for a while. So each step is harmless when it comes late, or commits only if the part is
+//! still its own. The leader of the metadata plays no part.
+
+mod backup;
+mod fill;
+mod plans;
+mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use torus_metadata::{Presence, Revision, SessionId};
+
+pub(crate) use self::task::{REPORT_INTERVAL, Task};
+use crate::error::Result;
+use crate::pace::Rate;
+use crate::{Agent, Job, Plan, Row, StoreSettings, Tables, Work};
+
+/// How often a peer looks at its own copy of the records: while no part waits or sends, and otherwise.
+const IDLE_TICK: Duration = Duration::from_millis(400);
+const BUSY_TICK: Duration = Duration::from_millis(50);
+/// The longest pause of a peer after a failure of a job. Readers may wait for it.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+type Known<T> = (Revision, BTreeMap<String, Row<T>>);
+
+/// Parts of one class share the places of a peer. So a store that hangs holds up no other, and no snapshot.
+type Class = (&'static str, Option<String>, bool);
+
+fn class(job: &Job, part: usize) -> (Class, usize) {
+    let places = match job.work {
+        Work::Backup { .. } if part > 0 => 2,
+        Work::Backup { .. } | Work::Snapshots => 8,
+        Work::Fill { .. } | Work::Mirror(_) => usize::MAX,
+    };
+    ((job.kind(), job.store.clone(), part > 0), places)
+}
+
+#[derive(Default)]
+struct Runner {
+    jobs: Known<Job>,
+    plans: Known<Plan>,
+    stores: Known<StoreSettings>,
+    /// Each returns the ID of its job, and whether it has ended well.
+    tasks: JoinSet<(u64, bool)>,
+    running: BTreeMap<u64, Class>,
+    /// When the jobs failed here, and how long they pause.
+    failed: BTreeMap<u64, (Instant, Duration)>,
+    rates: BTreeMap<Option<String>, Rc<Rate>>,
+    /// How many volumes were deleted when their records were last removed.
+    deleted: u64,
+}
+
+impl Agent {
+    /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
+    pub async fn work(self: Rc<Self>, local: Tables) {
+        let mut runner = Runner::default();
+        loop {
+            let has_work = runner.step(&self, &local).await.unwrap_or_else(|error| {
+                tracing::debug!(error = error.line(), "cannot look for jobs");
+                error.is_conflict()
+            });
+            tokio::select! {
+                Some(Ok((id, is_ok))) = runner.tasks.join_next() => runner.ended(&self, id, is_ok),
+                // The local copy needs a moment.
+                () = self.wake.notified() => sleep(BUSY_TICK / 5).await,
+                () = sleep(if has_work { BUSY_TICK } else { IDLE_TICK }) => {}
+            }
+        }
+    }
+
+    /// The sessions of the peers that are there, and the position of this one.
+    fn present(&self) -> (Vec<SessionId>, Option<usize>) {
+        let peers = self.host.view().read().peers.clone().unwrap_or_default();
+        let present = peers.values().filter_map(|peer| match peer.presence {
+            Presence::Present(session) => Some((peer.id, session)),
+            _ => None,
+        });
+        let (ids, sessions): (Vec<_>, _) = present.unzip();
+        (sessions, self.host.peer().and_then(|(own, _)| ids.iter().position(|id| *id == own)))
+    }
+}
+
+impl Runner {
+    /// Takes at most one part, so that other peers get some too. Returns whether to look again soon.
+    async fn step(&mut self, agent: &Rc<Agent>, local: &Tables) -> Result<bool> {
+        let ((sessions, Some(position)), Some((_, syncs))) = (agent.present(), agent.host.peer())
+        else {
+            return Ok(false);
+        };
+        agent.courtesy.observe(syncs);
+        local.refresh(&mut self.jobs).await?;
+        // If two peers think that they are the first, one of their transactions fails.
+        if position == 0 {
+            local.refresh(&mut self.plans).await?;
+            plans::begin_due(agent, &self.plans.1, &self.jobs.1).await?;
+            plans::forget_deleted(agent, local, &mut self.deleted).await?;
+        }
+        if self.jobs.1.is_empty() {
+            return Ok(false);
+        }
+        local.refresh(&mut self.stores).await?;
+        let own = sessions[position];
+        self.share_rates(own);
+        self.failed.retain(|_, (at, _)| at.elapsed() < 20 * PAUSE_MAX);
+        let Some((mut row, part)) =
+            self.choose(position == 0, |session| session != own && sessions.contains(&session))
+        else {
+            return Ok(self
+                .jobs
+                .1
+                .values()
+                .any(|it| it.value.parts.len() > 1 && it.value.failure.is_none()));
+        };
+        row.value.parts[part].worker = Some(own);
+        row.revision = agent.tables.commit(vec![row.save()]).await?;
+        let (id, rate) =
+            (row.value.id, Rc::clone(self.rates.entry(row.value.store.clone()).or_default()));
+        self.running.insert(id, class(&row.value, part).0);
+        let task = Task::new(Rc::clone(agent), row, part, rate);
+        self.tasks.spawn_local(async move { (id, task.run().await) });
+        Ok(true)
+    }
+
+    /// The part that has waited longest, of those that this peer has a place for.
+    fn choose(
+        &self,
+        is_first: bool,
+        at_work: impl Fn(SessionId) -> bool,
+    ) -> Option<(Row<Job>, usize)> {
+        let open = self.jobs.1.values().filter_map(|row| {
+            let job = &row.value;
+            let pauses = self.failed.get(&job.id).is_some_and(|(at, pause)| at.elapsed() < *pause);
+            let part = job
+                .open_part(&at_work)
+                .filter(|_| !pauses && !self.running.contains_key(&job.id))?;
+            // The peer that finds a schedule due also dates its snapshots. Clocks that differ would cause more copies, and
+            // so expire others early.
+            let reads_clock =
+                matches!(job.work, Work::Snapshots | Work::Backup { begun: None, .. });
+            if reads_clock && !is_first && job.failure.is_none() {
+                return None;
+            }
+            let (class, places) = class(job, part);
+            (self.running.values().filter(|it| **it == class).count() < places)
+                .then_some((row, part))
+        });
+        open.min_by_key(|(row, _)| row.revision).map(|(row, part)| (row.clone(), part))
+    }
+
+    /// Divides the rate of each store by the peers that may send to it.
+    fn share_rates(&mut self, own: SessionId) {
+        for Row { key, value: store, .. } in self.stores.1.values() {
+            let jobs = self.jobs.1.values().map(|row| &row.value);
+            let sending = jobs.filter(|job| {
+                job.store.as_ref() == Some(key) && !matches!(job.work, Work::Fill { .. })
+            });
+            let peers: BTreeSet<_> = sending
+                .flat_map(|job| &job.parts)
+                .filter_map(|part| part.worker)
+                .chain([own])
+                .collect();
+            self.rates
+                .entry(Some(key.clone()))
+                .or_default()
+                .bytes_per_second
+                .set(store.rate.div_ceil(peers.len() as u64));
+        }
+    }
+
+    fn ended(&mut self, agent: &Agent, id: u64, is_ok: bool) {
+        if let Some(("restore", ..)) = self.running.remove(&id) {
+            agent.packs.clear();
+        }
+        let pause =
+            self.failed.remove(&id).map_or(2 * IDLE_TICK, |(_, pause)| PAUSE_MAX.min(2 * pause));
+        if !is_ok {
+            self.failed.insert(id, (Instant::now(), pause));
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The job of a backup. Its first part takes the snapshots, the next ones each send a share, and the last one writes
+//! the manifests and deletes what has expired. The snapshots stay as the base of the next backup.
+
+use torus_blockstore::Size;
+use torus_metadata::Volume;
+use torus_volume::PAGE;
+
+use super::Task;
+use crate::agent::find_snapshot;
+use crate::error::Result;
+use crate::records::{Begun, random_name};
+use crate::segment::{Root, SEGMENT_PAGES};
+use crate::send::Sender;
+use crate::series::Folder;
+use crate::store::Store;
+use crate::tables::{despite_races, insert};
+use crate::{Description, Error, Job, Manifest, Part, Plan, Point, Row, Series, Work};
+
+/// Peers that send one backup.
+const SHARES_MAX: usize = 8;
+
+fn snapshot_name(task: &Task, point: &Point) -> String {
+    Series::prefix(task.store()) + &point.name
+}
+
+pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
+    let (agent, ids) = (&task.agent, &task.job.value.volumes);
+    let (number, all) = despite_races(async || claim(task).await).await?;
+    // The store comes first: while it fails, no snapshots pile up.
+    let (store, volumes) = (agent.store(task.store()).await?, agent.volumes(ids).await?);
+    let mut bases = Vec::new();
+    for (series, volume) in all.into_iter().zip(&volumes) {
+        let has_snapshot = |point| find_snapshot(volume, &snapshot_name(task, point)).is_ok();
+        let last = series
+            .last
+            .as_ref()
+            .filter(|it| !is_full && it.number >= series.trusted_from && has_snapshot(&it.point));
+        let folder = store.folder(&series.folder);
+        let root = match folder.begin(number, last.map(|it| it.number)).await {
+            Err(error @ Error::Damaged { .. }) => return start_again(task, &error).await,
+            root => root?,
+        };
+        bases.push(last.map(|it| it.point.clone()).zip(root));
+    }
+    let point = Point::now();
+    agent.snapshot(ids, &snapshot_name(task, &point), point.at_ms).await?;
+    agent.tables.update(&task.job.key, |plan: &mut Plan| plan.last_ms = point.at_ms).await?;
+    let segments: u64 =
+        volumes.iter().map(|it| it.size.div_ceil(SEGMENT_PAGES * u64::from(PAGE))).sum();
+    let shares = (0..segments).take(SHARES_MAX.min(agent.present().0.len())).count();
+    let begun = Begun { point, number, bases };
+    task.end_part(|job| {
+        job.work = Work::Backup { is_full, begun: Some(begun.clone()) };
+        job.parts.resize(if shares > 1 { shares + 2 } else { 2 }, Part::default());
+    })
+    .await
+}
+
+/// Takes the series of all volumes, unless another job has one. Returns the number of the new backup too.
+async fn claim(task: &Task) -> Result<(u64, Vec<Series>)> {
+    let (tables, own) = (&task.agent.tables, task.own().await?);
+    let (mut edits, mut all) = (vec![own.save()], Vec::new());
+    for &volume in &own.value.volumes {
+        let (key, job) = (Series::key(task.store(), volume), (own.key.clone(), own.value.id));
+        if let Some(mut row) = tables.get::<Series>(&key).await? {
+            let (key, id) = std::mem::replace(&mut row.value.job, job);
+            if let Some(earlier) =
+                tables.get::<Job>(&key).await?.filter(|it| it.value.id == id && id != own.value.id)
+            {
+                return Err(earlier
+                    .value
+                    .failure
+                    .map_or(Error::NotNow, |(_, failure)| Error::Behind { failure }));
+            }
+            edits.push(row.save());
+            all.push(row.value);
+        } else {
+            let (store, folder) = (task.store().to_owned(), random_name());
+            let series =
+                Series { store, volume, folder, job, last: None, problem: None, trusted_from: 0 };
+            edits.push(insert(&key, &series));
+            all.push(series);
+        }
+    }
+    Ok((tables.commit(edits).await?.0, all))
+}
+
+/// Makes a full backup of one that would build on damaged objects.
+async fn start_again(task: &Task, error: &Error) -> Result<()> {
+    task.event("damaged", &format!("sends everything again, because {error}; 'torusctl backup verify' checks the older ones")).await;
+    task.update(|job| {
+        (job.work, job.parts) = (Work::Backup { is_full: true, begun: None }, vec![Part::default()])
+    })
+    .await
+}
+
+pub(super) async fn send(task: &Task, begun: &Begun) -> Result<()> {
+    let (agent, job) = (&task.agent, &task.job.value);
+    let mut series = Vec::new();
+    for volume in &job.volumes {
+        let found = agent.tables.get::<Series>(&Series::key(task.store(), *volume)).await?;
+        series.push(found.filter(|it| it.value.job.1 == job.id).ok_or(Error::SeriesGone)?);
+    }
+    let (volumes, store) = (agent.volumes(&job.volumes).await?, agent.store(task.store()).await?);
+    let backup = Backup { task, begun, store, volumes, series };
+    let sent = if task.part + 1 < job.parts.len() {
+        backup.send_share().await
+    } else {
+        backup.finish().await
+    };
+    match sent {
+        Err(error @ Error::Damaged { .. })
+            if matches!(job.work, Work::Backup { is_full: false, .. }) =>
+        {
+            start_again(task, &error).await
+        }
+        sent => sent,
+    }
+}
+
+struct Backup<'a> {
+    task: &'a Task,
+    begun: &'a Begun,
+    store: Store,
+    volumes: Vec<Volume>,
+    series: Vec<Row<Series>>,
+}
+
+impl Backup<'_> {
+    fn folder(&self, at: usize) -> Folder<'_> {
+        self.store.folder(&self.series[at].value.folder)
+    }
+
+    async fn sender(&self, at: usize) -> Result<Sender<'_>> {
+        let (task, folder, volume) = (self.task, self.folder(at), &self.volumes[at]);
+        let snapshot = task.reader(volume, &snapshot_name(task, &self.begun.point)).await?;
+        let (base, former) = match &self.begun.bases[at] {
+            Some((point, root)) => (
+                Some(task.reader(volume, &snapshot_name(task, point)).await?),
+                folder.root(*root).await?,
+            ),
+            None => (None, Root::new()),
+        };
+        Ok(Sender { task, folder, number: self.begun.number, snapshot, base, former: Some(former) })
+    }
+
+    async fn send_share(&self) -> Result<()> {
+        let (share, shares) =
+            (self.task.part as u64 - 1, self.task.job.value.parts.len() as u64 - 2);
+        for at in 0..self.volumes.len() {
+            self.sender(at)
+                .await?
+                .send_share(|segment| (segment + at as u64) % shares == share)
+                .await?;
+        }
+        self.task.end_part(|_| {}).await
+    }
+
+    async fn finish(&self) -> Result<()> {
+        let (task, tables) = (self.task, &self.task.agent.tables);
+        let (plans, mut manifests) = (tables.all::<Plan>().await?, Vec::new());
+        for at in 0..self.volumes.len() {
+            manifests.push(match self.folder(at).manifest(self.begun.number).await? {
+                Some(written) => written,
+                None => self.manifest(at, &plans).await?,
+            });
+        }
+        task.own().await?;
+        for (at, manifest) in manifests.iter().enumerate() {
+            self.folder(at).end(manifest).await?;
+        }
+        let plan = tables.get::<Plan>(&task.job.key).await?;
+        for (at, manifest) in manifests.iter().enumerate() {
+            // A store that refuses deletions must not stop the next backup.
+            let tidied = self.tidy(at, plan.as_ref().map(|it| &it.value)).await;
+            let problem =
+                tidied.err().map(|error| format!("old ones cannot be deleted: {}", error.line()));
+            let record = |series: &mut Series| {
+                if series.job.1 == task.job.value.id && manifest.number >= series.trusted_from {
+                    series.problem.clone_from(&problem);
+                }
+                if series.last.as_ref().is_none_or(|last| last.number < manifest.number) {
+                    series.last = Some(manifest.summary());
+                }
+            };
+            tables.update(&self.series[at].key, record).await?;
+        }
+        let sent = Size(manifests.iter().map(|it| it.sent_bytes).sum());
+        task.event(
+            "done",
+            &format!("is in store {} as {}; {sent} were sent", task.store(), self.begun.point.name),
+        )
+        .await;
+        task.end(Vec::new(), Vec::new()).await
+    }
+
+    async fn manifest(&self, at: usize, plans: &[Row<Plan>]) -> Result<Manifest> {
+        let (task, volume, folder) = (self.task, &self.volumes[at], self.folder(at));
+        let (root, sent_bytes) = self.sender(at).await?.finish().await?;
+        folder.check_present(root).await?;
+        let size = find_snapshot(volume, &snapshot_name(task, &self.begun.point))?.size;
+        let goes_along = |plan: &Plan| {
+            plan.volumes.contains(&volume.id)
+                && plan.store.as_ref().is_none_or(|it| it == task.store())
+        };
+        Ok(Manifest {
+            cluster: task.agent.global.cluster,
+            folder: folder.name.to_owned(),
+            number: self.begun.number,
+            point: self.begun.point.clone(),
+            volume: Description { size, ..Description::of(volume.clone()) },
+            root,
+            sent_bytes,
+            is_scheduled: plans.iter().any(|it| it.key == task.job.key),
+            group: self.series.iter().map(|it| it.value.folder.clone()).collect(),
+            plans: plans
+                .iter()
+                .filter(|it| goes_along(&it.value))
+                .map(|it| (it.key.clone(), it.value.clone()))
+                .collect(),
+        })
+    }
+
+    /// Deletes the snapshots of earlier backups, and the backups that have expired.
+    async fn tidy(&self, at: usize, plan: Option<&Plan>) -> Result<()> {
+        let (task, volume, folder) = (self.task, &self.volumes[at], self.folder(at));
+        let (prefix, newest) =
+            (Series::prefix(task.store()), snapshot_name(task, &self.begun.point));
+        let older = volume.snapshots.iter().take_while(|it| it.name != newest);
+        task.agent
+            .drop_snapshots(volume.id, older.filter(|it| Point::has_named(&prefix, it)))
+            .await?;
+        if let Some(plan) = plan.filter(|plan| plan.volumes.contains(&volume.id)) {
+            let scheduled = folder.backups().await?.into_iter().filter(|it| it.is_scheduled);
+            folder.forget(&plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms)).await?;
+        }
+        folder.collect().await
+    }
+}

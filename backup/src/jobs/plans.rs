@@ -1,0 +1,117 @@
+//! Makes jobs of the schedules that are due, and takes scheduled snapshots.
+//!
+//! A plan has at most one job. So what was missed is made up for once.
+
+use std::collections::BTreeMap;
+
+use torus_metadata::{Feed, RecordEdit, Snapshot, Volume, now_ms};
+
+use super::Task;
+use crate::error::Result;
+use crate::schedule::stamp;
+use crate::tables::insert;
+use crate::{Agent, Job, Plan, Row, Series, Tables, Work};
+
+/// Records in one transaction.
+const BATCH: usize = 64;
+
+impl Plan {
+    /// Whether schedules apply to a volume now.
+    pub fn applies_to(volume: &Volume) -> bool {
+        volume.trashed.is_none() && !matches!(volume.feed, Some(Feed::Preparing | Feed::Standby))
+    }
+}
+
+impl Row<Plan> {
+    /// Saves a plan that has lost volumes, or deletes it with the last one.
+    pub(crate) fn shrunk(&self) -> RecordEdit {
+        if self.value.volumes.is_empty() { self.delete() } else { self.save() }
+    }
+}
+
+pub(super) async fn begin_due(
+    agent: &Agent,
+    plans: &BTreeMap<String, Row<Plan>>,
+    jobs: &BTreeMap<String, Row<Job>>,
+) -> Result<()> {
+    let now = now_ms();
+    let is_due = |row: &&Row<Plan>| {
+        !jobs.contains_key(&row.key) && row.value.schedule.is_due(row.value.last_ms, now)
+    };
+    let begin = |row: &Row<Plan>| {
+        let Plan { mut volumes, store, .. } = row.value.clone();
+        volumes.retain(|id| agent.host.view().read().volume(*id, Plan::applies_to) == Some(true));
+        let work = if store.is_some() {
+            Work::Backup { is_full: false, begun: None }
+        } else {
+            Work::Snapshots
+        };
+        // The plan is saved too, so this fails if it has run since it was read.
+        (!volumes.is_empty())
+            .then(|| [row.save(), insert(&row.key, &Job::new(work, volumes, store.as_deref()))])
+    };
+    let edits: Vec<_> =
+        plans.values().filter(is_due).filter_map(begin).take(BATCH / 2).flatten().collect();
+    if !edits.is_empty() {
+        agent.tables.commit(edits).await?;
+        agent.wake.notify_one();
+    }
+    Ok(())
+}
+
+/// Removes the records of volumes that were deleted for good. Their backups stay.
+pub(super) async fn forget_deleted(agent: &Agent, local: &Tables, known: &mut u64) -> Result<()> {
+    let view = agent.host.view();
+    let deleted = view.read().all.as_ref().map_or(*known, |all| all.deleted());
+    if deleted == *known {
+        return Ok(());
+    }
+    let is_deleted = |id| view.read().all.as_ref().is_some_and(|all| all.is_deleted(id));
+    let series = local.all::<Series>().await?;
+    let mut edits: Vec<_> =
+        series.iter().filter(|it| is_deleted(it.value.volume)).map(Row::delete).collect();
+    for mut plan in local.all::<Plan>().await? {
+        if plan.value.volumes.extract_if(.., |id| is_deleted(*id)).count() > 0 {
+            edits.push(plan.shrunk());
+        }
+    }
+    for batch in edits.chunks(BATCH) {
+        agent.tables.commit(batch.to_vec()).await?;
+    }
+    *known = deleted;
+    Ok(())
+}
+
+pub(super) async fn take_snapshots(task: &Task) -> Result<()> {
+    let (agent, Row { key, value: job, .. }) = (&task.agent, &task.job);
+    if let Some(Row { value: plan, .. }) = agent.tables.get::<Plan>(key).await? {
+        let ids: Vec<_> =
+            job.volumes.iter().copied().filter(|id| plan.volumes.contains(id)).collect();
+        // The time of a whole second tells these from snapshots that a user has named so.
+        let name = |ms: u64| {
+            ms.is_multiple_of(1000).then(|| format!("{}{}", Snapshot::SCHEDULED, stamp(ms)))
+        };
+        let now = now_ms() / 1000 * 1000;
+        if let Some(name) = name(now).filter(|_| plan.schedule.is_due(plan.last_ms, now)) {
+            if agent
+                .volumes(&ids)
+                .await?
+                .iter()
+                .flat_map(|it| &it.snapshots)
+                .any(|it| it.name == name)
+            {
+                return Err(crate::Error::NotNow);
+            }
+            agent.snapshot(&ids, &name, now).await?;
+            agent.tables.update(key, |plan: &mut Plan| plan.last_ms = now).await?;
+        }
+        for volume in agent.volumes(&ids).await? {
+            let own =
+                volume.snapshots.iter().filter(|it| name(it.created_ms).as_ref() == Some(&it.name));
+            agent
+                .drop_snapshots(volume.id, plan.schedule.expired(own.collect(), |it| it.created_ms))
+                .await?;
+        }
+    }
+    task.end(Vec::new(), Vec::new()).await
+}

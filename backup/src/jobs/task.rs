@@ -1,0 +1,201 @@
+//! A part of a job while this peer does it.
+
+use std::cell::{Cell, OnceCell};
+use std::panic::AssertUnwindSafe;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::time::sleep;
+use torus_blockstore::VolumeId;
+use torus_metadata::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
+use torus_volume::{Services, StoredReader};
+
+use super::{backup, fill, plans};
+use crate::agent::find_snapshot;
+use crate::error::Result;
+use crate::pace::Rate;
+use crate::tables::despite_races;
+use crate::{Agent, Error, Job, Row, Series, Work, mirror};
+
+/// How often a task reports its progress, and learns whether it must stop.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct Task {
+    pub(crate) agent: Rc<Agent>,
+    /// The job as it was when the part was taken.
+    pub(crate) job: Row<Job>,
+    pub(crate) part: usize,
+    /// This peer's share of the rate of the store.
+    pub(crate) rate: Rc<Rate>,
+    bytes: Cell<u64>,
+    services: OnceCell<Rc<Services>>,
+}
+
+impl Task {
+    pub(super) fn new(agent: Rc<Agent>, job: Row<Job>, part: usize, rate: Rc<Rate>) -> Self {
+        Self {
+            bytes: Cell::new(job.value.parts[part].bytes),
+            agent,
+            job,
+            part,
+            rate,
+            services: OnceCell::new(),
+        }
+    }
+
+    /// Returns whether it has ended well.
+    pub(super) async fn run(self) -> bool {
+        let work = async {
+            match &self.job.value.work {
+                Work::Snapshots => plans::take_snapshots(&self).await,
+                Work::Backup { is_full, begun: None } => backup::begin(&self, *is_full).await,
+                Work::Backup { begun: Some(begun), .. } => backup::send(&self, begun).await,
+                Work::Fill { origin, rate } => fill::run(&self, origin, *rate).await,
+                Work::Mirror(name) => mirror::run(&self, name).await,
+            }
+        };
+        let result = tokio::select! {
+            result = AssertUnwindSafe(Box::pin(work)).catch_unwind() => result.unwrap_or(Err(Error::Panicked)),
+            () = self.report() => return true,
+        };
+        let Err(error) = result else { return true };
+        if let Err(error) = self.give_back(error).await {
+            tracing::debug!(error = error.line(), "cannot give a job back");
+        }
+        false
+    }
+
+    /// Returns when the part is no longer that of this peer.
+    async fn report(&self) {
+        let mut reported = self.bytes.get();
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let has_progress =
+                std::mem::replace(&mut reported, self.bytes.get()) < self.bytes.get();
+            if let Err(Error::NotNow) =
+                self.update(|job| _ = job.failure.take_if(|_| has_progress)).await
+            {
+                return;
+            }
+        }
+    }
+
+    async fn give_back(&self, error: Error) -> Result<()> {
+        let (agent, job) = (&self.agent, &self.job.value);
+        let mut is_hopeless = matches!(
+            error,
+            Error::SnapshotGone { .. } | Error::SeriesGone | Error::NoSuchStore { .. }
+        ) || matches!(error.refusal(), Some(Refusal::NoSuchVolumeId { .. }));
+        if !matches!(error, Error::NotNow) && !error.is_conflict() {
+            self.note_failure(&error).await?;
+        }
+        // A standby takes no snapshots.
+        is_hopeless |= matches!(error, Error::Snapshot(_))
+            && agent.volumes(&job.volumes).await?.iter().any(|it| it.feed == Some(Feed::Standby));
+        if !is_hopeless || !matches!(job.work, Work::Snapshots | Work::Backup { .. }) {
+            return self.update(|job| job.parts[self.part].worker = None).await;
+        }
+        for volume in &job.volumes {
+            let problem = format!("the last one was given up: {}", error.line());
+            agent
+                .tables
+                .update(&Series::key(self.store(), *volume), |it: &mut Series| {
+                    it.problem = Some(problem.clone())
+                })
+                .await?;
+        }
+        self.end(Vec::new(), Vec::new()).await
+    }
+
+    /// Makes a failure a problem of the cluster. Only the first of several is an event.
+    pub(crate) async fn note_failure(&self, error: &Error) -> Result<()> {
+        let count = self.own().await?.value.failure.map_or(1, |(count, _)| count.saturating_add(1));
+        self.update(|job| job.failure = Some((count, error.line()))).await?;
+        if count == 1 {
+            self.event("failed", &format!("failed: {}", error.line())).await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn event(&self, outcome: &str, predicate: &str) {
+        let job = &self.job.value;
+        let subject = format!("{} of {}", job.kind(), self.agent.names(&job.volumes).await);
+        self.agent
+            .event(
+                &format!("{}-{outcome}", job.kind()),
+                subject.clone(),
+                format!("the {subject} {predicate}"),
+            )
+            .await;
+    }
+
+    /// The name of the job's store; empty without one.
+    pub(crate) fn store(&self) -> &str {
+        self.job.value.store.as_deref().unwrap_or("")
+    }
+
+    pub(crate) fn services(&self) -> &Services {
+        self.services.get_or_init(|| self.agent.services())
+    }
+
+    pub(crate) async fn reader(&self, volume: &Volume, snapshot: &str) -> Result<StoredReader> {
+        Ok(StoredReader::open(
+            self.services(),
+            volume,
+            find_snapshot(volume, snapshot)?,
+            &self.agent.options,
+        )
+        .await?)
+    }
+
+    /// Adds to the data that it has copied.
+    pub(crate) fn count(&self, bytes: u64) {
+        self.bytes.set(self.bytes.get() + bytes);
+    }
+
+    /// The job now. Fails unless this peer still has the part.
+    pub(crate) async fn own(&self) -> Result<Row<Job>> {
+        let holder = |job: &Job| (job.id, job.parts.get(self.part).and_then(|part| part.worker));
+        let now = self.agent.tables.get(&self.job.key).await?;
+        now.filter(|now| holder(&now.value) == holder(&self.job.value)).ok_or(Error::NotNow)
+    }
+
+    pub(crate) async fn update(&self, change: impl Fn(&mut Job)) -> Result<()> {
+        despite_races(async || {
+            let mut row = self.own().await?;
+            let before = row.value.clone();
+            row.value.parts[self.part].bytes = self.bytes.get();
+            change(&mut row.value);
+            if row.value == before {
+                Ok(())
+            } else {
+                self.agent.tables.commit(vec![row.save()]).await.map(drop)
+            }
+        })
+        .await
+    }
+
+    /// Marks the part as done, together with another change of the job.
+    pub(crate) async fn end_part(&self, change: impl Fn(&mut Job)) -> Result<()> {
+        self.update(|job| {
+            let part = &mut job.parts[self.part];
+            (part.is_done, part.worker, job.failure) = (true, None, None);
+            change(job);
+        })
+        .await
+    }
+
+    /// Deletes the job, together with other edits.
+    pub(crate) async fn end(
+        &self,
+        records: Vec<RecordEdit>,
+        volumes: Vec<(VolumeId, VolumeEdit)>,
+    ) -> Result<()> {
+        despite_races(async || {
+            let records = [&records[..], &[self.own().await?.delete()]].concat();
+            self.agent.tables.commit_with(records, volumes.clone()).await.map(drop)
+        })
+        .await
+    }
+}

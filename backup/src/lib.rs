@@ -1,0 +1,35 @@
+//! Copies outside of the cluster: schedules, backups, restores, mirrors and live imports.
+//!
+//! Everything runs in the daemons, each of which has one [`Agent`]. `torusctl` sends [`Order`]s to any of them. What
+//! takes long becomes a [`Job`] in the metadata, which any peer can take, and continue after another one.
+
+mod error;
+mod records;
+mod schedule;
+mod tables;
+
+mod manifest;
+mod segment;
+mod series;
+mod store;
+
+mod cache;
+mod pace;
+mod send;
+mod source;
+
+mod agent;
+mod jobs;
+mod mirror;
+mod orders;
+
+pub use agent::{Agent, Host};
+pub use error::Error;
+pub use manifest::{Description, Manifest};
+pub use mirror::{Mirror, Role};
+pub use orders::{Answer, Choice, Order};
+pub use records::{
+    Job, LastBackup, Origin, Part, Plan, Point, Secret, Series, StoreSettings, Work,
+};
+pub use schedule::{Schedule, ScheduleError};
+pub use tables::{Row, Tables};

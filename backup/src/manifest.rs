@@ -1,0 +1,161 @@
+//! Manifests, which make backups exist, and the choice of the newest ones. Pure.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::{BlockSpec, VolumeId};
+use torus_metadata::{Feed, Limits, ProtectedKey, Volume, VolumeEdit};
+use uuid::Uuid;
+
+use crate::error::Result;
+use crate::store::ObjectId;
+use crate::{Error, LastBackup, Plan, Point};
+
+/// What a cluster needs to create a volume again.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Description {
+    #[n(0)]
+    pub name: String,
+    #[n(1)]
+    pub size: u64,
+    #[n(2)]
+    pub block_spec: BlockSpec,
+    #[n(3)]
+    pub key: Option<ProtectedKey>,
+    #[n(4)]
+    pub limits: Limits,
+    #[n(5)]
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A backup of one volume. It is written last, when everything that it names is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Manifest {
+    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+    pub cluster: Uuid,
+    #[n(1)]
+    pub(crate) folder: String,
+    #[n(2)]
+    pub(crate) number: u64,
+    #[n(3)]
+    pub point: Point,
+    #[n(4)]
+    pub volume: Description,
+    #[n(5)]
+    pub(crate) root: ObjectId,
+    /// What it has added to the store.
+    #[n(6)]
+    pub sent_bytes: u64,
+    /// A schedule deletes only such backups.
+    #[n(7)]
+    pub is_scheduled: bool,
+    /// The folders of all volumes that were taken at this moment. Their backups have the same number.
+    #[n(8)]
+    pub(crate) group: Vec<String>,
+    /// The volume's schedules for snapshots and for this store, by their keys.
+    #[n(9)]
+    pub(crate) plans: BTreeMap<String, Plan>,
+}
+
+impl Description {
+    pub(crate) fn of(volume: Volume) -> Self {
+        let Volume { name, size, block_spec, key, limits, labels, .. } = volume;
+        Self { name, size, block_spec, key, limits, labels }
+    }
+
+    pub(crate) fn creation(self, id: VolumeId, feed: Feed) -> VolumeEdit {
+        let Self { name, size, block_spec, key, limits, labels } = self;
+        VolumeEdit::Create(Box::new(Volume {
+            key,
+            limits,
+            labels,
+            feed: Some(feed),
+            ..Volume::new(id, name, size, block_spec)
+        }))
+    }
+}
+
+impl Manifest {
+    /// `VOLUME@BACKUP`
+    pub fn name(&self) -> String {
+        format!("{}@{}", self.volume.name, self.point.name)
+    }
+
+    pub(crate) fn summary(&self) -> LastBackup {
+        LastBackup { point: self.point.clone(), number: self.number, sent_bytes: self.sent_bytes }
+    }
+}
+
+/// The newest of `chosen` for each name of a volume. A backup is passed over while another volume of its group is chosen
+/// and lacks it: the cluster may have been lost between two manifests.
+pub(crate) fn newest(mut chosen: Vec<Manifest>) -> Result<Vec<Manifest>> {
+    chosen.sort_by_key(|it| it.number);
+    let last: BTreeMap<_, _> = chosen.iter().map(|it| (it.folder.clone(), it.number)).collect();
+    let is_whole = |it: &Manifest| {
+        it.group.iter().filter_map(|folder| last.get(folder)).all(|last| *last >= it.number)
+    };
+    // A volume that has no other backup still gets this one.
+    chosen.sort_by_key(is_whole);
+    // A volume that was renamed counts once.
+    let by_folder: BTreeMap<_, _> = chosen.into_iter().map(|it| (it.folder.clone(), it)).collect();
+    let mut by_name = BTreeMap::<String, Manifest>::new();
+    for backup in by_folder.into_values() {
+        let name = backup.volume.name.clone();
+        match by_name.get(&name) {
+            Some(other) if other.cluster != backup.cluster => {
+                return Err(Error::SeveralOrigins { name });
+            }
+            Some(other) if other.number > backup.number => {}
+            _ => _ = by_name.insert(name, backup),
+        }
+    }
+    Ok(by_name.into_values().collect())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// From `CLUSTER/FOLDER/VOLUME/NUMBER/GROUP`. The clock runs backwards.
+    pub(crate) fn manifest(text: &str) -> Manifest {
+        let words: Vec<_> = text.split('/').collect();
+        let number = words[3].parse().unwrap();
+        Manifest {
+            cluster: Uuid::from_u128(words[0].parse().unwrap()),
+            folder: words[1].to_owned(),
+            number,
+            point: Point { name: words[3].to_owned(), at_ms: 100 - number },
+            volume: Description::of(Volume::new(
+                VolumeId::new(1).unwrap(),
+                words[2].to_owned(),
+                4096,
+                BlockSpec::default(),
+            )),
+            root: ObjectId { number, hash: [0; 32] },
+            sent_bytes: 0,
+            is_scheduled: false,
+            group: words[4].chars().map(String::from).collect(),
+            plans: BTreeMap::new(),
+        }
+    }
+
+    #[track_caller]
+    fn check(backups: &str, expected: Option<&str>) {
+        let found = newest(backups.split(' ').map(manifest).collect()).ok();
+        assert_eq!(
+            found
+                .map(|all| all.iter().map(Manifest::name).collect::<Vec<_>>().join(" "))
+                .as_deref(),
+            expected
+        );
+    }
+
+    #[test]
+    fn a_restore_takes_the_newest_moment_that_all_its_volumes_have() {
+        check("1/a/db/2/ab 1/a/db/1/ab 1/b/log/1/ab", Some("db@1 log@1"));
+        check("1/a/db/2/ab 1/a/db/1/ab", Some("db@2"));
+        check("1/a/old/1/a 1/a/new/2/a", Some("new@2"));
+        check("1/a/db/3/a 1/b/db/2/b", Some("db@3"));
+        check("1/a/db/1/a 2/b/db/2/b", None);
+    }
+}

@@ -1,0 +1,223 @@
+//! What `torusctl mirror` has a daemon do.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use torus_blockstore::VolumeId;
+use torus_metadata::{Feed, Queries, Refusal, Volume, VolumeEdit};
+use uuid::Uuid;
+
+use super::driver::note_name;
+use super::{Mirror, Role};
+use crate::agent::find_snapshot;
+use crate::error::Result;
+use crate::jobs::REPORT_INTERVAL;
+use crate::orders::{check_group, check_name};
+use crate::records::random;
+use crate::tables::insert;
+use crate::{Agent, Description, Error, Job, Point, Row, Work};
+
+/// How long an order waits for a store that it can do without.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+impl Mirror {
+    pub(super) fn new(cluster: Uuid, store: &str, volumes: Vec<Volume>, every_ms: u64) -> Self {
+        Self {
+            id: random(),
+            cluster,
+            side: 1,
+            store: store.to_owned(),
+            volumes: volumes.iter().map(|it| it.id).collect(),
+            descriptions: volumes.into_iter().map(Description::of).collect(),
+            every_ms,
+            term: 1,
+            role: Role::Primary,
+            common: None,
+            outgoing: None,
+            incoming: None,
+        }
+    }
+}
+
+impl Agent {
+    async fn mirror(&self, name: &str) -> Result<Row<Mirror>> {
+        self.tables.get(name).await?.ok_or_else(|| Error::NoSuchMirror { name: name.to_owned() })
+    }
+
+    pub(crate) async fn add_mirror(
+        &self,
+        name: &str,
+        store: &str,
+        ids: &[VolumeId],
+        every_ms: u64,
+    ) -> Result<()> {
+        check_name(name)?;
+        check_group(ids)?;
+        if !(1000..=86_400_000).contains(&every_ms) {
+            return Err(Error::Invalid { what: "--every", why: "it must be from 1s to 24h" });
+        }
+        let volumes = self.volumes(ids).await?;
+        if let Some(fed) =
+            volumes.iter().find(|it| it.feed.as_ref().is_some_and(|feed| *feed != Feed::Standby))
+        {
+            return Err(Refusal::NotFilled { name: fed.name.clone() }.into());
+        }
+        self.begin_mirror(
+            name,
+            Mirror::new(self.global.cluster, store, volumes, every_ms),
+            Vec::new(),
+        )
+        .await
+    }
+
+    pub(crate) async fn follow_mirror(&self, name: &str, store: &str) -> Result<()> {
+        check_name(name)?;
+        let first = self.store(store).await?.get::<Mirror>(&note_name(name, 1)).await?;
+        let first = first.ok_or_else(|| Error::NoSuchMirror { name: name.to_owned() })?;
+        if first.common.is_some() {
+            let why = "it has or had a standby; for a new one, remove the mirror and add it again";
+            return Err(Error::Mirror { name: name.to_owned(), why });
+        }
+        let edits = self.creations(first.descriptions.clone(), &Feed::Standby).await?;
+        let (cluster, volumes) = (self.global.cluster, edits.iter().map(|(id, _)| *id).collect());
+        let own = Mirror {
+            cluster,
+            side: 2,
+            store: store.to_owned(),
+            volumes,
+            ..first.following(&first, None)
+        };
+        self.begin_mirror(name, own, edits).await
+    }
+
+    async fn begin_mirror(
+        &self,
+        name: &str,
+        own: Mirror,
+        edits: Vec<(VolumeId, VolumeEdit)>,
+    ) -> Result<()> {
+        let settings = self.settings(&own.store).await?;
+        for row in self.tables.all::<Mirror>().await? {
+            if row.key == name || row.value.volumes.iter().any(|id| own.volumes.contains(id)) {
+                return Err(row.error("it exists already, with this name or one of these volumes"));
+            }
+        }
+        let store = self.store(&own.store).await?;
+        store.check_writable()?;
+        for side in own.side..=2 {
+            if store
+                .get::<Mirror>(&note_name(name, side))
+                .await?
+                .is_some_and(|it| it.cluster != own.cluster)
+            {
+                let why = "another cluster uses this name in the store; remove the mirror there, or add one with another --name";
+                return Err(Error::Mirror { name: name.to_owned(), why });
+            }
+        }
+        let job = Job::new(Work::Mirror(name.to_owned()), own.volumes.clone(), Some(&own.store));
+        self.tables
+            .commit_with(
+                vec![settings.save(), insert(name, &own), insert(&Mirror::job_key(name), &job)],
+                edits,
+            )
+            .await?;
+        // The job does this too, but the other side may look at once.
+        store.put(&note_name(name, own.side), &own).await
+    }
+
+    pub(crate) async fn promote(&self, name: &str, force: bool) -> Result<()> {
+        let mut row = self.mirror(name).await?;
+        let other = async { row.other(&self.store(&row.value.store).await?).await };
+        // The store may be lost together with the other side.
+        let other = if force {
+            timeout(PATIENCE, other).await.ok().and_then(Result::ok).flatten()
+        } else {
+            other.await?
+        };
+        let promoted = row.value.promoted(other.as_ref(), force).map_err(|why| row.error(why))?;
+        let edits = self.releases(&row).await?;
+        row.value = promoted;
+        row.commit(self, edits).await
+    }
+
+    /// The edits that let the volumes be opened. A standby drops the changes that are not complete.
+    async fn releases(&self, row: &Row<Mirror>) -> Result<Vec<(VolumeId, VolumeEdit)>> {
+        let resets =
+            if row.value.role == Role::Standby { row.resets(self).await? } else { Vec::new() };
+        Ok([resets, row.for_all(&VolumeEdit::Release)].concat())
+    }
+
+    pub(crate) async fn demote(&self, name: &str, discard: bool) -> Result<()> {
+        let mut row = self.mirror(name).await?;
+        let mut edits = Vec::new();
+        match row.value.role {
+            Role::Standby | Role::Demoted(_) => return Ok(()),
+            Role::Superseded if !discard => {
+                return Err(row.error("this side has writes that the other lacks; --discard drops them, 'torusctl mirror remove' keeps them"));
+            }
+            Role::Superseded => {
+                let other = row.other(&self.store(&row.value.store).await?).await?;
+                let rejoined = other.and_then(|other| row.value.rejoined(&other));
+                row.value = rejoined.ok_or_else(|| {
+                    row.error(
+                        "the sides have no snapshot in common; remove it on both, and add it again",
+                    )
+                })?;
+                edits = row.resets(self).await?;
+            }
+            Role::Primary => {
+                for Volume { name, lock, .. } in self.volumes(&row.value.volumes).await? {
+                    if let Some(lock) = lock {
+                        return Err(Refusal::InUse {
+                            name,
+                            owner: format!("{}; stop that program first", lock.owner),
+                        }
+                        .into());
+                    }
+                }
+                let last = Point::now();
+                let name = row.snapshot_name(&last);
+                self.snapshot(&row.value.volumes, &name, last.at_ms).await?;
+                for volume in self.volumes(&row.value.volumes).await? {
+                    // The job deletes it if it has recorded a newer one meanwhile.
+                    let snapshot = find_snapshot(&volume, &name).map_err(|_| Refusal::Conflict)?;
+                    edits.push((volume.id, VolumeEdit::Demote(Some(snapshot.id))));
+                }
+                row.value.role = Role::Demoted(last);
+            }
+        }
+        row.commit(self, edits).await
+    }
+
+    /// Returns what is left to do by hand.
+    pub(crate) async fn remove_mirror(&self, name: &str) -> Result<Option<String>> {
+        let (mut row, all) = (self.mirror(name).await?, self.tables.0.volumes().await?);
+        if row
+            .value
+            .volumes
+            .iter()
+            .filter_map(|id| all.volumes.get(id))
+            .any(|it| it.trashed.is_some() && it.feed.is_some())
+        {
+            return Err(row.error("one of its volumes is in the trash; undelete or purge it first"));
+        }
+        row.value.volumes.retain(|id| all.volumes.get(id).is_some_and(|it| it.trashed.is_none()));
+        let job = self.tables.get::<Job>(&Mirror::job_key(name)).await?;
+        let records = job.iter().map(Row::delete).chain([row.delete()]).collect();
+        self.tables.commit_with(records, self.releases(&row).await?).await?;
+        // Its job stops meanwhile, and closes the snapshots.
+        tokio::time::sleep(2 * REPORT_INTERVAL).await;
+        row.tidy_snapshots(self, true).await?;
+        let (note, folder) = (note_name(name, row.value.side), row.value.folder());
+        let tidied = async {
+            let store = self.store(&row.value.store).await?;
+            if store.get::<Mirror>(&note).await?.is_some_and(|it| it.cluster == row.value.cluster) {
+                store.delete([note.clone()]).await?;
+            }
+            store.delete(store.folder(&folder).data().await?).await
+        };
+        Ok(tidied.await.err().map(|error| {
+            format!("Delete {note} and data/{folder} in the store by hand: {}", error.line())
+        }))
+    }
+}

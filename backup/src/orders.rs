@@ -1,0 +1,341 @@
+//! What `torusctl` has a daemon do, who may ask for it, and what the audit trail says. The messages are CBOR.
+
+mod backups;
+mod fills;
+mod stores;
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::{BlockSpec, VolumeId};
+
+use crate::error::Result;
+use crate::source::Image;
+use crate::tables::{decode, despite_races, encode};
+use crate::{Agent, Error, Manifest, Schedule, Secret, StoreSettings};
+
+/// Backups in a store.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Choice {
+    #[n(0)]
+    pub store: String,
+    /// `VOLUME` or `VOLUME@BACKUP`. Empty: all.
+    #[n(1)]
+    pub names: Vec<String>,
+    /// How the ID of the cluster begins that has made them.
+    #[n(2)]
+    pub origin: Option<String>,
+}
+
+#[derive(Encode, Decode)]
+pub enum Order {
+    #[n(0)]
+    AddStore {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        settings: StoreSettings,
+        #[n(2)]
+        secret: Secret,
+        #[n(3)]
+        passphrase: Option<Vec<u8>>,
+    },
+    /// What is `None` stays.
+    #[n(1)]
+    ChangeStore {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        rate: Option<u64>,
+        #[n(2)]
+        secret: Secret,
+    },
+    #[n(2)]
+    RemoveStore(#[n(0)] String),
+    /// Replaces the schedule of a group for a store, or that for snapshots.
+    #[n(3)]
+    SetSchedule {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        store: Option<String>,
+        #[n(2)]
+        schedule: Option<Schedule>,
+    },
+    #[n(4)]
+    BackUp {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        store: String,
+        #[n(2)]
+        is_full: bool,
+    },
+    #[n(5)]
+    Cancel {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        force: bool,
+    },
+    #[n(6)]
+    List(#[n(0)] Choice),
+    #[n(7)]
+    Verify(#[n(0)] Choice),
+    #[n(8)]
+    Delete(#[n(0)] Choice),
+    #[n(9)]
+    Prune {
+        #[n(0)]
+        choice: Choice,
+        #[n(1)]
+        keep: Option<Schedule>,
+        #[n(2)]
+        is_trial: bool,
+    },
+    #[n(10)]
+    Restore {
+        #[n(0)]
+        choice: Choice,
+        #[n(1)]
+        name: Option<String>,
+        #[n(2)]
+        rate: u64,
+    },
+    /// Reads the size and the first page of an image.
+    #[n(11)]
+    Probe(#[n(0)] String),
+    #[n(12)]
+    Import {
+        #[n(0)]
+        url: String,
+        #[n(1)]
+        name: String,
+        #[n(2)]
+        size: u64,
+        #[n(3)]
+        spec: Option<BlockSpec>,
+        #[n(4)]
+        rate: u64,
+    },
+    #[n(13)]
+    AddMirror {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        store: String,
+        #[n(2)]
+        volumes: Vec<VolumeId>,
+        #[n(3)]
+        every_ms: u64,
+    },
+    #[n(14)]
+    FollowMirror {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        store: String,
+    },
+    #[n(15)]
+    Promote {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        force: bool,
+    },
+    #[n(16)]
+    Demote {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        discard: bool,
+    },
+    #[n(17)]
+    RemoveMirror(#[n(0)] String),
+}
+
+/// The result of an order. Each fills the fields that it has something for.
+#[derive(Debug, Default, Encode, Decode)]
+pub struct Answer {
+    #[n(0)]
+    pub error: Option<String>,
+    /// The backups that it was about.
+    #[n(1)]
+    pub backups: Vec<Manifest>,
+    /// The keys of the jobs that it has begun.
+    #[n(2)]
+    pub jobs: Vec<String>,
+    /// What is damaged or left undone, in sentences.
+    #[n(3)]
+    pub warnings: Vec<String>,
+    /// What was verified, or the size of an image.
+    #[n(4)]
+    pub bytes: u64,
+    #[n(5)]
+    pub first_page: Vec<u8>,
+    #[n(6)]
+    pub is_new_store: bool,
+}
+
+impl Order {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
+        decode("the order", bytes)
+    }
+
+    /// Operators may give the others. These delete data, or decide where daemons connect to. A schedule deletes too.
+    pub fn needs_admin(&self) -> bool {
+        !matches!(
+            self,
+            Self::BackUp { .. }
+                | Self::Cancel { force: false, .. }
+                | Self::List(_)
+                | Self::Verify(_)
+                | Self::Promote { force: false, .. }
+                | Self::Demote { discard: false, .. }
+        )
+    }
+}
+
+impl Answer {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
+        decode("the answer", bytes)
+    }
+}
+
+/// The name of a store or a mirror is a part of the names of snapshots and objects.
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
+    if (1..=63).contains(&name.len())
+        && !name.starts_with(['.', '-'])
+        && name.bytes().all(is_allowed)
+    {
+        return Ok(());
+    }
+    Err(Error::Invalid {
+        what: "the name",
+        why: "it may have up to 63 letters, digits, '.', '_' and '-'; set it with --name",
+    })
+}
+
+pub(crate) fn check_group(volumes: &[VolumeId]) -> Result<()> {
+    if (1..=64).contains(&volumes.len())
+        && volumes.iter().collect::<BTreeSet<_>>().len() == volumes.len()
+    {
+        return Ok(());
+    }
+    Err(Error::Invalid { what: "the group", why: "it must have 1 to 64 different volumes" })
+}
+
+impl Agent {
+    /// Carries out an order of a caller who may give it.
+    pub async fn obey(&self, order: &Order) -> Result<Answer> {
+        let answer = despite_races(async || Box::pin(self.attempt(order)).await).await;
+        self.wake.notify_one();
+        answer
+    }
+
+    async fn attempt(&self, order: &Order) -> Result<Answer> {
+        let mut answer = Answer::default();
+        match order {
+            Order::AddStore { name, settings, secret, passphrase } => {
+                answer.is_new_store = self
+                    .add_store(name, settings.clone(), secret.clone(), passphrase.as_deref())
+                    .await?;
+            }
+            Order::ChangeStore { name, rate, secret } => {
+                self.change_store(name, *rate, secret).await?
+            }
+            Order::RemoveStore(name) => self.remove_store(name).await?,
+            Order::SetSchedule { volumes, store, schedule } => {
+                self.set_schedule(volumes, store.as_deref(), schedule.as_ref()).await?
+            }
+            Order::BackUp { volumes, store, is_full } => {
+                answer.jobs.push(self.back_up(volumes, store, *is_full).await?)
+            }
+            Order::Cancel { volume, force } => self.cancel(*volume, *force).await?,
+            Order::List(choice) => answer = self.list(choice).await?.1,
+            Order::Verify(choice) => answer = self.verify(choice).await?,
+            Order::Delete(choice) => answer = self.delete(choice).await?,
+            Order::Prune { choice, keep, is_trial } => {
+                answer = self.prune(choice, keep.as_ref(), *is_trial).await?
+            }
+            Order::Restore { choice, name, rate } => {
+                answer = self.restore(choice, name.as_deref(), *rate).await?
+            }
+            Order::Probe(url) => {
+                let image = Image::open(url).await?;
+                (answer.bytes, answer.first_page) = (image.size, image.content(0..1).await?.into());
+            }
+            Order::Import { url, name, size, spec, rate } => {
+                answer.jobs.push(self.import(url, name, *size, spec.as_ref(), *rate).await?)
+            }
+            Order::AddMirror { name, store, volumes, every_ms } => {
+                self.add_mirror(name, store, volumes, *every_ms).await?
+            }
+            Order::FollowMirror { name, store } => self.follow_mirror(name, store).await?,
+            Order::Promote { name, force } => self.promote(name, *force).await?,
+            Order::Demote { name, discard } => self.demote(name, *discard).await?,
+            Order::RemoveMirror(name) => answer.warnings.extend(self.remove_mirror(name).await?),
+        }
+        Ok(answer)
+    }
+
+    /// What an order has changed, for the audit trail.
+    pub async fn describe(&self, order: &Order, answer: &Answer) -> Option<String> {
+        let backups = match &answer.backups[..] {
+            few @ ([_] | [_, _] | [_, _, _]) => {
+                format!("backup {}", few.iter().map(Manifest::name).collect::<Vec<_>>().join(", "))
+            }
+            many => format!("{} backups", many.len()),
+        };
+        let by_force = |force: &bool| if *force { " by force" } else { "" };
+        Some(match order {
+            Order::AddStore { name, settings, .. } => {
+                format!("add backup store {name} at {}", settings.url)
+            }
+            Order::ChangeStore { name, .. } => format!("change backup store {name}"),
+            Order::RemoveStore(name) => format!("remove backup store {name}"),
+            Order::SetSchedule { volumes, store, schedule } => format!(
+                "set volume {}: {} {}",
+                self.names(volumes).await,
+                store.as_ref().map_or("snapshots".to_owned(), |it| format!("backups to {it}")),
+                schedule.as_ref().map_or("off".to_owned(), Schedule::to_string),
+            ),
+            Order::BackUp { volumes, store, .. } => {
+                format!("back up {} to {store}", self.names(volumes).await)
+            }
+            Order::Cancel { volume, force } => {
+                format!("cancel the jobs of {}{}", self.names(&[*volume]).await, by_force(force))
+            }
+            Order::List(_)
+            | Order::Verify(_)
+            | Order::Probe(_)
+            | Order::Prune { is_trial: true, .. } => return None,
+            Order::Delete(choice) | Order::Prune { choice, .. } => {
+                format!("delete {backups} from {}", choice.store)
+            }
+            Order::Restore { choice, name: None, .. } => {
+                format!("restore {backups} from {}", choice.store)
+            }
+            Order::Restore { choice, name: Some(name), .. } => {
+                format!("restore {backups} from {} as {name}", choice.store)
+            }
+            Order::Import { name, .. } => format!("import volume {name} from an address"),
+            Order::AddMirror { name, store, volumes, .. } => {
+                format!("add mirror {name} of {} through {store}", self.names(volumes).await)
+            }
+            Order::FollowMirror { name, store } => format!("follow mirror {name} through {store}"),
+            Order::Promote { name, force } => format!("promote mirror {name}{}", by_force(force)),
+            Order::Demote { name, discard } => format!("demote mirror {name}{}", by_force(discard)),
+            Order::RemoveMirror(name) => format!("remove mirror {name}"),
+        })
+    }
+}

@@ -1,0 +1,201 @@
+//! Orders about stores, and about the schedules and jobs that send to them.
+//!
+//! Whatever begins to use a store saves its record again. So it cannot be removed at the same time.
+
+use torus_blockstore::VolumeId;
+use torus_metadata::{Feed, RecordEdit, Refusal, VolumeEdit, now_ms};
+
+use super::{check_group, check_name};
+use crate::error::Result;
+use crate::records::random_name;
+use crate::store::Store;
+use crate::tables::insert;
+use crate::{Agent, Error, Job, Plan, Point, Row, Schedule, Secret, Series, StoreSettings, Work};
+
+impl Agent {
+    /// Returns whether the store was created.
+    pub(super) async fn add_store(
+        &self,
+        name: &str,
+        mut settings: StoreSettings,
+        mut secret: Secret,
+        passphrase: Option<&[u8]>,
+    ) -> Result<bool> {
+        check_name(name)?;
+        if self.tables.get::<Secret>(name).await?.is_some() {
+            return Err(Error::StoreExists { name: name.to_owned() });
+        }
+        let is_new = Store::add(&mut settings, &mut secret, passphrase).await?;
+        let edit = match self.tables.get::<StoreSettings>(name).await? {
+            None => insert(name, &settings),
+            // The metadata was restored, which has no secrets.
+            Some(known) if known.value.id == settings.id => Row { value: settings, ..known }.save(),
+            Some(_) => return Err(Error::OtherStore { url: settings.url }),
+        };
+        self.tables.commit(vec![edit, insert(name, &secret)]).await?;
+        Ok(is_new)
+    }
+
+    pub(super) async fn change_store(
+        &self,
+        name: &str,
+        rate: Option<u64>,
+        new: &Secret,
+    ) -> Result<()> {
+        let (mut settings, mut secret) = self.store_rows(name).await?;
+        settings.value.rate = rate.unwrap_or(settings.value.rate);
+        if new.s3.is_some() || new.ssh.is_some() {
+            secret.value = Secret { key: secret.value.key, ..new.clone() };
+            Store::open(settings.value.clone(), &secret.value).await?;
+        }
+        self.tables.commit(vec![settings.save(), secret.save()]).await.map(drop)
+    }
+
+    pub(super) async fn remove_store(&self, name: &str) -> Result<()> {
+        let (settings, secret) =
+            (self.settings(name).await?, self.tables.get::<Secret>(name).await?);
+        let (plans, jobs) = (self.tables.all::<Plan>().await?, self.tables.all::<Job>().await?);
+        let mut used =
+            plans.iter().map(|it| &it.value.store).chain(jobs.iter().map(|it| &it.value.store));
+        if used.any(|it| it.as_deref() == Some(name)) {
+            return Err(Error::StoreInUse);
+        }
+        let mut series = self.tables.all::<Series>().await?;
+        series.retain(|it| it.value.store == name);
+        self.tables
+            .commit(
+                series
+                    .iter()
+                    .map(Row::delete)
+                    .chain(secret.iter().map(Row::delete))
+                    .chain([settings.delete()])
+                    .collect(),
+            )
+            .await?;
+        for row in series {
+            if let Some(volume) = self.find_volume(row.value.volume).await? {
+                let bases = volume
+                    .snapshots
+                    .iter()
+                    .filter(|it| Point::has_named(&Series::prefix(name), it));
+                self.drop_snapshots(volume.id, bases).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn writing_to(&self, store: &str) -> Result<RecordEdit> {
+        let settings = self.settings(store).await?;
+        if settings.value.is_read_only { Err(Error::ReadOnly) } else { Ok(settings.save()) }
+    }
+
+    pub(super) async fn set_schedule(
+        &self,
+        volumes: &[VolumeId],
+        store: Option<&str>,
+        schedule: Option<&Schedule>,
+    ) -> Result<()> {
+        check_group(volumes)?;
+        let (mut edits, mut schedule) = (Vec::new(), schedule.cloned());
+        if let Some(store) = store {
+            edits.push(self.writing_to(store).await?);
+        }
+        for mut row in self
+            .tables
+            .all::<Plan>()
+            .await?
+            .into_iter()
+            .filter(|it| it.value.store.as_deref() == store)
+        {
+            // The same group keeps its plan, so a script that sets it again and again causes no copies.
+            if let Some(schedule) = schedule.take_if(|_| row.value.volumes == volumes) {
+                row.value.schedule = schedule;
+                edits.push(row.save());
+            } else if row.value.volumes.extract_if(.., |id| volumes.contains(id)).count() > 0 {
+                edits.push(row.shrunk());
+                let job = self.tables.get::<Job>(&row.key).await?;
+                edits.extend(job.filter(|it| it.value.failure.is_some()).map(|it| it.delete()));
+            }
+        }
+        if let Some(schedule) = schedule {
+            let plan = Plan {
+                volumes: volumes.to_vec(),
+                schedule,
+                store: store.map(str::to_owned),
+                created_ms: now_ms(),
+                last_ms: 0,
+            };
+            edits.push(insert(&random_name(), &plan));
+        }
+        self.tables.commit(edits).await.map(drop)
+    }
+
+    /// Returns the key of the job.
+    pub(super) async fn back_up(
+        &self,
+        volumes: &[VolumeId],
+        store: &str,
+        is_full: bool,
+    ) -> Result<String> {
+        check_group(volumes)?;
+        if let Some(standby) =
+            self.volumes(volumes).await?.into_iter().find(|it| it.feed == Some(Feed::Standby))
+        {
+            return Err(Refusal::Standby { name: standby.name }.into());
+        }
+        let job = Job::new(Work::Backup { is_full, begun: None }, volumes.to_vec(), Some(store));
+        // Requests do not pile up while the store is down. A job that no peer has takes its snapshots later than now.
+        let is_same = |it: &Job| {
+            (&it.work, &it.volumes, &it.store, &it.parts)
+                == (&job.work, &job.volumes, &job.store, &job.parts)
+        };
+        if let Some(mut row) = self
+            .tables
+            .all::<Job>()
+            .await?
+            .into_iter()
+            .find(|it| it.key.starts_with("backup/") && is_same(&it.value))
+        {
+            row.value.failure = None;
+            return self.tables.commit(vec![row.save()]).await.map(|_| row.key);
+        }
+        let key = format!("backup/{}", random_name());
+        self.tables.commit(vec![self.writing_to(store).await?, insert(&key, &job)]).await?;
+        Ok(key)
+    }
+
+    /// Cancels the backups of a volume, or else its fill.
+    pub(super) async fn cancel(&self, volume: VolumeId, force: bool) -> Result<()> {
+        let mut jobs = self.tables.all::<Job>().await?;
+        jobs.retain(|it| it.value.volumes.contains(&volume));
+        let mut edits = Vec::new();
+        for job in jobs.iter().filter(|it| matches!(it.value.work, Work::Backup { .. })) {
+            edits.push(job.delete());
+            if let Some(mut plan) = self.tables.get::<Plan>(&job.key).await? {
+                plan.value.last_ms = now_ms();
+                edits.push(plan.save());
+            }
+        }
+        if !edits.is_empty() {
+            return self.tables.commit(edits).await.map(drop);
+        }
+        let job = jobs
+            .iter()
+            .find(|it| matches!(it.value.work, Work::Fill { .. }))
+            .ok_or(Error::NoJob)?;
+        match self.volume(volume).await?.feed {
+            // The job sees this, and ends.
+            Some(Feed::Filling { .. }) if force => self
+                .tables
+                .commit_with(vec![job.save()], vec![(volume, VolumeEdit::Release)])
+                .await
+                .map(drop),
+            Some(Feed::Filling { .. }) => Err(Error::WouldLose),
+            Some(Feed::Preparing) => Err(Error::Invalid {
+                what: "the request",
+                why: "the volume has no data yet; delete it",
+            }),
+            _ => Err(Error::NoJob),
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! What the metadata keeps about stores, schedules and jobs, in CBOR. Times are in milliseconds since 1970.
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::VolumeId;
+use torus_metadata::{SessionId, Snapshot, now_ms};
+use uuid::Uuid;
+
+use crate::Schedule;
+use crate::schedule::stamp;
+use crate::store::ObjectId;
+
+/// A backup store. The key is its name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct StoreSettings {
+    #[n(0)]
+    pub url: String,
+    #[n(1)]
+    pub endpoint: Option<String>,
+    #[n(2)]
+    pub region: Option<String>,
+    /// Bytes per second that the whole cluster may send; 0 is no limit.
+    #[n(3)]
+    pub rate: u64,
+    #[n(4)]
+    pub is_read_only: bool,
+    /// This and the next are read from the store when it is added.
+    #[n(5)]
+    pub id: u64,
+    #[n(6)]
+    pub is_encrypted: bool,
+}
+
+/// What only daemons may read. The key is that of its store or its job.
+#[derive(Clone, Default, Encode, Decode)]
+pub struct Secret {
+    /// The ID of the access key, its secret, and the token of a session.
+    #[n(0)]
+    pub s3: Option<(String, String, Option<String>)>,
+    /// The private key, and lines of `known_hosts`.
+    #[n(1)]
+    pub ssh: Option<(String, String)>,
+    /// Encrypts the objects of a store.
+    #[n(2)]
+    pub key: Option<[u8; 32]>,
+    /// The address of an import, which may contain a password.
+    #[n(3)]
+    pub url: Option<String>,
+}
+
+/// A schedule of volumes that are taken at the same moment. The key is random, and is also that of its job.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Plan {
+    #[n(0)]
+    pub volumes: Vec<VolumeId>,
+    #[n(1)]
+    pub schedule: Schedule,
+    /// `None`: it takes only snapshots.
+    #[n(2)]
+    pub store: Option<String>,
+    #[n(3)]
+    pub created_ms: u64,
+    /// When its last snapshots were taken; 0 before the first.
+    #[n(4)]
+    pub last_ms: u64,
+}
+
+/// A moment at which snapshots were taken.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Point {
+    /// The time and random digits.
+    #[n(0)]
+    pub name: String,
+    #[n(1)]
+    pub at_ms: u64,
+}
+
+/// The backups of one volume in one store.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Series {
+    #[n(0)]
+    pub store: String,
+    #[n(1)]
+    pub volume: VolumeId,
+    /// Its folder in the store. It is random, so no other cluster adds to it.
+    #[n(2)]
+    pub folder: String,
+    /// The key and the ID of the last job that has begun. Others wait while it exists.
+    #[n(3)]
+    pub job: (String, u64),
+    #[n(4)]
+    pub last: Option<LastBackup>,
+    /// What went wrong outside of a running job.
+    #[n(5)]
+    pub problem: Option<String>,
+    /// Backups with lower numbers are no base for another, because damage was found.
+    #[n(6)]
+    pub trusted_from: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LastBackup {
+    #[n(0)]
+    pub point: Point,
+    #[n(1)]
+    pub number: u64,
+    /// What it has added to the store.
+    #[n(2)]
+    pub sent_bytes: u64,
+}
+
+/// Work that peers do, and try again until it is done.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Job {
+    /// Random. Keys are used again.
+    #[n(0)]
+    pub id: u64,
+    #[n(1)]
+    pub work: Work,
+    #[n(2)]
+    pub volumes: Vec<VolumeId>,
+    #[n(3)]
+    pub store: Option<String>,
+    /// The first and the last run alone. Those between them run at the same time.
+    #[n(4)]
+    pub parts: Vec<Part>,
+    /// The attempts that have failed since the last progress, and why the last one did.
+    #[n(5)]
+    pub failure: Option<(u32, String)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Part {
+    /// The session of the peer that has taken it.
+    #[n(0)]
+    pub worker: Option<SessionId>,
+    #[n(1)]
+    pub is_done: bool,
+    /// Data that it has copied.
+    #[n(2)]
+    pub bytes: u64,
+    /// Of a fill: the segments before this one are stored.
+    #[n(3)]
+    pub segment: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Work {
+    #[n(0)]
+    Snapshots,
+    #[n(1)]
+    Backup {
+        #[n(0)]
+        is_full: bool,
+        /// Set when the snapshots are taken.
+        #[n(1)]
+        begun: Option<Begun>,
+    },
+    #[n(2)]
+    Fill {
+        #[n(0)]
+        origin: Origin,
+        /// Bytes per second for what nobody waits for; 0 is no limit.
+        #[n(1)]
+        rate: u64,
+    },
+    #[n(3)]
+    Mirror(#[n(0)] String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Begun {
+    #[n(0)]
+    pub point: Point,
+    /// A revision of the metadata, so it grows whatever the clocks say.
+    #[n(1)]
+    pub number: u64,
+    /// For each volume, the backup that it builds on, and the root of that.
+    #[n(2)]
+    pub(crate) bases: Vec<Option<(Point, ObjectId)>>,
+}
+
+/// Where the data of a new volume comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Origin {
+    #[n(0)]
+    Backup {
+        #[n(0)]
+        folder: String,
+        #[n(1)]
+        root: ObjectId,
+    },
+    /// `version` changes with the content, as far as the server tells.
+    #[n(1)]
+    Address {
+        #[n(0)]
+        size: u64,
+        #[n(1)]
+        version: String,
+    },
+}
+
+pub(crate) fn random() -> u64 {
+    let (high, low) = Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
+pub(crate) fn random_name() -> String {
+    Uuid::new_v4().simple().to_string()
+}
+
+impl Point {
+    pub(crate) fn now() -> Self {
+        let at_ms = now_ms();
+        Self { name: format!("{}-{}", stamp(at_ms), &random_name()[..6]), at_ms }
+    }
+
+    /// Whether a snapshot was taken at a point and named by it. One that a user has named so has another time.
+    pub(crate) fn has_named(prefix: &str, snapshot: &Snapshot) -> bool {
+        snapshot.name.starts_with(&format!("{prefix}{}-", stamp(snapshot.created_ms)))
+    }
+}
+
+impl Series {
+    pub fn key(store: &str, volume: VolumeId) -> String {
+        format!("{store}/{volume}")
+    }
+
+    /// How the names of the snapshots for this store begin.
+    pub(crate) fn prefix(store: &str) -> String {
+        format!("{}{store}-", Snapshot::OF_BACKUP)
+    }
+}
+
+impl Job {
+    pub(crate) fn new(work: Work, volumes: Vec<VolumeId>, store: Option<&str>) -> Self {
+        Self {
+            id: random(),
+            work,
+            volumes,
+            store: store.map(str::to_owned),
+            parts: vec![Part::default()],
+            failure: None,
+        }
+    }
+
+    /// What users call it.
+    pub fn kind(&self) -> &'static str {
+        match self.work {
+            Work::Snapshots => "snapshot",
+            Work::Backup { .. } => "backup",
+            Work::Fill { origin: Origin::Backup { .. }, .. } => "restore",
+            Work::Fill { origin: Origin::Address { .. }, .. } => "import",
+            Work::Mirror(_) => "mirror",
+        }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.bytes).sum()
+    }
+
+    /// A part that can run now, and that no peer is `at_work` on.
+    pub(crate) fn open_part(&self, at_work: impl Fn(SessionId) -> bool) -> Option<usize> {
+        let first = self.parts.iter().position(|part| !part.is_done)?;
+        let end = if first == 0 { 1 } else { (self.parts.len() - 1).max(first + 1) };
+        (first..end)
+            .find(|at| !self.parts[*at].is_done && !self.parts[*at].worker.is_some_and(&at_work))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_and_the_last_part_run_alone() {
+        // Done, with a live peer, with a dead peer, or free.
+        let part = |letter| Part {
+            is_done: letter == '+',
+            worker: "lx".find(letter).map(|at| SessionId(at as u64)),
+            ..Part::default()
+        };
+        let cases = [
+            (".", Some(0)),
+            ("l..", None),
+            ("x", Some(0)),
+            ("+l..", Some(2)),
+            ("+l+.", None),
+            ("+lx.", Some(2)),
+            ("+++.", Some(3)),
+            ("+l", None),
+        ];
+        for (parts, expected) in cases {
+            let job = Job {
+                parts: parts.chars().map(part).collect(),
+                ..Job::new(Work::Snapshots, Vec::new(), None)
+            };
+            assert_eq!(job.open_part(|session| session.0 == 0), expected, "{parts}");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Schedules: when a snapshot or a backup is due, and which ones stay. Pure.
+//!
+//! A rule divides time into periods, in UTC, and keeps the first copy of each of the last periods that have one. Copies
+//! are counted in the order in which they were made, and the present time plays no part. So neither a long pause nor a
+//! wrong clock makes them expire.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use minicbor::{Decode, Encode};
+
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+const WEEK: u64 = 7 * DAY;
+/// These two stand for the months and the years of the calendar.
+const MONTH: u64 = 31 * DAY;
+const YEAR: u64 = 366 * DAY;
+const NAMED: [(&str, u64); 5] =
+    [("hourly", HOUR), ("daily", DAY), ("weekly", WEEK), ("monthly", MONTH), ("yearly", YEAR)];
+/// A volume can have 1024 snapshots.
+const KEPT_MAX: u64 = 1000;
+
+/// Rules: a period in seconds, and how many to keep. The shortest period comes first.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct Schedule(Vec<(u64, u32)>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ScheduleError {
+    #[error(
+        "write PERIOD:COUNT, like \"hourly:24 daily:7\"; a period is hourly, daily, weekly, monthly, yearly, or a time from 1s to 30days"
+    )]
+    Syntax,
+    #[error("each period must keep at least 1, and all together at most {KEPT_MAX}")]
+    Count,
+    #[error("a period is named twice")]
+    Twice,
+}
+
+/// A time in a form that sorts, like `20261225T095300Z`.
+pub(crate) fn stamp(ms: u64) -> String {
+    /// humantime formats no time after the year 9999.
+    const LAST_MS: u64 = 253_402_300_799_000;
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(LAST_MS));
+    humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
+}
+
+fn is_same_period(period: u64, a_ms: u64, b_ms: u64) -> bool {
+    // 1970 began on a Thursday, and a week begins on Monday.
+    let shift = if period == WEEK { 3 * DAY } else { 0 };
+    let number = |ms: u64| (ms / 1000 + shift).checked_div(period);
+    match period {
+        MONTH => stamp(a_ms)[..6] == stamp(b_ms)[..6],
+        YEAR => stamp(a_ms)[..4] == stamp(b_ms)[..4],
+        _ => number(a_ms) == number(b_ms),
+    }
+}
+
+impl Schedule {
+    fn shortest_ms(&self) -> u64 {
+        self.0.first().map_or(YEAR, |(period, _)| *period).saturating_mul(1000)
+    }
+
+    /// Whether a period has begun since the last copy, or that one was made by a clock that was far ahead.
+    pub(crate) fn is_due(&self, last_ms: u64, now_ms: u64) -> bool {
+        match last_ms.checked_sub(now_ms) {
+            Some(ahead_ms) => ahead_ms > self.shortest_ms().min(HOUR * 1000),
+            None => self.0.iter().any(|(period, _)| !is_same_period(*period, last_ms, now_ms)),
+        }
+    }
+
+    /// Whether the next copy is late by half a period, and by a minute at least.
+    pub fn is_overdue(&self, last_ms: u64, now_ms: u64) -> bool {
+        let period_ms = self.shortest_ms();
+        now_ms.saturating_sub(last_ms).saturating_sub(period_ms) > (period_ms / 2).max(60_000)
+    }
+
+    /// The copies that no rule keeps, of all in the order in which they were made. The newest always stays.
+    pub(crate) fn expired<T>(&self, all: Vec<T>, time_ms: impl Fn(&T) -> u64) -> Vec<T> {
+        let mut is_kept: Vec<_> = (1..=all.len()).map(|number| number == all.len()).collect();
+        for (period, count) in &self.0 {
+            let is_first = |at: &usize| {
+                *at == 0 || !is_same_period(*period, time_ms(&all[at - 1]), time_ms(&all[*at]))
+            };
+            (0..all.len())
+                .rev()
+                .filter(is_first)
+                .take(*count as usize)
+                .for_each(|at| is_kept[at] = true);
+        }
+        all.into_iter()
+            .zip(is_kept)
+            .filter_map(|(copy, is_kept)| (!is_kept).then_some(copy))
+            .collect()
+    }
+}
+
+impl FromStr for Schedule {
+    type Err = ScheduleError;
+
+    fn from_str(text: &str) -> Result<Self, ScheduleError> {
+        let rule = |word: &str| {
+            let (period, count) = word.split_once(':')?;
+            let named =
+                NAMED.iter().find(|(name, _)| name.eq_ignore_ascii_case(period)).map(|it| it.1);
+            let time = humantime::parse_duration(period).ok().filter(|it| it.subsec_nanos() == 0);
+            let seconds = time.map(|it| it.as_secs()).filter(|it| (1..=30 * DAY).contains(it));
+            named.or(seconds).zip(count.parse().ok())
+        };
+        let rules: Option<Vec<(u64, u32)>> =
+            text.replace(',', " ").split_whitespace().map(rule).collect();
+        let mut rules = rules.filter(|it| !it.is_empty()).ok_or(ScheduleError::Syntax)?;
+        rules.sort_unstable();
+        if rules.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            return Err(ScheduleError::Twice);
+        }
+        if rules.iter().any(|it| it.1 == 0)
+            || rules.iter().map(|it| u64::from(it.1)).sum::<u64>() > KEPT_MAX
+        {
+            return Err(ScheduleError::Count);
+        }
+        Ok(Self(rules))
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rule = |(period, count): &(u64, u32)| match NAMED.iter().find(|it| it.1 == *period) {
+            Some((name, _)) => format!("{name}:{count}"),
+            None => format!("{}:{count}", humantime::format_duration(Duration::from_secs(*period)))
+                .replace(' ', ""),
+        };
+        f.write_str(&self.0.iter().map(rule).collect::<Vec<_>>().join(" "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    /// Monday, 5 January 2026.
+    const START: u64 = 20_458 * DAY;
+
+    /// The cluster runs in these hours. `expected` has the month, the day and the hour of what is left.
+    #[track_caller]
+    fn check(schedule: &str, hours: &[Range<u64>], expected: &str) {
+        let (schedule, mut kept): (Schedule, Vec<u64>) = (schedule.parse().unwrap(), Vec::new());
+        for half_hour in hours.iter().flat_map(|it| it.start * 2..it.end * 2) {
+            let now_ms = (START + half_hour * HOUR / 2) * 1000;
+            if schedule.is_due(kept.last().copied().unwrap_or(0), now_ms) {
+                kept.push(now_ms);
+                let expired = schedule.expired(kept.clone(), |it| *it);
+                kept.retain(|it| !expired.contains(it));
+            }
+        }
+        assert_eq!(
+            kept.iter().map(|it| stamp(*it)[4..11].to_owned()).collect::<Vec<_>>().join(" "),
+            expected
+        );
+    }
+
+    #[test]
+    fn each_rule_keeps_the_first_of_its_last_periods() {
+        check(
+            "hourly:2 daily:2 weekly:2",
+            &[0..1, 1..24 * 17],
+            "0112T00 0119T00 0120T00 0121T00 0121T22 0121T23",
+        );
+        check("monthly:2 yearly:1", &[0..1, 1..24 * 100], "0105T00 0301T00 0401T00");
+    }
+
+    #[test]
+    fn a_pause_is_made_up_for_once_and_expires_nothing() {
+        check("hourly:4", &[0..3, 245..246], "0105T00 0105T01 0105T02 0115T05");
+    }
+
+    #[test]
+    fn a_wrong_clock_costs_one_copy_and_stops_nothing() {
+        check("hourly:4", &[0..3, 2400..2401, 3..4], "0105T01 0105T02 0415T00 0105T03");
+        check("hourly:2", &[0..3, 2400..2401, 3..5], "0105T03 0105T04");
+        let hourly: Schedule = "hourly:1".parse().unwrap();
+        assert!(
+            !hourly.is_due(START * 1000, START * 1000 - 5000),
+            "the next peer's clock is a little behind"
+        );
+        assert!(!hourly.is_overdue(0, 5_400_000) && hourly.is_overdue(0, 5_400_001));
+    }
+
+    #[test]
+    fn texts_are_checked() {
+        let parse = |text: &str| text.parse::<Schedule>().map(|it| it.to_string());
+        assert_eq!(parse(" Daily:7,90m:4\t1h:2\r\n").unwrap(), "hourly:2 1h30m:4 daily:7");
+        for text in ["", "daily", "daily:", "daily:-1", "0s:1", "1500ms:1", "often:3", "31days:1"] {
+            assert_eq!(parse(text), Err(ScheduleError::Syntax), "{text}");
+        }
+        assert_eq!(parse("daily:0"), Err(ScheduleError::Count));
+        assert_eq!(parse("daily:600 hourly:401"), Err(ScheduleError::Count));
+        assert_eq!(parse("daily:1 24h:2"), Err(ScheduleError::Twice));
+    }
+}

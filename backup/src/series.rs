@@ -1,0 +1,256 @@
+//! The backups of one volume in a store, and the deletion of what none of them needs.
+//!
+//! | below `index/FOLDER/` | content |
+//! |---|---|
+//! | `backup-NUMBER` | a [`Manifest`] |
+//! | `hold-JOB` | the root of a backup that is being restored |
+//! | `state` | [`State`]; the last name in a list |
+//!
+//! Any cluster may delete at any time, without a lock:
+//!
+//! - A backup names only its own objects and those of its base. So garbage stays garbage, however late it is deleted.
+//! - A backup or a restore first writes which root it needs, and then checks that the manifest is still there. A
+//!   collection first finds a manifest gone, and then reads what is needed. So one of them sees the other.
+//! - Objects of a backup that has not ended are left alone. If anything cannot be read, nothing is deleted.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use minicbor::{Decode, Encode};
+use torus_metadata::Refusal;
+use torus_volume::StoredPage;
+
+use crate::error::Result;
+use crate::segment::{Pack, Root, Segment};
+use crate::store::{IN_FLIGHT, LABEL, ObjectId, Store};
+use crate::tables::{decode, despite_races};
+use crate::{Error, Manifest};
+
+/// Only the cluster that makes the backups writes it.
+#[derive(PartialEq, Eq, Encode, Decode)]
+struct State {
+    /// Backups with lower numbers have ended.
+    #[n(0)]
+    open_from: u64,
+    /// The root that the running backup builds on.
+    #[n(1)]
+    base: Option<ObjectId>,
+}
+
+/// A series in its store.
+#[derive(Clone, Copy)]
+pub(crate) struct Folder<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) name: &'a str,
+}
+
+impl Store {
+    pub(crate) fn folder<'a>(&'a self, name: &'a str) -> Folder<'a> {
+        Folder { store: self, name }
+    }
+
+    /// All backups, and the names of damaged manifests. Those must not keep anybody from the others.
+    pub(crate) async fn backups(&self) -> Result<(Vec<Manifest>, Vec<String>)> {
+        let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+        for found in self.read_index(LABEL, "/backup-").await? {
+            match found {
+                Err(Error::Damaged { name }) => damaged.push(name),
+                found => backups.push(found?),
+            }
+        }
+        Ok((backups, damaged))
+    }
+
+    /// Reads the objects of one kind in the folder of `last`.
+    async fn read_index<T: for<'b> Decode<'b, ()>>(
+        &self,
+        last: &str,
+        kind: &str,
+    ) -> Result<Vec<Result<T>>> {
+        despite_races(async || {
+            let names = self.list_up_to(last).await?.into_iter().filter(|name| name.contains(kind));
+            let reads = stream::iter(names).map(async |name| match self.get(&name).await {
+                Err(error @ Error::Damaged { .. }) => Ok(Err(error)),
+                // It counts as deleted only when the list says so too.
+                found => found?.map(Ok).ok_or(Error::from(Refusal::Conflict)),
+            });
+            reads.buffered(IN_FLIGHT).try_collect().await
+        })
+        .await
+    }
+}
+
+impl Folder<'_> {
+    fn index(self, name: &str) -> String {
+        format!("index/{}/{name}", self.name)
+    }
+
+    fn manifest_name(self, number: u64) -> String {
+        self.index(&format!("backup-{number}"))
+    }
+
+    fn hold_name(self, job: u64) -> String {
+        self.index(&format!("hold-{job:016x}"))
+    }
+
+    pub(crate) async fn manifest(self, number: u64) -> Result<Option<Manifest>> {
+        self.store.get(&self.manifest_name(number)).await
+    }
+
+    /// The oldest first.
+    pub(crate) async fn backups(self) -> Result<Vec<Manifest>> {
+        let found = self.store.read_index(&self.index("state"), "/backup-").await?;
+        let mut backups = found.into_iter().collect::<Result<Vec<Manifest>>>()?;
+        backups.sort_by_key(|it| it.number);
+        Ok(backups)
+    }
+
+    pub(crate) async fn root(self, id: ObjectId) -> Result<Root> {
+        decode(&id.name(self.name), &self.store.content(self.name, id).await?)
+    }
+
+    pub(crate) async fn segment(self, number: u64, id: ObjectId) -> Result<Segment> {
+        let name = id.name(self.name);
+        let segment: Segment = decode(&name, &self.store.content(self.name, id).await?)?;
+        if segment.is_valid(number) { Ok(segment) } else { Err(Error::Damaged { name }) }
+    }
+
+    pub(crate) async fn pages(self, pack: &Pack, is_encrypted: bool) -> Result<Vec<StoredPage>> {
+        let content = self.store.content(self.name, pack.id).await?;
+        pack.unpack(&content, is_encrypted)
+            .ok_or_else(|| Error::Damaged { name: pack.id.name(self.name) })
+    }
+
+    /// Begins a backup. Returns the root of the backup `base`, if that exists. It stays until the [end](Self::end).
+    pub(crate) async fn begin(self, number: u64, base: Option<u64>) -> Result<Option<ObjectId>> {
+        let find = async || match base {
+            Some(base) => self.manifest(base).await.map(|found| found.map(|it| it.root)),
+            None => Ok(None),
+        };
+        let base = find().await?;
+        self.store.put(&self.index("state"), &State { open_from: number, base }).await?;
+        Ok(base.and(find().await?))
+    }
+
+    pub(crate) async fn end(self, manifest: &Manifest) -> Result<()> {
+        self.store.put(&self.manifest_name(manifest.number), manifest).await?;
+        self.store
+            .put(&self.index("state"), &State { open_from: manifest.number + 1, base: None })
+            .await
+    }
+
+    /// Keeps the data of a backup for a job, even if the backup is deleted.
+    pub(crate) async fn hold(self, job: u64, backup: &Manifest) -> Result<()> {
+        if !self.store.settings.is_read_only {
+            self.store.put(&self.hold_name(job), &backup.root).await?;
+        }
+        self.manifest(backup.number)
+            .await?
+            .map(drop)
+            .ok_or_else(|| Error::NoSuchBackup { name: backup.name() })
+    }
+
+    pub(crate) async fn release(self, job: u64) -> Result<()> {
+        if self.store.settings.is_read_only {
+            Ok(())
+        } else {
+            self.store.delete([self.hold_name(job)]).await
+        }
+    }
+
+    /// Deletes manifests. A [collection](Self::collect) frees their space.
+    pub(crate) async fn forget(self, backups: &[Manifest]) -> Result<()> {
+        self.store.delete(backups.iter().map(|it| self.manifest_name(it.number))).await
+    }
+
+    /// The roots that are needed, and the number from which on all objects are.
+    async fn roots(self) -> Result<(BTreeSet<ObjectId>, u64)> {
+        let name = self.index("state");
+        let state: State =
+            self.store.get(&name).await?.ok_or_else(|| Error::Damaged { name: name.clone() })?;
+        let mut roots: BTreeSet<_> =
+            self.backups().await?.iter().map(|it| it.root).chain(state.base).collect();
+        for held in self.store.read_index(&name, "/hold-").await? {
+            roots.insert(held?);
+        }
+        match self.store.get(&name).await?.as_ref() == Some(&state) {
+            true => Ok((roots, state.open_from)),
+            false => Err(Refusal::Conflict.into()),
+        }
+    }
+
+    /// The segments and the packs below these roots, and the roots themselves.
+    async fn objects(self, roots: &BTreeSet<ObjectId>) -> Result<BTreeSet<ObjectId>> {
+        let (mut objects, mut segments) = (roots.clone(), BTreeSet::new());
+        for root in roots {
+            segments.extend(self.root(*root).await?);
+        }
+        objects.extend(segments.iter().map(|(_, id)| id));
+        let mut segments = stream::iter(segments)
+            .map(|(number, id)| self.segment(number, id))
+            .buffer_unordered(IN_FLIGHT);
+        while let Some(segment) = segments.try_next().await? {
+            objects.extend(segment.packs.iter().map(|pack| pack.id));
+        }
+        Ok(objects)
+    }
+
+    /// Deletes the objects that nothing needs.
+    pub(crate) async fn collect(self) -> Result<()> {
+        let (needed, open_from) = despite_races(async || {
+            let (roots, open_from) = self.roots().await?;
+            match self.objects(&roots).await {
+                // Another collection was faster.
+                Err(Error::Damaged { .. }) if self.roots().await?.0 != roots => {
+                    Err(Refusal::Conflict.into())
+                }
+                needed => Ok((needed?, open_from)),
+            }
+        })
+        .await?;
+        let mut names = self.data().await?;
+        needed.iter().for_each(|id| _ = names.remove(&id.name(self.name)));
+        names.retain(|name| ObjectId::number_in(name).is_some_and(|number| number < open_from));
+        self.store.delete(names).await
+    }
+
+    pub(crate) async fn data(self) -> Result<BTreeSet<String>> {
+        Ok(self.store.list(&format!("data/{}", self.name)).await?.into_iter().collect())
+    }
+
+    /// Fails if an object below a root is gone, for example by a rule of the bucket that deletes old ones.
+    pub(crate) async fn check_present(self, root: ObjectId) -> Result<()> {
+        let (objects, names) = (self.objects(&[root].into()).await?, self.data().await?);
+        for id in objects.into_iter().filter(|id| !names.contains(&id.name(self.name))) {
+            self.store.content(self.name, id).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads everything that a restore would read, except what is known to be `good`. Adds that, with its bytes.
+    pub(crate) async fn verify(
+        self,
+        backup: &Manifest,
+        good: &mut BTreeMap<ObjectId, u64>,
+    ) -> Result<()> {
+        for (number, id) in self.root(backup.root).await? {
+            if !good.contains_key(&id) {
+                let mut packs = self.segment(number, id).await?.packs;
+                packs.retain(|pack| !good.contains_key(&pack.id));
+                let reads = stream::iter(packs).map(async |pack| {
+                    let pages = self.pages(&pack, backup.volume.key.is_some()).await?;
+                    Ok::<_, Error>((
+                        pack.id,
+                        pages.iter().map(|page| page.data.len() as u64).sum::<u64>(),
+                    ))
+                });
+                good.extend(reads.buffer_unordered(IN_FLIGHT).try_collect::<Vec<_>>().await?);
+                good.insert(id, 0);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Scripts of backups, restores and deletions in one series. Each backup adds one page in a segment of its own.
+
+use super::*;
+use crate::manifest::tests::manifest;
+use crate::segment::pages_of;
+use crate::tables::encode;
+
+async fn add(folder: Folder<'_>, number: u64, content: Vec<u8>) -> ObjectId {
+    let (id, stored) = folder.store.prepare(folder.name, number, content).await.unwrap();
+    folder.store.write(&id.name(folder.name), stored).await.unwrap();
+    id
+}
+
+async fn send(folder: Folder<'_>, number: u64) -> Manifest {
+    let mut root = match folder.begin(number, Some(number - 1)).await.unwrap() {
+        Some(base) => folder.root(base).await.unwrap(),
+        None => Root::new(),
+    };
+    let pack = Pack::new(add(folder, number, vec![0; 4096]).await, &[pages_of(number).start]);
+    root.insert(
+        number,
+        add(folder, number, encode(&Segment { packs: vec![pack], zeros: Vec::new() })).await,
+    );
+    Manifest {
+        root: add(folder, number, encode(&root)).await,
+        ..manifest(&format!("1/a/db/{number}/a"))
+    }
+}
+
+/// Collects after every step. `expected` has the backup's number for each object that is left.
+async fn check(script: &str, expected: &str) {
+    let (store, mut sent) = (Store::in_memory(), BTreeMap::new());
+    let folder = store.folder("a");
+    for step in script.split(' ') {
+        let (verb, number) = step.split_at(step.len() - 1);
+        let number = number.parse().unwrap();
+        match verb {
+            "send" => _ = sent.insert(number, send(folder, number).await),
+            "end" => folder.end(&sent[&number]).await.unwrap(),
+            "delete" => folder.forget(&[sent[&number].clone()]).await.unwrap(),
+            "hold" => folder.hold(number, &sent[&number]).await.unwrap(),
+            "release" => folder.release(number).await.unwrap(),
+            "read" => folder.verify(&sent[&number], &mut BTreeMap::new()).await.unwrap(),
+            "damage" => store.write(&folder.manifest_name(number), "?".into()).await.unwrap(),
+            _ => panic!("{step}"),
+        }
+        assert_eq!(folder.collect().await.is_err(), verb == "damage");
+    }
+    let left: String = folder
+        .data()
+        .await
+        .unwrap()
+        .iter()
+        .map(|it| ObjectId::number_in(it).unwrap().to_string())
+        .collect();
+    assert_eq!(left, expected, "{script}");
+}
+
+#[tokio::test]
+async fn a_deletion_frees_only_what_nothing_else_needs() {
+    check("send1 end1 send2 end2 delete1 read2", "11222").await;
+    check("send1 end1 send2 end2 delete2 read1", "111").await;
+    check("send1 end1 send2 end2 delete1 delete2", "").await;
+    check("send1 end1 damage1", "111").await;
+}
+
+#[tokio::test]
+async fn a_running_backup_keeps_its_base_and_an_abandoned_one_goes() {
+    check("send1 end1 send2 delete1 end2 read2", "11222").await;
+    check("send1 end1 delete1 send2 end2 read2", "222").await;
+    check("send1 send2 end2 read2", "222").await;
+}
+
+#[tokio::test]
+async fn a_running_restore_keeps_its_backup() {
+    check("send1 end1 hold1 delete1 read1 release1", "").await;
+}

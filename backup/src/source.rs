@@ -1,0 +1,199 @@
+//! Where the pages of a volume come from while it is filled: a backup, or an image at an address.
+
+mod http;
+mod nbd;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use futures::future::try_join_all;
+use reqwest::Url;
+use tokio::time::timeout;
+use torus_volume::{PAGE, StoredPage, page_ranges};
+
+use self::http::Http;
+use self::nbd::Nbd;
+use crate::Error;
+use crate::cache::Cache;
+use crate::error::{Cause, Result};
+use crate::segment::{Pack, Root, SEGMENT_PAGES, Segment, pages_of};
+use crate::series::Folder;
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[async_trait(?Send)]
+pub(crate) trait Source {
+    /// The segments that may have data, in ascending order.
+    fn segments(&self) -> Vec<u64>;
+    /// The pages of a segment that have data, in the order in which they are best read.
+    async fn pages(&self, segment: u64) -> Result<Vec<u64>>;
+    /// Reads some of them.
+    async fn read(&self, segment: u64, pages: &[u64]) -> Result<Vec<StoredPage>>;
+}
+
+/// The pages of the packs that were read last. Several blocks are made of one pack.
+pub(crate) type Packs = Cache<Pack, Vec<StoredPage>>;
+
+/// A segment, and the position of the pack of each page.
+type Indexed = (Segment, BTreeMap<u64, usize>);
+
+pub(crate) struct BackupSource<'a> {
+    pub(crate) folder: Folder<'a>,
+    pub(crate) root: Root,
+    pub(crate) is_encrypted: bool,
+    pub(crate) packs: &'a Packs,
+    pub(crate) segments: Cache<u64, Indexed>,
+}
+
+impl BackupSource<'_> {
+    async fn segment(&self, number: u64) -> Result<Segment> {
+        match self.root.get(&number) {
+            Some(id) => self.folder.segment(number, *id).await,
+            None => Ok(Segment::default()),
+        }
+    }
+
+    async fn indexed(&self, number: u64) -> Result<Rc<Indexed>> {
+        let load = async {
+            let segment = self.segment(number).await?;
+            let packs = segment.packs.iter().enumerate();
+            let positions =
+                packs.flat_map(|(at, pack)| pack.live().map(move |(page, _)| (page, at))).collect();
+            Ok((segment, positions))
+        };
+        self.segments.get(number, load).await
+    }
+}
+
+#[async_trait(?Send)]
+impl Source for BackupSource<'_> {
+    fn segments(&self) -> Vec<u64> {
+        self.root.keys().copied().collect()
+    }
+
+    async fn pages(&self, segment: u64) -> Result<Vec<u64>> {
+        Ok(self.segment(segment).await?.pages().collect())
+    }
+
+    async fn read(&self, segment: u64, pages: &[u64]) -> Result<Vec<StoredPage>> {
+        let (segment, positions) = &*self.indexed(segment).await?;
+        let needed: BTreeSet<_> = pages.iter().filter_map(|page| positions.get(page)).collect();
+        let load = |pack: &'_ Pack| {
+            let pack = pack.clone();
+            self.packs
+                .get(pack.clone(), async move { self.folder.pages(&pack, self.is_encrypted).await })
+        };
+        let packs = try_join_all(needed.into_iter().map(|at| load(&segment.packs[*at]))).await?;
+        let find = |page| {
+            packs.iter().find_map(|it| it.get(it.binary_search_by_key(page, |it| it.number).ok()?))
+        };
+        Ok(pages.iter().filter_map(find).cloned().collect())
+    }
+}
+
+/// A raw image on a server.
+pub(crate) struct Image {
+    /// The address without a password or a query.
+    pub(crate) shown: String,
+    pub(crate) size: u64,
+    pub(crate) version: String,
+    server: Server,
+}
+
+enum Server {
+    Http(Http),
+    Nbd(Nbd),
+}
+
+async fn within<T>(
+    limit: Duration,
+    url: &str,
+    request: impl Future<Output = Result<T, Cause>>,
+) -> Result<T> {
+    let result =
+        timeout(limit, request).await.unwrap_or_else(|_| Err("the server does not answer".into()));
+    result.map_err(|source| Error::Source { url: url.to_owned(), source })
+}
+
+impl Image {
+    pub(crate) async fn open(address: &str) -> Result<Self> {
+        let is_known =
+            |url: &Url| matches!(url.scheme(), "nbd" | "http" | "https") && url.has_host();
+        let url = Url::parse(address).ok().filter(|url| is_known(url) && address.len() <= 4096);
+        let url = url.ok_or(Error::Invalid {
+            what: "the address",
+            why: "write nbd://HOST[:PORT]/EXPORT, http://… or https://…",
+        })?;
+        let shown = format!(
+            "{}://{}{}",
+            url.scheme(),
+            url.authority().rsplit('@').next().unwrap_or(""),
+            url.path()
+        );
+        let (size, version, server) = if url.scheme() == "nbd" {
+            let nbd = within(OPEN_TIMEOUT, &shown, Nbd::open(&url)).await?;
+            (nbd.size, String::new(), Server::Nbd(nbd))
+        } else {
+            let http = within(OPEN_TIMEOUT, &shown, Http::open(url)).await?;
+            (http.size, http.version.clone(), Server::Http(http))
+        };
+        Ok(Self { shown, size, version, server })
+    }
+
+    /// The bytes of these pages that the image has.
+    fn bytes_of(&self, pages: Range<u64>) -> Range<u64> {
+        self.size.min(pages.start * u64::from(PAGE))..self.size.min(pages.end * u64::from(PAGE))
+    }
+
+    /// Reads pages. The last page of the image is filled up with zeros.
+    pub(crate) async fn content(&self, pages: Range<u64>) -> Result<Bytes> {
+        let bytes = self.bytes_of(pages);
+        let mut content: BytesMut = match &self.server {
+            _ if bytes.is_empty() => BytesMut::new(),
+            Server::Http(http) => within(READ_TIMEOUT, &self.shown, http.read(bytes)).await?,
+            Server::Nbd(nbd) => within(READ_TIMEOUT, &self.shown, nbd.read(bytes)).await?,
+        };
+        content.resize(content.len().next_multiple_of(PAGE as usize), 0);
+        Ok(content.freeze())
+    }
+}
+
+#[async_trait(?Send)]
+impl Source for Image {
+    fn segments(&self) -> Vec<u64> {
+        (0..self.size.div_ceil(SEGMENT_PAGES * u64::from(PAGE))).collect()
+    }
+
+    async fn pages(&self, segment: u64) -> Result<Vec<u64>> {
+        let bytes = self.bytes_of(pages_of(segment));
+        let data = match &self.server {
+            Server::Http(_) => vec![bytes],
+            Server::Nbd(nbd) => within(READ_TIMEOUT, &self.shown, nbd.data(bytes)).await?,
+        };
+        let mut pages: Vec<_> = data
+            .iter()
+            .flat_map(|it| it.start / u64::from(PAGE)..it.end.div_ceil(PAGE.into()))
+            .collect();
+        pages.dedup();
+        Ok(pages)
+    }
+
+    async fn read(&self, _: u64, pages: &[u64]) -> Result<Vec<StoredPage>> {
+        let mut found = Vec::new();
+        for range in page_ranges(pages) {
+            let content = self.content(range.clone()).await?;
+            let page = |(number, data)| StoredPage {
+                number,
+                data: content.slice_ref(data),
+                envelope: None,
+            };
+            found.extend(range.zip(content.chunks(PAGE as usize)).map(page));
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,252 @@
+//! The arguments of the commands for schedules, backups and mirrors.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use torus_backup::{Schedule, ScheduleError};
+
+use super::monitoring::bytes_per_second;
+use crate::clock::duration;
+
+const BACKUP_EXAMPLES: &str = "\
+Examples:
+  torusctl backup store add file:///mnt/nas
+  torusctl backup create db
+  torusctl volume set db --backups \"daily:7 weekly:4\"
+  torusctl backup restore db --as db-restored";
+
+const MIRROR_EXAMPLES: &str = "\
+Both clusters need the same store: see 'torusctl backup store add'.
+
+Examples:
+  torusctl mirror add db --to site2    on the first cluster
+  torusctl mirror follow db            on the second
+  torusctl mirror demote db            on the first, to move over
+  torusctl mirror promote db           on the second";
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = BACKUP_EXAMPLES)]
+pub(crate) enum BackupCommand {
+    /// Add, change, list and remove the places where backups are kept.
+    #[command(subcommand)]
+    Store(StoreCommand),
+    /// Back up volumes now, even while they are in use.
+    Create {
+        /// Names, or patterns like 'db-*'.
+        #[arg(value_name = "VOLUME", required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        target: Destination,
+        /// Send all data, and share nothing with earlier backups.
+        #[arg(long)]
+        full: bool,
+        /// Return as soon as the snapshots are taken.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Show the schedules, the last good backups, and what is running.
+    Status,
+    /// List the backups in a store.
+    List(Backups),
+    /// Read backups completely, and check them.
+    Verify(Backups),
+    /// Create volumes from backups, by default from the newest. They can be used at once.
+    Restore {
+        #[command(flatten)]
+        backups: Backups,
+        /// All volumes that this cluster lacks, with their schedules.
+        #[arg(long, conflicts_with_all = ["names", "to"])]
+        all: bool,
+        /// Give the volume another name.
+        #[arg(long = "as", value_name = "NEW_NAME")]
+        to: Option<String>,
+        #[command(flatten)]
+        fill: Fill,
+    },
+    /// Delete backups. All others stay complete. This cannot be undone.
+    Delete(Backups),
+    /// Free the space that no backup needs, and delete old backups of this cluster with --keep.
+    Prune {
+        #[command(flatten)]
+        backups: Backups,
+        /// Delete those that these rules do not keep, like "daily:7 weekly:4".
+        #[arg(long, value_name = "SCHEDULE")]
+        keep: Option<Schedule>,
+        /// Only show which backups would be deleted.
+        #[arg(long, requires = "keep")]
+        dry_run: bool,
+    },
+    /// Wait for the backups, restores and imports that are running.
+    Wait {
+        /// Names, or patterns like 'db-*' [default: all]
+        #[arg(value_name = "VOLUME")]
+        names: Vec<String>,
+    },
+    /// Stop the running backups of a volume, or else its restore or import.
+    Cancel {
+        #[arg(value_name = "VOLUME")]
+        name: String,
+        /// Give up the data that a restore or an import has not copied. Reads of it fail from then on.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum StoreCommand {
+    /// Add a new store, or one that has backups.
+    Add(NewStore),
+    /// Change the keys or the rate of a store.
+    Set {
+        #[arg(value_name = "STORE")]
+        name: String,
+        #[command(flatten)]
+        access: StoreAccess,
+    },
+    /// List the stores.
+    List,
+    /// Forget a store. Its backups stay in it.
+    Remove {
+        #[arg(value_name = "STORE")]
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NewStore {
+    /// s3://BUCKET/PATH, ssh://USER@HOST/PATH, or file:///PATH if all peers have mounted it.
+    pub(crate) url: String,
+    /// Its name in this cluster [default: the last part of the URL]
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// The S3 server, like https://HOST:PORT [default: that of Amazon in --region]
+    #[arg(long, value_name = "URL")]
+    pub(crate) endpoint: Option<String>,
+    /// The S3 region [default: us-east-1]
+    #[arg(long)]
+    pub(crate) region: Option<String>,
+    /// Encrypt the store with the passphrase in this file. Without it, nothing can be restored.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+    /// Only list, verify and restore.
+    #[arg(long)]
+    pub(crate) read_only: bool,
+    #[command(flatten)]
+    pub(crate) access: StoreAccess,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StoreAccess {
+    /// File with the lines aws_access_key_id=… and aws_secret_access_key=…
+    #[arg(long, value_name = "FILE", conflicts_with = "ssh_key")]
+    pub(crate) s3_keys: Option<PathBuf>,
+    /// File with a private SSH key that has no passphrase.
+    #[arg(long, value_name = "FILE", requires = "known_hosts")]
+    pub(crate) ssh_key: Option<PathBuf>,
+    /// File with the key of the SSH server, as ssh-keyscan prints it.
+    #[arg(long, value_name = "FILE", requires = "ssh_key")]
+    pub(crate) known_hosts: Option<PathBuf>,
+    /// The most bytes a second that the cluster sends to it, like 50MiB, or 'off'.
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub(crate) rate: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Destination {
+    /// The backup store [default: the only one]
+    #[arg(long)]
+    pub(crate) store: Option<String>,
+    /// Take all these volumes at the same moment. One program must serve those that are in use.
+    #[arg(long)]
+    pub(crate) together: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Backups {
+    /// As 'torusctl backup list' shows them.
+    #[arg(value_name = "VOLUME[@BACKUP]")]
+    pub(crate) names: Vec<String>,
+    /// The backup store [default: the only one]
+    #[arg(long)]
+    pub(crate) store: Option<String>,
+    /// Only those that this cluster has made, as 'torusctl backup list' shows it.
+    #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) origin: Option<String>,
+}
+
+/// How peers fill a volume in the background.
+#[derive(Debug, Args)]
+pub(crate) struct Fill {
+    /// Return only when the peers have copied all data.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// The most bytes a second that peers copy to a volume, apart from what is read, like 50MiB.
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub(crate) rate: Option<u64>,
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = MIRROR_EXAMPLES)]
+pub(crate) enum MirrorCommand {
+    /// Send the changes of volumes to a second cluster. Their copies show the same moment.
+    Add {
+        /// Names, or patterns like 'db-*'.
+        #[arg(value_name = "VOLUME", required = true)]
+        names: Vec<String>,
+        /// The store that the second cluster reads [default: the only one]
+        #[arg(long, alias = "store", value_name = "STORE")]
+        to: Option<String>,
+        /// How old the copy may be.
+        #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
+        every: Duration,
+        /// The name of the mirror [default: that of the first volume]
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// On the second cluster: create the volumes of a mirror, and keep them current.
+    Follow {
+        mirror: String,
+        /// The store that the first cluster writes [default: the only one]
+        #[arg(long, alias = "store", value_name = "STORE")]
+        from: Option<String>,
+    },
+    /// List the mirrors with their roles and the age of their copies.
+    List,
+    /// Stop writing here, and send the last changes.
+    Demote {
+        mirror: String,
+        /// After the other side was promoted by force: drop the writes that it lacks.
+        #[arg(long)]
+        discard: bool,
+    },
+    /// Write here from now on. The other side must be demoted.
+    Promote {
+        mirror: String,
+        /// The other side is lost: go on from the last complete copy.
+        #[arg(long)]
+        force: bool,
+    },
+    /// End a mirror on this side. Its volumes stay, and can be written.
+    Remove { mirror: String },
+}
+
+/// A schedule, or 'off'.
+#[derive(Clone, Debug)]
+pub(crate) struct NewSchedule(pub(crate) Option<Schedule>);
+
+impl FromStr for NewSchedule {
+    type Err = ScheduleError;
+
+    fn from_str(text: &str) -> Result<Self, ScheduleError> {
+        (text.trim() != "off").then(|| text.parse()).transpose().map(Self)
+    }
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    match bytes_per_second(text)? {
+        1..65_536 => Err("it must be at least 64KiB".to_owned()),
+        rate => Ok(rate),
+    }
+}

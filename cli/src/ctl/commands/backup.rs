@@ -1,0 +1,284 @@
+//! `torusctl backup`.
+
+mod store;
+
+use serde_json::{Value, json};
+use torus_backup::{Answer, Choice, Job, Manifest, Order, Series, Work};
+use torus_metadata::Queries;
+
+use crate::clock::utc;
+use crate::ctl::arguments::{BackupCommand, Backups, Destination, Fill};
+use crate::ctl::cluster::Cluster;
+use crate::ctl::copies::Copies;
+use crate::ctl::progress::Progress;
+use crate::ctl::report::{Report, count, table};
+use crate::ctl::{checks, problems, several};
+use crate::failure::Failure;
+use crate::size::Bytes;
+
+pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Report, Failure> {
+    match command {
+        BackupCommand::Store(command) => store::run(cluster, command).await,
+        BackupCommand::Create { names, target, full, no_wait } => {
+            create(cluster, names, target, *full, *no_wait).await
+        }
+        BackupCommand::Status => status(cluster).await,
+        BackupCommand::List(backups) => {
+            Ok(list(&cluster.order(Order::List(choice(cluster, backups).await?)).await?))
+        }
+        BackupCommand::Verify(backups) => verify(cluster, backups).await,
+        BackupCommand::Restore { backups, all: false, .. } if backups.names.is_empty() => {
+            Err(Failure::usage(
+                "name a volume or a backup, or add --all; 'torusctl backup list' shows the backups",
+            ))
+        }
+        BackupCommand::Restore { backups, to, fill, .. } => {
+            restore(cluster, backups, to.as_ref(), fill).await
+        }
+        BackupCommand::Delete(backups) => Ok(deleted(
+            "Deleted",
+            &cluster.order(Order::Delete(choice(cluster, backups).await?)).await?,
+        )),
+        BackupCommand::Prune { backups, keep, dry_run } => {
+            let order = Order::Prune {
+                choice: choice(cluster, backups).await?,
+                keep: keep.clone(),
+                is_trial: *dry_run,
+            };
+            Ok(deleted(
+                if *dry_run { "Would delete" } else { "Deleted" },
+                &cluster.order(order).await?,
+            ))
+        }
+        BackupCommand::Wait { names } => wait(cluster, names).await,
+        BackupCommand::Cancel { name, force } => {
+            cluster
+                .order(Order::Cancel { volume: cluster.volume(name).await?.id, force: *force })
+                .await?;
+            Ok(Report::new(
+                format!("Cancelled the job of volume {name}.\n"),
+                json!({ "cancelled": name }),
+            ))
+        }
+    }
+}
+
+async fn choice(
+    cluster: &Cluster,
+    Backups { names, store, origin }: &Backups,
+) -> Result<Choice, Failure> {
+    Ok(Choice {
+        store: cluster.store_name(store.as_ref()).await?,
+        names: names.clone(),
+        origin: origin.clone(),
+    })
+}
+
+fn report(text: String, answer: &Answer) -> Report {
+    let record = |it: &Manifest| {
+        json!({
+            "name": it.name(),
+            "volume": it.volume.name,
+            "created": utc(it.point.at_ms),
+            "created_ms": it.point.at_ms,
+            "size": it.volume.size,
+            "sent": it.sent_bytes,
+            "encrypted": it.volume.key.is_some(),
+            "scheduled": it.is_scheduled,
+            "origin": it.cluster,
+        })
+    };
+    let json = json!({ "backups": answer.backups.iter().map(record).collect::<Value>(), "warnings": answer.warnings });
+    Report::new(answer.warnings.iter().fold(text, |text, warning| text + warning + "\n"), json)
+}
+
+async fn create(
+    cluster: &Cluster,
+    names: &[String],
+    target: &Destination,
+    is_full: bool,
+    no_wait: bool,
+) -> Result<Report, Failure> {
+    let (store, volumes) =
+        (cluster.store_name(target.store.as_ref()).await?, several::volumes(cluster, names).await?);
+    let (before, mut jobs) = (cluster.query(Queries::volumes).await?.revision.0, Vec::new());
+    for volumes in several::groups(&volumes, target.together) {
+        jobs.extend(
+            cluster.order(Order::BackUp { volumes, store: store.clone(), is_full }).await?.jobs,
+        );
+    }
+    for key in &jobs {
+        cluster
+            .await_job(key, async |job| {
+                Ok(no_wait && matches!(job.work, Work::Backup { begun: Some(_), .. }))
+            })
+            .await?;
+    }
+    let (tables, mut text, mut records) = (cluster.tables().await?, String::new(), Vec::new());
+    // Jobs first: one that ends in between has recorded its backup.
+    let running = tables.all::<Job>().await?;
+    for volume in volumes.iter().rev() {
+        let begun = running
+            .iter()
+            .filter(|it| it.value.volumes.contains(&volume.id) && jobs.contains(&it.key));
+        let series = tables.get::<Series>(&Series::key(&store, volume.id)).await?;
+        let last = series.and_then(|it| it.value.last).filter(|last| last.number > before);
+        let (point, sent) = match (begun.map(|it| &it.value.work).next(), last) {
+            (Some(Work::Backup { begun: Some(begun), .. }), _) => (begun.point.clone(), None),
+            (_, Some(last)) => (last.point, Some(last.sent_bytes)),
+            _ => {
+                return Err(Failure::failed(format!(
+                    "the backup of {} was cancelled or given up; see 'torusctl events'",
+                    volume.name
+                )));
+            }
+        };
+        let name = format!("{}@{}", volume.name, point.name);
+        text += &match sent {
+            Some(sent) => {
+                format!("Backup {name} is in store {store}; {} were sent.\n", Bytes(sent))
+            }
+            None => format!(
+                "Backup {name} is running; 'torusctl backup wait {}' waits for it.\n",
+                volume.name
+            ),
+        };
+        records.push(json!({ "name": name, "volume": volume.name, "sent": sent }));
+    }
+    Ok(Report::new(text, json!({ "backups": records })))
+}
+
+async fn status(cluster: &Cluster) -> Result<Report, Failure> {
+    // Fails for those who would only see an empty list.
+    cluster.tables().await?.all::<Job>().await?;
+    let copies = Copies::read(cluster, &cluster.volumes().await?).await?;
+    let mut text = match copies.targets.is_empty() {
+        true => "No volume has a schedule or a backup; see 'torusctl backup --help'.\n".to_owned(),
+        false => copies.table(&copies.targets),
+    };
+    if !copies.jobs.is_empty() {
+        text += &format!("\n{}", copies.jobs_table());
+    }
+    let (mut json, problems) = (copies.json(), copies.problems());
+    json["problems"] = json!(problems);
+    Ok(Report::new(text + &problems::text(&problems), json))
+}
+
+fn list(answer: &Answer) -> Report {
+    let row = |it: &Manifest| {
+        let by = if it.is_scheduled { "schedule" } else { "user" };
+        vec![
+            it.name(),
+            Bytes(it.volume.size).to_string(),
+            Bytes(it.sent_bytes).to_string(),
+            by.to_owned(),
+            it.cluster.to_string()[..8].to_owned(),
+        ]
+    };
+    let text = match answer.backups.is_empty() {
+        true => "There are no backups; 'torusctl backup create VOLUME' makes one.\n".to_owned(),
+        false => table(
+            &["BACKUP", ">SIZE", ">SENT", "MADE BY", "ORIGIN"],
+            answer.backups.iter().map(row),
+        ),
+    };
+    report(text, answer)
+}
+
+async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Report, Failure> {
+    let _progress = Progress::begin("verifying".to_owned());
+    let answer = cluster.order(Order::Verify(choice(cluster, backups).await?)).await?;
+    let (text, failure) = match (answer.backups.len(), answer.warnings.len()) {
+        (0, 0) => {
+            return Err(Failure::failed(
+                "there is no backup to verify; see 'torusctl backup list'",
+            ));
+        }
+        (all, 0) => (
+            format!(
+                "Read {} of {}, and found no damage.\n",
+                Bytes(answer.bytes),
+                count(all, "backup")
+            ),
+            None,
+        ),
+        (_, damaged) => {
+            let advice = "make a new one, then delete what is damaged";
+            (
+                String::new(),
+                Some(Failure::failed(format!(
+                    "found {}; {advice}",
+                    count(damaged, "damaged backup")
+                ))),
+            )
+        }
+    };
+    Ok(Report { failure, ..report(text, &answer) })
+}
+
+async fn restore(
+    cluster: &Cluster,
+    backups: &Backups,
+    name: Option<&String>,
+    fill: &Fill,
+) -> Result<Report, Failure> {
+    name.into_iter().try_for_each(|name| checks::volume_name(name))?;
+    let order = Order::Restore {
+        choice: choice(cluster, backups).await?,
+        name: name.cloned(),
+        rate: fill.rate.unwrap_or(0),
+    };
+    let answer = cluster.order(order).await?;
+    cluster.await_fills(&answer.jobs, fill.wait).await?;
+    let line = |it: &Manifest| {
+        format!(
+            "Volume {} has the content of {}, and can be used.\n",
+            name.unwrap_or(&it.volume.name),
+            it.name()
+        )
+    };
+    let mut text: String = answer.backups.iter().map(line).collect();
+    if !fill.wait && !answer.jobs.is_empty() {
+        text += "The peers copy the data in the background. The store is needed until 'torusctl backup wait' returns.\n";
+    }
+    Ok(report(text, &answer))
+}
+
+fn deleted(verb: &str, answer: &Answer) -> Report {
+    let lines: String =
+        answer.backups.iter().map(|it| format!("{verb} backup {}.\n", it.name())).collect();
+    let report =
+        report(if lines.is_empty() { format!("{verb} no backup.\n") } else { lines }, answer);
+    Report { exit_code: u8::from(!answer.warnings.is_empty()), ..report }
+}
+
+async fn wait(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
+    let volumes = if names.is_empty() {
+        cluster.volumes().await?
+    } else {
+        several::volumes(cluster, names).await?
+    };
+    let tables = cluster.tables().await?;
+    let mut jobs = tables.all::<Job>().await?;
+    jobs.retain(|job| {
+        !matches!(job.value.work, Work::Mirror(_))
+            && volumes.iter().any(|it| job.value.volumes.contains(&it.id))
+    });
+    for job in &jobs {
+        cluster.await_job(&job.key, async |now| Ok(now.id != job.value.id)).await?;
+        if let (Work::Backup { begun, .. }, Some(store)) = (&job.value.work, &job.value.store) {
+            let series = tables.get::<Series>(&Series::key(store, job.value.volumes[0])).await?;
+            let least = begun.as_ref().map_or(job.revision.0, |it| it.number);
+            let is_done = |it: Series| it.last.is_some_and(|last| last.number >= least);
+            if !series.is_some_and(|it| is_done(it.value)) {
+                return Err(Failure::failed(
+                    "a backup was cancelled or given up; see 'torusctl events'",
+                ));
+            }
+        }
+    }
+    Ok(Report::new(
+        format!("Waited for {}.\n", count(jobs.len(), "job")),
+        json!({ "jobs": jobs.len() }),
+    ))
+}

@@ -1,0 +1,137 @@
+//! `torusctl mirror`.
+
+use serde_json::{Value, json};
+use torus_backup::{Mirror, Order, Role, Row};
+
+use crate::clock::{span, utc};
+use crate::ctl::arguments::MirrorCommand;
+use crate::ctl::cluster::Cluster;
+use crate::ctl::copies::Copies;
+use crate::ctl::report::{Report, cell, table};
+use crate::ctl::several;
+use crate::failure::Failure;
+
+pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, Failure> {
+    let (name, text) = match command {
+        MirrorCommand::List => return list(cluster).await,
+        MirrorCommand::Add { names, to, every, name } => {
+            let (store, volumes) =
+                (cluster.store_name(to.as_ref()).await?, several::volumes(cluster, names).await?);
+            let first = volumes
+                .iter()
+                .map(|it| &it.name)
+                .filter(|it| several::matches(&names[0], it))
+                .min();
+            let name = name.as_ref().or(first).unwrap_or(&names[0]).clone();
+            let (volumes, every_ms) = (
+                volumes.iter().rev().map(|it| it.id).collect(),
+                every.as_millis().try_into().unwrap_or(u64::MAX),
+            );
+            cluster
+                .order(Order::AddMirror { name: name.clone(), store, volumes, every_ms })
+                .await?;
+            let text = format!(
+                "Added mirror {name}. On the second cluster, add the same store and run 'torusctl mirror follow {name}'.\n"
+            );
+            (name, text)
+        }
+        MirrorCommand::Follow { mirror, from } => {
+            cluster
+                .order(Order::FollowMirror {
+                    name: mirror.clone(),
+                    store: cluster.store_name(from.as_ref()).await?,
+                })
+                .await?;
+            (
+                mirror.clone(),
+                format!(
+                    "This cluster is the standby of mirror {mirror}.\nNext: 'torusctl mirror list' shows how old its copy is.\n"
+                ),
+            )
+        }
+        MirrorCommand::Demote { mirror, discard } => {
+            (mirror.clone(), demote(cluster, mirror, *discard).await?)
+        }
+        MirrorCommand::Promote { mirror, force } => {
+            cluster.order(Order::Promote { name: mirror.clone(), force: *force }).await?;
+            let mut text = format!(
+                "This cluster is the primary of mirror {mirror}. Its volumes can be used.\n"
+            );
+            if let Some(point) = find(cluster, mirror).await?.common.filter(|_| *force) {
+                text += &format!(
+                    "What the other side has written since {} is not here.\n",
+                    utc(point.at_ms)
+                );
+            }
+            (mirror.clone(), text)
+        }
+        MirrorCommand::Remove { mirror } => {
+            let warnings = cluster.order(Order::RemoveMirror(mirror.clone())).await?.warnings;
+            let text = format!(
+                "Removed mirror {mirror} here. Its volumes can be written. Remove it on the other cluster too.\n"
+            );
+            (mirror.clone(), warnings.iter().fold(text, |text, warning| text + warning + "\n"))
+        }
+    };
+    Ok(Report::new(text, json!({ "name": name })))
+}
+
+async fn find(cluster: &Cluster, name: &str) -> Result<Mirror, Failure> {
+    let found = cluster.tables().await?.get(name).await?;
+    Ok(found.ok_or_else(|| torus_backup::Error::NoSuchMirror { name: name.to_owned() })?.value)
+}
+
+async fn demote(cluster: &Cluster, name: &str, discard: bool) -> Result<String, Failure> {
+    cluster.order(Order::Demote { name: name.to_owned(), discard }).await?;
+    let has_arrived =
+        |it: Mirror| !matches!(&it.role, Role::Demoted(last) if it.common.as_ref() != Some(last));
+    cluster
+        .await_job(&Mirror::job_key(name), async |_| find(cluster, name).await.map(has_arrived))
+        .await?;
+    match find(cluster, name).await?.role {
+        Role::Demoted(_) => Ok(format!(
+            "The other cluster has all writes. Run 'torusctl mirror promote {name}' there.\n"
+        )),
+        Role::Standby => Ok(format!("This cluster is the standby of mirror {name}.\n")),
+        Role::Primary | Role::Superseded => {
+            Err(Failure::failed("a side was promoted by force meanwhile; see 'torusctl status'"))
+        }
+    }
+}
+
+async fn list(cluster: &Cluster) -> Result<Report, Failure> {
+    let mirrors = cluster.tables().await?.all::<Mirror>().await?;
+    let copies = Copies::read(cluster, &cluster.volumes().await?).await?;
+    let time = |it: &Mirror| it.common.as_ref().map(|point| point.at_ms);
+    let row = |Row { key, value: it, .. }: &Row<Mirror>| {
+        let (role, volumes) = (it.role.name().to_owned(), copies.names(&it.volumes).join(", "));
+        vec![
+            key.clone(),
+            role,
+            it.store.clone(),
+            span(it.every_ms),
+            cell(time(it).map(utc), "none yet"),
+            copies.age(time(it)),
+            volumes,
+        ]
+    };
+    let record = |Row { key, value: it, .. }: &Row<Mirror>| {
+        json!({
+            "name": key,
+            "role": it.role.name(),
+            "store": it.store,
+            "volumes": copies.names(&it.volumes),
+            "every_ms": it.every_ms,
+            "copy_ms": time(it),
+            "snapshot": it.common.as_ref().map(|point| Mirror::prefix(key) + &point.name),
+        })
+    };
+    let text = match mirrors.is_empty() {
+        true => "There are no mirrors; see 'torusctl mirror --help'.\n".to_owned(),
+        false => table(
+            &["NAME", "ROLE", "STORE", "EVERY", "COPY OF", "AGE", "VOLUMES"],
+            mirrors.iter().map(row),
+        ),
+    };
+    Ok(Report::new(text, json!({ "mirrors": mirrors.iter().map(record).collect::<Value>() })))
+}

@@ -1,0 +1,57 @@
+//! `torusctl volume set`: limits, labels and schedules.
+
+use serde_json::json;
+use torus_backup::{Order, Schedule};
+use torus_metadata::{Command, Volume};
+
+use super::execute;
+use crate::ctl::arguments::VolumeSettings;
+use crate::ctl::cluster::Cluster;
+use crate::ctl::report::{Report, cell};
+use crate::ctl::{records, several};
+use crate::failure::Failure;
+
+pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<Report, Failure> {
+    let VolumeSettings { names, snapshots, backups, target, .. } = settings;
+    if backups.is_none() && (target.store.is_some() || (target.together && snapshots.is_none())) {
+        return Err(Failure::usage(
+            "--store needs --backups, and --together needs that or --snapshots",
+        ));
+    }
+    let volumes = several::volumes(cluster, names).await?;
+    let mut schedules = Vec::new();
+    if let Some(new) = backups {
+        schedules.push(("Backups", Some(cluster.store_name(target.store.as_ref()).await?), &new.0));
+    }
+    schedules.extend(snapshots.iter().map(|new| ("Snapshots", None, &new.0)));
+    let job = async |volume: &Volume| {
+        let (changes, mut volume) = (settings.all(), volume.clone());
+        let mut text = format!("Changed volume {}.", volume.name);
+        if !changes.is_empty() {
+            volume =
+                execute(cluster, Command::ChangeVolume { volume: volume.id, settings: changes })
+                    .await?;
+            let labels =
+                if volume.labels.is_empty() { "none".to_owned() } else { records::labels(&volume) };
+            text += &format!(" Limits: {}. Labels: {labels}.", volume.limits);
+        }
+        let mut json = json!({ "name": volume.name, "limits": records::limits(volume.limits), "labels": volume.labels });
+        // A group gets its schedules with the first of its volumes.
+        let group = if target.together { &volumes[..] } else { std::slice::from_ref(&volume) };
+        for (what, store, schedule) in &schedules {
+            for volumes in several::groups(group, true).filter(|_| group[0].id == volume.id) {
+                cluster
+                    .order(Order::SetSchedule {
+                        volumes,
+                        store: store.clone(),
+                        schedule: (*schedule).clone(),
+                    })
+                    .await?;
+            }
+            text += &format!(" {what}: {}.", cell(schedule.as_ref(), "off; those that exist stay"));
+            json[what.to_lowercase()] = json!(schedule.as_ref().map(Schedule::to_string));
+        }
+        Ok(Report::new(text + "\n", json))
+    };
+    several::each(names, &volumes, job).await
+}

@@ -1,0 +1,106 @@
+//! Records: what daemons keep about schedules, backups and mirrors. The state machine does not read their values. It
+//! changes them by compare-and-swap, together with the volumes that they are about.
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use torus_blockstore::{Epoch, VolumeId};
+
+use super::{ProtectedKey, Revision, SnapshotId, Volume};
+
+/// A kind of records. `backup/src/records.rs` has their values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Table {
+    #[n(0)]
+    Stores,
+    /// No user can query these, and backups of the metadata lack them.
+    #[n(1)]
+    Secrets,
+    #[n(2)]
+    Plans,
+    /// A new generation starts without these: the former one may have added backups that it does not know.
+    #[n(3)]
+    Series,
+    #[n(4)]
+    Jobs,
+    #[n(5)]
+    Mirrors,
+}
+
+/// A value, and the revision that has written it.
+pub type Record = (Revision, ByteVec);
+
+/// Changes that are made together or not at all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Transaction {
+    #[n(0)]
+    pub records: Vec<RecordEdit>,
+    #[n(1)]
+    pub volumes: Vec<(VolumeId, VolumeEdit)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RecordEdit {
+    #[n(0)]
+    pub table: Table,
+    #[n(1)]
+    pub key: String,
+    /// The revision that the record must have. `None`: it must not exist.
+    #[n(2)]
+    pub former: Option<Revision>,
+    /// `None` deletes it.
+    #[n(3)]
+    pub value: Option<ByteVec>,
+}
+
+/// A change of a volume that has a [`Feed`], or gets one.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum VolumeEdit {
+    /// Creates an empty volume with the settings and the feed of this one. It must get the next ID.
+    #[n(0)]
+    Create(#[n(0)] Box<Volume>),
+    /// Begins the epoch after this one, which shuts out the peer that has fed the volume before.
+    #[n(1)]
+    Fence(#[n(0)] Epoch),
+    /// Drops everything since a snapshot; without one, all data.
+    #[n(2)]
+    Reset(#[n(0)] Option<SnapshotId>),
+    /// The head is complete, and is kept as a snapshot.
+    #[n(3)]
+    Complete {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        size: u64,
+        #[n(2)]
+        created_ms: u64,
+        #[n(3)]
+        key: Option<ProtectedKey>,
+    },
+    /// Makes it a standby. With a snapshot, it must be closed and unchanged since. Without one, its writer is shut out.
+    #[n(4)]
+    Demote(#[n(0)] Option<SnapshotId>),
+    /// Makes it an ordinary volume.
+    #[n(5)]
+    Release,
+}
+
+/// How peers bring data from outside of the cluster into a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Feed {
+    /// Its map is being made. Nobody can open it.
+    #[n(0)]
+    Preparing,
+    /// It can be used, but some blocks of this snapshot are not stored yet.
+    #[n(1)]
+    Filling {
+        #[n(0)]
+        snapshot: SnapshotId,
+        /// The last pages that readers have waited for.
+        #[n(1)]
+        wanted: Vec<u64>,
+    },
+    /// It follows a volume of another cluster. Only its snapshots can be opened.
+    #[n(2)]
+    Standby,
+}

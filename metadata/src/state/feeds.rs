@@ -1,0 +1,170 @@
+//! Volumes that peers feed: restored ones, imported ones and standbys of mirrors.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_blockstore::{BlockIndex, VolumeId};
+
+use super::checks::{check_size, in_use};
+use super::snapshots::{add_snapshot, release_checkpoint};
+use super::{Change, State, requests};
+use crate::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
+
+/// Readers whose page is pushed out ask again.
+const WANTED_MAX: usize = 128;
+
+impl State {
+    /// Refuses what a volume does not allow because of its feed.
+    pub(super) fn check_feed(&self, command: &Command) -> Result<(), Refusal> {
+        let (Command::LockVolume { volume, .. }
+        | Command::LockFedVolume { volume, .. }
+        | Command::RelockVolume { volume, .. }
+        | Command::SnapshotClosed { volume, .. }
+        | Command::ResizeVolume { volume, .. }
+        | Command::CloneVolume { volume, .. }
+        | Command::DeleteSnapshot { volume, .. }) = command
+        else {
+            return Ok(());
+        };
+        let Some(volume) = self.volumes.get(volume) else { return Ok(()) };
+        match (&volume.feed, command) {
+            // Older clients can print this refusal.
+            (_, Command::LockVolume { .. }) if volume.needs_new_client() => Err(Refusal::InUse {
+                name: volume.name.clone(),
+                owner: "a restore or a mirror, which needs a newer version of this program"
+                    .to_owned(),
+            }),
+            (Some(Feed::Preparing), _) => Err(Refusal::NotFilled { name: volume.name.clone() }),
+            (
+                Some(Feed::Filling { snapshot: kept, .. }),
+                Command::DeleteSnapshot { snapshot, .. },
+            ) if kept != snapshot => Ok(()),
+            (
+                Some(Feed::Filling { .. }),
+                Command::CloneVolume { .. } | Command::DeleteSnapshot { .. },
+            ) => Err(Refusal::NotFilled { name: volume.name.clone() }),
+            (None | Some(Feed::Filling { .. }), _)
+            | (_, Command::CloneVolume { .. } | Command::DeleteSnapshot { .. }) => Ok(()),
+            // A former writer learns that it is shut out from its epoch.
+            (_, Command::RelockVolume { epoch, .. }) if *epoch != volume.epoch => Ok(()),
+            (Some(Feed::Standby), _) => Err(Refusal::Standby { name: volume.name.clone() }),
+        }
+    }
+
+    pub(super) fn want_page(&mut self, volume: VolumeId, page: u64) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        match &mut volume.feed {
+            Some(Feed::Filling { wanted, .. }) if !wanted.contains(&page) => {
+                wanted.push(page);
+                wanted.drain(..wanted.len().saturating_sub(WANTED_MAX));
+                Change::done(vec![Event::VolumeChanged(volume.clone())])
+            }
+            _ => Change::nothing(),
+        }
+    }
+
+    /// Makes all edits or none.
+    pub(super) fn edit_volumes(
+        &mut self,
+        edits: Vec<(VolumeId, VolumeEdit)>,
+    ) -> Result<Vec<Event>, Refusal> {
+        let (mut edited, mut last_id) = (BTreeMap::new(), self.last_volume_id);
+        let (mut names, mut rings) = (BTreeMap::new(), BTreeSet::new());
+        for (id, edit) in edits {
+            let volume = if let VolumeEdit::Create(new) = edit {
+                let Volume { name, size, block_spec, key, limits, labels, feed, .. } = *new;
+                self.check_new_name(&name)?;
+                check_size(size)?;
+                last_id += 1;
+                if id.get() != last_id {
+                    return Err(Refusal::Conflict);
+                }
+                if names.insert(name.clone(), id).is_some() {
+                    return Err(Refusal::VolumeExists { name });
+                }
+                Volume { key, limits, labels, feed, ..Volume::new(id, name, size, block_spec) }
+            } else {
+                let mut volume = edited.remove(&id).map_or_else(|| self.volume(id).cloned(), Ok)?;
+                rings.extend(volume.windows.iter().map(|window| window.ring));
+                change(&mut volume, edit)?;
+                volume
+            };
+            edited.insert(id, volume);
+        }
+        self.last_volume_id = last_id;
+        self.names.extend(names);
+        self.volumes.extend(edited.clone());
+        self.drop_unused_rings(&rings);
+        Ok(edited.into_values().map(Event::VolumeChanged).collect())
+    }
+}
+
+fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
+    let has_no_users = matches!(volume.feed, Some(Feed::Preparing | Feed::Standby));
+    match edit {
+        VolumeEdit::Fence(epoch) if has_no_users && epoch == volume.epoch => fence(volume),
+        VolumeEdit::Reset(snapshot) if has_no_users => {
+            let snapshot = snapshot.map(|id| volume.snapshot(id).cloned()).transpose()?;
+            if let Some((parent, snapshot)) = volume.parent.as_mut().zip(snapshot.as_ref()) {
+                parent.needed_by_head = snapshot.needs_parent;
+            }
+            volume.size = snapshot.as_ref().map_or(volume.size, |it| it.size);
+            volume.head = snapshot.map(|it| it.head);
+            volume.windows.clear();
+            fence(volume);
+        }
+        VolumeEdit::Complete { name, size, created_ms, key } if has_no_users => {
+            add_snapshot(volume, name, size, created_ms, None)?;
+            (volume.size, volume.has_copied_pages, volume.key) = (size, key.is_some(), key);
+            if volume.feed == Some(Feed::Preparing) {
+                volume.feed =
+                    Some(Feed::Filling { snapshot: volume.last_snapshot_id, wanted: Vec::new() });
+            } else if let Some(snapshot) = volume.snapshots.last_mut() {
+                snapshot.is_protected = true;
+            }
+        }
+        VolumeEdit::Demote(unchanged) => demote(volume, unchanged)?,
+        VolumeEdit::Release => {
+            if let Some(Feed::Filling { snapshot, .. }) = volume.feed.take() {
+                let kept = volume.snapshot(snapshot)?.clone();
+                // A peer that has died may still count as a reader.
+                if !kept.is_protected {
+                    volume.snapshots.retain(|it| it.id != snapshot);
+                    release_checkpoint(volume, &kept.head);
+                }
+            }
+        }
+        _ => return Err(Refusal::Conflict),
+    }
+    Ok(())
+}
+
+/// The log goes on in a new generation, so a sweep finds what the former peer has left.
+fn fence(volume: &mut Volume) {
+    volume.epoch.0 += 1;
+    volume.inode_index.0 += 1;
+    (volume.is_clean, volume.writer) = (false, None);
+    if let Some(head) = &mut volume.head {
+        head.position = LogPosition { inode: volume.inode_index, block: BlockIndex(0), offset: 0 };
+    }
+}
+
+fn demote(volume: &mut Volume, unchanged: Option<SnapshotId>) -> Result<(), Refusal> {
+    if matches!(volume.feed, Some(Feed::Preparing | Feed::Filling { .. })) {
+        return Err(Refusal::NotFilled { name: volume.name.clone() });
+    }
+    if let Some(snapshot) = unchanged {
+        if let Some(lock) = &volume.lock {
+            return Err(in_use(volume, lock));
+        }
+        let snapshot = volume.snapshot(snapshot)?;
+        let is_same = volume.closed_head().is_some_and(|head| head.has_inode_of(&snapshot.head));
+        if !is_same || snapshot.size != volume.size {
+            return Err(Refusal::Conflict);
+        }
+    }
+    // Its windows stay, so what it has flushed can still be recovered.
+    volume.epoch.0 += 1;
+    (volume.lock, volume.feed) = (None, Some(Feed::Standby));
+    requests::fail_all(volume);
+    Ok(())
+}

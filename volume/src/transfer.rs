@@ -1,0 +1,93 @@
+//! Moves pages out of the cluster and into it, as they are stored. So peers can do it, which have no keys.
+//!
+//! A [`StoredReader`] reads a snapshot. A [`Builder`] writes a volume that has no writer. It can make the map before it
+//! has the data. Then the volume can be used at once, and its readers ask for the blocks that are still to come.
+
+mod builder;
+mod layout;
+mod reader;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+use torus_blockstore::{BlockRef, Seal};
+use torus_metadata::{Command, Feed, Volume};
+
+pub use self::builder::Builder;
+pub use self::layout::{BlockLayout, page_ranges};
+pub use self::reader::StoredReader;
+use crate::Error;
+use crate::cluster::Cluster;
+use crate::extent::StoredRun;
+use crate::garbage::is_pinned;
+use crate::log::BlockContent;
+use crate::record::{Envelope, Header, PAGE};
+use crate::retry::RETRY_DELAY;
+
+/// A writer would wait for ever. A job reports the failure, and is tried again.
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A reader that waits for a block asks for it again after this many attempts.
+const WAITS_PER_REQUEST: u32 = 32;
+
+/// A page as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredPage {
+    /// Its place in the volume.
+    pub number: u64,
+    pub data: Bytes,
+    /// Only if it is encrypted.
+    pub envelope: Option<Envelope>,
+}
+
+impl StoredRun {
+    /// Its pages, of which `data` has the bytes.
+    fn stored_pages(self, header: &Header, mut data: Bytes) -> Option<Vec<StoredPage>> {
+        let page = |(run, index): (Self, _)| StoredPage {
+            number: run.page,
+            data: data.split_to(PAGE as usize),
+            envelope: header.envelope(index),
+        };
+        Some(self.pages().zip(self.index_in(header)?..).map(page).collect())
+    }
+}
+
+/// Whether a block may be missing because the volume is being filled.
+pub(crate) fn is_to_come(cluster: &Cluster, block: BlockRef) -> bool {
+    let end = |volume: &Volume| {
+        let Some(Feed::Filling { snapshot, .. }) = volume.feed else { return None };
+        Some(volume.snapshots.iter().find(|it| it.id == snapshot)?.head.position)
+    };
+    is_pinned(&block, cluster.view.read().volume(block.volume, end).flatten())
+}
+
+/// Asks the peer that fills the volume for a page, and pauses. The reader has paused `waits` times before.
+pub(crate) async fn wait_for_page(cluster: &Cluster, page: u64, waits: u32) -> Result<(), Error> {
+    let volume = cluster.identity.volume;
+    if waits.is_multiple_of(WAITS_PER_REQUEST) {
+        cluster.execute(Command::WantPage { volume, page }).await?;
+        if waits > WAITS_PER_REQUEST {
+            tracing::warn!(%volume, "a read waits for data from outside of the cluster; see 'torusctl backup status'");
+        }
+    }
+    sleep(RETRY_DELAY.min(Duration::from_millis(2 + u64::from(waits)))).await;
+    Ok(())
+}
+
+/// Stores a block durably.
+async fn store(
+    cluster: &Cluster,
+    block: BlockRef,
+    layout: &BlockLayout,
+    pages: &[StoredPage],
+) -> Result<(), Error> {
+    if cluster.pool.space(block.volume).free == 0 {
+        return Err(Error::NoSpace);
+    }
+    let data = layout.encode(block, pages).ok_or(Error::Misfit { block })?;
+    let content =
+        BlockContent { block, peers: Vec::new(), seal: Seal::of(&data), data: vec![data] };
+    let stored = timeout(STORE_TIMEOUT, cluster.store_block(&content, &mut BTreeSet::new())).await;
+    stored.map_err(|_| Error::NotStored { block })?
+}

@@ -1,0 +1,121 @@
+//! Reads a snapshot as it is stored, and stores the blocks that it still lacks.
+
+use std::ops::Range;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use torus_blockstore::{BlockRef, Epoch};
+use torus_metadata::{Snapshot, Volume as Metadata};
+
+use super::{BlockLayout, StoredPage, page_ranges, store};
+use crate::cluster::Cluster;
+use crate::extent::StoredRun;
+use crate::record::PAGE;
+use crate::snapshot::open_found;
+use crate::{Change, Error, OpenError, Options, Services, Volume, changes};
+
+/// Requests of one read that are in flight.
+const READS: usize = 4;
+
+/// An open snapshot whose pages are not decrypted. Ranges are in pages, and shorter than 4 GiB.
+pub struct StoredReader {
+    /// Only its map is used.
+    snapshot: Volume,
+    /// It has the epoch of repairs, which can add copies, but replace none.
+    cluster: Cluster,
+    is_encrypted: bool,
+}
+
+impl StoredReader {
+    pub async fn open(
+        services: &Services,
+        volume: &Metadata,
+        snapshot: &Snapshot,
+        options: &Options,
+    ) -> Result<Self, OpenError> {
+        Ok(Self {
+            snapshot: open_found(services, volume, snapshot, options, None).await?,
+            cluster: Cluster::new(services, volume, Epoch(0), options, None),
+            is_encrypted: volume.key.is_some(),
+        })
+    }
+
+    /// In bytes.
+    pub fn size(&self) -> u64 {
+        self.snapshot.size()
+    }
+
+    /// The first page from this one on that may have data.
+    pub async fn skip_holes(&self, page: u64) -> Result<Option<u64>, Error> {
+        let offset = self.snapshot.skip_holes(page * u64::from(PAGE)).await?;
+        Ok((offset < self.snapshot.size()).then_some(offset / u64::from(PAGE)))
+    }
+
+    /// What has changed in a range since `base`. Without one, its data.
+    pub async fn changes(
+        &self,
+        base: Option<&Self>,
+        pages: Range<u64>,
+    ) -> Result<Vec<(Range<u64>, Change)>, Error> {
+        let Some(base) = base else {
+            let data = |run: StoredRun| (run.page..run.page + u64::from(run.count), Change::Data);
+            return Ok(self.runs(pages).await?.map(data).collect());
+        };
+        let ((offset, length), mut end) = (bytes_of(&pages), pages.start);
+        let range = |(bytes, change): (u64, Option<Change>)| {
+            let start = end;
+            end += bytes / u64::from(PAGE);
+            Some((start..end, change?))
+        };
+        Ok(changes(&base.snapshot, &self.snapshot, offset, length)
+            .await?
+            .into_iter()
+            .filter_map(range)
+            .collect())
+    }
+
+    /// Reads those of these pages that are mapped.
+    pub async fn read(&self, pages: &[u64]) -> Result<Vec<StoredPage>, Error> {
+        let mut runs = Vec::new();
+        for range in page_ranges(pages) {
+            runs.extend(self.runs(range).await?);
+        }
+        let read = |run: StoredRun| {
+            run.fetch_with(&self.cluster, self.is_encrypted, move |header, data| {
+                run.stored_pages(header, data)
+            })
+        };
+        stream::iter(runs).map(read).buffered(READS).try_concat().await
+    }
+
+    /// The blocks that a [`Builder`](super::Builder) has reserved for the pages of this range.
+    pub async fn reserved(&self, pages: Range<u64>) -> Result<Vec<(BlockRef, BlockLayout)>, Error> {
+        let mut runs: Vec<_> = self.runs(pages).await?.collect();
+        runs.sort_unstable_by_key(|run| (run.block, run.offset));
+        let blocks = runs.chunk_by(|a, b| a.block == b.block);
+        Ok(blocks.map(|runs| (runs[0].block, BlockLayout::of_runs(runs))).collect())
+    }
+
+    /// Stores one of them durably. That can be repeated.
+    pub async fn fill(
+        &self,
+        block: BlockRef,
+        layout: &BlockLayout,
+        pages: &[StoredPage],
+    ) -> Result<(), Error> {
+        store(&self.cluster, block, layout, pages).await
+    }
+
+    /// Lets the snapshot be deleted.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.snapshot.close().await
+    }
+
+    async fn runs(&self, pages: Range<u64>) -> Result<impl Iterator<Item = StoredRun>, Error> {
+        let (offset, length) = bytes_of(&pages);
+        Ok(self.snapshot.places(offset, length).await?.into_iter().filter_map(|(_, run)| run))
+    }
+}
+
+fn bytes_of(pages: &Range<u64>) -> (u64, u32) {
+    (pages.start * u64::from(PAGE), (pages.end - pages.start) as u32 * PAGE)
+}
