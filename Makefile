@@ -6,12 +6,15 @@
 #   make test-fresh   `make demo` in a bare Debian root, for two releases: SUITES=trixie for one
 #   make test-kernel  the kernel's own NBD driver and a file system, under User-Mode Linux
 #   make test-monitoring  the alerts in a real Prometheus, and the web page in Chromium
+#   make test-stores  backups to real S3 and SSH servers with faults; needs root and micromamba
 #   make bench        three daemons beside qemu-nbd on a file; CEPH=1: and beside Ceph, whose packages it installs;
 #                     DOCS=1: the results become those in docs/
 #   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
 #   make bench-peer   CPU time of the threads of one daemon that serves many volumes
 #   make bench-counters  the same with counters on and off
 #   make bench-growth  what idle peers, thin volumes and snapshots cost at three sizes
+#   make bench-backup  backups and restores beside qemu-img and restic; needs root and micromamba
+#   make bench-disaster  from an empty host to a database that answers, under User-Mode Linux
 #   make bench-limits  what fio gets from a volume with limits
 #   make bench-sustained  random writes on a volume that fills much of its cluster
 #   make bench-rebuild  the latency of a client while the copies of a dead peer are made again
@@ -37,6 +40,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-clients bench-metadata soak-metadata \
 	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint \
+	test-stores bench-backup bench-disaster \
 	test-monitoring bench-threads bench-peer bench-counters bench-limits bench-growth
 
 build:
@@ -77,6 +81,18 @@ test-monitoring: build
 	@tests/setup test-monitoring
 	@tests/alerts
 	@tests/page
+
+test-stores: build
+	@tests/setup test-stores
+	@tests/stores
+
+bench-backup: build
+	@tests/setup bench-backup
+	@tests/bench-backup "$(MEBIBYTES)" "$(COPIES)"
+
+bench-disaster: build
+	@tests/setup test-kernel bench-disaster
+	@tests/kernel/run --timeout 600 -- tests/bench-disaster
 
 bench: build
 	@tests/setup bench $(if $(filter 1,$(CEPH)),bench-ceph)

@@ -32,6 +32,20 @@ fn content(line: &str) -> Vec<u8> {
     line.bytes().cycle().take(512 << 10).collect()
 }
 
+fn check_backups(folder: &str) {
+    let (key, url) = (format!("{folder}/key"), format!("file://{folder}/store"));
+    let status = ctl(&["backup", "status"]).success();
+    assert!(status.stdout.contains("yearly:2") && status.stdout.contains("sealed"), "{status}");
+    ctl(&["backup", "store", "add", &url, "--name", "moved", "--passphrase-file", &key]).success();
+    ctl(&["backup", "verify", "--store", "moved"]).success();
+    ctl(&["backup", "restore", "sealed", "--store", "moved", "--as", "again"]).success();
+    let expected = [&content("second\n")[..4096], &content("first\n")[4096..16384]].concat();
+    for volume in ["restored", "again"] {
+        let found = ctl(&["volume", "export", volume, "-", "--key-file", &key]).success();
+        assert!(found.stdout.as_bytes() == expected, "{volume} has something else");
+    }
+}
+
 #[test]
 fn data_of_earlier_versions_can_be_opened_and_served() {
     let archives = archives();
@@ -76,6 +90,9 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
                 list.contains("\"iops\": 2000") && list.contains("\"team\": \"web\""),
                 "{list}"
             );
+        }
+        if folder.path().join("store").exists() {
+            check_backups(at);
         }
         ctl(&["volume", "create-block", "new", "1MiB"]).success();
         assert_eq!(daemon.stop(BOUND), 0, "{from}: {}", daemon.log());

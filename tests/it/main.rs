@@ -17,6 +17,7 @@ mod clients;
 mod clocks;
 mod clones;
 mod configuration;
+mod copies;
 mod crash_points;
 mod daemon_crash;
 mod damage;
