@@ -32,7 +32,7 @@ use crate::space::Space;
 use crate::status;
 use crate::status::{Leadership, Status};
 use crate::storage::{Blocking, Cause, Storage};
-use crate::transport::{Handler, Network, Transport};
+use crate::transport::{Caution, Handler, Network, Transport};
 use monitor::DiskLimits;
 use reads::Reads;
 pub use recovery::{Position, RecoveredState};
@@ -59,6 +59,7 @@ pub struct RaftNode {
     reads: Reads,
     pending_size: Semaphore,
     network: Network,
+    caution: Arc<Caution>,
     space: Arc<Space>,
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<Failure>>,
@@ -154,6 +155,7 @@ impl RaftNode {
     /// Serves the requests of other members.
     pub fn transport(&self) -> Transport {
         let handler = Handler::new(
+            Arc::clone(&self.caution),
             self.identity,
             self.raft.clone(),
             self.log.clone(),
@@ -312,6 +314,7 @@ impl RaftNode {
         ];
         let pending_size = Semaphore::new(PENDING_SIZE_MAX);
         Ok(Self {
+            caution: Arc::new(Caution::new(options.timing)),
             identity,
             options,
             raft,

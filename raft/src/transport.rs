@@ -5,6 +5,7 @@
 //! which would answer from the wrong log.
 
 mod appends;
+mod caution;
 mod confirmed;
 mod connection;
 mod demux;
@@ -13,6 +14,7 @@ mod link;
 mod network;
 mod server;
 
+pub(crate) use caution::Caution;
 pub use demux::demux;
 pub(crate) use link::{Link, Network};
 pub(crate) use server::Handler;

@@ -14,11 +14,13 @@ use openraft::{LinearizerOption, ReadPolicy};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::Caution;
 use super::connection::{Connection, IDLE_TIMEOUT};
 use crate::apply::Raft;
 use crate::config::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::error::DecodeError;
 use crate::log::LogStore;
+use crate::metrics::Watcher;
 use crate::options::Identity;
 use crate::snapshot::{SnapshotFile, SnapshotStore, TempFile, read_meta};
 use crate::space::Space;
@@ -53,6 +55,7 @@ impl Transport {
 }
 
 pub(crate) struct Handler {
+    caution: Arc<Caution>,
     identity: Identity,
     raft: Raft,
     log: LogStore,
@@ -65,6 +68,7 @@ pub(crate) struct Handler {
 
 impl Handler {
     pub(crate) fn new(
+        caution: Arc<Caution>,
         identity: Identity,
         raft: Raft,
         log: LogStore,
@@ -73,7 +77,7 @@ impl Handler {
         snapshot_size_max: u64,
     ) -> Self {
         let receiving = Semaphore::new(1);
-        Self { identity, raft, log, snapshots, space, snapshot_size_max, receiving }
+        Self { caution, identity, raft, log, snapshots, space, snapshot_size_max, receiving }
     }
 
     async fn serve(&self, mut connection: Connection) -> io::Result<()> {
@@ -107,6 +111,13 @@ impl Handler {
         let elects = matches!(call, Call::Vote(_) | Call::PreVote(_) | Call::TransferLeader(_));
         if elects && self.log.lacks_lost() {
             return Err(refusal(Reason::Unavailable, "this node has to get lost entries first"));
+        }
+        if let Call::Vote(request) | Call::PreVote(request) = &call
+            && !request.leadership_transfer
+            && let own = Watcher::of(&self.raft).now().last_log_index
+            && self.caution.refuses(request.last.map(|id| id.index), own)
+        {
+            return Err(refusal(Reason::Unavailable, "this node has just started, and is behind"));
         }
         match call {
             Call::Append(append) => {
@@ -169,7 +180,10 @@ impl Handler {
             return Err(refusal(Reason::Unavailable, "the disk of the log is full"));
         }
         Ok(match self.raft.append_entries(request).await.map_err(closed)? {
-            AppendEntriesResponse::Success => Outcome::Done(Done {}),
+            AppendEntriesResponse::Success => {
+                self.caution.end();
+                Outcome::Done(Done {})
+            }
             AppendEntriesResponse::PartialSuccess(matched) => {
                 Outcome::Partial(Partial { matched: matched.map(Into::into) })
             }
