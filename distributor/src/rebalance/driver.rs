@@ -123,7 +123,9 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
             false => (delay * 2).min(MAX_RETRY_DELAY),
         };
         let soonest = if outcome.found_gaps { delay } else { MIN_RECOUNT };
-        let recount = (outcome.counting * RECOUNT_SHARE).clamp(soonest, PERIOD);
+        // More than a millisecond for each block was not work, but a wait for a slow peer.
+        let work = outcome.counting.min(Duration::from_millis(blocks.0));
+        let recount = (work * RECOUNT_SHARE).clamp(soonest, PERIOD);
         // Blocks that came or went during the pass count as a change too: it may have missed them.
         let next = async {
             if outcome.is_unfinished() {
