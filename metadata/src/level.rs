@@ -13,7 +13,7 @@
 //! |     4 | encrypted volumes, renewal of credentials, [`Healing::rebuild_rate`]   |
 //! |     5 | `Command::GiveUpPeer`, the trash, protected snapshots, backup jobs, a long audit trail |
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
-//! |     7 | records and feeds: schedules, backups, mirrors, live imports           |
+//! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
