@@ -435,9 +435,13 @@ impl Keeper {
 
     /// Changes to another version of the ring. Invalidates state replies for the old one.
     pub(crate) fn set_ring(&self, version: RingVersion) {
-        // Until the next pass nobody knows which blocks must move.
-        self.progress().unchecked_blocks = self.store.stored_blocks();
+        self.mark_unchecked();
         *self.ring.write() = version;
+    }
+
+    /// Until the next pass nobody knows which blocks lack copies or must move.
+    pub(crate) fn mark_unchecked(&self) {
+        self.progress().unchecked_blocks = self.store.stored_blocks();
     }
 
     /// Deletes a misplaced block after the right peers have confirmed their copies under the ring

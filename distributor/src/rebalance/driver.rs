@@ -1,20 +1,25 @@
 //! Starts passes over all local blocks: when the ring, a volume or a peer has changed, and every
 //! few minutes.
+//!
+//! Scripts stop the next host when all peers say that no block is unchecked and none lacks a copy. So all blocks count as
+//! unchecked from the moment that a change may have outdated the last count, not only from the start of the next pass.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use torus_blockstore::PeerId;
+use torus_blockstore::{BlockRef, PeerId};
 use torus_metadata::{Known, MetadataService, Presence, Revision, RingVersion, View};
 
 use super::context::{Context, StoreWork};
 use super::pass::{Outcome, Pass};
 use super::repair::repair;
 use super::scrub::scrub;
+use super::windows::other_placements;
 use crate::keeper::Keeper;
 use crate::rings::Rings;
 use crate::{Health, HealthMap, PeerServer, Peers};
@@ -117,6 +122,11 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         }
         let outcome = Pass::run(&context, &mut survey).await;
         tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
+        if outcome.is_interrupted || changes.count_outdated().now_or_never().is_some() {
+            context.keeper.mark_unchecked();
+        } else {
+            context.keeper.progress().unchecked_blocks = 0;
+        }
         let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
         delay = match outcome.made_progress || is_done {
             true => MIN_RETRY_DELAY,
@@ -127,27 +137,40 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         let work = outcome.counting.min(Duration::from_millis(blocks.0));
         let recount = (work * RECOUNT_SHARE).clamp(soonest, PERIOD);
         // Blocks that came or went during the pass count as a change too: it may have missed them.
-        let next = async {
+        let keeper = &context.keeper;
+        let next = async move {
             if outcome.is_unfinished() {
                 return sleep(delay).await;
             }
             let end = Instant::now() + PERIOD;
             while Instant::now() < end {
                 sleep(recount).await;
-                if outcome.found_gaps || context.keeper.inventory() != blocks {
+                if outcome.found_gaps || keeper.inventory() != blocks {
                     return;
                 }
             }
         };
         let repeated = survey.take().filter(|_| !is_done && !outcome.is_interrupted);
+        let due = async {
+            tokio::select! {
+                biased;
+                () = trigger.notified() => delay = MIN_RETRY_DELAY,
+                () = changes.wait(&outcome) => {
+                    delay = MIN_RETRY_DELAY;
+                    sleep(DEBOUNCE).await;
+                }
+                () = next => survey = repeated,
+            }
+        };
+        let marking = async {
+            changes.count_outdated().await;
+            keeper.mark_unchecked();
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
-            () = trigger.notified() => delay = MIN_RETRY_DELAY,
-            () = changes.wait(&outcome) => {
-                delay = MIN_RETRY_DELAY;
-                sleep(DEBOUNCE).await;
-            }
-            () = next => survey = repeated,
+            () = marking => {}
+            () = due => {}
         }
     }
 }
@@ -163,20 +186,35 @@ struct Changes {
 /// What a pass depends on.
 #[derive(Default, PartialEq)]
 struct State {
-    ring: Option<RingVersion>,
-    /// The peers without a session. Their blocks have fewer copies now.
-    absent: BTreeSet<PeerId>,
+    places: Places,
     deleted_volumes: Option<u64>,
     volumes: Option<Revision>,
 }
 
-impl State {
+/// What decides where copies are, and where they should be.
+#[derive(Default, PartialEq)]
+struct Places {
+    ring: Option<RingVersion>,
+    /// The peers without a session. Their blocks have fewer copies now.
+    absent: BTreeSet<PeerId>,
+    /// The logs that leave out a peer, or follow another ring. Nothing else shows what they lack once they have moved on.
+    logs: Vec<BlockRef>,
+}
+
+impl Places {
     fn of(known: &Known) -> Self {
         let peers = known.peers.iter().flat_map(|peers| peers.values());
         let absent = peers.filter(|peer| matches!(peer.presence, Presence::Absent { .. }));
+        let ring = known.ring.as_ref().map(|ring| ring.version);
+        let logs = known.all.as_ref().zip(ring).map(|(all, ring)| other_placements(all, ring));
+        Self { ring, absent: absent.map(|peer| peer.id).collect(), logs: logs.unwrap_or_default() }
+    }
+}
+
+impl State {
+    fn of(known: &Known) -> Self {
         Self {
-            ring: known.ring.as_ref().map(|ring| ring.version),
-            absent: absent.map(|peer| peer.id).collect(),
+            places: Places::of(known),
             deleted_volumes: known.all.as_ref().map(|all| all.deleted()),
             volumes: known.all.as_ref().map(|all| all.revision),
         }
@@ -193,8 +231,20 @@ impl Changes {
         self.last_health = Arc::clone(&self.health.borrow());
     }
 
+    /// Waits for a change after which the last count may be wrong. A peer that goes down starts no pass before its session
+    /// ends, as it may return at once.
+    async fn count_outdated(&self) {
+        let moved = |known: &Known| (Places::of(known) != self.last_state.places).then_some(());
+        let mut health = self.health.clone();
+        tokio::select! {
+            biased;
+            () = self.view.wait_for(moved) => {}
+            _ = health.wait_for(|health| *health != self.last_health) => {}
+        }
+    }
+
     /// Waits for a change that requires a new pass.
-    async fn wait(&mut self, last: &Outcome) {
+    async fn wait(&self, last: &Outcome) {
         let changed = |known: &Known| {
             let mut now = State::of(known);
             if !last.waits_for_volumes() {
@@ -206,10 +256,11 @@ impl Changes {
         let came_up = |(peer, health): (&PeerId, &Health)| {
             matches!(health, Health::Up { .. }) && self.last_health.get(peer) != Some(health)
         };
+        let mut health = self.health.clone();
         tokio::select! {
             biased;
             () = self.view.wait_for(changed) => {}
-            _ = self.health.wait_for(|health| health.iter().any(came_up)) => {}
+            _ = health.wait_for(|health| health.iter().any(came_up)) => {}
         }
     }
 }

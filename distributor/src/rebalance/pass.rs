@@ -19,7 +19,7 @@ use super::plan::{BlockPlan, LocalCopy, RemoteCopy, plan_block};
 use super::push::move_one;
 use super::redundancy::{Copies, Redundancy};
 use super::repair::settle;
-use super::windows::has_other_placements;
+use super::windows::other_placements;
 use crate::Placer;
 
 /// Number of blocks that are checked together.
@@ -115,7 +115,8 @@ pub(super) struct SealedBlock {
 
 impl<'a> Pass<'a> {
     /// Checks all local blocks and does what is possible now. With the `survey` of the last pass, it checks only
-    /// what was wrong then. Leaves its own there.
+    /// what was wrong then. Leaves its own there. Some blocks still count as unchecked afterwards: the caller
+    /// knows whether the result is outdated.
     pub(super) async fn run(context: &'a Context, survey: &mut Option<Survey>) -> Outcome {
         let Some(ring) = context.rings.current().filter(|_| context.view.read().all.is_some())
         else {
@@ -138,9 +139,7 @@ impl<'a> Pass<'a> {
             bytes_before,
         };
         *survey = pass.all_rounds(only.as_deref()).await;
-        let stored_blocks = context.keeper.store().stored_blocks();
         let mut progress = context.keeper.progress();
-        progress.unchecked_blocks = if pass.outcome.is_interrupted { stored_blocks } else { 0 };
         progress.bytes_per_second = 0;
         progress.blocks_to_move = pass.outcome.to_retry + pass.outcome.blocked;
         pass.outcome
@@ -166,7 +165,7 @@ impl<'a> Pass<'a> {
 
     async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {
         let store = Arc::clone(self.context.keeper.store());
-        let is_placed_otherwise = |all: &_| has_other_placements(all, self.ring.version());
+        let is_placed_otherwise = |all: &_| !other_placements(all, self.ring.version()).is_empty();
         self.outcome.has_other_placements =
             self.context.view.read().all.iter().any(is_placed_otherwise);
         let mut unchecked = only.map_or(store.stored_blocks(), |blocks| blocks.len() as u64);
@@ -174,12 +173,12 @@ impl<'a> Pass<'a> {
         let mut only = only.map(<[_]>::iter);
         let mut after = None;
         loop {
-            self.context.keeper.progress().unchecked_blocks = unchecked;
             let batch = match &mut only {
                 Some(blocks) => blocks.filter_map(with_state).take(BATCH).collect(),
                 None => store.list(after, BATCH),
             };
             let Some(&(last, _)) = batch.last() else { return };
+            self.context.keeper.progress().unchecked_blocks = unchecked;
             after = Some(last);
             unchecked = unchecked.saturating_sub(batch.len() as u64);
             self.batch(batch).await;

@@ -2,6 +2,7 @@
 //! peer or a volume.
 
 mod away;
+mod counts;
 mod deletions;
 mod work;
 

@@ -6,10 +6,16 @@
 use torus_blockstore::{BlockKind, BlockRef};
 use torus_metadata::{RingVersion, Volume, VolumeList, Window};
 
-/// Whether an open window uses another placement than the ring of this version.
-pub(super) fn has_other_placements(list: &VolumeList, ring: RingVersion) -> bool {
-    let mut windows = list.volumes.values().flat_map(|volume| &volume.windows);
-    windows.any(|window| window.ring != ring || !window.excluded.is_empty())
+/// The volumes with an open window that uses another placement than the ring of this version, each with the start of its
+/// last window. That changes when the writer moves on.
+pub(super) fn other_placements(list: &VolumeList, ring: RingVersion) -> Vec<BlockRef> {
+    let is_other = |window: &Window| window.ring != ring || !window.excluded.is_empty();
+    let volumes = list.volumes.values().filter(|volume| volume.windows.iter().any(is_other));
+    let start = |volume: &Volume| {
+        let Window { inode, first, .. } = *volume.windows.last()?;
+        Some(BlockRef { volume: volume.id, kind: BlockKind::Data, inode, index: first })
+    };
+    volumes.filter_map(start).collect()
 }
 
 /// The open windows that contain a block of `volume`. None if a checkpoint already includes it.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::ctl::arguments::WaitArguments;
 use crate::ctl::cluster::{Cluster, wait_for};
@@ -12,24 +13,37 @@ use crate::ctl::report::Report;
 use crate::ctl::volumes::recover_left;
 use crate::failure::Failure;
 
+/// Peers learn of a change in the metadata a little later than this program, and only then that their counts are outdated.
+/// So the cluster must still be healthy after this time.
+const STATUS_LAG: Duration = Duration::from_millis(300);
+
 pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<Report, Failure> {
     let limit = arguments.timeout.unwrap_or(Duration::MAX);
     let mut reason = String::new();
     let healthy = wait_for(limit, async || {
-        let found = match Overview::read(cluster).await {
-            Ok(overview) => {
-                recover_exposed(cluster, &overview).await;
-                obstacle(&overview)
-            }
-            // The daemons may be starting.
-            Err(failure) => Some(failure.line()),
-        };
+        let mut found = look(cluster).await;
+        if found.is_none() {
+            sleep(STATUS_LAG).await;
+            found = look(cluster).await;
+        }
         reason = found.unwrap_or_default();
         Ok(reason.is_empty().then_some(()))
     });
     match healthy.await? {
         Some(()) => Ok(Report::new("The cluster is healthy.\n", json!({ "health": "healthy" }))),
         None => Err(Failure::failed(format!("the cluster is not healthy yet: {reason}"))),
+    }
+}
+
+/// Why the cluster is not healthy now.
+async fn look(cluster: &Cluster) -> Option<String> {
+    match Overview::read(cluster).await {
+        Ok(overview) => {
+            recover_exposed(cluster, &overview).await;
+            obstacle(&overview)
+        }
+        // The daemons may be starting.
+        Err(failure) => Some(failure.line()),
     }
 }
 
@@ -58,5 +72,8 @@ fn obstacle(overview: &Overview) -> Option<String> {
     }
     let store = overview.store.as_ref()?;
     let is_complete = store.peers.safety.redundancy.incomplete == 0;
-    (!store.peers.balanced || !is_complete).then(|| store.peers.safety.line())
+    if !is_complete {
+        return Some(store.peers.safety.line());
+    }
+    (!store.peers.balanced).then(|| store.peers.summary())
 }

@@ -1,0 +1,44 @@
+//! A peer never calls a count complete that a change has outdated.
+
+use super::*;
+use crate::Keeper;
+
+/// Three peers with a copy of each block. The first one rebalances, and has counted five blocks.
+async fn start() -> (Cluster, Daemon) {
+    let cluster = Cluster::start(3, 3, 3).await;
+    cluster.create_volume(1, None).await;
+    store_blocks(&cluster, 5).await;
+    let daemon = start_daemon(&cluster, &cluster.nodes[0]);
+    let keeper = cluster.nodes[0].server.keeper();
+    let is_counted = || keeper.progress().redundancy.blocks[2] > 0 && is_settled(keeper);
+    eventually("the blocks are counted", is_counted).await;
+    (cluster, daemon)
+}
+
+fn is_settled(keeper: &Keeper) -> bool {
+    let status = *keeper.progress();
+    (status.unchecked_blocks, status.blocks_to_move, status.redundancy.incomplete) == (0, 0, 0)
+}
+
+#[tokio::test]
+async fn blocks_of_a_log_without_a_peer_are_not_called_complete() {
+    let (cluster, _daemon) = start().await;
+    for index in 6..=20 {
+        let peers = vec![peer(1), peer(2)];
+        cluster.pool.put(peers, block(index), Epoch(1), content(index)).await.unwrap();
+    }
+    let _second = start_daemon(&cluster, &cluster.nodes[1]);
+    let keeper = cluster.nodes[0].server.keeper();
+    open_window(&cluster, 2, &[peer(3)]).await;
+    eventually("all blocks are unchecked", || keeper.progress().unchecked_blocks == 20).await;
+    wait_until_balanced(&cluster, 20).await;
+    eventually("they are counted again", || is_settled(keeper)).await;
+}
+
+#[tokio::test]
+async fn blocks_are_unchecked_as_soon_as_a_peer_is_down() {
+    let (mut cluster, _daemon) = start().await;
+    cluster.nodes[2].kill().await;
+    let keeper = cluster.nodes[0].server.keeper();
+    eventually("all blocks are unchecked", || keeper.progress().unchecked_blocks == 5).await;
+}
