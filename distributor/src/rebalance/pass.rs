@@ -45,9 +45,11 @@ pub(super) struct Outcome {
     /// Number of copies that must be tried again: moves that failed or that wait for another peer.
     pub(super) to_retry: u64,
     /// Number of copies that cannot be handled before their volume changes: misplaced ones that are
-    /// open or in an open window, unsettled ones whose seal no peer knows, and copies of unknown
-    /// volumes.
+    /// not sealed or in an open window, and copies of unknown volumes.
     pub(super) blocked: u64,
+    /// Whether a copy in the right place is unsettled, and no peer knows its seal. That is the end of a log after a power
+    /// failure, and has nowhere to move. The next writer seals or deletes it.
+    pub(super) has_unsettled: bool,
     /// Whether an open window uses another placement than the current ring, so that its new blocks
     /// will have to be moved.
     pub(super) has_other_placements: bool,
@@ -69,7 +71,7 @@ impl Outcome {
 
     /// Whether another pass is needed after a volume changes.
     pub(super) fn waits_for_volumes(&self) -> bool {
-        self.blocked > 0 || self.has_other_placements
+        self.blocked > 0 || self.has_unsettled || self.has_other_placements
     }
 }
 
@@ -287,6 +289,8 @@ impl<'a> Pass<'a> {
             });
             if can_retry {
                 self.outcome.to_retry += 1;
+            } else if targets.contains(&self.context.this_peer) {
+                self.outcome.has_unsettled = true;
             } else {
                 self.outcome.blocked += 1;
             }

@@ -42,3 +42,20 @@ async fn blocks_are_unchecked_as_soon_as_a_peer_is_down() {
     let keeper = cluster.nodes[0].server.keeper();
     eventually("all blocks are unchecked", || keeper.progress().unchecked_blocks == 5).await;
 }
+
+#[tokio::test]
+async fn the_end_of_a_log_is_nothing_to_move_after_a_restart() {
+    let (mut cluster, daemon) = start().await;
+    let (data, all) = (content(6).into(), vec![peer(1), peer(2), peer(3)]);
+    let append =
+        Append { block: block(6), epoch: Epoch(1), offset: 0, data, sync: true, past_cache: false };
+    cluster.pool.append(all, append).await.unwrap();
+    drop(daemon);
+    cluster.nodes[0].kill().await;
+    cluster.nodes[0].restart().await;
+    assert_eq!(cluster.nodes[0].store.state(block(6)), Some(BlockState::Unsettled));
+    let _daemon = start_daemon(&cluster, &cluster.nodes[0]);
+    let keeper = cluster.nodes[0].server.keeper();
+    let is_counted = || keeper.progress().redundancy.blocks[2] > 0 && is_settled(keeper);
+    eventually("the blocks are counted", is_counted).await;
+}
