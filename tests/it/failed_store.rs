@@ -70,7 +70,8 @@ fn a_slow_disk_is_named_and_avoided() {
     let mut history = History::new(2048);
     write(&server, &mut history);
     let blocks = cluster.data_dir(2).join("block/data-current.blk");
-    let _strace = inject(&mut cluster, 2, Some(&blocks), "fdatasync,fsync:delay_enter=60000");
+    // On a busy machine, the other disks take tens of milliseconds too.
+    let _strace = inject(&mut cluster, 2, Some(&blocks), "fdatasync,fsync:delay_enter=250000");
     wait_until("the client avoids it", BOUND, || {
         // Each block has other peers, and only some of them are on the slow disk.
         server.connect().unwrap().write(64 << 20, &[1; 1 << 20]).unwrap();
