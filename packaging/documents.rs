@@ -1,4 +1,4 @@
-//! `documents DIR`: writes the manual pages and the shell completions of the three programs where a package
+//! `documents DIR`: writes the manual pages and the shell completions of the programs where a package
 //! that is staged in DIR has them.
 
 use std::env;
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use torus_cli::{blk, ctl, daemon};
+use torus_cli::{blk, csi, ctl, daemon};
 
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "bash-completion/completions"),
@@ -21,9 +21,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let share = Path::new(&root).join("usr/share");
     let manual = share.join("man/man1");
     fs::create_dir_all(&manual)?;
-    for program in
-        [daemon::Arguments::command(), ctl::Arguments::command(), blk::Arguments::command()]
-    {
+    for program in [
+        daemon::Arguments::command(),
+        ctl::Arguments::command(),
+        blk::Arguments::command(),
+        csi::Arguments::command(),
+    ] {
         let name = program.get_name().to_owned();
         for (shell, folder) in COMPLETIONS {
             let folder = share.join(folder);

@@ -1,6 +1,6 @@
 //! `torusblk`: serves volumes to clients.
 
-mod attach;
+pub(crate) mod attach;
 mod journal;
 mod memory;
 mod serve;

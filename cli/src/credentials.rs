@@ -190,6 +190,11 @@ impl SecurityArguments {
     }
 }
 
+/// How to connect with the credentials in a file, whatever this process has.
+pub(crate) fn client_in(file: &Path) -> Result<TlsClient, Failure> {
+    client_of([read(file)])
+}
+
 /// How a user with these credentials connects.
 fn client_of(
     all: impl IntoIterator<Item = Result<Credentials, Failure>>,

@@ -31,6 +31,7 @@ mod rings;
 mod startup;
 
 mod content;
+pub(crate) mod deletion;
 mod several;
 pub(crate) mod volumes;
 pub(crate) mod writers;

@@ -23,6 +23,7 @@ mod registration;
 mod size;
 mod storage;
 pub(crate) mod threads;
+mod tickets;
 mod trash;
 
 use std::path::PathBuf;

@@ -5,6 +5,7 @@
 mod allowance;
 mod export;
 mod gate;
+mod handover;
 mod lasting;
 mod space;
 mod zeroes;
@@ -38,6 +39,8 @@ pub(crate) struct VolumeExports {
     /// `None`: all.
     named: Option<BTreeSet<String>>,
     slots: Slots,
+    /// What clients are told in place of the size. The volume checks their requests against its own.
+    pub(crate) announced_size: Option<u64>,
 }
 
 /// The slots in use by name. Clients can ask for any number of names, so the rest is forgotten.
@@ -75,14 +78,22 @@ struct Held {
 impl VolumeExports {
     pub(crate) fn new(services: Services, named: &[String], options: Options) -> Self {
         let named = (!named.is_empty()).then(|| named.iter().cloned().collect());
-        Self { opener: Opener { services, options }, named, slots: Slots::default() }
+        Self {
+            opener: Opener { services, options },
+            named,
+            slots: Slots::default(),
+            announced_size: None,
+        }
     }
 
     /// Opens a volume or a snapshot for this process, or shares the one that is open.
     pub(crate) async fn take(&self, name: &str) -> Result<VolumeExport, VolumeError> {
         let slot = self.slots.get(name);
         let mut held = slot.held.lock().await;
-        let shared = held.volume.as_ref().and_then(|lasting| Some((lasting, lasting.volume()?)));
+        let shared = match &held.volume {
+            Some(lasting) => lasting.current().await.map(|volume| (lasting, volume)),
+            None => None,
+        };
         let (lasting, volume) = match shared {
             Some((lasting, volume)) => (Arc::clone(lasting), volume),
             None => {
@@ -96,7 +107,8 @@ impl VolumeExports {
         held.users += 1;
         drop(held);
         // A client keeps the size that it was told when it connected.
-        let info = info(name, volume.size(), volume.taken_ms());
+        let mut info = info(name, volume.size(), volume.taken_ms());
+        info.size = self.announced_size.unwrap_or(info.size);
         let (name, bases, waits_when_full) = (name.to_owned(), BTreeMap::new(), false);
         Ok(VolumeExport {
             name,

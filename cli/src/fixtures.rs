@@ -18,8 +18,12 @@ use crate::ctl::peers::{Peers, Statuses};
 
 /// A volume of 10 GiB.
 pub(crate) fn volume(id: u64, name: &str, owner: Option<&str>) -> Volume {
-    let lock =
-        |owner: &str| Lock { session: SessionId(1), epoch: Epoch(2), owner: owner.to_owned() };
+    let lock = |owner: &str| Lock {
+        session: SessionId(1),
+        epoch: Epoch(2),
+        owner: owner.to_owned(),
+        is_wanted: false,
+    };
     let id = VolumeId::new(id).unwrap();
     Volume {
         inode_index: INodeIndex(4),
@@ -50,6 +54,7 @@ pub(crate) fn with_snapshots(id: u64, name: &str) -> Volume {
         needs_parent: false,
         readers: BTreeSet::new(),
         is_protected: false,
+        is_retired: false,
     };
     volume.snapshots = vec![snapshot(1, "mon"), snapshot(2, "tue")];
     volume.head = Some(head);

@@ -1,4 +1,4 @@
-//! The programs `torusd`, `torusctl` and `torusblk`: arguments, setup and output. The logic is in the
+//! The programs `torusd`, `torusctl`, `torusblk` and `torus-csi`: arguments, setup and output. The logic is in the
 //! other crates.
 
 pub mod address;
@@ -6,6 +6,7 @@ pub mod blk;
 mod clock;
 pub mod connection;
 mod credentials;
+pub mod csi;
 pub mod ctl;
 pub mod daemon;
 mod exports;

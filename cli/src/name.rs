@@ -127,6 +127,11 @@ pub(crate) fn final_name(name: &str) -> Option<&str> {
     is_temporary.then_some(name)
 }
 
+/// The volume that a text like `id:42` stands for. No name has a colon.
+pub(crate) fn id_in(text: &str) -> Option<torus_blockstore::VolumeId> {
+    torus_blockstore::VolumeId::new(text.strip_prefix("id:")?.parse().ok()?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

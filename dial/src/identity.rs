@@ -46,6 +46,24 @@ pub struct User {
     /// It changes, so only the metadata has it, and no certificate.
     #[n(3)]
     pub quota: Option<Quota>,
+    /// Only the metadata has it, like the quota.
+    #[n(4)]
+    pub duty: Option<Duty>,
+}
+
+/// The part that a client has in a CSI driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Duty {
+    /// It creates volumes. These belong to all controllers with its name, so its credentials can be replaced.
+    #[n(0)]
+    Controller,
+    /// It may use no volume, but gets credentials for one in exchange for its ticket.
+    #[n(1)]
+    Node,
+    /// It has such credentials, and may revoke them.
+    #[n(2)]
+    Guest,
 }
 
 /// The right of a client to create volumes, and to use and delete them.
@@ -109,7 +127,7 @@ impl Name {
 impl User {
     /// A user who has only the rights of a role.
     pub fn new(name: Name, role: Role) -> Self {
-        Self { name, role, backs_up: BTreeSet::new(), quota: None }
+        Self { name, role, backs_up: BTreeSet::new(), quota: None, duty: None }
     }
 
     /// Whether the volume with this ID counts against the user's quota.

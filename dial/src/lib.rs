@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 pub use authority::{Authority, Credentials, CredentialsError, fingerprint_of};
-pub use identity::{Access, Caller, Identity, Name, Quota, Role, User};
+pub use identity::{Access, Caller, Duty, Identity, Name, Quota, Role, User};
 pub use peeked::{MEMBER, PeekedStream};
 pub use security::{
     Halves, Security, ask_for_credentials, authority_at, connect_for_data, is_plain,
@@ -57,6 +57,11 @@ impl Dial {
     /// Uses `connect` to make connections.
     pub fn by(connect: impl Fn(String) -> Connecting + Send + Sync + 'static) -> Self {
         Self { connect: Some(Arc::new(connect)), is_member: false }
+    }
+
+    /// Connects with other credentials than those of the process.
+    pub fn with_credentials(client: TlsClient) -> Self {
+        Self::by(move |address| security::connect_as(client.clone(), address))
     }
 
     /// The same for a member of the group. It says so first on every connection of a gRPC channel, so that

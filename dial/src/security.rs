@@ -57,6 +57,15 @@ pub(crate) fn connect(address: String, protocol: Protocol) -> Connecting {
     .boxed()
 }
 
+/// Connects a client with these credentials to any peer at `HOST:PORT`.
+pub(crate) fn connect_as(client: TlsClient, address: String) -> Connecting {
+    async move {
+        let stream = client.connect(tcp(address).await?, ANY_PEER.to_owned(), Protocol::Client);
+        Ok(Box::new(stream.await?) as Box<dyn Socket>)
+    }
+    .boxed()
+}
+
 /// The [fingerprint](crate::Authority::fingerprint) of the authority of the peer at `HOST:PORT`. `None` if
 /// connections are in plain text.
 ///

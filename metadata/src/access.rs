@@ -4,6 +4,7 @@
 //! Each daemon checks the users that call it. Other daemons, which pass calls on, may do everything.
 
 mod describe;
+mod hide;
 
 use std::slice;
 use std::sync::Arc;
@@ -11,16 +12,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::{Request, Status};
 use torus_blockstore::VolumeId;
-use torus_dial::{Access, Caller, Role, User};
+use torus_dial::{Access, Caller, Duty, Quota, Role, User};
 use uuid::Uuid;
 
 use self::describe::describe;
+pub(crate) use self::hide::{hide_from_reply, hide_from_watch};
 use crate::clock::now_ms;
 use crate::replica::Replica;
-use crate::rpc::{Call, Reply};
+use crate::rpc::Call;
 use crate::{
-    Answer, AuditEntry, Command, Event, IssuedCredentials, Query, Report, SessionId, State, Table,
-    Task, Token, WatchItem, WriterRequestId,
+    AuditEntry, Command, IssuedCredentials, Query, Report, SessionId, State, Table, Task, Tenancy,
+    Token, Volume, VolumeSetting, WriterRequestId,
 };
 
 /// Knows whose credentials were revoked.
@@ -74,9 +76,18 @@ impl ConnectedUser {
     /// Whether the user may use a volume.
     pub fn may(&self, volume: VolumeId, access: Access) -> bool {
         let (id, user) = &*self.credentials;
-        user.may(volume.get(), access)
-            || with_quota(&self.users.0.read().state, *id)
-                .is_some_and(|it| it.has_created(volume.get()))
+        user.may(volume.get(), access) || {
+            let state = &self.users.0.read().state;
+            let controls = |user| state.volumes.get(&volume).is_some_and(|it| controls(user, it));
+            with_more_rights(state, *id)
+                .is_some_and(|it| it.has_created(volume.get()) || controls(it))
+        }
+    }
+
+    /// The user's part in a CSI driver. `None` if the credentials were revoked.
+    pub fn duty(&self) -> Option<Duty> {
+        let state = &self.users.0.read().state;
+        state.find_credentials(self.credentials.0).filter(|it| !it.is_revoked)?.user.duty
     }
 
     /// Whether there are volumes that the user may not use.
@@ -100,15 +111,28 @@ pub(crate) fn caller<T>(request: &Request<T>) -> Option<Caller> {
     request.extensions().get::<Option<Caller>>().cloned().flatten()
 }
 
-/// The caller with its quota and the volumes that it has created. Its certificate has neither.
+/// The caller with its quota, its duty and the volumes that it has created. Its certificate has none of these.
 pub(crate) fn complete(state: &State, caller: &Caller) -> Caller {
-    let known =
-        caller.user.as_deref().and_then(|(id, _)| Some((*id, with_quota(state, *id)?.clone())));
+    let known = caller.user.as_deref().and_then(|(id, _)| {
+        let mut user = with_more_rights(state, *id)?.clone();
+        if user.duty == Some(Duty::Controller) {
+            let own = state.volumes.values().filter(|volume| controls(&user, volume));
+            user.quota = Some(Quota { max_size: 0, created: own.map(|it| it.id.get()).collect() });
+        }
+        Some((*id, user))
+    });
     Caller { user: known.map(Arc::new).or_else(|| caller.user.clone()), ..*caller }
 }
 
-fn with_quota(state: &State, id: Uuid) -> Option<&User> {
-    state.find_credentials(id).map(|known| &known.user).filter(|user| user.quota.is_some())
+fn with_more_rights(state: &State, id: Uuid) -> Option<&User> {
+    let user = state.find_credentials(id).map(|known| &known.user);
+    user.filter(|user| user.quota.is_some() || user.duty.is_some())
+}
+
+/// Whether the user is a controller that the volume belongs to.
+fn controls(user: &User, volume: &Volume) -> bool {
+    let is_named = |tenancy: &Tenancy| tenancy.controller == user.name;
+    user.duty == Some(Duty::Controller) && volume.tenancy.as_ref().is_some_and(is_named)
 }
 
 /// Fails if the caller may not do something.
@@ -129,7 +153,7 @@ pub(crate) fn check(state: &State, caller: Option<&Caller>, needs: Needs) -> Res
 pub(crate) fn admit(state: &State, caller: &Caller, call: &mut Call) -> Result<(), Status> {
     check(state, Some(caller), Needs::Any)?;
     let user = caller.user.as_deref().map(|(_, user)| user);
-    if let Some(user) = user.filter(|user| !allows(state, user, call)) {
+    if let Some((_, user)) = caller.user.as_deref().filter(|user| !allows(state, user, call)) {
         return Err(forbidden(user));
     }
     if let (Call::KeepAlive(_, reports), Some(user)) = (&mut *call, limited(caller)) {
@@ -145,6 +169,11 @@ pub(crate) fn admit(state: &State, caller: &Caller, call: &mut Call) -> Result<(
         }
         match (&mut *command, user) {
             (Command::OpenSession { owner, .. }, Some(user)) => *owner = own_session(user, owner),
+            (Command::Provision(new), user) => {
+                let controller = user.filter(|user| user.duty == Some(Duty::Controller));
+                new.tenancy = controller
+                    .map(|it| Tenancy { controller: it.name.clone(), ticket: Uuid::new_v4() });
+            }
             // Not by the clock of the user's host, which may be wrong.
             (Command::CreateToken(Token { created_ms, expires_ms, .. }), _)
             | (Command::AddCredentials(IssuedCredentials { created_ms, expires_ms, .. }), _) => {
@@ -198,6 +227,10 @@ enum Sender<'a> {
     Creator,
     /// Admins, and the client that has created this volume.
     CreatorOf(VolumeId),
+    /// Operators, and controllers that this volume belongs to, if there is one.
+    Controller(Option<VolumeId>),
+    /// Admins, and the guest with these credentials.
+    Holder(Uuid),
     Operator,
     Admin,
     /// Only daemons.
@@ -205,6 +238,7 @@ enum Sender<'a> {
 }
 
 /// The table of commands. It has no default, so that the compiler asks about each new one.
+#[expect(clippy::too_many_lines, reason = "a table of the commands")]
 fn sender(command: &Command) -> Sender<'_> {
     match command {
         Command::OpenSession { .. } => Sender::Everybody,
@@ -218,6 +252,8 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CommitWindow { volume, .. }
         | Command::CommitHead { volume, .. }
         | Command::RejectRequest { volume, .. }
+        | Command::WantLock(volume)
+        | Command::TakeStep { volume, .. }
         | Command::CommitSnapshot { volume, .. }
         // What an admin has requested.
         | Command::CommitFlattened { volume, request: Some(_), .. }
@@ -225,11 +261,22 @@ fn sender(command: &Command) -> Sender<'_> {
             Sender::User(*volume, Access::Write)
         }
         Command::SnapshotClosed { volume, .. } => Sender::SnapshotTaker(slice::from_ref(volume)),
-        Command::AskWriters { volumes, task: Task::Snapshot { .. } } => Sender::SnapshotTaker(volumes),
+        Command::ChangeVolume { volume, settings }
+            if matches!(&settings[..], [VolumeSetting::Label(key, _)] if key == Volume::FORMATTED) =>
+        {
+            Sender::User(*volume, Access::Write)
+        }
+        Command::AskSeveralWriters { volumes, task: Task::Snapshot { .. } }
+        | Command::AskWriters { volumes, task: Task::Snapshot { .. } } => Sender::SnapshotTaker(volumes),
         Command::WithdrawRequest { request } => Sender::Requester(*request),
-        Command::DeleteSnapshot { volume, .. } => Sender::BackupJob(*volume),
+        Command::DeleteSnapshot { volume, .. } | Command::RetireSnapshot { volume, .. } => Sender::BackupJob(*volume),
         Command::CreateVolume { spec: None, .. } => Sender::Creator,
-        Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } => Sender::CreatorOf(*volume),
+        Command::DeleteVolume { volume, .. }
+        | Command::TrashVolume { volume, .. }
+        | Command::RetireVolume { volume, .. } => Sender::CreatorOf(*volume),
+        Command::Provision(new) => Sender::Controller(new.source.map(|(volume, _)| volume)),
+        Command::ResizeVolume { volume, epoch: None, request: None, .. } => Sender::Controller(Some(*volume)),
+        Command::RevokeCredentials(id) => Sender::Holder(*id),
         Command::CommitFlattened { request: None, .. }
         | Command::ResizeVolume { request: None, .. }
         | Command::CreateVolume { .. }
@@ -238,6 +285,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CloneVolume { .. }
         | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
         | Command::UndeleteVolume { .. }
+        | Command::EvictWriter { .. }
         | Command::ProtectSnapshot { is_protected: true, .. }
         | Command::RemovePeer(_)
         | Command::SetRing(_)
@@ -247,13 +295,13 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::ProtectSnapshot { is_protected: false, .. }
         | Command::RestoreSnapshot { .. }
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
+        | Command::AskSeveralWriters { .. }
         | Command::ForgetLostVolumes
         | Command::GiveUpPeer(_)
         | Command::ChangeVolumeKey { .. }
         | Command::CreateToken(_)
         | Command::RevokeToken(_)
-        | Command::AddCredentials(_)
-        | Command::RevokeCredentials(_) => Sender::Admin,
+        | Command::AddCredentials(_) => Sender::Admin,
         Command::Init { .. }
         | Command::AllocateNode { .. }
         | Command::RegisterPeer(_)
@@ -271,7 +319,7 @@ fn sender(command: &Command) -> Sender<'_> {
 }
 
 /// Whether a user may make a call.
-fn allows(state: &State, user: &User, call: &Call) -> bool {
+fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
     let backs_up = |volume: &VolumeId| user.backs_up.contains(&volume.get());
     let takes_snapshots =
         |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
@@ -280,6 +328,7 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
         Call::Query(query, _) => match query {
             Query::Cluster
             | Query::Volumes
+            | Query::VolumesFrom(_)
             | Query::VolumeByName(_)
             | Query::VolumeById(_)
             | Query::Ring(_)
@@ -299,10 +348,15 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
             (Sender::Daemon, _) => false,
             (_, Role::Admin) => true,
             (Sender::Admin, _) => false,
+            (Sender::Holder(revoked), _) => revoked == *id && user.duty == Some(Duty::Guest),
             (Sender::BackupJob(volume), _) => backs_up(&volume) || user.has_created(volume.get()),
             (Sender::CreatorOf(volume), _) => user.has_created(volume.get()),
             (_, Role::Operator) | (Sender::Everybody, _) => true,
             (Sender::Operator, Role::Client(_)) => false,
+            (Sender::Controller(volume), Role::Client(_)) => {
+                user.duty == Some(Duty::Controller)
+                    && volume.is_none_or(|it| user.has_created(it.get()))
+            }
             (Sender::Creator, Role::Client(_)) => user.quota.is_some(),
             (Sender::User(volume, access), Role::Client(_)) => user.may(volume.get(), access),
             (Sender::SnapshotTaker(volumes), Role::Client(_)) => {
@@ -319,62 +373,6 @@ fn allows(state: &State, user: &User, call: &Call) -> bool {
                 owner.is_none_or(|owner| owner.starts_with(&own_session(user, "")))
             }
         },
-    }
-}
-
-/// Removes what the caller may not see. A forbidden volume looks like one that does not exist.
-pub(crate) fn hide(caller: &Caller, answer: &mut Answer) {
-    let Some(user) = limited(caller) else { return };
-    match answer {
-        Answer::Volumes { volumes, trash, .. } => { trash.clear();
-            volumes.retain(|volume| user.may(volume.id.get(), Access::Read));
-        }
-        Answer::Volume { volume, .. } => {
-            volume.take_if(|volume| !user.may(volume.id.get(), Access::Read));
-        }
-        Answer::Sessions { sessions, .. } => sessions.clear(),
-        Answer::Cluster { .. }
-        | Answer::Ring { .. }
-        | Answer::Peers { .. }
-        | Answer::Group { .. }
-        // Such a user cannot ask for these.
-        | Answer::Tokens { .. }
-        | Answer::Credentials { .. }
-        | Answer::Incidents { .. }
-        | Answer::Record { .. }
-        | Answer::Records { .. }
-        | Answer::Audit { .. } => {}
-    }
-}
-
-/// The same for any reply.
-pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
-    match (reply, limited(caller)) {
-        (Reply::Answer(answer), _) => hide(caller, answer),
-        (Reply::Activity(activity), Some(user)) => {
-            activity.volumes.retain(|id, _| user.may(id.get(), Access::Read))
-        }
-        (Reply::Activity(_), None) | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
-    }
-}
-
-/// The same for an item of a watch.
-pub(crate) fn hide_from_watch(caller: &Caller, item: &mut WatchItem) {
-    let Some(user) = limited(caller) else { return };
-    match item {
-        WatchItem::Listed(answer) => hide(caller, answer),
-        WatchItem::Events { events, .. } => events.retain(|event| match event {
-            Event::VolumeChanged(volume) => user.may(volume.id.get(), Access::Read),
-            Event::VolumeDeleted(volume) => user.may(volume.get(), Access::Read),
-            Event::SessionOpened(_) | Event::SessionEnded(_) => false,
-            Event::Initialised(_)
-            | Event::PeerChanged(_)
-            | Event::PeerRemoved(_)
-            | Event::RingChanged(_)
-            | Event::GroupChanged(_)
-            | Event::HealingChanged(_) => true,
-        }),
-        WatchItem::Progress(_) => {}
     }
 }
 

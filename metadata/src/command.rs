@@ -1,5 +1,7 @@
 //! Commands change the state through the log, and events report what they have changed.
 
+use std::collections::BTreeSet;
+
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
@@ -7,8 +9,8 @@ use uuid::Uuid;
 use crate::model::{Incident, Transaction, VolumeSetting};
 use crate::{
     AuditEntry, AuthorityId, GlobalMetadata, Group, Head, Healing, IssuedCredentials, NodeId, Peer,
-    ProtectedKey, Refusal, Revision, Ring, Session, SessionId, SnapshotId, Task, Token, TokenId,
-    Volume, Window, WriterId, WriterRequestId,
+    ProtectedKey, Provision, Refusal, Revision, Ring, Session, SessionId, SnapshotId, Step, Task,
+    Token, TokenId, Volume, Window, WriterId, WriterRequestId,
 };
 
 /// A change of the state.
@@ -419,6 +421,60 @@ pub enum Command {
         writer: Option<WriterId>,
         #[n(3)]
         former: Option<Epoch>,
+    },
+    /// Creates a volume or a clone with its settings; returns it.
+    #[n(64)]
+    Provision(#[n(0)] Box<Provision>),
+    /// As `TrashVolume` with `force`, but a volume that others still need is [retired](crate::Retired).
+    #[n(65)]
+    RetireVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        kept: BTreeSet<SnapshotId>,
+        #[n(2)]
+        now_ms: u64,
+    },
+    /// Deletes a snapshot as soon as it has neither clones nor readers. Its name is free at once.
+    #[n(66)]
+    RetireSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+    },
+    /// Takes the volume from the writer of this epoch, which cannot continue.
+    #[n(67)]
+    EvictWriter {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+    },
+    /// Asks the holder of the lock to hand it over.
+    #[n(68)]
+    WantLock(#[n(0)] VolumeId),
+    /// As `AskWriters`, for volumes of several processes. These meet with `TakeStep`.
+    #[n(69)]
+    AskSeveralWriters {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        task: Task,
+    },
+    /// Tells the volumes of `group` that this one has taken a step for their snapshot.
+    #[n(70)]
+    TakeStep {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        request: WriterRequestId,
+        #[n(3)]
+        group: Vec<VolumeId>,
+        #[n(4)]
+        step: Step,
     },
 }
 

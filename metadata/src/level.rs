@@ -14,6 +14,7 @@
 //! |     5 | `Command::GiveUpPeer`, the trash, protected snapshots, backup jobs, a long audit trail |
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
+//! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -31,7 +32,9 @@ pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
     /// The level of this version.
-    pub const OWN: Self = Self(7);
+    pub const OWN: Self = Self(8);
+    /// From this level on, the CSI driver works, and clients can share a volume.
+    pub const CSI: Self = Self(8);
     /// From this level on, there are schedules, backups and mirrors.
     pub const BACKUPS: Self = Self(7);
     /// From this level on, the leader knows events and the activity of volumes.
@@ -52,6 +55,7 @@ impl fmt::Display for FeatureLevel {
 
 impl Command {
     /// The level that this command requires. There is no default, as a new command needs a new one.
+    #[expect(clippy::too_many_lines, reason = "a table of the commands")]
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Init { .. }
@@ -92,6 +96,7 @@ impl Command {
             | Self::OpenPeerSession { .. }
             | Self::CountAbsence { unknown_too: false, .. }
             | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
+            Self::AddCredentials(new) if new.user.duty.is_some() => FeatureLevel(8),
             Self::AddCredentials(new) if new.user.quota.is_some() => FeatureLevel(6),
             Self::AddCredentials(new) if !new.user.backs_up.is_empty() => FeatureLevel(5),
             Self::CountAbsence { unknown_too: true, .. }
@@ -115,6 +120,13 @@ impl Command {
             Self::ChangeVolume { .. } | Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => {
                 FeatureLevel(6)
             }
+            Self::Provision(_)
+            | Self::RetireVolume { .. }
+            | Self::RetireSnapshot { .. }
+            | Self::EvictWriter { .. }
+            | Self::WantLock(_)
+            | Self::AskSeveralWriters { .. }
+            | Self::TakeStep { .. } => FeatureLevel(8),
         }
     }
 }

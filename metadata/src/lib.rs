@@ -83,10 +83,11 @@ pub use member::{
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
     AuditEntry, AuthorityId, Feed, GlobalMetadata, Group, GroupMember, Head, Incident,
-    IssuedCredentials, Limits, Lock, LogPosition, NodeId, Parent, Peer, ProtectedKey, Record,
-    RecordEdit, Revision, Ring, RingKind, RingKindError, RingMember, RingVersion, Session,
-    SessionId, Snapshot, SnapshotId, Table, Task, Token, TokenId, Transaction, Trashed, Volume,
-    VolumeEdit, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    IssuedCredentials, Limits, Lock, LogPosition, NodeId, Parent, Peer, ProtectedKey, Provision,
+    Record, RecordEdit, Retired, Revision, Ring, RingKind, RingKindError, RingMember, RingVersion,
+    Session, SessionId, Snapshot, SnapshotId, Step, Table, Task, Tenancy, Token, TokenId,
+    Transaction, Trashed, Volume, VolumeEdit, VolumeSetting, Window, WriterAnswer, WriterId,
+    WriterRequest, WriterRequestId,
 };
 pub use orders::{ReceivedOrder, receive_orders, send_order};
 #[cfg(feature = "planted")]

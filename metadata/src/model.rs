@@ -14,8 +14,8 @@ use torus_dial::User;
 pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::settings::{Limits, VolumeSetting};
 pub use self::volume::{
-    Head, Lock, LogPosition, Parent, ProtectedKey, Snapshot, Task, Trashed, Volume, Window,
-    WriterAnswer, WriterRequest,
+    Head, Lock, LogPosition, Parent, ProtectedKey, Provision, Retired, Snapshot, Step, Task,
+    Tenancy, Trashed, Volume, Window, WriterAnswer, WriterRequest,
 };
 use crate::Presence;
 

@@ -53,6 +53,9 @@ pub enum Query {
     /// All records of a table, if one has changed after this revision.
     #[n(14)]
     Records(#[n(0)] Table, #[n(1)] Revision),
+    /// A page of the volumes, from this ID on. Needs level 8.
+    #[n(15)]
+    VolumesFrom(#[n(0)] VolumeId),
 }
 
 /// The answer to a query, with the revision at which the state was read.
@@ -171,6 +174,16 @@ pub enum Answer {
         #[n(1)]
         revision: Revision,
     },
+    #[n(13)]
+    VolumePage {
+        #[n(0)]
+        volumes: Vec<Volume>,
+        /// Where the next page begins.
+        #[n(1)]
+        next: Option<VolumeId>,
+        #[n(2)]
+        revision: Revision,
+    },
     /// May include tokens that have expired.
     #[n(7)]
     Tokens {
@@ -187,6 +200,7 @@ impl Answer {
         match self {
             Self::Cluster { revision, .. }
             | Self::Volumes { revision, .. }
+            | Self::VolumePage { revision, .. }
             | Self::Volume { revision, .. }
             | Self::Ring { revision, .. }
             | Self::Peers { revision, .. }
@@ -227,6 +241,9 @@ pub trait Queries: MetadataService {
         fn volumes() -> VolumeList =
             Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>
             VolumeList::new(volumes.into_iter().chain(trash), last_volume_id, lost, revision);
+        /// A page of the volumes, and where the next one begins. It may be empty for a client.
+        fn volumes_from(first: VolumeId) -> (Vec<Volume>, Option<VolumeId>) =
+            Query::VolumesFrom(first), Answer::VolumePage { volumes, next, .. } => (volumes, next);
         fn volume_by_name(name: &str) -> Option<Volume> =
             Query::VolumeByName(name.to_owned()), Answer::Volume { volume, .. } => volume;
         /// With the revision at which it was read.

@@ -21,6 +21,7 @@ mod locks;
 mod peers;
 mod records;
 mod requests;
+mod retirement;
 mod rings;
 mod sessions;
 mod settings;
@@ -44,6 +45,9 @@ use crate::{
     IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
     RingVersion, Session, SessionId, Token, TokenId, Volume,
 };
+
+/// The volumes in one page of a list.
+const PAGE_VOLUMES: usize = 128;
 
 /// The metadata of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -150,9 +154,13 @@ impl State {
     /// Applies a command. The events belong to the revision in the
     /// response; there are none if nothing was changed.
     pub fn apply(&mut self, command: Command) -> (Response, Vec<Event>) {
+        let may_release = retirement::may_release(&command);
         match self.change(command) {
-            Ok(Change { outcome, events }) => {
-                if events.is_some() {
+            Ok(Change { outcome, mut events }) => {
+                if let Some(events) = &mut events {
+                    if may_release {
+                        self.drop_retired(events);
+                    }
                     self.revision = self.next_revision();
                 }
                 let applied = Applied { revision: self.revision, outcome };
@@ -175,6 +183,11 @@ impl State {
                 healing: self.healing,
             },
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
+            Query::VolumesFrom(first) => {
+                let mut rest = self.volumes.range(first..).map(|(_, volume)| volume);
+                let volumes = rest.by_ref().take(PAGE_VOLUMES).cloned().collect();
+                Answer::VolumePage { volumes, next: rest.next().map(|it| it.id), revision }
+            }
             Query::VolumeByName(name) => {
                 let volume = self.names.get(name).and_then(|id| self.volumes.get(id));
                 Answer::Volume { volume: volume.cloned(), revision }
@@ -290,7 +303,18 @@ impl State {
             Command::PinSnapshot { volume, snapshot, session } => {
                 self.pin_snapshot(volume, snapshot, session)
             }
-            Command::AskWriters { volumes, task } => self.ask_writers(volumes, task),
+            Command::AskWriters { volumes, task } => self.ask_writers(volumes, task, false),
+            Command::AskSeveralWriters { volumes, task } => self.ask_writers(volumes, task, true),
+            Command::TakeStep { volume, epoch, request, group, step } => {
+                self.take_step(volume, epoch, request, &group, step)
+            }
+            Command::Provision(new) => self.provision(*new),
+            Command::RetireVolume { volume, kept, now_ms } => {
+                self.retire_volume(volume, kept, now_ms)
+            }
+            Command::RetireSnapshot { volume, snapshot } => self.retire_snapshot(volume, snapshot),
+            Command::EvictWriter { volume, epoch } => self.evict_writer(volume, epoch),
+            Command::WantLock(volume) => self.want_lock(volume),
             Command::WithdrawRequest { request } => self.withdraw_request(request),
             Command::OpenSession { owner, ttl_ms } => self.open_session(owner, ttl_ms),
             Command::CloseSession(session) => self.close_session(session),

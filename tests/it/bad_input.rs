@@ -107,7 +107,10 @@ fn invalid_volume_commands_are_refused() {
     check_refused(
         &cluster,
         &[
-            ("volume clone disk new", USAGE, "snapshot create disk@"),
+            ("volume clone disk clone", FAILURE, "already exists"),
+            ("volume clone nowhere new", FAILURE, "nowhere"),
+            ("volume evict nowhere", FAILURE, "volume list"),
+            ("volume info id:99", FAILURE, "volume list"),
             ("volume clone disk@x new", FAILURE, "snapshot list disk"),
             ("volume clone nowhere@s new", FAILURE, "nowhere"),
             ("volume clone disk@s clone", FAILURE, "clone"),

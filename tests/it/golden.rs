@@ -91,6 +91,12 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
                 "{list}"
             );
         }
+        if list.contains("deleted-") {
+            assert!(
+                ctl(&["volume", "export", "heir", "-"]).stdout.as_bytes() == content("second\n")
+            );
+            ctl(&["volume", "undelete", "source"]).success();
+        }
         if folder.path().join("store").exists() {
             check_backups(at);
         }

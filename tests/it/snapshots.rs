@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, History, NbdServer, Random, slack, wait_until};
+use torus_tests::{
+    Cluster, ClusterOptions, History, NbdClient, NbdServer, Random, slack, wait_until,
+};
 
 use crate::load::Load;
 use crate::refused::assert_refused;
@@ -175,7 +177,19 @@ fn unused_volumes_can_have_snapshots() {
 fn group_snapshots_are_consistent() {
     let mut cluster = cluster_with(&["data", "log"]);
     let server = cluster.serve_all(&["data", "log"]);
-    let (mut data, mut log) = (server.connect().unwrap(), server.connect_to("log").unwrap());
+    check_group(&mut cluster, server.connect().unwrap(), server.connect_to("log").unwrap());
+}
+
+#[test]
+fn group_snapshots_of_two_hosts_are_consistent() {
+    let mut cluster = cluster_with(&["data", "log"]);
+    let data = cluster.serve("data");
+    cluster.use_other_host();
+    let log = cluster.serve("log");
+    check_group(&mut cluster, data.connect().unwrap(), log.connect().unwrap());
+}
+
+fn check_group(cluster: &mut Cluster, mut data: NbdClient, mut log: NbdClient) {
     // Like a database, which writes to `log` before it writes to `data`. Page 0 of each has a
     // number.
     let (stop, stopped) = std::sync::mpsc::channel::<()>();

@@ -20,6 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("torus-distributor", &["torus-blockstore", "torus-dial", "torus-metadata"]),
     ("torus-volume", &["torus-blockstore", "torus-metadata"]),
     ("torus-backup", &["torus-blockstore", "torus-metadata", "torus-volume"]),
+    ("torus-csi", &["torus-blockstore", "torus-dial", "torus-metadata"]),
     (
         "torus-cli",
         &[
@@ -31,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-volume",
             "torus-backup",
             "torus-nbd",
+            "torus-csi",
         ],
     ),
     // The system tests link to none of them; the simulation does.

@@ -69,3 +69,13 @@ fn a_stopped_cluster_restarts_with_its_data() {
     let server = cluster.serve("kept");
     assert_eq!(server.connect().unwrap().read(1 << 20, 4096).unwrap(), [7; 4096]);
 }
+
+#[test]
+fn init_without_a_person_may_run_twice() {
+    let mut cluster = Cluster::bare("64MiB");
+    cluster.add_daemon();
+    let init = ["init", "--unattended", "--replication", "1"];
+    assert!(cluster.ctl_json(&init)["cluster"].is_string());
+    assert_eq!(cluster.ctl_json(&init)["existed"], true);
+    cluster.fill("disk", 1, "a");
+}

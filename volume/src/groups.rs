@@ -4,6 +4,9 @@
 //! snapshot is fixed, and it fixes that content only when all volumes are paused. So if a write is
 //! missing in one snapshot, it was acknowledged after all volumes had paused, and no other snapshot
 //! contains a write that depends on it.
+//!
+//! Volumes of one process meet here. Those of other processes report their steps through the metadata. A report may be
+//! late: its volume stays paused until it has fixed its content, or else it rejects the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,29 +15,16 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
-use torus_metadata::WriterRequestId;
+use torus_metadata::{Step, WriterRequestId};
 
 use crate::Error;
 
-/// What a volume does for the snapshot of its group, in this order. It waits for the others after
-/// each step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Step {
-    /// It knows of the request and can fix its content soon. It still takes writes, as another
-    /// volume may learn of the request much later.
-    Ready,
-    /// It takes no writes.
-    Paused,
-}
-
-impl Step {
-    /// How long a volume waits for the others.
-    fn timeout(self) -> Duration {
-        match self {
-            // A volume that follows a silent member of the metadata group notices that after 7 s.
-            Self::Ready => Duration::from_secs(30),
-            Self::Paused => Duration::from_secs(2),
-        }
+/// How long a volume waits for the others.
+fn patience(step: Step) -> Duration {
+    match step {
+        // A volume that follows a silent member of the metadata group notices that after 7 s.
+        Step::Ready => Duration::from_secs(30),
+        Step::Paused => Duration::from_secs(2),
     }
 }
 
@@ -57,18 +47,26 @@ impl Groups {
         volume: VolumeId,
         members: BTreeSet<VolumeId>,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+        let mut arrived = self.note(request, step, volume);
+        async move {
+            let all = arrived.wait_for(|arrived| arrived.is_superset(&members));
+            let is_complete = matches!(timeout(patience(step), all).await, Ok(Ok(_)));
+            if is_complete { Ok(()) } else { Err(Error::Scattered) }
+        }
+    }
+
+    /// Records a step of a volume, for as long as another one waits for it.
+    pub(crate) fn note(
+        &self,
+        request: WriterRequestId,
+        step: Step,
+        volume: VolumeId,
+    ) -> watch::Receiver<BTreeSet<VolumeId>> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, arrived| arrived.receiver_count() > 0);
         let group = waiting.entry((request, step)).or_default();
-        group.send_modify(|arrived| {
-            arrived.insert(volume);
-        });
-        let mut arrived = group.subscribe();
-        async move {
-            let all = arrived.wait_for(|arrived| arrived.is_superset(&members));
-            let is_complete = matches!(timeout(step.timeout(), all).await, Ok(Ok(_)));
-            if is_complete { Ok(()) } else { Err(Error::Scattered) }
-        }
+        group.send_if_modified(|arrived| arrived.insert(volume));
+        group.subscribe()
     }
 }
 

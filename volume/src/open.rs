@@ -260,7 +260,8 @@ async fn lock_again(
     loop {
         let now = refresh(services, found).await?;
         let is_former = now.writer == Some(journal.writer());
-        if options.must_continue && !(is_former && journal.holder() == options.holder) {
+        let is_complete = is_former || (options.is_shared && journal.is_empty());
+        if options.must_continue && !(is_complete && journal.holder() == options.holder) {
             return Err(OpenError::Outdated { name: now.name });
         }
         if !is_former {

@@ -7,7 +7,7 @@ pub(super) mod background;
 mod choice;
 mod claim;
 mod disk;
-pub(super) mod list;
+pub(crate) mod list;
 mod open;
 pub(super) mod protect;
 mod shutdown;
@@ -24,6 +24,7 @@ use torus_nbd::kernel::{self, Device, KernelError};
 
 use self::background::Ready;
 use self::claim::Claim;
+pub(crate) use self::open::is_outdated;
 use self::open::{Opened, open};
 use self::shutdown::Shutdown;
 use super::memory::Memory;
@@ -220,7 +221,7 @@ fn attached_line(name: &str, device: &Path, read_only: bool) -> String {
 }
 
 /// Detaches a device, whichever process serves it, and waits until the volume can be opened elsewhere.
-pub(super) async fn detach(target: &str, force: bool) -> Result<(), Failure> {
+pub(crate) async fn detach(target: &str, force: bool) -> Result<(), Failure> {
     let attached = Device::attached()?;
     let (device, source) = choice::find(&attached, target, |path| path.canonicalize().ok())?;
     kernel::detach(&device, force).await?;
@@ -231,6 +232,11 @@ pub(super) async fn detach(target: &str, force: bool) -> Result<(), Failure> {
         kernel::wait_until_detached(&device).await?;
     }
     Ok(())
+}
+
+/// The device that was attached under this name.
+pub(crate) fn device_of(name: &Source) -> Result<Option<Device>, Failure> {
+    Ok(choice::existing(&Device::attached()?, name, None)?)
 }
 
 /// The path is not one of /dev/nbdN.

@@ -1,4 +1,4 @@
-//! The options that limit the memory of each open volume.
+//! The options of each open volume: the limits of its memory, and whether it is shared.
 
 mod available;
 
@@ -52,6 +52,10 @@ pub(super) struct Memory {
     /// torusblk there, and its clients go on [default: /dev/shm/torus-UID]
     #[arg(long, value_name = "DIRECTORY", env = "TORUS_JOURNAL", global = true)]
     journal: Option<PathBuf>,
+    /// Take turns with other hosts that use this option, as for the migration of a virtual machine. Users of the volume
+    /// must not cache it: no file system, and cache=none in QEMU
+    #[arg(long, global = true)]
+    shared: bool,
 }
 
 impl Memory {
@@ -75,6 +79,7 @@ impl Memory {
             map_bytes: self.map_memory.unwrap_or(SMALL_MAP),
             buffer_bytes: self.write_buffer.unwrap_or(defaults.buffer_bytes),
             unlock: volume_key::unlock,
+            is_shared: self.shared,
             ..defaults
         })
     }

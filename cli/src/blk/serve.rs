@@ -37,6 +37,9 @@ pub(super) struct Sockets {
     /// Serve one client on standard input and output, as inetd and ssh need it.
     #[arg(long, conflicts_with_all = ["listen", "unix"])]
     stdio: bool,
+    /// For torus-csi, whose client nbdfuse cannot follow a volume that grows.
+    #[arg(long, hide = true, value_name = "BYTES")]
+    announce_size: Option<u64>,
     #[command(flatten)]
     security: NbdSecurity,
 }
@@ -73,7 +76,8 @@ pub(super) async fn run(
     };
     let connection = Connection::open(addresses).await?;
     let options = memory.options(connection.global.cluster)?;
-    let exports = VolumeExports::new(connection.services.clone(), &volumes, options);
+    let mut exports = VolumeExports::new(connection.services.clone(), &volumes, options);
+    exports.announced_size = sockets.announce_size;
     let exports = Arc::new(exports);
     let held = open_all(&exports, &volumes).await?;
     let socket = match sockets.unix {

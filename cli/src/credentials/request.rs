@@ -33,6 +33,9 @@ pub(crate) enum Request {
     Outdated,
     /// A password for the web page, for an operator or an admin.
     Login,
+    /// Credentials for one volume, for a node of a CSI driver that shows its ticket. They get the ID `id` and the name
+    /// `holder`.
+    Redeem { volume: u64, ticket: Uuid, id: Uuid, holder: String },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -14,7 +14,6 @@ pub(super) fn refused(refusal: &Refusal) -> Failure {
         Refusal::NoSuchVolume { .. } => "'torusctl volume list' lists the volumes",
         Refusal::InUse { .. } => "stop that program first",
         Refusal::OnlyWriterShrinks => "it was made larger in the meantime; try again",
-        Refusal::SeveralWriters => "take them one after another, or stop all but one program",
         Refusal::NoSuchPeer => "'torusctl peer list' lists the peers",
         Refusal::RingVersion { .. } => "see 'torusctl ring get', and try again",
         _ => return Failure::failed(refusal.clone()),

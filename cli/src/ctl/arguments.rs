@@ -224,6 +224,9 @@ pub(crate) struct InitArguments {
     /// How many peers may vote on the metadata: 1, 3, 5, 7 or 9 [default: 5]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) voters: Option<u32>,
+    /// For scripts that may run early or twice: wait for the daemon, and accept a cluster that exists
+    #[arg(long, conflicts_with = "no_ring")]
+    pub(crate) unattended: bool,
 }
 
 #[derive(Debug, Args)]

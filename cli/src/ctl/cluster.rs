@@ -23,7 +23,9 @@ use super::advice::{denied, failed, refused};
 use crate::address::Address;
 use crate::connection::Connection;
 use crate::credentials::check_plain;
+use crate::credentials::request::{self, Answer, Request};
 use crate::failure::Failure;
+use crate::name::id_in;
 
 /// Time for a member to answer with what it knows.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,6 +62,23 @@ impl Cluster {
             admin: AdminClient::new(list()),
             is_stale: false,
         }
+    }
+
+    /// Has a daemon sign credentials.
+    pub(crate) async fn obtain(&self, request: &Request) -> Result<String, Failure> {
+        let mut last = String::new();
+        for address in &self.addresses {
+            match request::ask_as_user(address.as_str(), request).await {
+                Ok(Answer::Granted(pem)) => return Ok(pem),
+                Ok(Answer::Refused(why)) => return Err(Failure::failed(why)),
+                Ok(Answer::Later(why)) => last = why,
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    return Err(Failure::failed("an insecure cluster has no credentials"));
+                }
+                Err(error) => last = error.to_string(),
+            }
+        }
+        Err(Failure::failed(format!("no daemon has issued the credentials: {last}")))
     }
 
     /// The same cluster, with a time limit for each call.
@@ -159,9 +178,12 @@ impl Cluster {
         Ok(self.query(Queries::volumes).await?.trash().into_iter().cloned().collect())
     }
 
-    /// The volume with this name.
+    /// The volume with this name, or with an ID like `id:42`.
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, Failure> {
-        let volume = self.query(|meta| meta.volume_by_name(name)).await?;
+        let volume = match id_in(name) {
+            Some(id) => self.find_volume(id).await?,
+            None => self.query(|meta| meta.volume_by_name(name)).await?,
+        };
         volume.ok_or_else(|| refused(&Refusal::NoSuchVolume { name: name.to_owned() }))
     }
 
@@ -209,7 +231,12 @@ impl Cluster {
 
     /// Fails while some peers are too old for events and counters.
     pub(crate) async fn check_monitoring(&self) -> Result<(), Failure> {
-        self.check_level(FeatureLevel::MONITORING).await?.map_err(|refusal| refused(&refusal))
+        self.require(FeatureLevel::MONITORING).await
+    }
+
+    /// Fails while some peers are too old for this level.
+    pub(crate) async fn require(&self, level: FeatureLevel) -> Result<(), Failure> {
+        self.check_level(level).await?.map_err(|refusal| refused(&refusal))
     }
 
     pub(crate) async fn activity(&self) -> Result<Activity, Failure> {

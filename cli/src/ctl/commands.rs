@@ -60,6 +60,9 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     if arguments.stale && !arguments.command.only_reads() {
         return Err(Failure::usage("--stale works only with commands that read, except 'watch'"));
     }
+    if matches!(&arguments.command, Command::Init(init) if init.unattended) {
+        init::wait_for_daemon(&arguments.cluster).await?;
+    }
     let credentials = match first_admin::is_needed_for(&arguments.command) {
         true if !arguments.security.insecure => {
             first_admin::get_credentials(&arguments.cluster).await?

@@ -42,6 +42,18 @@ pub(crate) struct Daemon {
 
 impl Metadata {
     pub(crate) async fn read(cluster: &Cluster) -> Result<Self, Failure> {
+        let mut all = Self::without_volumes(cluster).await?;
+        all.volumes = cluster.volumes().await?;
+        let windows = all.volumes.iter().flat_map(|volume| &volume.windows);
+        let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
+        versions.remove(&all.ring.version);
+        for version in versions {
+            all.former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
+        }
+        Ok(all)
+    }
+
+    pub(crate) async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
         let missing = || refused(&Refusal::NotInitialised);
         let (global, healing) = cluster.query(Queries::settings).await?.ok_or_else(missing)?;
         let mut peers = cluster.query(Queries::peers).await?;
@@ -57,14 +69,7 @@ impl Metadata {
             let member = others.find(|member| member.address == peer.address);
             peer.node = member.map(|member| member.node);
         }
-        let (ring, volumes) = (cluster.ring().await?, cluster.volumes().await?);
-        let windows = volumes.iter().flat_map(|volume| &volume.windows);
-        let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
-        versions.remove(&ring.version);
-        let mut former_rings = Vec::new();
-        for version in versions {
-            former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
-        }
+        let (ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
         Ok(Self { global, healing, ring, former_rings, peers, group, volumes })
     }
 

@@ -15,7 +15,7 @@ use super::cluster::Cluster;
 use super::report::Report;
 use super::volumes::no_snapshot;
 use crate::failure::Failure;
-use crate::name::{SnapshotName, shown};
+use crate::name::{SnapshotName, id_in, shown};
 
 pub(crate) fn is_pattern(name: &str) -> bool {
     name.contains(['*', '?'])
@@ -40,7 +40,8 @@ pub(crate) async fn volumes(cluster: &Cluster, names: &[String]) -> Result<Vec<V
 pub(crate) fn choose<'a>(all: &[Volume], names: &'a [String]) -> Result<Vec<Volume>, &'a str> {
     let mut chosen = BTreeMap::new();
     for name in names {
-        let mut found = all.iter().filter(|volume| matches(name, &volume.name)).peekable();
+        let is_meant = |it: &&Volume| id_in(name) == Some(it.id) || matches(name, &it.name);
+        let mut found = all.iter().filter(is_meant).peekable();
         found.peek().ok_or(name.as_str())?;
         chosen.extend(found.map(|volume| (volume.id, volume)));
     }

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use torus_blockstore::{BlockLayer, BlockLayerKind, BlockSpec};
-use torus_metadata::{Command, Refusal, Response, Snapshot, Volume as Metadata};
+use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, Volume as Metadata};
 use torus_volume::{Error, KeyCost, OpenError, Options, Volume, new_key};
 
 use super::advice::refused;
 use super::arguments::Layers;
 use super::cluster::Cluster;
-use super::metadata::Metadata as All;
 use crate::clock::now_ms;
 use crate::connection::{Connection, owner};
 use crate::failure::{Failure, chain};
@@ -160,11 +159,16 @@ pub(crate) async fn block_spec(
     let Some(copies) = layers.replication else { return Ok(layers.block_spec.clone()) };
     // An invalid number is refused before the cluster is asked.
     with_copies(&BlockSpec::default(), copies)?;
-    let spec = match &layers.block_spec {
-        Some(spec) => spec.clone(),
-        None => All::read(cluster).await?.global.block_spec,
-    };
-    with_copies(&spec, copies).map(Some)
+    match &layers.block_spec {
+        Some(spec) => with_copies(spec, copies).map(Some),
+        None => spec_with_copies(cluster, copies).await.map(Some),
+    }
+}
+
+/// The block spec of the cluster, with a number of copies of its own.
+pub(crate) async fn spec_with_copies(cluster: &Cluster, copies: u32) -> Result<BlockSpec, Failure> {
+    let settings = cluster.query(Queries::settings).await?;
+    with_copies(&settings.ok_or_else(|| refused(&Refusal::NotInitialised))?.0.block_spec, copies)
 }
 
 fn with_copies(spec: &BlockSpec, copies: u32) -> Result<BlockSpec, Failure> {

@@ -172,14 +172,18 @@ async fn ask_writers(
     limit: Duration,
     stop: &CancellationToken,
 ) -> Result<(), Undone> {
-    let group = volumes.iter().map(|volume| volume.id).collect();
-    let request =
-        match cluster.attempt(Command::AskWriters { volumes: group, task: task.clone() }).await? {
-            Ok(Applied { outcome: Outcome::Requested(id), .. }) => id,
-            Ok(_) => return Err(MetadataError::Protocol { what: "a request to a writer" }.into()),
-            Err(Refusal::NoWriter { .. }) => return Err(Undone::Raced),
-            Err(refusal) => return Err(refused(&refusal).into()),
-        };
+    let (group, task) = (volumes.iter().map(|volume| volume.id).collect(), task.clone());
+    let owner = |volume: &Metadata| volume.lock.as_ref().map(|lock| lock.owner.clone());
+    let ask = match volumes.iter().all(|volume| owner(volume) == owner(volumes[0])) {
+        true => Command::AskWriters { volumes: group, task },
+        false => Command::AskSeveralWriters { volumes: group, task },
+    };
+    let request = match cluster.attempt(ask).await? {
+        Ok(Applied { outcome: Outcome::Requested(id), .. }) => id,
+        Ok(_) => return Err(MetadataError::Protocol { what: "a request to a writer" }.into()),
+        Err(Refusal::NoWriter { .. } | Refusal::SeveralWriters) => return Err(Undone::Raced),
+        Err(refusal) => return Err(refused(&refusal).into()),
+    };
     let mut replies = vec![Reply::Waiting; volumes.len()];
     let answered = async {
         while replies.iter().all(|reply| matches!(reply, Reply::Waiting | Reply::Done))

@@ -23,7 +23,7 @@ use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
 
 use super::authorities::{self, Authorities};
-use super::{Arguments, METADATA_DIR, login, privacy};
+use super::{Arguments, METADATA_DIR, login, privacy, tickets};
 use crate::address::Address;
 use crate::clock::{now_ms, utc};
 use crate::credentials::request::{self, Answer, Request};
@@ -300,6 +300,14 @@ impl Access {
             (Request::Authorities { replacement }, Some(caller)) if is_admin => {
                 self.give_authorities(replacement.as_deref(), &caller, address)
             }
+            (Request::Redeem { volume, ticket, id, holder }, Some(Identity::User(node, user))) => {
+                let node = self.users.connected(Arc::new((node, user)));
+                match tickets::redeem(&*self.metadata, &node, volume, ticket, id, &holder).await {
+                    Ok(()) => self.issue(id).await,
+                    Err(answer) => answer,
+                }
+            }
+            (Request::Redeem { .. }, _) => tickets::not_a_node(),
             (Request::Login, caller) => login::issue(&self.authorities, caller),
             (Request::Outdated, _) if is_admin => self.authorities.outdated(),
             (Request::Authorities { .. } | Request::Outdated, _) => {

@@ -37,7 +37,7 @@ pub(crate) struct VolumeExport {
 impl VolumeExport {
     /// The volume's size in bytes now. `info` keeps the one from when it was opened.
     pub(crate) fn size(&self) -> u64 {
-        self.volume.volume().map_or(self.info.size, |volume| volume.size())
+        self.volume.size().unwrap_or(self.info.size)
     }
 
     /// Another user of the same open volume. Unlike [`take`](super::VolumeExports::take), this never opens it

@@ -9,22 +9,28 @@
 //! requests fail from then on, with `ESHUTDOWN`, which tells NBD clients to disconnect (section
 //! "Terminating the transmission phase" of the protocol). The connection stays open, because QEMU would
 //! connect again by itself and go on with what it has cached. Who connects anew gets the volume as it is.
+//!
+//! A volume that is [shared](super::handover) is also closed for another client, and opened again at the next request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use torus_metadata::{Error as MetadataError, Meter};
+use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries, Refusal};
 use torus_volume::{Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot};
 
 use super::gate::Gate;
+use super::handover;
 use crate::failure::chain;
 use crate::name::{SnapshotName, Source};
 
 /// The pause between attempts to open the volume again.
 const RETRY: Duration = Duration::from_millis(250);
+/// How often to look whether all requests have ended before a handover.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How volumes and snapshots are opened.
 #[derive(Clone)]
@@ -37,13 +43,45 @@ impl Opener {
     pub(super) async fn open(&self, name: &str) -> Result<(Lasting, Arc<Volume>), OpenError> {
         let mut opener = self.clone();
         opener.options.meter = Meter::start().map(Arc::new);
-        let volume = Arc::new(opener.open_once(name).await?);
+        opener.options.is_shared &= matches!(name.parse(), Ok(Source::Volume(_)));
+        let (volume, shared) = match opener.options.is_shared {
+            true => opener.open_shared(name).await.map(|(volume, it)| (volume, Some(it)))?,
+            false => (opener.open_once(name).await?, None),
+        };
+        let volume = Arc::new(volume);
         let gate = Gate::new(&volume, self.services.view.clone(), opener.options.meter.clone());
         let (sender, now) = watch::channel(Now::Open(Arc::clone(&volume)));
         let closing = CancellationToken::new();
-        let keeping = keep(opener, name.to_owned(), Arc::clone(&volume), sender, closing.clone());
+        let is_needed = watch::Sender::new(false);
+        let signals =
+            Signals { now: sender, is_needed: is_needed.clone(), closing: closing.clone() };
+        let keeping = keep(opener, name.to_owned(), Arc::clone(&volume), signals);
         let keeper = Mutex::new(Some(tokio::spawn(keeping)));
-        Ok((Lasting { gate, now, keeper, closing: closing.drop_guard() }, volume))
+        Ok((
+            Lasting { gate, now, is_needed, shared, keeper, closing: closing.drop_guard() },
+            volume,
+        ))
+    }
+
+    /// Fails if the holder of the lock does not share the volume.
+    async fn open_shared(&self, name: &str) -> Result<(Volume, Followed), OpenError> {
+        let Services { meta, view, .. } = &self.services;
+        let (needed, present) = (FeatureLevel::CSI, meta.level().await?);
+        if present < needed {
+            return Err(MetadataError::from(Refusal::Level { needed, present }).into());
+        }
+        let found = meta.volume_by_name(name).await?;
+        let id = found.ok_or_else(|| OpenError::NoSuchVolume { name: name.to_owned() })?.id;
+        let followed = view.follow(id).await?;
+        let deadline = Instant::now() + 2 * self.options.session_ttl;
+        loop {
+            match self.open_once(name).await {
+                Err(OpenError::InUse { .. }) if Instant::now() < deadline => {
+                    handover::ask(view, id).await?
+                }
+                opened => return Ok((opened?, followed)),
+            }
+        }
     }
 
     async fn open_once(&self, name: &str) -> Result<Volume, OpenError> {
@@ -63,13 +101,20 @@ impl Opener {
         if self.options.journal.is_none() || failed.is_snapshot() {
             return None;
         }
-        let mut last = String::new();
+        let (mut last, began) = (String::new(), Instant::now());
         loop {
             let (services, options) = (self.services.clone(), self.options.clone());
             let error = match open_again(services, failed, options).await {
                 Ok(volume) => return Some(volume),
                 Err(error) => error,
             };
+            if self.options.is_shared
+                && matches!(error, OpenError::InUse { .. })
+                && handover::ask(&self.services.view, failed.id()).await.is_ok()
+                && began.elapsed() < self.options.session_ttl
+            {
+                continue;
+            }
             let line = chain(&error);
             if !may_pass(&error) {
                 tracing::error!(
@@ -83,7 +128,7 @@ impl Opener {
                 tracing::warn!(volume = name, error = line, "cannot open the volume again yet");
                 last = line;
             }
-            tokio::time::sleep(RETRY).await;
+            sleep(RETRY).await;
         }
     }
 }
@@ -109,6 +154,8 @@ fn may_pass(error: &OpenError) -> bool {
 enum Now {
     /// It may have failed, and is replaced if it can be opened again.
     Open(Arc<Volume>),
+    /// It was handed to another client.
+    Away,
     /// Its users cannot go on.
     Lost,
 }
@@ -117,17 +164,39 @@ enum Now {
 pub(crate) struct Lasting {
     pub(super) gate: Gate,
     now: watch::Receiver<Now>,
+    /// Whether a request waits while it is away.
+    is_needed: watch::Sender<bool>,
+    /// The metadata of a shared volume.
+    shared: Option<Followed>,
     keeper: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     closing: DropGuard,
 }
 
 impl Lasting {
-    /// The open volume; `None` if its users cannot go on.
+    /// The open volume; `None` if it is away, or if its users cannot go on.
     pub(super) fn volume(&self) -> Option<Arc<Volume>> {
         match &*self.now.borrow() {
             Now::Open(volume) => Some(Arc::clone(volume)),
-            Now::Lost => None,
+            Now::Away | Now::Lost => None,
         }
+    }
+
+    /// The same, but fetches a volume that is away.
+    pub(super) async fn current(&self) -> Option<Arc<Volume>> {
+        let mut now = self.now.clone();
+        loop {
+            match &*now.borrow_and_update() {
+                Now::Open(volume) => return Some(Arc::clone(volume)),
+                Now::Away => self.is_needed.send_replace(true),
+                Now::Lost => return None,
+            };
+            now.changed().await.ok()?;
+        }
+    }
+
+    pub(super) fn size(&self) -> Option<u64> {
+        let known = || self.shared.as_ref().map(|shared| shared.newest.borrow().1.size);
+        self.volume().map(|volume| volume.size()).or_else(known)
     }
 
     /// Performs a request, and repeats it if the volume fails and is opened again.
@@ -136,7 +205,10 @@ impl Lasting {
         F: Future<Output = Result<T, Error>>,
     {
         loop {
-            let volume = self.volume().ok_or(Error::Closed)?;
+            let volume = match self.volume() {
+                Some(volume) => volume,
+                None => Box::pin(self.current()).await.ok_or(Error::Closed)?,
+            };
             let result = request(Arc::clone(&volume)).await;
             if result.is_ok() || !volume.has_failed() {
                 return result;
@@ -161,29 +233,55 @@ impl Lasting {
     }
 }
 
+/// What [`keep`] and the users of the volume tell each other.
+struct Signals {
+    now: watch::Sender<Now>,
+    is_needed: watch::Sender<bool>,
+    closing: CancellationToken,
+}
+
 /// Keeps a volume open until `closing`, and closes it.
 async fn keep(
     opener: Opener,
     name: String,
     mut volume: Arc<Volume>,
-    now: watch::Sender<Now>,
-    closing: CancellationToken,
+    signals: Signals,
 ) -> Result<(), Error> {
+    let (Signals { now, is_needed, closing }, view) = (signals, &opener.services.view);
     loop {
-        let failed = closing.run_until_cancelled(volume.failed()).await;
-        // This also frees the journal of a volume that has failed.
-        let closed = volume.close().await;
-        let Some(error) = failed else { return closed };
-        let Some(again) = closing.run_until_cancelled(opener.open_again(&name, &volume)).await
-        else {
-            return Err(error);
+        let handed_over = async {
+            handover::wanted(view, volume.id()).await;
+            now.send_replace(Now::Away);
+            // Each request in flight has a reference.
+            while Arc::strong_count(&volume) > 1 {
+                sleep(DRAIN_INTERVAL).await;
+            }
         };
+        // Closing also frees the journal of a volume that has failed.
+        let closed = tokio::select! {
+            biased;
+            () = closing.cancelled() => return volume.close().await,
+            error = volume.failed() => volume.close().await.and(Err(error)),
+            () = handed_over, if opener.options.is_shared => volume.close().await,
+        };
+        let opening = async {
+            if closed.is_ok() {
+                handover::step_back(view, volume.id()).await;
+                // This task has a sender.
+                let _ = is_needed.subscribe().wait_for(|is_needed| *is_needed).await;
+            }
+            opener.open_again(&name, &volume).await
+        };
+        let Some(again) = closing.run_until_cancelled(opening).await else { return closed };
         let Some(again) = again else {
             now.send_replace(Now::Lost);
-            return Err(error);
+            return closed;
         };
-        tracing::info!(volume = name, "opened again; its users go on");
+        if closed.is_err() {
+            tracing::info!(volume = name, "opened again; its users go on");
+        }
         volume = Arc::new(again);
         now.send_replace(Now::Open(Arc::clone(&volume)));
+        is_needed.send_replace(false);
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         let volume = state.volumes.get(id).or(state.trash.get(id));
         volume.map_or_else(|| format!("with ID {id}"), |volume| volume.name.clone())
     };
-    let snapshot = |volume, id| {
+    let snapshot = |volume: &VolumeId, id| {
         let snapshots = state.volumes.get(volume).map(|volume| &*volume.snapshots);
         let found = snapshots.unwrap_or_default().iter().find(|snapshot| snapshot.id == id);
         let snapshot = found.map_or_else(|| format!("{}", id.0), |found| found.name.clone());
@@ -28,7 +28,12 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             let settings: Vec<_> = settings.iter().map(ToString::to_string).collect();
             format!("set volume {}: {}", name(volume), settings.join(", "))
         }
-        Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } => {
+        Command::Provision(new) => match new.source {
+            Some((volume, id)) => format!("create volume {} from {}", new.name, snapshot(&volume, id)),
+            None => format!("create volume {} of {}", new.name, Size(new.size)),
+        },
+        Command::EvictWriter { volume, .. } => format!("evict the writer of volume {}", name(volume)),
+        Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } | Command::RetireVolume { volume, .. } => {
             format!("delete volume {}", name(volume))
         }
         Command::UndeleteVolume { volume, name: new } if *new == name(volume) => {
@@ -59,13 +64,13 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         Command::CommitFlattened { volume, request: None, .. } => {
             format!("flatten volume {}", name(volume))
         }
-        Command::DeleteSnapshot { volume, snapshot: id, .. } => {
+        Command::DeleteSnapshot { volume, snapshot: id, .. } | Command::RetireSnapshot { volume, snapshot: id } => {
             format!("delete snapshot {}", snapshot(volume, *id))
         }
         Command::RestoreSnapshot { volume, snapshot: id, .. } => {
             format!("restore snapshot {}", snapshot(volume, *id))
         }
-        Command::AskWriters { volumes, task } => {
+        Command::AskWriters { volumes, task } | Command::AskSeveralWriters { volumes, task } => {
             let volumes = volumes.iter().map(name).collect::<Vec<_>>().join(", ");
             match task {
                 Task::Snapshot { name, .. } => format!("create snapshot {name} of {volumes}"),
@@ -120,6 +125,8 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::RecordIncident(_)
         | Command::Transact(_)
         | Command::WantPage { .. }
+        | Command::WantLock(_)
+        | Command::TakeStep { .. }
         | Command::LockFedVolume { .. }
         | Command::RecordChange(_) => return None,
     })

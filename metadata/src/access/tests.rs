@@ -6,10 +6,14 @@ use expect_test::expect;
 use torus_blockstore::Epoch;
 use torus_dial::Name;
 
+use super::hide::hide;
 use super::*;
 use crate::requests::RequestId;
 use crate::rpc::Freshness;
-use crate::{FeatureLevel, IssuedCredentials, SnapshotId, WriterRequestId, fixtures};
+use crate::{
+    Answer, Event, FeatureLevel, IssuedCredentials, SnapshotId, WatchItem, WriterRequestId,
+    fixtures,
+};
 
 const ID: Uuid = Uuid::from_u128(7);
 
@@ -210,4 +214,93 @@ fn changes_are_described() {
         flatten volume disk
         -"#]]
     .assert_eq(&lines.join("\n"));
+}
+
+/// Adds credentials with a duty, and returns their user as daemons see it.
+fn with_duty(state: &mut State, id: u128, name: &str, duty: Duty) -> Caller {
+    let user = User::new(Name::from_text(name), Role::Client(BTreeMap::new()));
+    let id = Uuid::from_u128(id);
+    let issued = IssuedCredentials {
+        id,
+        user: User { duty: Some(duty), ..user.clone() },
+        created_ms: 0,
+        expires_ms: 1,
+        is_revoked: false,
+        authority: None,
+    };
+    state.apply(Command::AddCredentials(issued)).0.unwrap();
+    Caller { user: Some(Arc::new((id, user))), address: [10, 0, 0, 1].into() }
+}
+
+#[test]
+fn a_controller_has_only_the_volumes_of_its_name() {
+    let mut state = state();
+    let duties = [
+        ("k8s", Duty::Controller),
+        ("k8s", Duty::Controller),
+        ("other", Duty::Controller),
+        ("k8s", Duty::Node),
+        ("k8s", Duty::Guest),
+    ];
+    let callers: Vec<_> =
+        (1..).zip(duties).map(|(id, (name, duty))| with_duty(&mut state, id, name, duty)).collect();
+    let provision = |source| {
+        let (name, settings) = ("claim".to_owned(), Vec::new());
+        Command::Provision(Box::new(crate::Provision {
+            name,
+            size: 1,
+            spec: None,
+            source,
+            settings,
+            tenancy: None,
+        }))
+    };
+    let mut call = execute(provision(None));
+    admit(&state, &complete(&state, &callers[0]), &mut call).unwrap();
+    let Call::Execute(_, command, _) = call else { panic!("{call:?}") };
+    state.apply(command).0.unwrap();
+
+    let retire = |id| Command::RetireVolume { volume: volume(id), kept: [].into(), now_ms: 0 };
+    let commands = [
+        ("create", provision(None)),
+        ("clone its own", provision(Some((volume(3), SnapshotId(1))))),
+        ("clone disk", provision(Some((volume(1), SnapshotId(1))))),
+        (
+            "grow its own",
+            Command::ResizeVolume { volume: volume(3), epoch: None, size: 2, request: None },
+        ),
+        ("delete its own", retire(3)),
+        ("delete disk", retire(1)),
+        ("revoke the guest", Command::RevokeCredentials(Uuid::from_u128(5))),
+        ("revoke the node", Command::RevokeCredentials(Uuid::from_u128(4))),
+    ];
+    let lines = commands.map(|(name, command)| {
+        let may = |it: &Caller| {
+            admit(&state, &complete(&state, it), &mut execute(command.clone())).is_ok()
+        };
+        let allowed: Vec<_> = callers.iter().map(|it| if may(it) { "yes" } else { "no" }).collect();
+        format!("{name}: {}", allowed.join(" "))
+    });
+    expect![[r#"
+        create: yes yes yes no no
+        clone its own: yes yes no no no
+        clone disk: no no no no no
+        grow its own: yes yes no no no
+        delete its own: yes yes no no no
+        delete disk: no no no no no
+        revoke the guest: no no no no yes
+        revoke the node: no no no no no"#]]
+    .assert_eq(&lines.join("\n"));
+
+    let sees_ticket = |caller: &Caller| {
+        let mut answer = state.answer(&Query::VolumesFrom(volume(3)));
+        hide(&complete(&state, caller), &mut answer);
+        let Answer::VolumePage { volumes, .. } = answer else { panic!("{answer:?}") };
+        volumes.first().map(|it| !it.tenancy.as_ref().unwrap().ticket.is_nil())
+    };
+    let reader = caller(Role::Client([(3, Access::Read)].into()));
+    assert_eq!(
+        [&callers[1], &callers[2], &reader].map(sees_ticket),
+        [Some(true), None, Some(false)]
+    );
 }

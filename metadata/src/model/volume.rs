@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, INodeRef, PeerId, VolumeId};
+use torus_dial::Name;
+use uuid::Uuid;
 
 use super::{
-    Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, WriterId, WriterRequestId,
+    Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, VolumeSetting, WriterId,
+    WriterRequestId,
 };
 
 /// A block volume.
@@ -77,6 +80,55 @@ pub struct Volume {
     #[n(22)]
     #[cbor(default)]
     pub has_copied_pages: bool,
+    #[n(23)]
+    pub retired: Option<Retired>,
+    #[n(24)]
+    pub tenancy: Option<Tenancy>,
+}
+
+/// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Retired {
+    /// The name that it had.
+    #[n(0)]
+    pub name: String,
+    /// Milliseconds since 1970. Only informative.
+    #[n(1)]
+    pub at_ms: u64,
+    /// It also stays until these are deleted.
+    #[n(2)]
+    pub kept: BTreeSet<SnapshotId>,
+}
+
+/// A volume belongs to the [controllers](torus_dial::Duty) with a name.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Tenancy {
+    #[n(0)]
+    pub controller: Name,
+    /// A node that knows it gets credentials for the volume. Clients other than the controller see zeroes.
+    #[cbor(n(1), with = "torus_blockstore::uuid_bytes")]
+    pub ticket: Uuid,
+}
+
+/// A volume that is created together with its settings.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Provision {
+    #[n(0)]
+    pub name: String,
+    /// A clone is at least as large as its snapshot.
+    #[n(1)]
+    pub size: u64,
+    /// `None`: that of the cluster. A clone has that of its parent.
+    #[n(2)]
+    pub spec: Option<BlockSpec>,
+    /// The snapshot to clone. One that was taken [for a clone](Snapshot::FOR_CLONE) is retired.
+    #[n(3)]
+    pub source: Option<(VolumeId, SnapshotId)>,
+    #[n(4)]
+    pub settings: Vec<VolumeSetting>,
+    /// Daemons set it for controllers.
+    #[n(5)]
+    pub tenancy: Option<Tenancy>,
 }
 
 /// The stay of a deleted volume in the trash.
@@ -94,6 +146,9 @@ pub struct Trashed {
 }
 
 impl Volume {
+    /// The label that says which file system a node has made. Every writer of the volume may set it.
+    pub const FORMATTED: &str = "formatted";
+
     /// A volume without data.
     pub fn new(id: VolumeId, name: String, size: u64, block_spec: BlockSpec) -> Self {
         Self {
@@ -119,6 +174,8 @@ impl Volume {
             labels: BTreeMap::new(),
             feed: None,
             has_copied_pages: false,
+            retired: None,
+            tenancy: None,
         }
     }
 
@@ -180,6 +237,10 @@ pub struct Snapshot {
     #[n(7)]
     #[cbor(default)]
     pub is_protected: bool,
+    /// It was deleted, and has another name until its last clone or reader is gone.
+    #[n(8)]
+    #[cbor(default)]
+    pub is_retired: bool,
 }
 
 impl Snapshot {
@@ -187,6 +248,8 @@ impl Snapshot {
     pub const SCHEDULED: &str = "auto-";
     pub const OF_BACKUP: &str = "backup-";
     pub const OF_MIRROR: &str = "mirror-";
+    /// The same for those that exist only to clone a volume.
+    pub const FOR_CLONE: &str = "for-clone-";
 
     /// Whether its name says that a newer one will replace it.
     pub fn is_rotated(&self) -> bool {
@@ -220,6 +283,23 @@ pub struct WriterRequest {
     /// All volumes of the request: their snapshots are consistent with each other.
     #[n(2)]
     pub group: Vec<VolumeId>,
+    /// What the volumes of the group have reported. `None`: one process has them all.
+    #[n(3)]
+    pub steps: Option<BTreeSet<(VolumeId, Step)>>,
+}
+
+/// What a volume does for the snapshot of its group, in this order. It waits for the others after
+/// each step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Step {
+    /// It knows of the request and can fix its content soon. It still takes writes, as another
+    /// volume may learn of the request much later.
+    #[n(0)]
+    Ready,
+    /// It takes no writes.
+    #[n(1)]
+    Paused,
 }
 
 /// What a writer can be requested to do.
@@ -333,4 +413,8 @@ pub struct Lock {
     /// Host and process of the holder; only informative.
     #[n(2)]
     pub owner: String,
+    /// Another client waits for it. A holder that shares the volume hands it over.
+    #[n(3)]
+    #[cbor(default)]
+    pub is_wanted: bool,
 }

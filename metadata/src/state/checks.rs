@@ -2,7 +2,7 @@
 
 use crate::{Lock, Refusal, Volume};
 
-const NAME_MAX: usize = 255;
+pub(super) const NAME_MAX: usize = 255;
 const SIZE_MAX: u64 = 256 << 40;
 /// Maximum number of snapshots of a volume. It keeps the volume's record, which every change event
 /// contains, below a megabyte.

@@ -6,7 +6,7 @@ use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 use super::volumes::NewVolume;
 use super::{Change, State, requests};
 use crate::{
-    Event, Head, LogPosition, Parent, Refusal, Snapshot, SnapshotId, Volume, WriterRequestId,
+    Event, Feed, Head, LogPosition, Parent, Refusal, Snapshot, SnapshotId, Volume, WriterRequestId,
 };
 
 /// The log position of a volume without data: before its first generation.
@@ -20,10 +20,22 @@ impl State {
         snapshot: SnapshotId,
         name: String,
     ) -> Result<Change, Refusal> {
+        self.add_volume(self.new_clone(volume, snapshot, name)?)
+    }
+
+    pub(super) fn new_clone(
+        &self,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+        name: String,
+    ) -> Result<NewVolume, Refusal> {
         let parent = self.volume(volume)?;
+        if matches!(parent.feed, Some(Feed::Preparing | Feed::Filling { .. })) {
+            return Err(Refusal::NotFilled { name: parent.name.clone() });
+        }
         let Snapshot { size, head, .. } = parent.snapshot(snapshot)?;
         let head = Head { epoch: Epoch(0), position: LOG_START, ..head.clone() };
-        self.add_volume(NewVolume {
+        Ok(NewVolume {
             name,
             size: *size,
             block_spec: Some(parent.block_spec.clone()),

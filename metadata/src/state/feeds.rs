@@ -20,7 +20,7 @@ impl State {
         | Command::RelockVolume { volume, .. }
         | Command::SnapshotClosed { volume, .. }
         | Command::ResizeVolume { volume, .. }
-        | Command::CloneVolume { volume, .. }
+        | Command::RetireSnapshot { volume, .. }
         | Command::DeleteSnapshot { volume, .. }) = command
         else {
             return Ok(());
@@ -36,14 +36,14 @@ impl State {
             (Some(Feed::Preparing), _) => Err(Refusal::NotFilled { name: volume.name.clone() }),
             (
                 Some(Feed::Filling { snapshot: kept, .. }),
-                Command::DeleteSnapshot { snapshot, .. },
+                Command::DeleteSnapshot { snapshot, .. } | Command::RetireSnapshot { snapshot, .. },
             ) if kept != snapshot => Ok(()),
             (
                 Some(Feed::Filling { .. }),
-                Command::CloneVolume { .. } | Command::DeleteSnapshot { .. },
+                Command::RetireSnapshot { .. } | Command::DeleteSnapshot { .. },
             ) => Err(Refusal::NotFilled { name: volume.name.clone() }),
             (None | Some(Feed::Filling { .. }), _)
-            | (_, Command::CloneVolume { .. } | Command::DeleteSnapshot { .. }) => Ok(()),
+            | (_, Command::RetireSnapshot { .. } | Command::DeleteSnapshot { .. }) => Ok(()),
             // A former writer learns that it is shut out from its epoch.
             (_, Command::RelockVolume { epoch, .. }) if *epoch != volume.epoch => Ok(()),
             (Some(Feed::Standby), _) => Err(Refusal::Standby { name: volume.name.clone() }),

@@ -4,7 +4,7 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::in_use;
 use super::{Change, State, requests};
-use crate::{Event, Lock, Outcome, Refusal, SessionId, WriterId};
+use crate::{Event, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
 
 impl State {
     pub(super) fn lock_volume(
@@ -27,7 +27,7 @@ impl State {
         }
         volume.writer = writer;
         volume.epoch = Epoch(volume.epoch.0 + 1);
-        volume.lock = Some(Lock { session, epoch: volume.epoch, owner });
+        volume.lock = Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false });
         requests::fail_all(volume);
         Change::with(Outcome::Epoch(volume.epoch), vec![Event::VolumeChanged(volume.clone())])
     }
@@ -46,7 +46,7 @@ impl State {
             // The volume was never locked, so there is no lock to take again.
             None if epoch == Epoch(0) => Err(Refusal::NotLocked { epoch }),
             None => {
-                volume.lock = Some(Lock { session, epoch, owner });
+                volume.lock = Some(Lock { session, epoch, owner, is_wanted: false });
                 Change::done(vec![Event::VolumeChanged(volume.clone())])
             }
         }
@@ -68,6 +68,31 @@ impl State {
             // It was already released when the session ended.
             None => Change::nothing(),
         }
+    }
+
+    /// The windows stay, so the next opener recovers what was flushed, and fences the peers.
+    pub(super) fn evict_writer(
+        &mut self,
+        volume: VolumeId,
+        epoch: Epoch,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume_of_epoch(volume, epoch)?;
+        // The epoch of these belongs to the peer that feeds them.
+        if matches!(volume.feed, Some(Feed::Preparing | Feed::Standby)) {
+            return Err(Refusal::NoWriter { name: volume.name.clone() });
+        }
+        (volume.epoch, volume.lock, volume.writer) = (Epoch(epoch.0 + 1), None, None);
+        requests::fail_all(volume);
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
+    pub(super) fn want_lock(&mut self, volume: VolumeId) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        match &mut volume.lock {
+            Some(lock) if !lock.is_wanted => lock.is_wanted = true,
+            _ => return Change::nothing(),
+        }
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
     fn owner_of(&self, session: SessionId) -> Result<String, Refusal> {

@@ -9,7 +9,9 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::{check_size, check_snapshot_count, check_snapshot_name};
 use super::{Change, State};
-use crate::{Event, Outcome, Refusal, Task, Volume, WriterAnswer, WriterRequest, WriterRequestId};
+use crate::{
+    Event, Outcome, Refusal, Step, Task, Volume, WriterAnswer, WriterRequest, WriterRequestId,
+};
 
 /// Maximum number of volumes in one request.
 const GROUP_MAX: usize = 64;
@@ -26,6 +28,7 @@ impl State {
         &mut self,
         group: Vec<VolumeId>,
         task: Task,
+        is_spread: bool,
     ) -> Result<Change, Refusal> {
         check_group(&group, &task)?;
         let volumes: Vec<_> = group.iter().map(|id| self.volume(*id)).collect::<Result<_, _>>()?;
@@ -34,7 +37,7 @@ impl State {
             let Some(lock) = &volume.lock else {
                 return Err(Refusal::NoWriter { name: volume.name.clone() });
             };
-            if *owner.get_or_insert(&lock.owner) != &lock.owner {
+            if *owner.get_or_insert(&lock.owner) != &lock.owner && !is_spread {
                 return Err(Refusal::SeveralWriters);
             }
         }
@@ -47,12 +50,36 @@ impl State {
         let id = WriterRequestId(self.next_revision().0);
         let mut events = Vec::new();
         for volume in &group {
-            let request = WriterRequest { id, task: task.clone(), group: group.clone() };
+            let steps = is_spread.then(BTreeSet::new);
+            let request = WriterRequest { id, task: task.clone(), group: group.clone(), steps };
             let volume = self.volume_mut(*volume)?;
             volume.requests.push(request);
             events.push(Event::VolumeChanged(volume.clone()));
         }
         Change::with(Outcome::Requested(id), events)
+    }
+
+    /// The volume may have answered the request already: it needs only the steps of the others for that.
+    pub(super) fn take_step(
+        &mut self,
+        volume: VolumeId,
+        epoch: Epoch,
+        id: WriterRequestId,
+        group: &[VolumeId],
+        step: Step,
+    ) -> Result<Change, Refusal> {
+        self.volume_of_epoch(volume, epoch)?;
+        let mut events = Vec::new();
+        for other in group.iter().filter(|other| **other != volume) {
+            if let Some(other) = self.volumes.get_mut(other)
+                && let Some(request) = other.requests.iter_mut().find(|request| request.id == id)
+                && request.group.contains(&volume)
+                && request.steps.as_mut().is_some_and(|steps| steps.insert((volume, step)))
+            {
+                events.push(Event::VolumeChanged(other.clone()));
+            }
+        }
+        if events.is_empty() { Change::nothing() } else { Change::done(events) }
     }
 
     pub(super) fn withdraw_request(&mut self, request: WriterRequestId) -> Result<Change, Refusal> {

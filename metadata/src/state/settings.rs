@@ -4,7 +4,7 @@ use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
 use super::{Change, State};
-use crate::{Event, Outcome, ProtectedKey, Refusal, VolumeSetting};
+use crate::{Event, Outcome, ProtectedKey, Refusal, Volume, VolumeSetting};
 
 const LABELS_MAX: usize = 32;
 /// With less, one large request would hold up a volume for hours.
@@ -19,27 +19,7 @@ impl State {
         settings: Vec<VolumeSetting>,
     ) -> Result<Change, Refusal> {
         let mut volume = self.volume(id)?.clone();
-        for setting in settings {
-            match setting {
-                VolumeSetting::Iops(iops) => volume.limits.iops = iops,
-                VolumeSetting::BytesPerSecond(1..BANDWIDTH_MIN) => return Err(Refusal::BANDWIDTH),
-                VolumeSetting::BytesPerSecond(bytes) => volume.limits.bytes_per_second = bytes,
-                VolumeSetting::BurstMs(ms @ ..=BURST_MAX_MS) => volume.limits.burst_ms = ms,
-                VolumeSetting::BurstMs(_) => return Err(Refusal::BURST),
-                VolumeSetting::Label(key, value)
-                    if key.is_empty() || !is_word(&key) || !is_word(&value) =>
-                {
-                    return Err(Refusal::LABEL);
-                }
-                VolumeSetting::Label(key, value) if value.is_empty() => {
-                    _ = volume.labels.remove(&key)
-                }
-                VolumeSetting::Label(key, value) => _ = volume.labels.insert(key, value),
-            }
-        }
-        if volume.labels.len() > LABELS_MAX {
-            return Err(Refusal::LABEL_LIMIT);
-        }
+        apply(&mut volume, settings)?;
         self.volumes.insert(id, volume.clone());
         Change::with(Outcome::Volume(volume.clone()), vec![Event::VolumeChanged(volume)])
     }
@@ -68,6 +48,29 @@ impl State {
         self.credentials[at].user.quota = Some(quota);
         Ok(change)
     }
+}
+
+pub(super) fn apply(volume: &mut Volume, settings: Vec<VolumeSetting>) -> Result<(), Refusal> {
+    for setting in settings {
+        match setting {
+            VolumeSetting::Iops(iops) => volume.limits.iops = iops,
+            VolumeSetting::BytesPerSecond(1..BANDWIDTH_MIN) => return Err(Refusal::BANDWIDTH),
+            VolumeSetting::BytesPerSecond(bytes) => volume.limits.bytes_per_second = bytes,
+            VolumeSetting::BurstMs(ms @ ..=BURST_MAX_MS) => volume.limits.burst_ms = ms,
+            VolumeSetting::BurstMs(_) => return Err(Refusal::BURST),
+            VolumeSetting::Label(key, value)
+                if key.is_empty() || !is_word(&key) || !is_word(&value) =>
+            {
+                return Err(Refusal::LABEL);
+            }
+            VolumeSetting::Label(key, value) if value.is_empty() => _ = volume.labels.remove(&key),
+            VolumeSetting::Label(key, value) => _ = volume.labels.insert(key, value),
+        }
+    }
+    if volume.labels.len() > LABELS_MAX {
+        return Err(Refusal::LABEL_LIMIT);
+    }
+    Ok(())
 }
 
 fn is_word(text: &str) -> bool {

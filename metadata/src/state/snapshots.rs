@@ -185,6 +185,7 @@ pub(super) fn add_snapshot(
         needs_parent: volume.parent.is_some_and(|parent| parent.needed_by_head),
         readers: [].into(),
         is_protected: false,
+        is_retired: false,
     });
     Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
 }

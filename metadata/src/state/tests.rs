@@ -14,6 +14,7 @@ mod healing;
 mod keys;
 mod random;
 mod requests;
+mod retirement;
 mod script;
 mod snapshots;
 mod trash;

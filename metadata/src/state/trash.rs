@@ -24,6 +24,9 @@ impl State {
     ) -> Result<Change, Refusal> {
         let mut volume = self.remove_volume(id, force)?;
         volume.snapshots.iter_mut().for_each(|snapshot| snapshot.readers.clear());
+        if let Some(retired) = volume.retired.take() {
+            volume.name = retired.name;
+        }
         volume.trashed =
             Some(Trashed { at_ms, revision: self.next_revision(), left_ms: WEEK_MS + STEP_MS });
         self.trash.insert(id, volume.clone());
@@ -35,15 +38,18 @@ impl State {
         id: VolumeId,
         name: String,
     ) -> Result<Change, Refusal> {
-        let volume = self.trash.get(&id).ok_or(Refusal::NoSuchVolumeId { id })?;
+        let retired = self.volumes.get(&id).filter(|volume| volume.retired.is_some());
+        let volume = retired.or(self.trash.get(&id)).ok_or(Refusal::NoSuchVolumeId { id })?;
         if volume.parent.is_some_and(|parent| !self.volumes.contains_key(&parent.volume)) {
             return Err(Refusal::PARENT_DELETED);
         }
         self.check_new_name(&name)?;
-        let volume = Volume { name: name.clone(), trashed: None, ..volume.clone() };
+        let volume = Volume { name: name.clone(), trashed: None, retired: None, ..volume.clone() };
         self.trash.remove(&id);
+        if let Some(retired) = self.volumes.insert(id, volume.clone()) {
+            self.names.remove(&retired.name);
+        }
         self.names.insert(name, id);
-        self.volumes.insert(id, volume.clone());
         Change::with(Outcome::Volume(volume.clone()), vec![Event::VolumeChanged(volume)])
     }
 

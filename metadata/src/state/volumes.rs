@@ -3,8 +3,11 @@
 use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 
 use super::checks::{NameError, check_size, in_use, name_error};
-use super::{Change, State, requests};
-use crate::{Event, Head, Outcome, Parent, ProtectedKey, Refusal, Volume, WriterRequestId};
+use super::{Change, State, requests, settings};
+use crate::{
+    Event, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Snapshot, Volume,
+    WriterRequestId,
+};
 
 /// The properties of a new volume.
 pub(super) struct NewVolume {
@@ -42,7 +45,39 @@ impl State {
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
+    pub(super) fn provision(&mut self, new: Provision) -> Result<Change, Refusal> {
+        let Provision { name, size, spec: block_spec, source, settings, tenancy } = new;
+        let new = match source {
+            Some((volume, snapshot)) => {
+                let clone = self.new_clone(volume, snapshot, name)?;
+                NewVolume { size: size.max(clone.size), ..clone }
+            }
+            None => NewVolume { name, size, block_spec, head: None, parent: None, key: None },
+        };
+        let mut volume = Volume { tenancy, ..self.next_volume(new)? };
+        settings::apply(&mut volume, settings)?;
+        let mut events = Vec::new();
+        if let Some((parent, snapshot)) = source
+            && self.volume(parent)?.snapshot(snapshot)?.name.starts_with(Snapshot::FOR_CLONE)
+        {
+            events = self.retire_snapshot(parent, snapshot)?.events.unwrap_or_default();
+        }
+        self.insert_volume(volume, events)
+    }
+
     pub(super) fn add_volume(&mut self, new: NewVolume) -> Result<Change, Refusal> {
+        self.insert_volume(self.next_volume(new)?, Vec::new())
+    }
+
+    fn insert_volume(&mut self, volume: Volume, mut events: Vec<Event>) -> Result<Change, Refusal> {
+        self.last_volume_id = volume.id.get();
+        self.names.insert(volume.name.clone(), volume.id);
+        self.volumes.insert(volume.id, volume.clone());
+        events.push(Event::VolumeChanged(volume.clone()));
+        Change::with(Outcome::Volume(volume), events)
+    }
+
+    fn next_volume(&self, new: NewVolume) -> Result<Volume, Refusal> {
         let NewVolume { name, size, block_spec, head, parent, key } = new;
         self.check_new_name(&name)?;
         check_size(size)?;
@@ -52,17 +87,13 @@ impl State {
         let has_copied_pages = parent
             .and_then(|it| self.volumes.get(&it.volume))
             .is_some_and(|it| it.has_copied_pages);
-        let volume = Volume {
+        Ok(Volume {
             head,
             parent,
             key,
             has_copied_pages,
-            ..Volume::new(id, name.clone(), size, block_spec)
-        };
-        self.last_volume_id = id.get();
-        self.names.insert(name, id);
-        self.volumes.insert(id, volume.clone());
-        Change::with(Outcome::Volume(volume.clone()), vec![Event::VolumeChanged(volume)])
+            ..Volume::new(id, name, size, block_spec)
+        })
     }
 
     pub(super) fn delete_volume(&mut self, id: VolumeId, force: bool) -> Result<Change, Refusal> {

@@ -6,7 +6,7 @@ mod tests;
 
 use bytes::Bytes;
 use torus_blockstore::{BlockIndex, INodeIndex, PeerId, ReplicationError};
-use torus_metadata::{Head, Revision, SnapshotId, Volume, WriterRequestId};
+use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequestId};
 
 use super::Writer;
 use super::collect::Victim;
@@ -14,7 +14,6 @@ use super::flush::Linger;
 use super::reclaim::Swept;
 use crate::Error;
 use crate::checkpoint::LoadError;
-use crate::groups::Step;
 use crate::log::WindowBlocks;
 use crate::map::ObjectName;
 use crate::request::{Reply, Request, Requester};
@@ -50,7 +49,8 @@ pub(super) enum Event {
     GroupArrived(WriterRequestId, Step, Result<(), Error>),
     Resized(Requester<()>, Result<(u64, Revision), Error>),
     Flattened(Vec<Requester<()>>, Result<(), Error>),
-    RequestRejected,
+    /// The metadata knows of a rejected request, or of a step of a group.
+    Reported,
     VictimRead(Victim),
     /// This many blocks were deleted, except on some peers.
     Deleted(u64, Result<Vec<PeerId>, Error>),
@@ -90,7 +90,7 @@ impl Writer {
             Event::Request(request) => self.request(request),
             Event::MetadataChanged(newest) => self.metadata_changed(newest.0, newest.1),
             Event::Tick => self.tick(),
-            Event::Yielded | Event::RequestRejected => {}
+            Event::Yielded | Event::Reported => {}
             Event::LingerOver => self.buffer.linger = Linger::Over,
             Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
             Event::PagesMerged(merged, write) => self.pages_merged(merged, write),

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::VolumeId;
-use torus_metadata::WriterRequestId;
+use torus_metadata::{Command, Step, WriterRequest, WriterRequestId};
 
 use super::{Event, Writer};
 use crate::Error;
-use crate::groups::{Groups, Step};
+use crate::groups::Groups;
 use crate::request::NewSnapshot;
 
 /// The group snapshot whose content is not fixed yet.
@@ -24,6 +24,8 @@ struct Joined {
     snapshot: NewSnapshot,
     /// The last step that this volume has taken.
     step: Option<Step>,
+    /// The steps that the metadata knows, if other processes take part.
+    reported: Option<BTreeSet<(VolumeId, Step)>>,
 }
 
 impl Group {
@@ -35,6 +37,21 @@ impl Group {
     /// Leaves the group unless its request is one of `open`.
     pub(super) fn retain(&mut self, open: &BTreeSet<WriterRequestId>) {
         self.joined.take_if(|joined| !open.contains(&joined.request));
+    }
+
+    /// The metadata has this version of a request now.
+    pub(super) fn follow(&mut self, request: &WriterRequest) {
+        if let Some(joined) = self.joined.as_mut().filter(|joined| joined.request == request.id) {
+            joined.reported.clone_from(&request.steps);
+            self.note_reported();
+        }
+    }
+
+    fn note_reported(&self) {
+        let Some(joined) = &self.joined else { return };
+        for (volume, step) in joined.reported.iter().flatten() {
+            self.groups.note(joined.request, *step, *volume);
+        }
     }
 }
 
@@ -49,7 +66,8 @@ impl Writer {
         if self.tasks.group.joined.is_some() {
             return self.answer(snapshot.requester, Err(Error::Busy));
         }
-        self.tasks.group.joined = Some(Joined { request, members, snapshot, step: None });
+        self.tasks.group.joined =
+            Some(Joined { request, members, snapshot, step: None, reported: None });
     }
 
     /// Reports that this volume is ready for its group snapshot. It is not while the log moves or a
@@ -66,8 +84,15 @@ impl Writer {
         let Some(joined) = &mut self.tasks.group.joined else { return };
         joined.step = Some(step);
         let (request, members) = (joined.request, joined.members.clone());
-        let volume = self.cluster.identity.volume;
+        let (volume, epoch) = (self.cluster.identity.volume, self.cluster.identity.epoch);
+        if joined.reported.is_some() {
+            let (cluster, group) = (self.cluster.clone(), members.iter().copied().collect());
+            let report = Command::TakeStep { volume, epoch, request, group, step };
+            // If this fails, the others time out.
+            self.start(async move { cluster.execute(report).await }, |_| Event::Reported);
+        }
         let arrived = self.tasks.group.groups.arrive(request, step, volume, members);
+        self.tasks.group.note_reported();
         self.start(arrived, move |result| Event::GroupArrived(request, step, result));
     }
 

@@ -55,8 +55,9 @@ impl Writer {
         self.collector.snapshots_changed(&volume.snapshots);
         for request in volume.requests {
             if self.stopped.is_none() && self.tasks.started.insert(request.id) {
-                self.begin(request);
+                self.begin(request.clone());
             }
+            self.tasks.group.follow(&request);
         }
     }
 
@@ -106,6 +107,6 @@ impl Writer {
         let cluster = self.cluster.clone();
         // If this fails, the request was withdrawn or the lock is lost, and nobody waits for the
         // answer.
-        self.start(async move { cluster.execute(command).await }, |_| Event::RequestRejected);
+        self.start(async move { cluster.execute(command).await }, |_| Event::Reported);
     }
 }

@@ -91,7 +91,7 @@ fn mounts_of(mountinfo: &str, numbers: &[String], device: &Path) -> Vec<String> 
 }
 
 /// Spaces, tabs, line breaks and backslashes are shown as `\` and three octal digits.
-fn unescape(field: &str) -> String {
+pub(crate) fn unescape(field: &str) -> String {
     let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
     escapes.iter().fold(field.to_owned(), |text, (code, plain)| text.replace(code, plain))
 }

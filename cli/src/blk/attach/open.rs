@@ -201,6 +201,12 @@ async fn try_open(
     Ok((Disk::new(options, &attachment.attached_as, volume), connection))
 }
 
+/// Whether a device that is in use can never be continued.
+pub(crate) fn is_outdated(failure: &Failure) -> bool {
+    let (Failure::Usage(error) | Failure::Failed(error)) = failure;
+    error.is::<Outdated>()
+}
+
 fn open_error(failure: &Failure) -> Option<&OpenError> {
     let (Failure::Usage(error) | Failure::Failed(error)) = failure;
     error.downcast_ref()

@@ -22,7 +22,7 @@ fn the_seeds_commands_are_understood() {
     check(
         "init",
         expect![
-            "Init(InitArguments { replication: None, no_ring: false, block_size: Bytes(524288), block_spec: BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }]), voters: None })"
+            "Init(InitArguments { replication: None, no_ring: false, block_size: Bytes(524288), block_spec: BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }]), voters: None, unattended: false })"
         ],
     );
     check("peer add --all-peers", expect!["Peer(Add { peers: [], all_peers: true })"]);
@@ -39,7 +39,7 @@ fn every_command_is_understood() {
     check(
         "init --block-size 1MiB --block-spec crc,rep=3 --replication 3 --no-ring",
         expect![
-            "Init(InitArguments { replication: Some(3), no_ring: true, block_size: Bytes(1048576), block_spec: BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Replication, copies: Some(3) }, BlockLayer { kind: Base, copies: None }]), voters: None })"
+            "Init(InitArguments { replication: Some(3), no_ring: true, block_size: Bytes(1048576), block_spec: BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Replication, copies: Some(3) }, BlockLayer { kind: Base, copies: None }]), voters: None, unattended: false })"
         ],
     );
     check("member list", expect!["Member(List)"]);
@@ -112,7 +112,9 @@ fn volumes_are_listed_shown_and_deleted() {
     check("volume info disk", expect![[r#"Volume(Info { name: "disk" })"#]]);
     check(
         "volume delete disk",
-        expect![[r#"Volume(Delete { names: ["disk"], force: false, now: false })"#]],
+        expect![[
+            r#"Volume(Delete { names: ["disk"], force: false, now: false, when_unused: false })"#
+        ]],
     );
 }
 
@@ -126,7 +128,9 @@ fn commands_on_volumes_are_understood() {
     );
     check(
         "volume delete disk --force",
-        expect![[r#"Volume(Delete { names: ["disk"], force: true, now: false })"#]],
+        expect![[
+            r#"Volume(Delete { names: ["disk"], force: true, now: false, when_unused: false })"#
+        ]],
     );
     check("volume rename disk old", expect![[r#"Volume(Rename { name: "disk", to: "old" })"#]]);
     check(

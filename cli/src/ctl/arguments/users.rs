@@ -91,6 +91,10 @@ pub(crate) enum RoleName {
     Client,
     /// Read the given volumes; create, read and delete their snapshots
     Backup,
+    /// For torus-csi: create volumes, and use and delete those that were created under this name
+    Controller,
+    /// For torus-csi: use a volume of a controller, if Kubernetes shows its ticket
+    Node,
     /// Everything, except to delete data and to manage credentials
     Operator,
     /// Everything

@@ -60,6 +60,7 @@ pub(crate) enum VolumeCommand {
     List(VolumeFilter),
     /// Show one volume in detail.
     Info {
+        /// Its name, or its ID like id:42.
         #[arg(value_name = "VOLUME")]
         name: String,
     },
@@ -74,6 +75,15 @@ pub(crate) enum VolumeCommand {
         /// Delete the data at once and for good.
         #[arg(long)]
         now: bool,
+        /// Delete them with their snapshots, even if they have clones. What these share stays under another name until
+        /// they are gone.
+        #[arg(long, conflicts_with_all = ["force", "now"])]
+        when_unused: bool,
+    },
+    /// Take a volume from the program that has it open. That program gets errors, and loses what it has not flushed.
+    Evict {
+        #[arg(value_name = "VOLUME")]
+        name: String,
     },
     /// Bring back a deleted volume with its snapshots.
     Undelete {
@@ -122,9 +132,9 @@ pub(crate) enum VolumeCommand {
         #[arg(long, value_name = "FILE")]
         new_key_file: Option<PathBuf>,
     },
-    /// Create a volume from a snapshot, at once and without copying.
+    /// Create a volume from a snapshot or from a volume in use, at once and without copying.
     Clone {
-        #[arg(value_name = "VOLUME@SNAPSHOT")]
+        #[arg(value_name = "VOLUME[@SNAPSHOT]")]
         source: Source,
         #[arg(value_name = "NEW_NAME")]
         name: String,
@@ -185,6 +195,9 @@ pub(crate) enum SnapshotCommand {
         /// Delete them even if they are being read.
         #[arg(long)]
         force: bool,
+        /// Delete them even if they have clones or readers. They stay under another name until these are gone.
+        #[arg(long, conflicts_with = "force")]
+        when_unused: bool,
     },
     /// Reset a volume to a snapshot. Everything written since then is lost.
     Restore {

@@ -1,11 +1,18 @@
 //! `torusctl init`: makes a cluster of the daemons that are running, ready for volumes.
 
-use serde_json::json;
-use torus_metadata::{Group, InitOptions, Ring, RingKind, is_loopback};
+use std::time::Duration;
 
+use futures::future::join_all;
+use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use torus_metadata::{Error, Group, InitOptions, Queries, Ring, RingKind, is_loopback};
+
+use crate::address::Address;
+use crate::ctl::advice::failed;
 use crate::ctl::arguments::InitArguments;
 use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
+use crate::ctl::cluster::{Cluster, STATUS_TIMEOUT, wait_for};
 use crate::ctl::problems::no_spare_voter;
 use crate::ctl::report::{Report, count};
 use crate::ctl::rings::{change, copies, with_replication};
@@ -17,6 +24,8 @@ use crate::failure::Failure;
 const COPIES: u32 = 3;
 /// The default with fewer peers than that.
 const FEWER_COPIES: u32 = 2;
+/// How long `--unattended` waits for a daemon. A large store takes a while to create.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<Report, Failure> {
     let asked = copies_wanted(arguments.replication, Some(&arguments.block_spec))?;
@@ -36,6 +45,13 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
         "replication": options.replication,
         "voters_max": options.voters_max.unwrap_or(Group::VOTERS_MAX),
     });
+    if arguments.unattended && is_initialised(cluster).await? {
+        // The first run may have ended before it added the peers.
+        if cluster.ring().await?.members.is_empty() {
+            add_peers(cluster, asked).await?;
+        }
+        return Ok(Report::new("The cluster exists already.\n", json!({ "existed": true })));
+    }
     let created = cluster.administer(cluster.admin.init(options)).await?;
     json["cluster"] = created.cluster.to_string().into();
     json["peers"] = created.peers.into();
@@ -67,6 +83,26 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
     json["peers"] = ring.members.len().into();
     json["warnings"] = warnings.into();
     Ok(Report::new(text, json))
+}
+
+/// Waits until a daemon listens.
+pub(super) async fn wait_for_daemon(addresses: &[Address]) -> Result<(), Failure> {
+    let listens = async || {
+        let attempts =
+            addresses.iter().map(|it| timeout(STATUS_TIMEOUT, TcpStream::connect(it.as_str())));
+        Ok(join_all(attempts).await.iter().any(|it| matches!(it, Ok(Ok(_)))).then_some(()))
+    };
+    // If none does, the command says so.
+    wait_for(DAEMON_TIMEOUT, listens).await.map(drop)
+}
+
+async fn is_initialised(cluster: &Cluster) -> Result<bool, Failure> {
+    cluster.reach().await?;
+    match cluster.meta().settings().await {
+        Ok(settings) => Ok(settings.is_some()),
+        Err(Error::NotInitialised { .. }) => Ok(false),
+        Err(error) => Err(failed(&error)),
+    }
 }
 
 /// Adds the peers that are running to the ring. Without `asked`, the number of copies depends on how many

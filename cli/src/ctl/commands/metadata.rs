@@ -166,6 +166,7 @@ fn dump(backup: &Backup) -> Value {
                     volumes.iter().map(|volume| records::volume(volume, &volumes)).collect();
             }
             Answer::Volume { .. }
+            | Answer::VolumePage { .. }
             | Answer::Tokens { .. }
             | Answer::Credentials { .. }
             | Answer::Audit { .. }

@@ -8,26 +8,22 @@ use std::time::Duration;
 
 use serde_json::json;
 use torus_metadata::{Command, Refusal, Snapshot, Task, Volume};
-use torus_volume::OpenError;
 
 use crate::clock::now_ms;
 use crate::ctl::advice::refused;
 use crate::ctl::arguments::SnapshotCommand;
 use crate::ctl::checks;
 use crate::ctl::cluster::Cluster;
+use crate::ctl::deletion::reclaim;
 use crate::ctl::report::Report;
 use crate::ctl::several::{self, each};
 use crate::ctl::volumes::{
-    abandon, cannot_open, check_unprotected, clones_of, delete, find_snapshot, interrupted,
-    maintain, restore,
+    cannot_open, check_unprotected, clones_of, delete, find_snapshot, interrupted, restore,
 };
 use crate::ctl::writers::perform;
 use crate::failure::Failure;
 use crate::interrupt;
 use crate::name::{SnapshotName, shown};
-
-/// How long to wait until space is reclaimed.
-const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
@@ -37,7 +33,8 @@ pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<
         }
         SnapshotCommand::Protect { names } => protect(cluster, names, true).await,
         SnapshotCommand::Unprotect { names } => protect(cluster, names, false).await,
-        SnapshotCommand::Delete { names, force } => delete_all(cluster, names, *force).await,
+        SnapshotCommand::Delete { names, when_unused: true, .. } => retire(cluster, names).await,
+        SnapshotCommand::Delete { names, force, .. } => delete_all(cluster, names, *force).await,
         SnapshotCommand::Restore { name } => {
             let (_, snapshot) = find_snapshot(cluster, name).await?;
             let stop = interrupt::token()?;
@@ -85,6 +82,28 @@ async fn delete_all(
         report.text = format!("{} {sentence}\n", report.text.trim_end());
     }
     Ok(report)
+}
+
+async fn retire(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Failure> {
+    let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
+        check_unprotected(volume, snapshot)?;
+        cluster
+            .execute(Command::RetireSnapshot { volume: volume.id, snapshot: snapshot.id })
+            .await?;
+        let name = format!("{}@{}", volume.name, snapshot.name);
+        let now = cluster.find_volume(volume.id).await?;
+        let kept = now.iter().flat_map(|now| &now.snapshots).find(|it| it.id == snapshot.id);
+        let sentence = match (kept, &now) {
+            (Some(kept), _) => {
+                format!("It stays as {} until its clones and readers are gone.", kept.name)
+            }
+            (None, Some(now)) => reclaim(cluster, &now.name).await?.to_owned(),
+            (None, None) => "Its deleted volume is in the trash now.".to_owned(),
+        };
+        let json = json!({ "deleted": name, "kept_as": kept.map(|it| &it.name) });
+        Ok(Report::new(format!("Deleted snapshot {name}. {sentence}\n"), json))
+    };
+    each(names, &several::snapshots(&cluster.volumes().await?, names)?, job).await
 }
 
 async fn protect(
@@ -154,30 +173,6 @@ fn check(names: &[SnapshotName]) -> Result<&str, Failure> {
         return Err(Failure::usage(format!("volume {} is named twice", shown(&twice.volume))));
     }
     checks::snapshot_name(&first.snapshot).map(|()| &*first.snapshot)
-}
-
-/// Reclaims the space that a volume no longer needs: by its writer if it has one, otherwise here.
-/// Returns a sentence for the user.
-async fn reclaim(cluster: &Cluster, name: &str) -> Result<&'static str, Failure> {
-    const SOON: &str = "Its space is freed within a minute.";
-    const LATER: &str = "Its space is freed when the volume is next opened.";
-    let volume = cluster.volume(name).await?;
-    if volume.is_clean {
-        return Ok("It took no space of its own.");
-    }
-    if volume.lock.is_some() {
-        return Ok(SOON);
-    }
-    let connection = cluster.connect_for_blocks().await?;
-    let volume = match maintain(&connection, name).await {
-        Ok(volume) => volume,
-        Err(OpenError::InUse { .. }) => return Ok(SOON),
-        // The snapshot is deleted; only the space has to wait for peers that do not answer.
-        Err(_) => return Ok(LATER),
-    };
-    let reclaimed = tokio::time::timeout(RECLAIM_TIMEOUT, volume.reclaim()).await;
-    abandon(&volume).await;
-    Ok(if matches!(reclaimed, Ok(Ok(true))) { "Its space was freed." } else { LATER })
 }
 
 #[cfg(test)]

@@ -9,12 +9,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use torus_dial::{Access, Name, Quota, Role, User};
+use torus_dial::{Access, Duty, Name, Quota, Role, User};
 use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
 
 use crate::clock::{now_ms, utc};
-use crate::credentials::request::{self, Answer as Granted, Request};
+use crate::credentials::request::Request;
 use crate::ctl::advice::refused;
 use crate::ctl::arguments::{CredentialsCommand, Grant, NewCredentials, RoleName};
 use crate::ctl::cluster::{Cluster, wait_for};
@@ -31,6 +31,11 @@ async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Report, F
     }
     let quota = max_size.map(|Bytes(max_size)| Quota { max_size, created: BTreeSet::new() });
     let mut backs_up = BTreeSet::new();
+    let duty = match role {
+        RoleName::Controller => Some(Duty::Controller),
+        RoleName::Node => Some(Duty::Node),
+        RoleName::Client | RoleName::Backup | RoleName::Operator | RoleName::Admin => None,
+    };
     let role = match role {
         RoleName::Client | RoleName::Backup if volumes.is_empty() && quota.is_none() => {
             return Err(Failure::usage("name the volumes that may be used: --volume VOLUME:rw"));
@@ -47,6 +52,7 @@ async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Report, F
                 "only clients are limited to some volumes: leave out --role",
             ));
         }
+        RoleName::Controller | RoleName::Node => Role::Client(BTreeMap::new()),
         RoleName::Operator => Role::Operator,
         RoleName::Admin => Role::Admin,
     };
@@ -56,13 +62,13 @@ async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Report, F
     let (id, created_ms) = (Uuid::new_v4(), now_ms());
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let expires_ms = created_ms.saturating_add(ttl_ms);
-    let user = User { name: Name::from_text(name), role, backs_up, quota };
+    let user = User { name: Name::from_text(name), role, backs_up, quota, duty };
     let text = user.to_string();
     let (is_revoked, authority) = (false, None);
     let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
     let issued = async {
         add(cluster, new).await?;
-        obtain(cluster, &Request::Issue { id }).await
+        cluster.obtain(&Request::Issue { id }).await
     };
     match issued.await {
         Ok(pem) => {
@@ -143,28 +149,11 @@ fn rights(all: &[Volume], granted: &[Grant]) -> Result<BTreeMap<u64, Access>, Fa
 
 pub(super) async fn login(cluster: &Cluster) -> Result<Report, Failure> {
     cluster.stale().check_monitoring().await?;
-    let password = obtain(cluster, &Request::Login).await?;
+    let password = cluster.obtain(&Request::Login).await?;
     let text = format!(
         "{password}\nNext: paste it into the page of any daemon. It is valid for 12 hours.\n"
     );
     Ok(Report::new(text, json!({ "password": password })))
-}
-
-/// Has a daemon sign credentials.
-async fn obtain(cluster: &Cluster, request: &Request) -> Result<String, Failure> {
-    let mut last = String::new();
-    for address in &cluster.addresses {
-        match request::ask_as_user(address.as_str(), request).await {
-            Ok(Granted::Granted(pem)) => return Ok(pem),
-            Ok(Granted::Refused(why)) => return Err(Failure::failed(why)),
-            Ok(Granted::Later(why)) => last = why,
-            Err(error) if error.kind() == ErrorKind::Unsupported => {
-                return Err(Failure::failed("an insecure cluster has no credentials"));
-            }
-            Err(error) => last = error.to_string(),
-        }
-    }
-    Err(Failure::failed(format!("no daemon has issued the credentials: {last}")))
 }
 
 pub(super) async fn manage(
@@ -219,7 +208,12 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
                 Access::Write => format!("{}:rw", name(id)),
             });
             let own = user.quota.iter().map(|it| format!("its own, up to {}", Bytes(it.max_size)));
-            rights.chain(own).collect::<Vec<_>>().join(", ")
+            let duty = user.duty.and_then(|duty| match duty {
+                Duty::Controller => Some("its own, as a CSI controller".to_owned()),
+                Duty::Node => Some("by ticket, as a CSI node".to_owned()),
+                Duty::Guest => None,
+            });
+            rights.chain(own).chain(duty).collect::<Vec<_>>().join(", ")
         }
         Role::Admin | Role::Operator => "all".to_owned(),
     };

@@ -1,5 +1,7 @@
 //! `torusctl volume`.
 
+mod clone;
+mod evict;
 mod export;
 mod import;
 mod set;
@@ -20,11 +22,10 @@ use crate::ctl::progress::Progress;
 use crate::ctl::records;
 use crate::ctl::report::Report;
 use crate::ctl::several::{self, each};
-use crate::ctl::volumes::{creation, find_snapshot, sharing_snapshots};
+use crate::ctl::volumes::{creation, sharing_snapshots};
 use crate::ctl::writers::perform;
 use crate::failure::Failure;
 use crate::interrupt;
-use crate::name::Source;
 use crate::size::Bytes;
 use crate::volume_key;
 
@@ -33,7 +34,12 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Create(volume) => create(cluster, volume).await,
         VolumeCommand::List(filter) => show::list(cluster, filter).await,
         VolumeCommand::Info { name } => show::info(cluster, name).await,
-        VolumeCommand::Delete { names, force, now } => {
+        VolumeCommand::Evict { name } => evict::run(cluster, name).await,
+        VolumeCommand::Delete { names, when_unused: true, .. } => {
+            let volumes = several::volumes(cluster, names).await?;
+            each(names, &volumes, async |volume| trash::retire(cluster, volume).await).await
+        }
+        VolumeCommand::Delete { names, force, now, .. } => {
             let volumes = several::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| trash::delete(cluster, volume, *force, *now).await)
                 .await
@@ -62,7 +68,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
-        VolumeCommand::Clone { source, name } => clone(cluster, source, name).await,
+        VolumeCommand::Clone { source, name } => clone::run(cluster, source, name).await,
         VolumeCommand::Flatten { names } => {
             let volumes = several::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| flatten(cluster, &volume.name).await).await
@@ -103,30 +109,6 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
          Its clones and older backups of the metadata still have the old one.\n"
     );
     Ok(Report::new(text, json!({ "name": name })))
-}
-
-async fn clone(cluster: &Cluster, source: &Source, name: &str) -> Result<Report, Failure> {
-    let source = match source {
-        Source::Snapshot(source) => source,
-        Source::Volume(volume) => {
-            return Err(Failure::usage(format!(
-                "a clone needs a snapshot: 'torusctl snapshot create {volume}@NAME', then \
-                 'torusctl volume clone {volume}@NAME {name}'"
-            )));
-        }
-    };
-    checks::volume_name(name)?;
-    let (volume, snapshot) = find_snapshot(cluster, source).await?;
-    let (volume, snapshot) = (volume.id, snapshot.id);
-    let clone = Command::CloneVolume { volume, snapshot, name: name.to_owned() };
-    let clone = execute(cluster, clone).await?;
-    let text = format!(
-        "Created volume {name} of {} as a clone of {source}.\n\
-         It shares data with that snapshot; 'torusctl volume flatten {name}' copies the data, so \
-         that the snapshot can be deleted.\n",
-        Bytes(clone.size),
-    );
-    Ok(Report::new(text, records::volume(&clone, &cluster.volumes().await?)))
 }
 
 /// Executes a command that returns a volume.

@@ -27,6 +27,7 @@ fn check(script: &str, expected: Expect) {
                 "-" => now.answers.push(answer(Some("no room"))),
                 "o" => now.answers.push(WriterAnswer { id: WriterRequestId(8), error: None }),
                 "?" => now.requests.push(WriterRequest {
+                    steps: None,
                     id: REQUEST,
                     task: Task::Flatten,
                     group: vec![],

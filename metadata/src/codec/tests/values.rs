@@ -65,7 +65,7 @@ prop_compose! {
         readers in proptest::collection::btree_set(any::<u64>().prop_map(SessionId), 0..3),
     ) -> Snapshot {
         let (id, size, created_ms) = numbers;
-        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0 }
+        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0, is_retired: id % 3 == 0 }
     }
 }
 
@@ -83,7 +83,8 @@ prop_compose! {
         task in tasks(),
         group in proptest::collection::vec(volume_ids(), 0..3),
     ) -> WriterRequest {
-        WriterRequest { id: WriterRequestId(id), task, group }
+        let steps = group.first().map(|volume| [(*volume, crate::Step::Paused)].into());
+        WriterRequest { id: WriterRequestId(id), task, group, steps }
     }
 }
 
@@ -143,7 +144,7 @@ prop_compose! {
     ) -> Volume {
         let (size, inode_index, epoch) = numbers;
         let lock = lock.map(|((session, epoch), owner)| {
-            Lock { session: SessionId(session), epoch: Epoch(epoch), owner }
+            Lock { session: SessionId(session), epoch: Epoch(epoch), owner, is_wanted: epoch % 2 == 0 }
         });
         let (inode_index, epoch) = (INodeIndex(inode_index), Epoch(epoch));
         Volume {
@@ -152,6 +153,11 @@ prop_compose! {
             labels: [("team".to_owned(), name.clone())].into(),
             feed: Some(crate::Feed::Filling { snapshot: SnapshotId(size), wanted: vec![epoch.0] }),
             has_copied_pages: true,
+            retired: Some(crate::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
+            tenancy: Some(crate::Tenancy {
+                controller: torus_dial::Name::from_text(&name),
+                ticket: uuid::Uuid::from_u128(size.into()),
+            }),
             id,
             name,
             size,
@@ -300,7 +306,34 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
         tokens().prop_map(|it| Command::RevokeToken(it.id)),
         client_commands(),
         writer_commands(),
+        csi_commands(),
     ]
+}
+
+fn csi_commands() -> impl Strategy<Value = Command> {
+    (volumes(), tasks(), 0..7_usize).prop_map(|(it, task, kind)| {
+        let Volume { id: volume, name, size, epoch, last_snapshot_id: snapshot, tenancy, .. } = it;
+        let (spec, source) = (Some(it.block_spec), Some((volume, snapshot)));
+        let settings = vec![crate::VolumeSetting::Iops(size)];
+        let (request, step) = (WriterRequestId(size), crate::Step::Ready);
+        let all = [
+            Command::Provision(Box::new(crate::Provision {
+                name,
+                size,
+                spec,
+                source,
+                settings,
+                tenancy,
+            })),
+            Command::RetireVolume { volume, kept: [snapshot].into(), now_ms: size },
+            Command::RetireSnapshot { volume, snapshot },
+            Command::EvictWriter { volume, epoch },
+            Command::WantLock(volume),
+            Command::AskSeveralWriters { volumes: vec![volume], task },
+            Command::TakeStep { volume, epoch, request, group: vec![volume], step },
+        ];
+        all[kind].clone()
+    })
 }
 
 fn tokens() -> impl Strategy<Value = Token> {
@@ -431,6 +464,7 @@ pub(super) fn queries() -> impl Strategy<Value = Query> {
     prop_oneof![
         Just(Query::Cluster),
         Just(Query::Volumes),
+        volume_ids().prop_map(Query::VolumesFrom),
         ".*".prop_map(Query::VolumeByName),
         volume_ids().prop_map(Query::VolumeById),
         proptest::option::of(any::<u64>().prop_map(RingVersion)).prop_map(Query::Ring),

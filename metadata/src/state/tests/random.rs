@@ -39,7 +39,18 @@ fn command(state: &State, (kind, a, b, c): Draw) -> Command {
         offset: 0,
     };
     let size = 4096 * (1 + u64::from(b % 4));
-    match kind % 26 {
+    match kind % 30 {
+        26 => {
+            let kept = c.is_multiple_of(2).then_some(snapshot).into_iter().collect();
+            Command::RetireVolume { volume, kept, now_ms: 7 }
+        }
+        27 => Command::RetireSnapshot { volume, snapshot },
+        28 => state
+            .trash
+            .keys()
+            .next()
+            .map_or(Command::WantLock(volume), |id| Command::PurgeVolume(*id)),
+        29 => Command::EvictWriter { volume, epoch },
         0 => Command::CreateVolume { name: name(b), size, spec: None, key: None },
         1 => Command::DeleteVolume { volume, force: c.is_multiple_of(2) },
         2 => Command::RenameVolume { name: name(b), to: name(c) },
@@ -130,6 +141,24 @@ fn check_parents(state: &State) {
     }
 }
 
+/// Nothing stays retired without a reason.
+fn check_retired_are_needed(state: &State) {
+    let clones = || state.volumes.values().chain(state.trash.values()).filter_map(|it| it.parent);
+    for volume in state.volumes.values() {
+        for snapshot in volume.snapshots.iter().filter(|it| it.is_retired && it.readers.is_empty())
+        {
+            assert!(
+                clones().any(|it| (it.volume, it.snapshot) == (volume.id, snapshot.id)),
+                "{volume:?}"
+            );
+        }
+        assert!(
+            volume.retired.is_none() || volume.lock.is_some() || !volume.snapshots.is_empty(),
+            "{volume:?}"
+        );
+    }
+}
+
 fn check_sessions_and_asks(state: &State) {
     for volume in state.volumes.values() {
         if let Some(lock) = &volume.lock {
@@ -203,6 +232,7 @@ proptest! {
     fn random_commands_keep_the_invariants(draws in proptest::collection::vec(any::<Draw>(), 300)) {
         let mut machine = Machine::default();
         machine.change(fixtures::init()).unwrap();
+        machine.state.level = crate::FeatureLevel::OWN;
         let mut watcher = Watcher::default();
         for draw in draws {
             let before = machine.state.clone();
@@ -214,7 +244,9 @@ proptest! {
             let next = Revision(before.revision().0 + u64::from(changed));
             prop_assert_eq!(after.revision(), next);
             events.into_iter().for_each(|event| watcher.see(event));
-            prop_assert_eq!(&watcher.volumes, &after.volumes);
+            let all = after.volumes.clone().into_iter().chain(after.trash.clone()).collect();
+            prop_assert_eq!(&watcher.volumes, &all);
+            check_retired_are_needed(after);
             prop_assert_eq!(&watcher.sessions, &after.sessions);
             check_names(after);
             check_parents(after);

@@ -8,9 +8,9 @@ use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 use crate::fixtures;
 use crate::state::State;
 use crate::{
-    Command, Event, Head, Healing, LogPosition, Outcome, Parent, Presence, RingVersion, SessionId,
-    Snapshot, SnapshotId, Task, Volume, Window, WriterAnswer, WriterId, WriterRequest,
-    WriterRequestId,
+    Command, Event, Head, Healing, LogPosition, Outcome, Parent, Presence, Provision, RingVersion,
+    SessionId, Snapshot, SnapshotId, Task, Volume, VolumeSetting, Window, WriterAnswer, WriterId,
+    WriterRequest, WriterRequestId,
 };
 
 /// Runs `script` on an initialised state and compares the responses.
@@ -108,6 +108,23 @@ pub(super) fn parse(line: &str) -> Command {
         }
         "trash" => Command::TrashVolume { volume: volume(), force: true, now_ms: 7 },
         "undelete" => Command::UndeleteVolume { volume: volume(), name: words[2].to_owned() },
+        // retire VOLUME [KEPT-SNAPSHOT…]
+        "retire" => {
+            let kept = (2..words.len()).map(snapshot).collect();
+            Command::RetireVolume { volume: volume(), kept, now_ms: 7 }
+        }
+        "retire@" => Command::RetireSnapshot { volume: volume(), snapshot: snapshot(2) },
+        // provision VOLUME SNAPSHOT NAME SIZE LABEL
+        "provision" => Command::Provision(Box::new(Provision {
+            name: words[3].to_owned(),
+            size: at(4),
+            spec: None,
+            source: Some((volume(), snapshot(2))),
+            settings: vec![VolumeSetting::Label(words[5].to_owned(), "x".to_owned())],
+            tenancy: None,
+        })),
+        "evict" => Command::EvictWriter { volume: volume(), epoch: epoch(2) },
+        "want" => Command::WantLock(volume()),
         "purge" => Command::PurgeVolume(volume()),
         // age HOURS
         "age" => Command::AgeTrash { elapsed_ms: at(1) * 3_600_000 },

@@ -45,16 +45,18 @@ async fn is_writable(volume: &Volume) -> bool {
 
 #[test]
 fn group_snapshots_are_consistent() {
-    for seed in 0..20 {
+    for seed in 0..40 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut world = World::new(3, 2);
         let size = SECTORS * SECTOR;
         world.execute(Command::CreateVolume { name: "w".into(), size, spec: None, key: None });
-        let services = world.services();
+        // In every second run, each volume has a process of its own.
+        let (services, is_spread) = (world.services(), seed % 2 == 1);
+        let second = if is_spread { world.services() } else { services.clone() };
         world.client();
         let (one, other) = world.run(async {
-            let one = open(services.clone(), "v", World::options()).await.unwrap();
-            (one, open(services, "w", World::options()).await.unwrap())
+            let one = open(services, "v", World::options()).await.unwrap();
+            (one, open(second, "w", World::options()).await.unwrap())
         });
         let ids = vec![world.metadata("v").id, world.metadata("w").id];
         world.run(async {
@@ -64,7 +66,12 @@ fn group_snapshots_are_consistent() {
                 one.write(0, pattern(value, 8), false).await.unwrap();
                 other.write(0, pattern(value, 8), false).await.unwrap();
                 if value == asked_at {
-                    world.ask(ids.clone(), Task::Snapshot { name: "g".into(), created_ms: 0 });
+                    let (volumes, task) =
+                        (ids.clone(), Task::Snapshot { name: "g".into(), created_ms: 0 });
+                    match is_spread {
+                        true => world.execute(Command::AskSeveralWriters { volumes, task }),
+                        false => _ = world.ask(volumes, task),
+                    }
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

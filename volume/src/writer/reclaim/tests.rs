@@ -25,28 +25,11 @@ fn head(block: u64) -> Head {
 
 fn metadata(is_clean: bool, last_snapshot_id: u64) -> Metadata {
     Metadata {
-        id: volume(),
-        name: "disk".to_owned(),
-        size: 1 << 20,
-        block_spec: BlockSpec::default(),
         inode_index: INodeIndex(9),
-        head: None,
-        windows: Vec::new(),
         epoch: Epoch(1),
-        lock: None,
         last_snapshot_id: SnapshotId(last_snapshot_id),
-        snapshots: Vec::new(),
-        parent: None,
-        requests: Vec::new(),
-        answers: Vec::new(),
         is_clean,
-        writer: None,
-        key: None,
-        trashed: None,
-        limits: Default::default(),
-        labels: Default::default(),
-        feed: None,
-        has_copied_pages: false,
+        ..Metadata::new(volume(), "disk".to_owned(), 1 << 20, BlockSpec::default())
     }
 }
 

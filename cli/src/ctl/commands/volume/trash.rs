@@ -1,17 +1,16 @@
 //! `torusctl volume delete`, `undelete` and `purge`.
 
-use std::slice;
-
 use serde_json::json;
-use torus_metadata::{Command, Refusal, Volume};
+use torus_metadata::{Command, Queries, Refusal, Volume};
 
 use crate::clock::now_ms;
 use crate::ctl::advice::refused;
 use crate::ctl::checks;
 use crate::ctl::cluster::Cluster;
+use crate::ctl::deletion::close_log;
 use crate::ctl::report::Report;
 use crate::ctl::several::{choose, each};
-use crate::ctl::volumes::{self, check_deleted, check_unprotected, is_leftover, recover_left};
+use crate::ctl::volumes::{self, check_deleted, check_unprotected, is_leftover};
 use crate::failure::Failure;
 use crate::name::shown;
 
@@ -30,10 +29,7 @@ pub(super) async fn delete(
         if let Some(lock) = &found.lock {
             return Err(refused(&Refusal::InUse { name: name.clone(), owner: lock.owner.clone() }));
         }
-        if !found.windows.is_empty() && found.key.is_none() {
-            // An open log cannot move to other peers. If it stays open, the command that moves blocks says so.
-            let _ = recover_left(cluster, slice::from_ref(found)).await;
-        }
+        close_log(cluster, found).await;
         match cluster.attempt(Command::TrashVolume { volume, force, now_ms: now_ms() }).await? {
             Err(Refusal::Level { .. }) => note = " There is no undo until all peers are upgraded.",
             response => {
@@ -51,6 +47,21 @@ pub(super) async fn delete(
     Ok(Report::new(text, json!({ "deleted": name })))
 }
 
+pub(super) async fn retire(cluster: &Cluster, found: &Volume) -> Result<Report, Failure> {
+    found.snapshots.iter().try_for_each(|snapshot| check_unprotected(found, snapshot))?;
+    close_log(cluster, found).await;
+    let (volume, name) = (found.id, &found.name);
+    cluster.execute(Command::RetireVolume { volume, kept: [].into(), now_ms: now_ms() }).await?;
+    let kept = cluster.find_volume(volume).await?.map(|it| it.name);
+    let stay =
+        kept.iter().map(|it| format!(" It stays as {it} until its clones and readers are gone."));
+    let stay: String = stay.collect();
+    let text = format!(
+        "Deleted volume {name}.{stay}\nNext: 'torusctl volume undelete {name}' brings it back.\n"
+    );
+    Ok(Report::new(text, json!({ "deleted": name, "kept_as": kept })))
+}
+
 pub(super) async fn undelete(
     cluster: &Cluster,
     name: &str,
@@ -59,9 +70,13 @@ pub(super) async fn undelete(
 ) -> Result<Report, Failure> {
     let to = to.unwrap_or(name);
     checks::volume_name(to)?;
-    let is_meant = |it: &Volume| it.name == name && id.is_none_or(|id| id == it.id.get());
-    let volume =
-        cluster.trash().await?.into_iter().rfind(is_meant).ok_or_else(|| missing(name))?.id;
+    let all = cluster.query(Queries::volumes).await?;
+    let trashed = all.trash().into_iter().map(|it| (it.id, &it.name));
+    let retired = all.volumes.values().filter_map(|it| Some((it.id, &it.retired.as_ref()?.name)));
+    let mut deleted = retired.chain(trashed);
+    let found =
+        deleted.rfind(|(volume, had)| *had == name && id.is_none_or(|id| id == volume.get()));
+    let (volume, _) = found.ok_or_else(|| missing(name))?;
     match cluster.attempt(Command::UndeleteVolume { volume, name: to.to_owned() }).await? {
         Ok(_) => Ok(Report::new(
             format!("Volume {to} is back.\n"),

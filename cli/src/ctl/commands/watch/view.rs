@@ -193,6 +193,7 @@ fn listed(answer: Answer) -> Vec<Event> {
         Answer::Group { group, .. } => vec![Event::GroupChanged(group)],
         // They cannot be watched.
         Answer::Tokens { .. }
+        | Answer::VolumePage { .. }
         | Answer::Credentials { .. }
         | Answer::Audit { .. }
         | Answer::Incidents { .. }

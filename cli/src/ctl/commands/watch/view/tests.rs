@@ -33,7 +33,12 @@ fn listed(revision: u64, volumes: Vec<Volume>) -> Result<WatchItem, Error> {
 /// A volume is listed, locked, gets a head, a name and is deleted; another is created.
 fn story() -> Vec<Result<WatchItem, Error>> {
     let first = volume(1, "disk", None);
-    let lock = Lock { session: SessionId(13), epoch: Epoch(3), owner: "host".to_owned() };
+    let lock = Lock {
+        session: SessionId(13),
+        epoch: Epoch(3),
+        owner: "host".to_owned(),
+        is_wanted: false,
+    };
     let locked = Volume { lock: Some(lock), ..first.clone() };
     let position = LogPosition { inode: INodeIndex(6), block: BlockIndex(0), offset: 0 };
     let head = Head {

@@ -1,0 +1,53 @@
+//! The Container Storage Interface (CSI), by which Kubernetes asks for volumes: its messages, and what they mean for Torus.
+//!
+//! Everything here is pure. `cli/src/csi` carries the calls out. Errors are the statuses that the specification (version 1.12,
+//! `spec.md` in the repository container-storage-interface/spec) asks for, in the section of each call.
+
+pub mod features;
+mod handle;
+pub mod names;
+mod size;
+mod usage;
+
+pub use handle::Handles;
+pub use size::{SIZE_MAX, Sizes, signed};
+pub use usage::{FileSystem, Sharing, Usage};
+
+use tonic::Status;
+
+/// The name of the driver in storage classes.
+pub const DRIVER: &str = "csi.torus";
+/// The key of a volume's ticket in its context.
+pub const TICKET: &str = "ticket";
+
+/// The messages and services of `proto/csi.proto`.
+#[expect(
+    clippy::allow_attributes,
+    clippy::allow_attributes_without_reason,
+    clippy::too_many_lines,
+    reason = "generated"
+)]
+pub mod wire {
+    tonic::include_proto!("csi.v1");
+}
+
+/// Those of `proto/registration.proto`.
+#[expect(
+    clippy::allow_attributes,
+    clippy::allow_attributes_without_reason,
+    clippy::too_many_lines,
+    reason = "generated"
+)]
+pub mod registration {
+    tonic::include_proto!("pluginregistration");
+}
+
+/// Fails if a field of a request is empty.
+pub fn required<'a>(what: &str, text: &'a str) -> Result<&'a str, Status> {
+    if text.is_empty() { Err(missing(what)) } else { Ok(text) }
+}
+
+/// A request lacks a field.
+pub fn missing(what: &str) -> Status {
+    Status::invalid_argument(format!("the request has no {what}"))
+}

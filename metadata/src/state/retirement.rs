@@ -1,0 +1,124 @@
+//! Volumes and snapshots that were deleted while others need them. They lose their names at once, and go when the last
+//! of the others has gone. So nothing is copied, and deletions may come in any order.
+
+use std::collections::BTreeSet;
+
+use torus_blockstore::VolumeId;
+
+use super::checks::{NAME_MAX, in_use};
+use super::{Change, State};
+use crate::{Command, Event, Refusal, Retired, Snapshot, SnapshotId, Volume};
+
+/// Whether something that is retired may not be needed after this command.
+pub(super) fn may_release(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::RetireVolume { .. }
+            | Command::RetireSnapshot { .. }
+            | Command::DeleteVolume { .. }
+            | Command::DeleteSnapshot { .. }
+            | Command::TrashVolume { .. }
+            | Command::PurgeVolume(_)
+            | Command::AgeTrash { .. }
+            | Command::ProtectSnapshot { .. }
+            | Command::CommitFlattened { .. }
+            | Command::RestoreSnapshot { .. }
+            | Command::UnlockVolume { .. }
+            | Command::EvictWriter { .. }
+            | Command::CloseSession(_)
+            | Command::ExpireSessions(_)
+    )
+}
+
+impl State {
+    pub(super) fn retire_volume(
+        &mut self,
+        id: VolumeId,
+        kept: BTreeSet<SnapshotId>,
+        at_ms: u64,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume(id)?;
+        if volume.retired.is_some() {
+            return Change::nothing();
+        }
+        if let Some(lock) = &volume.lock {
+            return Err(in_use(volume, lock));
+        }
+        if volume.snapshots.iter().any(|snapshot| snapshot.is_protected) {
+            return Err(Refusal::PROTECTED);
+        }
+        let name = volume.name.clone();
+        self.rename_volume(&name, retired_name(id.get(), &name))?;
+        let volume = self.volume_mut(id)?;
+        volume.retired = Some(Retired { name, at_ms, kept });
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
+    pub(super) fn retire_snapshot(
+        &mut self,
+        volume: VolumeId,
+        id: SnapshotId,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        let snapshot = volume.snapshot(id)?;
+        if snapshot.is_retired {
+            return Change::nothing();
+        }
+        if snapshot.is_protected {
+            return Err(Refusal::PROTECTED);
+        }
+        let name = retired_name(id.0, &snapshot.name);
+        if volume.snapshots.iter().any(|other| other.name == name) {
+            return Err(Refusal::SnapshotExists { volume: volume.name.clone(), snapshot: name });
+        }
+        if let Some(snapshot) = volume.snapshots.iter_mut().find(|snapshot| snapshot.id == id) {
+            (snapshot.name, snapshot.is_retired) = (name, true);
+        }
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
+    /// Deletes what is retired and not needed any more. Each deletion may release a parent.
+    pub(super) fn drop_retired(&mut self, events: &mut Vec<Event>) {
+        while let Some(Ok(change)) = self.drop_next_retired() {
+            events.extend(change.events.unwrap_or_default());
+        }
+    }
+
+    fn drop_next_retired(&mut self) -> Option<Result<Change, Refusal>> {
+        let is_retired =
+            |it: &&Volume| it.retired.is_some() || it.snapshots.iter().any(|it| it.is_retired);
+        let mut retired = self.volumes.values().filter(is_retired).peekable();
+        retired.peek()?;
+        let parent = |clone: &Volume| clone.parent.map(|it| (it.volume, it.snapshot));
+        let cloned: BTreeSet<_> = self.volumes.values().filter_map(parent).collect();
+        // A clone in the trash keeps a snapshot, but not its volume: that can follow it there.
+        let trashed: BTreeSet<_> = self.trash.values().filter_map(parent).collect();
+        for volume in retired {
+            let id = volume.id;
+            let is_needed = |it: &Snapshot| {
+                it.is_protected || !it.readers.is_empty() || cloned.contains(&(id, it.id))
+            };
+            let goes =
+                |it: &&Snapshot| it.is_retired && !is_needed(it) && !trashed.contains(&(id, it.id));
+            if let Some(snapshot) = volume.snapshots.iter().find(goes) {
+                return Some(self.delete_snapshot(id, snapshot.id, false));
+            }
+            if let Some(Retired { at_ms, kept, .. }) = &volume.retired
+                && volume.lock.is_none()
+                && !volume
+                    .snapshots
+                    .iter()
+                    .any(|it| is_needed(it) || (kept.contains(&it.id) && !it.is_retired))
+            {
+                return Some(self.trash_volume(id, true, *at_ms));
+            }
+        }
+        None
+    }
+}
+
+fn retired_name(id: u64, name: &str) -> String {
+    let mut name = format!("deleted-{id}-{name}");
+    name.truncate(NAME_MAX);
+    name
+}
