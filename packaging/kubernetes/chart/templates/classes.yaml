@@ -1,0 +1,38 @@
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: csi.torus}
+spec:
+  # A volume follows its pod. The cluster itself refuses a second writer, and shuts out a former one.
+  attachRequired: false
+  fsGroupPolicy: File
+  volumeLifecycleModes: [Persistent]
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ .Values.storageClass.name }}
+  annotations: {storageclass.kubernetes.io/is-default-class: {{ .Values.storageClass.isDefault | quote }}}
+provisioner: csi.torus
+allowVolumeExpansion: true
+# Deleted files give their space back to the cluster.
+mountOptions: [discard]
+parameters:
+{{- range $key, $value := .Values.storageClass.parameters }}
+  {{ $key }}: {{ $value | quote }}
+{{- end }}
+{{- if .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata: {name: {{ .Values.storageClass.name }}}
+driver: csi.torus
+deletionPolicy: Delete
+{{- end }}
+{{- if .Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1" }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/v1
+kind: VolumeGroupSnapshotClass
+metadata: {name: {{ .Values.storageClass.name }}}
+driver: csi.torus
+deletionPolicy: Delete
+{{- end }}

@@ -1,0 +1,43 @@
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: torus-node, namespace: {{ .Release.Namespace }}}
+spec:
+  selector: {matchLabels: {app: torus-node}}
+  template:
+    metadata: {labels: {app: torus-node}}
+    spec:
+      # The kernel's NBD driver has its netlink interface only there.
+      hostNetwork: true
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      nodeSelector: {{ toJson .Values.node.nodeSelector }}
+      tolerations: [{operator: Exists}]
+      terminationGracePeriodSeconds: 5
+      containers:
+      - name: driver
+        image: {{ .Values.image }}
+        # kubelet finds the driver by this socket. It sends the escaped path as the authority of HTTP/2 (grpc-go, encodeAuthority).
+        # The crate http allows escapes there only before an @.
+        args: [node, --socket, {{ .Values.node.kubeletDir }}/plugins_registry/csi@torus.sock]
+        env:
+        {{- include "torus.environment" . | nindent 8 }}
+        - {name: TORUS_ATTACH, value: {{ .Values.node.attach }}}
+        - {name: TORUS_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        securityContext: {privileged: true}
+        volumeMounts:
+        - {name: credentials, mountPath: /credentials}
+        - {name: kubelet, mountPath: {{ .Values.node.kubeletDir }}, mountPropagation: Bidirectional}
+        - {name: devices, mountPath: /dev}
+        - {name: modules, mountPath: /lib/modules, readOnly: true}
+        # Disks outlive this container by these three.
+        - {name: journals, mountPath: /dev/shm}
+        - {name: claims, mountPath: /run/torus}
+        - {name: notes, mountPath: /run/torus-csi}
+      volumes:
+      - {name: credentials, secret: {secretName: torus-node, defaultMode: 256}}
+      - {name: kubelet, hostPath: {path: {{ .Values.node.kubeletDir }}, type: Directory}}
+      - {name: devices, hostPath: {path: /dev}}
+      - {name: modules, hostPath: {path: /lib/modules}}
+      - {name: journals, hostPath: {path: /dev/shm}}
+      - {name: claims, hostPath: {path: /run/torus, type: DirectoryOrCreate}}
+      - {name: notes, hostPath: {path: /run/torus-csi, type: DirectoryOrCreate}}
