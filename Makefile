@@ -7,6 +7,8 @@
 #   make test-kernel  the kernel's own NBD driver and a file system, under User-Mode Linux
 #   make test-monitoring  the alerts in a real Prometheus, and the web page in Chromium
 #   make test-stores  backups to real S3 and SSH servers with faults; needs root and micromamba
+#   make test-csi     the CSI driver without Kubernetes: csi-sanity and faults; needs root and Go
+#   make test-kubernetes  also with the kernel's NBD driver, and in a real Kubernetes; needs micromamba too
 #   make bench        three daemons beside qemu-nbd on a file; CEPH=1: and beside Ceph, whose packages it installs;
 #                     DOCS=1: the results become those in docs/
 #   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
@@ -28,6 +30,7 @@
 #   make simulate-metadata-selftest  planted bugs there
 #   make fuzz         random input for everything that strangers and users can send; RUNS=10000000 for each
 #   make package      a Debian package and a tar archive, in $(CARGO_TARGET_DIR)/package
+#   make image        the image for Kubernetes, in the same folder; needs root
 #   make test-docs    every command of the README and the guides, on five hosts in a guest
 #   make test-package  installs that in a new Debian system, which it boots under User-Mode Linux
 #   make lint         formatting and clippy
@@ -40,7 +43,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo test test-fresh test-kernel bench bench-sustained bench-rebuild bench-blocks bench-clients bench-metadata soak-metadata \
 	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint \
-	test-stores bench-backup bench-disaster \
+	test-csi test-kubernetes image test-stores bench-backup bench-disaster \
 	test-monitoring bench-threads bench-peer bench-counters bench-limits bench-growth
 
 build:
@@ -85,6 +88,16 @@ test-monitoring: build
 test-stores: build
 	@tests/setup test-stores
 	@tests/stores
+
+test-csi: build
+	@tests/setup test-csi
+	@tests/kubernetes/sanity fuse
+
+test-kubernetes: test-csi image
+	@tests/setup test-kernel test-kubernetes bench-disaster
+	@tests/kubernetes/sanity nbd
+	@tests/kubernetes/faults
+	@tests/kubernetes/daemons
 
 bench-backup: build
 	@tests/setup bench-backup
@@ -171,6 +184,10 @@ fuzz:
 package: build
 	@tests/setup package
 	@packaging/build $(CARGO_TARGET_DIR)/package
+
+image: build
+	@tests/setup image
+	@packaging/kubernetes/image $(CARGO_TARGET_DIR)/package
 
 test-package: package
 	@tests/setup test-package

@@ -1,0 +1,84 @@
+# A real Kubernetes with the images of the chart, for the scripts that source this. They need root, Go and micromamba.
+# Nothing listens on the network of this host, and no image is downloaded: the sidecars are built from their Go modules.
+
+. "$(dirname "${BASH_SOURCE[0]}")/../processes.bash"
+[ "$(id -u)" = 0 ] || fail "run it as root"
+for program in go micromamba; do command -v $program >/dev/null || fail "install $program"; done
+cache=${CARGO_TARGET_DIR:?make sets it}/kubernetes
+[ -x "$cache/tools/bin/helm" ] || micromamba create -q -y -p "$cache/tools" -c conda-forge \
+  kubernetes-{server,node,client}=1.34 kubernetes-helm etcd cni-plugins >&2
+# Without optimisation they build in half the time.
+CGO_ENABLED=0 GOBIN=$cache/bin go install -C tests/kubernetes/sidecars -gcflags=all='-N -l' -ldflags='-s -w' tool
+export K8S_STATE=$folder/k8s CNI_BIN=$cache/tools/lib/cni PATH=$TORUS_BIN_DIR:$PATH:$cache/tools/bin
+export KUBECONFIG=$K8S_STATE/pki/admin XDG_CONFIG_HOME=$folder/config TORUS_CLUSTER=10.46.0.1:40001
+
+cluster() { tests/kubernetes/cluster "$@"; }
+control() { cluster on control "$@"; }
+kubectl() { control "$cache/tools/bin/kubectl" "$@"; }
+helm() { control "$cache/tools/bin/helm" "$@"; }
+torusctl() { control torusctl "$@"; }
+apply() { kubectl apply -f - >/dev/null; }
+say() { printf '%4d s  %s\n' "$SECONDS" "$*"; }
+
+within() { # SECONDS COMMAND...: as wait_for, for commands that are costly
+  local end=$((SECONDS + $1))
+  until "${@:2}" >/dev/null 2>&1; do
+    ((SECONDS < end)) || fail "timed out waiting for: ${*:2}"
+    sleep 1
+  done
+}
+
+end() {
+  local status=$?
+  if ((status)); then
+    kubectl get pods,pvc --all-namespaces -o wide >&2 || true
+    kubectl get events --all-namespaces --field-selector type=Warning 2>&1 | tail -n 20 >&2 || true
+    tail -n 15 "$K8S_STATE"/node*/log/torus_*/*/*.log >&2 || true
+  fi
+  [ -z "${pids[guest]:-}" ] || kill "${pids[guest]}" || true
+  cluster down || true
+  finish $status
+}
+trap end EXIT
+
+image() { # NAME:TAG ENTRYPOINT PROGRAM
+  local root=$folder/root program=${3##*/}
+  install -D "$3" "$root/bin/$program"
+  [ "$program" != busybox ] || chroot "$root" /bin/busybox --install -s /bin
+  packaging/kubernetes/archive "$root" "$1" "$2" "$K8S_STATE/images/$program.tar"
+  rm -r "$root"
+}
+
+mkdir -p "$K8S_STATE/images"
+cp "$CARGO_TARGET_DIR"/package/torus-*-image.tar "$K8S_STATE/images/torus.tar"
+image busybox:1.37 '/bin/sleep 2000000000' "$(command -v busybox)"
+for sidecar in provisioner resizer snapshotter; do
+  version=$(go version -m "$cache/bin/csi-$sidecar" | awk '$1 == "mod" { print $3 }')
+  name=$(grep -o "[^ ]*/csi-$sidecar:$version$" packaging/kubernetes/chart/values.yaml) || fail "the chart has another $sidecar"
+  image "$name" "/bin/csi-$sidecar" "$cache/bin/csi-$sidecar"
+done
+packaging/kubernetes/manifests | diff - packaging/kubernetes/torus-csi.yaml || fail "run packaging/kubernetes/manifests"
+
+# What a distribution of Kubernetes brings for snapshots.
+install_snapshots() {
+  local module=github.com/kubernetes-csi/external-snapshotter/client/v8
+  kubectl create -k "$(go list -C tests/kubernetes/sidecars -m -f '{{.Dir}}' $module)/config/crd" >/dev/null
+  kubectl wait --for condition=Established crd --all >/dev/null
+  start snapshot-controller control "$cache/bin/snapshot-controller" --kubeconfig "$KUBECONFIG" --feature-gates=CSIVolumeGroupSnapshot=true
+}
+
+claim() { # NAME SIZE [FURTHER-FIELDS]
+  echo "---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1, labels: {set: ${1%-*}}},
+ spec: {storageClassName: ${class:-torus}, accessModes: [ReadWriteOnce], resources: {requests: {storage: $2}}, ${3:-}}}"
+}
+
+pod() { # NAME NODE [SCRIPT]: with the claim of the same name at /data
+  echo "---
+{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeName: $2, terminationGracePeriodSeconds: 1,
+ volumes: [{name: data, persistentVolumeClaim: {claimName: $1}}],
+ containers: [{name: main, image: 'busybox:1.37', command: [sh, -ec, '${3:-sleep 2000000000}'], volumeMounts: [{name: data, mountPath: /data}]}]}}"
+}
+
+ready() { kubectl wait --for condition=Ready --timeout "${patience:-90s}" "$@" >/dev/null; }
+inside() { kubectl exec "$1" -- sh -ec "$2"; } # POD SCRIPT
