@@ -8,7 +8,7 @@
 #   make test-monitoring  the alerts in a real Prometheus, and the web page in Chromium
 #   make test-stores  backups to real S3 and SSH servers with faults; needs root and micromamba
 #   make test-csi     the CSI driver without Kubernetes: csi-sanity and faults; needs root and Go
-#   make test-kubernetes  also with the kernel's NBD driver, and in a real Kubernetes; needs micromamba too
+#   make test-kubernetes  also with the kernel's NBD driver, in a real Kubernetes, and a migration of QEMU; needs micromamba too
 #   make bench        three daemons beside qemu-nbd on a file; CEPH=1: and beside Ceph, whose packages it installs;
 #                     DOCS=1: the results become those in docs/
 #   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
@@ -95,6 +95,7 @@ test-csi: build
 
 test-kubernetes: test-csi image
 	@tests/setup test-kernel test-kubernetes bench-disaster
+	@tests/migration
 	@tests/kubernetes/sanity nbd
 	@tests/kubernetes/faults
 	@tests/kubernetes/daemons
