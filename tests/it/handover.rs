@@ -65,27 +65,32 @@ fn two_busy_hosts_both_go_on_and_lose_nothing() {
 }
 
 #[test]
-fn a_host_that_has_lost_writes_does_not_go_on() {
+fn a_host_that_has_not_handed_the_volume_over_does_not_go_on() {
     let mut cluster = start();
     let (first, second) = (share(&mut cluster), share(&mut cluster));
     let (mut stale, mut fresh) = (first.connect().unwrap(), second.connect().unwrap());
     stale.write_through(0, &[1; 4096]).unwrap();
-    // It has flushed everything, so it may go on after a silence.
+    // Its virtual machine may have been started again on the second host.
     first.pause();
     fresh.write_through(0, &[2; 4096]).unwrap();
     first.resume();
-    stale.flush().unwrap();
-    wait_until("it has the volume again", BOUND, || {
-        let found = stale.read(0, 4096).unwrap()[0];
-        if found == 2 { Ok(()) } else { Err(found) }
-    });
+    assert!(stale.write_through(0, &[3; 4096]).is_err());
+    assert_eq!(fresh.read(0, 4096).unwrap(), [2; 4096]);
 
-    stale.write(0, &[3; 4096]).unwrap();
-    first.pause();
-    fresh.write_through(0, &[4; 4096]).unwrap();
-    first.resume();
-    assert!(stale.flush().is_err(), "its last write may be lost");
-    assert_eq!(fresh.read(0, 4096).unwrap(), [4; 4096]);
+    cluster.ctl_line("volume evict disk").success();
+    assert!(fresh.write_through(0, &[4; 4096]).is_err());
+}
+
+#[test]
+fn a_host_does_not_go_on_after_a_restore_between_its_turns() {
+    let mut cluster = start();
+    let first = share(&mut cluster);
+    let mut client = first.connect().unwrap();
+    cluster.ctl_line("snapshot create disk@old").success();
+    client.write(0, &[1; 4096]).unwrap();
+    share(&mut cluster).stop();
+    cluster.ctl_line("snapshot restore disk@old").success();
+    assert!(client.read(0, 4096).is_err());
 }
 
 #[test]

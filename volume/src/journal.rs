@@ -28,6 +28,9 @@ use crate::record::PAGE;
 /// when the volume is closed, so that the next process can tell whether another client has opened it.
 const SMALLEST_RING: u64 = 8 << 10;
 
+/// The writer of a journal whose shared volume was closed. Others may have had their turns since.
+const HANDED_OVER: WriterId = WriterId(0);
+
 /// A directory in memory for the journals of volumes.
 #[derive(Clone)]
 pub struct JournalDirectory {
@@ -88,6 +91,8 @@ pub(crate) struct Journal {
     appended: VecDeque<(u64, u64)>,
     /// Whether a recovery would find what this writer has sent to the peers.
     is_log_committed: bool,
+    /// See [`Options::is_shared`](crate::Options::is_shared).
+    pub(crate) is_shared: bool,
 }
 
 impl Journal {
@@ -124,6 +129,7 @@ impl Journal {
             entries: VecDeque::new(),
             appended: VecDeque::new(),
             is_log_committed: false,
+            is_shared: false,
         };
         if is_small {
             journal.resize(smallest)?;
@@ -138,6 +144,11 @@ impl Journal {
 
     pub(crate) fn writer(&self) -> WriterId {
         self.ring.owner.writer
+    }
+
+    /// Whether the last process has closed a shared volume, and has not lost it.
+    pub(crate) fn is_handed_over(&self) -> bool {
+        self.writer() == HANDED_OVER
     }
 
     pub(crate) fn holder(&self) -> HolderId {
@@ -238,6 +249,9 @@ impl Journal {
     /// The volume is closed. Returns all memory but what the next process needs to know whether it continues.
     pub(crate) fn close(&mut self) {
         (self.smallest, self.is_busy) = (SMALLEST_RING, false);
+        if self.is_shared {
+            self.restart(HANDED_OVER, self.holder());
+        }
         self.tick();
     }
 

@@ -257,22 +257,30 @@ async fn lock_again(
     options: &Options,
 ) -> Result<(Epoch, Journal), OpenError> {
     let mut journal = open_journal(directory, found)?;
+    journal.is_shared = options.is_shared;
     loop {
         let now = refresh(services, found).await?;
         let is_former = now.writer == Some(journal.writer());
-        let is_complete = is_former || (options.is_shared && journal.is_empty());
+        // Without a writer, the volume was evicted or restored since.
+        let takes_turn = options.is_shared && journal.is_handed_over() && now.writer.is_some();
+        let is_complete = is_former || takes_turn;
         if options.must_continue && !(is_complete && journal.holder() == options.holder) {
             return Err(OpenError::Outdated { name: now.name });
         }
-        if !is_former {
+        if !is_complete {
             // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
             let had_writes = journal.restart(new_writer(), options.holder);
             warn_of_loss(&now, had_writes);
         }
-        match lock(services, &now, session, Some(journal.writer())).await {
+        // The journal stays handed over while another client has the lock.
+        let writer = if takes_turn { new_writer() } else { journal.writer() };
+        match lock(services, &now, session, Some(writer)).await {
             Err(OpenError::Metadata(MetadataError::Refused(Refusal::StaleEpoch { .. }))) => {}
             locked => {
                 let epoch = locked?;
+                if takes_turn {
+                    journal.restart(writer, options.holder);
+                }
                 journal.set_holder(options.holder);
                 return Ok((epoch, journal));
             }

@@ -44,8 +44,8 @@ pub struct Options {
     /// Open the volume only if nobody else than this holder has opened it since it was last open here. Otherwise,
     /// what the holder has cached is outdated.
     pub must_continue: bool,
-    /// Other clients use the volume in turns, so its users cache nothing. They can continue after another client,
-    /// unless writes of theirs are lost.
+    /// Other clients use the volume in turns, so its users cache nothing. They can continue after another client if they
+    /// have closed the volume for it. One that was taken from them may belong to their successor.
     pub is_shared: bool,
     /// Open the volume only to maintain it, without a journal: its users see no change. So its last writer can
     /// continue afterwards with the writes in its journal, and take the volume back at any time.

@@ -224,8 +224,8 @@ impl Writer {
                 self.cluster.commit_head(Head { position, epoch, ..self.checkpoints.head }).await?;
                 let swept_snapshots = self.reclaimer.swept_snapshots();
                 let unlock = Command::UnlockVolume { volume, epoch, swept_snapshots };
-                self.cluster.execute(unlock).await?;
                 self.buffer.journal.as_mut().map(Journal::close);
+                self.cluster.execute(unlock).await?;
                 Ok(())
             }
         }

@@ -6,7 +6,7 @@
 //! | offset | size | field    | meaning                                                |
 //! |-------:|-----:|----------|--------------------------------------------------------|
 //! |      0 |    8 | count    | the header with the higher count is valid              |
-//! |      8 |    8 | writer   | see [`WriterId`]                                       |
+//! |      8 |    8 | writer   | see [`WriterId`]; 0 after a shared volume was closed   |
 //! |     16 |    8 | start    | start of the oldest entry; offsets modulo the ring size |
 //! |     24 |    8 | end      | end of the newest entry                                |
 //! |     32 |    4 | crc      | CRC-32 of the fields before it                         |
