@@ -38,3 +38,23 @@ fn a_deleted_volume_stays_for_its_clones_and_then_frees_its_space() {
     cluster.ctl_line("volume purge base").success();
     cluster.wait_for_space(0);
 }
+
+#[test]
+fn the_last_deletion_is_undone_first() {
+    let cluster =
+        Cluster::start(&ClusterOptions { daemons: 1, replication: 1, ..Default::default() });
+    for line in [
+        "volume create twice 1MiB",
+        "volume delete twice",
+        "volume create twice 2MiB",
+        "volume clone twice heir",
+        "volume delete twice --when-unused",
+        "volume undelete twice",
+    ] {
+        wait_until("the cluster has its level", Duration::from_secs(30), || {
+            let output = cluster.ctl_line(line);
+            if output.code == 0 { Ok(()) } else { Err(output) }
+        });
+    }
+    assert_eq!(cluster.info("twice")["size"], 2 << 20);
+}

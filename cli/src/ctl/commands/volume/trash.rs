@@ -71,12 +71,15 @@ pub(super) async fn undelete(
     let to = to.unwrap_or(name);
     checks::volume_name(to)?;
     let all = cluster.query(Queries::volumes).await?;
-    let trashed = all.trash().into_iter().map(|it| (it.id, &it.name));
-    let retired = all.volumes.values().filter_map(|it| Some((it.id, &it.retired.as_ref()?.name)));
-    let mut deleted = retired.chain(trashed);
-    let found =
-        deleted.rfind(|(volume, had)| *had == name && id.is_none_or(|id| id == volume.get()));
-    let (volume, _) = found.ok_or_else(|| missing(name))?;
+    let is_meant =
+        |volume: &Volume, had: &str| had == name && id.is_none_or(|id| id == volume.id.get());
+    let trashed = all.trash().into_iter().rfind(|it| is_meant(it, &it.name));
+    let trashed = trashed.map(|it| (it.trashed.as_ref().map_or(0, |it| it.at_ms), it.id));
+    let retired = all.volumes.values().filter_map(|volume| {
+        let retired = volume.retired.as_ref().filter(|it| is_meant(volume, &it.name))?;
+        Some((retired.at_ms, volume.id))
+    });
+    let (_, volume) = retired.chain(trashed).max().ok_or_else(|| missing(name))?;
     match cluster.attempt(Command::UndeleteVolume { volume, name: to.to_owned() }).await? {
         Ok(_) => Ok(Report::new(
             format!("Volume {to} is back.\n"),
