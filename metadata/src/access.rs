@@ -262,7 +262,7 @@ fn sender(command: &Command) -> Sender<'_> {
         }
         Command::SnapshotClosed { volume, .. } => Sender::SnapshotTaker(slice::from_ref(volume)),
         Command::ChangeVolume { volume, settings }
-            if matches!(&settings[..], [VolumeSetting::Label(key, _)] if key == Volume::FORMATTED) =>
+            if !settings.is_empty() && settings.iter().all(is_about_mkfs) =>
         {
             Sender::User(*volume, Access::Write)
         }
@@ -379,6 +379,10 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
 fn limited(caller: &Caller) -> Option<&User> {
     let user = caller.user.as_deref().map(|(_, user)| user);
     user.filter(|user| matches!(user.role, Role::Client(_)))
+}
+
+fn is_about_mkfs(setting: &VolumeSetting) -> bool {
+    matches!(setting, VolumeSetting::Label(key, _) if key == Volume::FORMATTED || key == Volume::FORMATTING)
 }
 
 #[cfg(test)]

@@ -79,6 +79,9 @@ pub(super) struct Options {
         value_parser = clap::value_parser!(u16).range(1..=16)
     )]
     connections: u16,
+    /// For torus-csi, which must learn that another client has had the volume. Otherwise all I/O fails then.
+    #[arg(long, hide = true)]
+    end_when_lost: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -33,9 +33,8 @@ pub(crate) enum Request {
     Outdated,
     /// A password for the web page, for an operator or an admin.
     Login,
-    /// Credentials for one volume, for a node of a CSI driver that shows its ticket. They get the ID `id` and the name
-    /// `holder`.
-    Redeem { volume: u64, ticket: Uuid, id: Uuid, holder: String },
+    /// Credentials for one volume, for a node of a CSI driver that shows its ticket. They get the ID `id`.
+    Redeem { volume: u64, ticket: Uuid, id: Uuid },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -300,9 +300,10 @@ impl Access {
             (Request::Authorities { replacement }, Some(caller)) if is_admin => {
                 self.give_authorities(replacement.as_deref(), &caller, address)
             }
-            (Request::Redeem { volume, ticket, id, holder }, Some(Identity::User(node, user))) => {
+            (Request::Redeem { volume, ticket, id }, Some(Identity::User(node, user))) => {
+                let name = user.name.clone();
                 let node = self.users.connected(Arc::new((node, user)));
-                match tickets::redeem(&*self.metadata, &node, volume, ticket, id, &holder).await {
+                match tickets::redeem(&*self.metadata, &node, volume, ticket, id, name).await {
                     Ok(()) => self.issue(id).await,
                     Err(answer) => answer,
                 }

@@ -24,14 +24,14 @@ pub(super) fn not_a_node() -> Answer {
     )
 }
 
-/// Adds the credentials `id` to the metadata.
+/// Adds the credentials `id` to the metadata. They have the `name` of the caller, by which they are revoked with it.
 pub(super) async fn redeem(
     metadata: &dyn MetadataService,
     caller: &ConnectedUser,
     volume: u64,
     ticket: Uuid,
     id: Uuid,
-    holder: &str,
+    name: Name,
 ) -> Result<(), Answer> {
     if caller.duty() != Some(Duty::Node) {
         return Err(not_a_node());
@@ -58,10 +58,7 @@ pub(super) async fn redeem(
         rights.insert(parent.volume.get(), Access::Read);
         next = find(Some(parent.volume)).await?;
     }
-    let user = User {
-        duty: Some(Duty::Guest),
-        ..User::new(Name::from_text(holder), Role::Client(rights))
-    };
+    let user = User { duty: Some(Duty::Guest), ..User::new(name, Role::Client(rights)) };
     let (created_ms, is_revoked, authority) = (now_ms(), false, None);
     let new = IssuedCredentials {
         id,

@@ -40,6 +40,10 @@ impl VolumeExport {
         self.volume.size().unwrap_or(self.info.size)
     }
 
+    pub(crate) fn is_lost(&self) -> bool {
+        self.volume.is_lost()
+    }
+
     /// Another user of the same open volume. Unlike [`take`](super::VolumeExports::take), this never opens it
     /// anew, which would show the content that another client has written meanwhile.
     pub(crate) async fn share(&self) -> Self {

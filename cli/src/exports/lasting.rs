@@ -194,6 +194,11 @@ impl Lasting {
         }
     }
 
+    /// Whether its users cannot go on.
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(*self.now.borrow(), Now::Lost)
+    }
+
     pub(super) fn size(&self) -> Option<u64> {
         let known = || self.shared.as_ref().map(|shared| shared.newest.borrow().1.size);
         self.volume().map(|volume| volume.size()).or_else(known)

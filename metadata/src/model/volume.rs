@@ -148,6 +148,8 @@ pub struct Trashed {
 impl Volume {
     /// The label that says which file system a node has made. Every writer of the volume may set it.
     pub const FORMATTED: &str = "formatted";
+    /// The same for a file system that a node has begun to make.
+    pub const FORMATTING: &str = "formatting";
 
     /// A volume without data.
     pub fn new(id: VolumeId, name: String, size: u64, block_spec: BlockSpec) -> Self {

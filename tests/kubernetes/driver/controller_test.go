@@ -151,7 +151,33 @@ func TestEachPartHasOnlyItsRights(t *testing.T) {
 	secrets := map[string]string{"credentials.pem": sh(t, "cat "+node.dir+"/app.pem")}
 	foreign := &csi.Volume{VolumeId: id}
 	must(node.NodeStageVolume(background, &csi.NodeStageVolumeRequest{VolumeId: id, StagingTargetPath: node.staging(foreign), VolumeCapability: raw, Secrets: secrets}))
-	_, unmount = node.mount(foreign, raw)
-	unmount()
+	// The next driver frees a volume without pods, and keeps its secret for the pod that comes.
+	node.kill()
+	node.run()
+	until(t, "it is free", func() bool { return sh(t, "ls "+node.dir+"/notes/*/ | grep -c staged || true") == "0" })
+	path := node.dir + "/pod"
+	must(node.NodePublishVolume(background, &csi.NodePublishVolumeRequest{VolumeId: id, StagingTargetPath: node.staging(foreign), TargetPath: path, VolumeCapability: raw}))
+	must(node.NodeUnpublishVolume(background, &csi.NodeUnpublishVolumeRequest{VolumeId: id, TargetPath: path}))
+	must(node.NodeUnstageVolume(background, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: node.staging(foreign)}))
+	expect(t, sh(t, "ls "+node.dir+"/notes"), "")
 	sh(t, "torusctl volume delete foreign")
+}
+
+func TestWhatANodeHasGotIsRevokedWithIt(t *testing.T) {
+	controller, node, raw := start(t, "controller"), start(t, "node"), capability("raw", oneNode)
+	node.mount(controller.create("stolen", mib, raw, nil), raw)
+	// Other tests need the credentials of the nodes. What is revoked goes by their name.
+	twin := sh(t, "torusctl --json credentials create kubernetes-node --role node --output "+node.dir+"/twin.pem | jq -r .id")
+	sh(t, "cp "+node.dir+"/notes/*/credentials.pem "+node.dir+"; torusctl credentials revoke "+twin)
+	until(t, "they are refused", func() bool {
+		return sh(t, "torusctl --credentials "+node.dir+"/credentials.pem volume list 2>&1 | grep -c revoked || true") == "1"
+	})
+}
+
+func TestACloneCannotHaveOtherCopiesThanItsSource(t *testing.T) {
+	controller, raw := start(t, "controller"), capability("raw", oneNode)
+	clone := request("fewer", mib, raw, controller.create("three", mib, raw, nil))
+	clone.Parameters = map[string]string{"replication": "2"}
+	_, err := controller.CreateVolume(background, clone)
+	refused(t, err, codes.InvalidArgument, "the source has replication 3")
 }

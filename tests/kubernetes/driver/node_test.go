@@ -42,8 +42,14 @@ func TestAnInterruptedMkfsIsRepeated(t *testing.T) {
 	sh(t, "rm -r "+node.dir+"/bin")
 	node.kill()
 	node.run()
+	path, unmount := node.mount(volume, use)
+	expect(t, sh(t, "torusctl --json volume info half | jq -r '.labels | .formatted + .formatting'"), "ext4")
+
+	// A node that had stalled says only now that it begins.
+	sh(t, "echo kept >"+path+"/file; torusctl volume set half --label formatting=ext4")
+	unmount()
 	node.mount(volume, use)
-	expect(t, sh(t, "torusctl --json volume info half | jq -r .labels.formatted"), "ext4")
+	expect(t, sh(t, "cat "+path+"/file"), "kept")
 }
 
 func TestFileSystemsGrowAndMountBesideTheirSource(t *testing.T) {
@@ -169,13 +175,18 @@ func TestADiskThatAnotherHostHasUsedFailsAndComesBack(t *testing.T) {
 	volume := controller.create("moved", size, use, nil)
 	path, unmount := node.mount(volume, use)
 	sh(t, "echo synced >"+path+"/file; sync -f "+path)
+	comesBack := func(times string) {
+		until(t, "the disk is given up", func() bool { return sh(t, "grep -c 'is lost to this node' "+node.dir+"/log || true") == times })
+		expect(t, node.statistics(volume, path).VolumeCondition.Abnormal, true)
+		sh(t, "! (echo late >"+path+"/file && sync "+path+"/file)")
+		unmount()
+		_, unmount = node.mount(volume, use)
+		expect(t, sh(t, "cat "+path+"/file"), "synced")
+	}
 	node.killAll()
 	sh(t, "torusctl volume evict moved")
 	node.run()
-	until(t, "the disk is given up", func() bool { return sh(t, "grep -c 'is lost to this node' "+node.dir+"/log || true") == "1" })
-	expect(t, node.statistics(volume, path).VolumeCondition.Abnormal, true)
-	sh(t, "! (echo late >"+path+"/file && sync "+path+"/file)")
-	unmount()
-	node.mount(volume, use)
-	expect(t, sh(t, "cat "+path+"/file"), "synced")
+	comesBack("1")
+	sh(t, "torusctl volume evict moved")
+	comesBack("2")
 }

@@ -12,6 +12,7 @@ use torus_nbd::kernel::{self, AttachOptions, Device, KernelError};
 use torus_nbd::{Export, Progress, Scratch, Server, ServerOptions, Siblings};
 
 use super::choice::backend;
+use super::open::Outdated;
 use super::{Options, WhenFull};
 use crate::exports::VolumeExport;
 use crate::failure::Failure;
@@ -148,6 +149,10 @@ impl Disk {
                     }
                 }
                 _ = ticks.tick() => {
+                    if self.options.end_when_lost && self.volume.is_lost() {
+                        let (name, device) = (self.options.volume.to_string(), device.path.clone());
+                        return Err(Outdated { name, device }.into());
+                    }
                     let waits = self.progress.check();
                     self.follow_size(device, waits).await?;
                 }

@@ -30,9 +30,9 @@ const ENDING: Duration = Duration::from_secs(2);
      from it is outdated: unmount it, run 'torusblk detach --force {name}', and attach it again",
     .device.display()
 )]
-struct Outdated {
-    name: String,
-    device: PathBuf,
+pub(super) struct Outdated {
+    pub(super) name: String,
+    pub(super) device: PathBuf,
 }
 
 /// The device waits, but its volume has another name now, and another volume has this one.

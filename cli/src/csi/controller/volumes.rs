@@ -75,9 +75,13 @@ impl Controller {
         let source = match source {
             None => None,
             Some(Kind::Snapshot(handle)) => {
-                Some(self.snapshot(&handle.id).await.map(|(volume, it)| (volume.id, it))?)
+                let (volume, snapshot) = self.snapshot(&handle.id).await?;
+                self.check_copies(&volume, replication).await?;
+                Some((volume.id, snapshot))
             }
             Some(Kind::Volume(handle)) => {
+                let volume = self.volume(self.id_of(&handle.id).await?).await?;
+                self.check_copies(&volume, replication).await?;
                 Some(self.snapshot_for_clone(&handle.id, name, sizes).await?)
             }
         };
@@ -101,6 +105,18 @@ impl Controller {
         };
         tracing::info!(volume = volume.name, "created");
         Ok(volume)
+    }
+
+    /// A clone shares blocks with its source, so it has as many copies.
+    async fn check_copies(&self, source: &Volume, wanted: Option<u32>) -> Result<(), Status> {
+        let Some(wanted) = wanted else { return Ok(()) };
+        let ring = self.cluster.query(|meta| meta.ring(None)).await?;
+        match ring.map(|ring| source.copies(&ring)).filter(|copies| *copies != wanted) {
+            Some(copies) => Err(Status::invalid_argument(format!(
+                "the source has replication {copies}, and the class has {wanted}: use the class of the source"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// An interrupted request may have taken it already.

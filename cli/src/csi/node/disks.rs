@@ -178,7 +178,7 @@ impl Node {
             Some(Ending { is_outdated: true, .. }) => {
                 // Its pods could not even be stopped while their I/O waits.
                 attach::detach(&disk.source, true).await?;
-                "another node has used it since"
+                "it was taken from the node"
             }
             _ => {
                 tracing::warn!(volume = disk.source, "the disk has no process; starting one");
@@ -215,7 +215,9 @@ impl Node {
             .args(torus_dial::is_plain().then_some("--insecure"))
             .args(disk.is_shared.then_some("--shared"));
         match disk.attach {
-            Attach::Nbd => command.args(["nbd", &disk.source]).args(&disk.device),
+            Attach::Nbd => {
+                command.args(["nbd", "--end-when-lost", &disk.source]).args(&disk.device)
+            }
             Attach::Fuse => command.args([
                 "nbdserve",
                 &disk.source,

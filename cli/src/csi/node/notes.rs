@@ -104,6 +104,10 @@ impl Folder {
         remove(&self.0.join(N::FILE))
     }
 
+    pub(super) fn forget(&self) -> Result<(), Failure> {
+        if self.0.exists() { Ok(fs::remove_dir_all(&self.0)?) } else { Ok(()) }
+    }
+
     /// The process of the disk has this file locked.
     pub(super) fn lock(&self) -> PathBuf {
         self.0.join("lock")

@@ -10,7 +10,7 @@ use tonic::Status;
 use torus_csi::{Sharing, Sizes, Usage, required, signed, wire};
 
 use super::file_systems::{device_size, grow};
-use super::notes::{Disk, Folder, Rights, Staged, remove};
+use super::notes::{Disk, Folder, Staged, remove};
 use super::{Attach, Node, loops, mounts, rights};
 use crate::ctl::cluster::wait_for;
 use crate::failure::Failure;
@@ -79,14 +79,7 @@ impl Node {
                     left -= 1;
                 }
             }
-            // Only a request has the secret that such a volume needs.
-            let has_secret = folder.credentials().exists()
-                && folder.read::<Rights>()?.is_some_and(|it| it.issued.is_none());
-            if left == 0 && !(has_secret && pods.is_empty()) {
-                self.tear_down(folder).await
-            } else {
-                Ok(())
-            }
+            if left == 0 { self.tear_down(folder).await } else { Ok(()) }
         };
         // `look_after_disks` reports it if the notes cannot be read.
         let folders = Folder::all(&self.options.notes).unwrap_or_default();

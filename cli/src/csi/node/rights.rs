@@ -45,8 +45,7 @@ impl Node {
         let (rights, file) = (self.rights(folder)?, folder.credentials());
         if let Some(ticket) = rights.ticket.filter(|_| client_in(&file).is_err()) {
             let (id, volume) = (Uuid::new_v4(), self.id_of(&rights.handle).await?.get());
-            let holder = format!("node-{}", self.options.name);
-            let pem = self.cluster.obtain(&Request::Redeem { volume, ticket, id, holder }).await?;
+            let pem = self.cluster.obtain(&Request::Redeem { volume, ticket, id }).await?;
             folder.write(&Rights { issued: Some(id), ..rights })?;
             secret_file::write(&file, &pem).map_err(Failure::from)?;
         }

@@ -1,10 +1,9 @@
 //! Makes a volume ready for the pods of a node, and takes it away again.
 //!
 //! Only a volume that the cluster has no data of is formatted. A look at the disk could not tell that from one that does not
-//! answer. The label `formatted` says `started` meanwhile, so that an interrupted `mkfs` is repeated, and names the file system
-//! before that is mounted for the first time.
+//! answer. The label `formatting` is there meanwhile, so that an interrupted `mkfs` is repeated. The label `formatted` takes its
+//! place before the first mount, and outweighs it: a node that has lost the volume may set the first one late.
 
-use std::fs;
 use std::path::Path;
 
 use tonic::Status;
@@ -13,12 +12,10 @@ use torus_metadata::{
     Client, Command, Error, MetadataService, Queries, Refusal, Volume, VolumeSetting,
 };
 
-use super::notes::{Disk, Folder, Staged};
+use super::notes::{Disk, Folder, Rights, Staged};
 use super::{Node, file_systems, mounts, rights};
 use crate::clock::now_ms;
 use crate::failure::Failure;
-
-const STARTED: &str = "started";
 
 impl Node {
     pub(super) async fn stage(&self, request: wire::Staging) -> Result<wire::Nothing, Status> {
@@ -28,8 +25,11 @@ impl Node {
         let _turn = self.calls.take(&folder).await;
         self.forget_lost(&folder).await?;
         rights::note(&folder, volume, context, secrets)?;
-        self.ensure_staged(&folder, path.as_ref(), usage).await?;
-        Ok(wire::Nothing {})
+        let staged = self.ensure_staged(&folder, path.as_ref(), usage).await;
+        if folder.read::<Staged>()?.is_none() {
+            folder.forget()?;
+        }
+        staged.map(|_| wire::Nothing {})
     }
 
     pub(super) async fn unstage(&self, request: wire::Place) -> Result<wire::Nothing, Status> {
@@ -38,7 +38,10 @@ impl Node {
         let _turn = self.calls.take(&folder).await;
         match folder.read::<Staged>()? {
             Some(staged) if staged.path != path => {}
-            _ => self.tear_down(&folder).await?,
+            _ => {
+                self.tear_down(&folder).await?;
+                folder.forget()?;
+            }
         }
         Ok(wire::Nothing {})
     }
@@ -126,16 +129,17 @@ impl Node {
             .await?;
         // Now the volume is locked, and its head has all that a former writer has left.
         let volume = self.volume(folder, meta).await?;
-        let label = volume.labels.get(Volume::FORMATTED).map(String::as_str);
+        let has = |label| volume.labels.contains_key(label);
+        let (is_formatted, is_interrupted) = (has(Volume::FORMATTED), has(Volume::FORMATTING));
         let Some((kind, flags)) = &usage.file_system else {
             // What the pod writes must not look like an interrupted `mkfs`.
-            if label == Some(STARTED) {
-                set_label(meta, &volume, "").await?;
+            if is_interrupted {
+                set_labels(meta, &volume, &[(Volume::FORMATTING, "")]).await?;
             }
             return Ok(());
         };
         if !mounts::is_mounted(path)? {
-            if label == Some(STARTED) || (label.is_none() && is_blank(meta, &volume).await?) {
+            if !is_formatted && (is_interrupted || is_blank(meta, &volume).await?) {
                 format(meta, &volume, *kind, &device).await?;
             }
             file_systems::mount(*kind, &device, path, flags).await.map_err(|failure| {
@@ -180,6 +184,7 @@ impl Node {
         }
     }
 
+    /// Credentials from a secret stay: kubelet sends that only to stage, and may go on with publishing.
     pub(super) async fn tear_down(&self, folder: &Folder) -> Result<(), Status> {
         if let Some(Staged { path, pods, .. }) = folder.read()? {
             for pod in pods.keys() {
@@ -194,10 +199,9 @@ impl Node {
         }
         self.detach(folder).await?;
         self.give_back(folder).await?;
-        if folder.0.exists() {
-            fs::remove_dir_all(&folder.0).map_err(Failure::from)?;
-        }
-        Ok(())
+        let has_secret = folder.credentials().exists()
+            && folder.read::<Rights>()?.is_some_and(|it| it.issued.is_none());
+        Ok(if has_secret { folder.remove::<Staged>() } else { folder.forget() }?)
     }
 }
 
@@ -223,14 +227,21 @@ async fn format(
     kind: FileSystem,
     device: &Path,
 ) -> Result<(), Failure> {
-    set_label(meta, volume, STARTED).await?;
+    set_labels(meta, volume, &[(Volume::FORMATTING, kind.name())]).await?;
     // Both programs sync the device before they end.
     file_systems::make(kind, device).await?;
     tracing::info!(volume = volume.name, file_system = kind.name(), "formatted");
-    set_label(meta, volume, kind.name()).await
+    set_labels(meta, volume, &[(Volume::FORMATTED, kind.name()), (Volume::FORMATTING, "")]).await
 }
 
-async fn set_label(meta: &Client, volume: &Volume, value: &str) -> Result<(), Failure> {
-    let settings = vec![VolumeSetting::Label(Volume::FORMATTED.to_owned(), value.to_owned())];
+/// An empty value removes a label.
+async fn set_labels(
+    meta: &Client,
+    volume: &Volume,
+    labels: &[(&str, &str)],
+) -> Result<(), Failure> {
+    let settings =
+        labels.iter().map(|&(key, value)| VolumeSetting::Label(key.into(), value.into()));
+    let settings = settings.collect();
     Ok(meta.execute(Command::ChangeVolume { volume: volume.id, settings }).await.map(drop)?)
 }

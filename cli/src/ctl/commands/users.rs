@@ -169,16 +169,37 @@ pub(super) async fn manage(
                 Ok(id) => id,
                 Err(_) => id_of(&valid(cluster).await?, name)?,
             };
+            let all = valid(cluster).await?;
             cluster.execute(Command::RevokeCredentials(id)).await?;
+            if let Some(node) =
+                all.iter().find(|it| it.id == id && it.user.duty == Some(Duty::Node))
+            {
+                revoke_guests(cluster, &node.user.name).await?;
+            }
             Ok(Report::new("The credentials are no longer valid.\n", json!({ "id": id })))
         }
     }
 }
 
+/// Revokes what the nodes of Kubernetes have got for tickets.
+async fn revoke_guests(cluster: &Cluster, name: &Name) -> Result<(), Failure> {
+    for IssuedCredentials { id, user, .. } in valid(cluster).await? {
+        if user.duty == Some(Duty::Guest) && user.name == *name {
+            // A node may give them back at this moment.
+            let _ = cluster.attempt(Command::RevokeCredentials(id)).await?;
+        }
+    }
+    Ok(())
+}
+
 /// The credentials of `ann` or `admin/ann`, if there is only one set.
 fn id_of(all: &[IssuedCredentials], name: &str) -> Result<Uuid, Failure> {
     let is_meant = |user: &User| user.name == Name::from_text(name) || user.to_string() == name;
-    let ids: Vec<_> = all.iter().filter(|it| is_meant(&it.user)).map(|it| it.id).collect();
+    let ids: Vec<_> = all
+        .iter()
+        .filter(|it| is_meant(&it.user) && it.user.duty != Some(Duty::Guest))
+        .map(|it| it.id)
+        .collect();
     let problem = match ids[..] {
         [id] => return Ok(id),
         [] => "no valid credentials",

@@ -88,7 +88,7 @@ spec:
           put token token token
           for role in controller node; do
             secret $role 2>/dev/null && continue
-            torusctl credentials create kubernetes --role $role --output $role.pem
+            torusctl credentials create kubernetes-$role --role $role --output $role.pem
             put $role credentials.pem $role.pem
           done
         env: [{name: XDG_CONFIG_HOME, value: /data/admin}]
