@@ -165,13 +165,15 @@ func TestEachPartHasOnlyItsRights(t *testing.T) {
 
 func TestWhatANodeHasGotIsRevokedWithIt(t *testing.T) {
 	controller, node, raw := start(t, "controller"), start(t, "node"), capability("raw", oneNode)
-	node.mount(controller.create("stolen", mib, raw, nil), raw)
+	_, unmount := node.mount(controller.create("stolen", mib, raw, nil), raw)
 	// Other tests need the credentials of the nodes. What is revoked goes by their name.
 	twin := sh(t, "torusctl --json credentials create kubernetes-node --role node --output "+node.dir+"/twin.pem | jq -r .id")
 	sh(t, "cp "+node.dir+"/notes/*/credentials.pem "+node.dir+"; torusctl credentials revoke "+twin)
 	until(t, "they are refused", func() bool {
 		return sh(t, "torusctl --credentials "+node.dir+"/credentials.pem volume list 2>&1 | grep -c revoked || true") == "1"
 	})
+	unmount()
+	sh(t, "torusctl volume evict stolen")
 }
 
 func TestACloneCannotHaveOtherCopiesThanItsSource(t *testing.T) {
