@@ -190,8 +190,7 @@ impl Keeper {
                 now(Response::Data(data.unwrap_or_default()))
             }
             Request::Fetch { block } => {
-                let copy = content::fetch(&*self.store, block);
-                let copy = copy.inspect_err(|refusal| self.suspect_unreadable(block, refusal))?;
+                let copy = content::fetch(&*self.store, block, || self.suspect(block))?;
                 now(Response::Fetched(copy))
             }
             Request::Seal { block, epoch, seal } => self.seal(block, epoch, seal),

@@ -47,10 +47,11 @@ pub(crate) fn total_length(ranges: &[ByteRange]) -> u64 {
 }
 
 /// Reads a whole copy for recovery and repair. It may be corrupt. If the block is missing but may
-/// have been stored here, the copy is unsettled and empty.
+/// have been stored here, the copy is unsettled and empty. Calls `unreadable` if the disk fails to read it.
 pub(super) fn fetch(
     store: &dyn BlockStore,
     block: BlockRef,
+    unreadable: impl FnOnce(),
 ) -> Result<Option<(BlockState, Bytes)>, Refusal> {
     let Some(state) = store.state(block) else {
         return Ok(store.may_hide_blocks().then(|| (BlockState::Unsettled, Bytes::new())));
@@ -61,10 +62,13 @@ pub(super) fn fetch(
         BlockState::Sealed(seal) => seal.length,
     };
     match read_start(store, block, length) {
-        Err(Refusal::Disk) if !matches!(state, BlockState::Sealed(_)) => {
+        Err(Refusal::Disk) => {
+            unreadable();
             let data = around_lost_sectors(store, block, length).ok_or(Refusal::Disk)?;
-            // An open copy whose records end before its length is damaged. An unsettled one would prove the end of the log.
-            Ok(Some((BlockState::Open { length }, data)))
+            // A copy whose records end before its length is damaged. An unsettled one would prove the end of the log.
+            let state =
+                if state == BlockState::Unsettled { BlockState::Open { length } } else { state };
+            Ok(Some((state, data)))
         }
         read => Ok(Some((state, read?))),
     }
@@ -139,7 +143,7 @@ mod tests {
     use crate::testing::{block, peer};
 
     #[test]
-    fn a_lost_sector_damages_an_unsealed_copy_and_a_passing_error_does_not() {
+    fn a_lost_sector_damages_a_copy_and_a_passing_error_does_not() {
         let disk = SimDisk::new(1, 1 << 20);
         let open = || {
             let identity = PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap();
@@ -151,15 +155,26 @@ mod tests {
         };
         let store = open();
         store.append(block(1), 0, &[1; 1024]).unwrap();
+        store.put(block(2), &[2; 1024]).unwrap();
         store.sync().unwrap();
         drop(store);
         let store = open();
         disk.fail_read(1);
-        assert_eq!(fetch(&store, block(1)), Err(Refusal::Disk));
+        assert_eq!(fetch(&store, block(1), || {}), Err(Refusal::Disk));
         disk.lose_sector(Path::new("/data/block/data-current.blk"), 512);
-        let (state, data) = fetch(&store, block(1)).unwrap().unwrap();
+        let (state, data) = fetch(&store, block(1), || {}).unwrap().unwrap();
         assert_eq!((state, data[511], data[512]), (BlockState::Open { length: 4096 }, 1, 0));
+        disk.lose_sector(
+            Path::new("/data/block/data-current.blk"),
+            store.place_of(block(2)).unwrap(),
+        );
+        let mut is_reported = false;
+        let (state, data) = fetch(&store, block(2), || is_reported = true).unwrap().unwrap();
+        assert_eq!(
+            (Some(state), data[511], data[512], is_reported),
+            (store.state(block(2)), 0, 2, true)
+        );
         disk.fail_reads(true);
-        assert_eq!(fetch(&store, block(1)), Err(Refusal::Disk));
+        assert_eq!(fetch(&store, block(1), || {}), Err(Refusal::Disk));
     }
 }
