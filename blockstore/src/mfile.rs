@@ -420,16 +420,18 @@ impl BlockStore for Mfile {
     }
 
     fn check_reads(&self) -> Result<(), Error> {
+        /// So many slots must fail before the disk counts as unreadable.
+        const READ_CHECKS: u64 = 8;
         // The file system knows that a slot which was never written is empty, and would not ask the disk.
         let written = self.lock().index.written_slots();
         // A few lost sectors may be all that a nearly empty store would try.
-        if written < 4 {
+        if written < READ_CHECKS {
             return Ok(());
         }
         let mut sector = [0; 512];
         let mut read = Ok(());
-        for place in 0..written.min(8) {
-            let slot = SlotIndex(place * written / 8.min(written));
+        for place in 0..READ_CHECKS {
+            let slot = SlotIndex(place * written / READ_CHECKS);
             read = self.data.read_from_disk(self.position(slot, 0), &mut sector);
             if read.is_ok() {
                 break;

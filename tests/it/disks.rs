@@ -171,6 +171,8 @@ fn the_blocks_of_a_peer_whose_disk_hangs_are_copied() {
 #[test]
 fn a_disk_that_can_read_nothing_is_no_loss_of_data() {
     let (mut cluster, mut history) = four();
+    // A nearly empty store cannot tell this from some lost sectors.
+    cluster.fill("more", 32, "m");
     let blind = (cluster.leader() + 1) % 4;
     let blocks = cluster.data_dir(blind).join(DATA);
     let strace = inject(&mut cluster, blind, Some(&blocks), "pread64:error=EIO");
