@@ -25,15 +25,20 @@ struct Deadline {
 
 impl Deadlines {
     /// Adds the sessions that are new in `present`, with their full timeout and `extra` from `now`
-    /// on, and removes those that have ended.
-    pub(crate) fn update<'a>(
+    /// on, and removes those that have ended. Takes no time if there are neither, as before most keep-alives.
+    pub(crate) fn update(
         &mut self,
-        present: impl Iterator<Item = &'a Session>,
+        present: &BTreeMap<SessionId, Session>,
         now: Instant,
         extra: Duration,
     ) {
+        // A new session has a higher ID than all before it.
+        let has_new = present.keys().next_back() != self.sessions.keys().next_back();
+        if !has_new && present.len() == self.sessions.len() {
+            return;
+        }
         let mut old = std::mem::take(&mut self.sessions);
-        for session in present {
+        for session in present.values() {
             let deadline = old.remove(&session.id).unwrap_or_else(|| {
                 let ttl = Duration::from_millis(session.ttl_ms.into());
                 Deadline { ttl, at: now + ttl + extra, ending: false }
@@ -76,8 +81,23 @@ impl Deadlines {
 mod tests {
     use super::*;
 
-    fn session(id: u64, ttl_ms: u32) -> Session {
-        Session { id: SessionId(id), owner: "host".to_owned(), ttl_ms }
+    /// Each with its ID and timeout.
+    fn sessions(all: &[(u64, u32)]) -> BTreeMap<SessionId, Session> {
+        let session =
+            |&(id, ttl_ms)| Session { id: SessionId(id), owner: "host".to_owned(), ttl_ms };
+        all.iter().map(session).map(|session| (session.id, session)).collect()
+    }
+
+    #[test]
+    fn every_change_of_the_sessions_is_seen() {
+        let (mut deadlines, now) = (Deadlines::default(), Instant::now());
+        let all = [1, 2, 3, 4].map(SessionId);
+        for open in [&[1, 2][..], &[1, 2], &[2, 3], &[3], &[4], &[]] {
+            let present: Vec<_> = open.iter().map(|id| (*id, 1000)).collect();
+            deadlines.update(&sessions(&present), now, Duration::ZERO);
+            let ended = all.into_iter().filter(|id| !open.contains(&id.0)).collect();
+            assert_eq!(deadlines.keep_alive(&all, now), Some(ended));
+        }
     }
 
     #[test]
@@ -85,15 +105,15 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut deadlines = Deadlines::default();
-        let present = [session(1, 1000), session(2, 2000)];
-        deadlines.update(present.iter(), start, Duration::from_millis(500));
+        let present = sessions(&[(1, 1000), (2, 2000)]);
+        deadlines.update(&present, start, Duration::from_millis(500));
         assert_eq!(deadlines.take_expired(at(1499), 9), []);
         assert_eq!(deadlines.keep_alive(&[SessionId(1)], at(1400)), Some(vec![]));
         assert_eq!(deadlines.take_expired(at(2399), 9), []);
         assert_eq!(deadlines.take_expired(at(2500), 9), [SessionId(1), SessionId(2)]);
         assert_eq!(deadlines.take_expired(at(2500), 9), []);
         assert_eq!(deadlines.keep_alive(&[SessionId(1)], at(2600)), None);
-        deadlines.update([].iter(), at(2600), Duration::ZERO);
+        deadlines.update(&sessions(&[]), at(2600), Duration::ZERO);
         assert_eq!(deadlines.keep_alive(&[SessionId(1)], at(2600)), Some(vec![SessionId(1)]));
     }
 
@@ -101,7 +121,7 @@ mod tests {
     fn an_early_keep_alive_does_not_shorten_the_timeout() {
         let start = Instant::now();
         let mut deadlines = Deadlines::default();
-        deadlines.update([session(1, 1000)].iter(), start, Duration::from_secs(5));
+        deadlines.update(&sessions(&[(1, 1000)]), start, Duration::from_secs(5));
         assert_eq!(deadlines.keep_alive(&[SessionId(1)], start), Some(vec![]));
         assert_eq!(deadlines.take_expired(start + Duration::from_secs(5), 9), []);
     }

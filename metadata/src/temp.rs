@@ -225,7 +225,7 @@ impl Core {
     /// The deadlines of the sessions that are open `now`.
     fn deadlines(&self, now: Instant) -> MutexGuard<'_, Deadlines> {
         let mut deadlines = self.deadlines.lock().unwrap_or_else(PoisonError::into_inner);
-        deadlines.update(self.replica.read().state.sessions(), now, Duration::ZERO);
+        deadlines.update(&self.replica.read().state.sessions, now, Duration::ZERO);
         deadlines
     }
 

@@ -300,7 +300,7 @@ impl Core {
             return Err(Failure::Unavailable);
         };
         let now = Instant::now();
-        leader_sessions.deadlines.update(machine.state.sessions(), now, Duration::ZERO);
+        leader_sessions.deadlines.update(&machine.state.sessions, now, Duration::ZERO);
         leader_sessions.deadlines.keep_alive(sessions, now).ok_or(Failure::Unavailable)
     }
 }

@@ -52,7 +52,7 @@ async fn begin_tenure(core: &Core, node: &RaftNode) -> Option<Tenure> {
     }
     let extra = Duration::from_millis(core.tuning.timing.election_max_ms);
     let mut deadlines = Deadlines::default();
-    deadlines.update(machine.state.sessions(), Instant::now(), extra);
+    deadlines.update(&machine.state.sessions, Instant::now(), extra);
     *core.leader_sessions() = Some(LeaderSessions { tenure, deadlines });
     Some(tenure)
 }
@@ -89,6 +89,6 @@ fn expired(core: &Core, tenure: Tenure) -> Option<Vec<SessionId>> {
     let mut leader_sessions = core.leader_sessions();
     let leader_sessions = leader_sessions.as_mut()?;
     let now = Instant::now();
-    leader_sessions.deadlines.update(machine.state.sessions(), now, Duration::ZERO);
+    leader_sessions.deadlines.update(&machine.state.sessions, now, Duration::ZERO);
     Some(leader_sessions.deadlines.take_expired(now, BATCH))
 }
