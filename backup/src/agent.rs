@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
 use torus_blockstore::{PeerId, VolumeId};
@@ -35,6 +36,8 @@ pub trait Host {
     fn view(&self) -> &View;
     /// The peer, and how many syncs it has made for writers. `None` without an open store.
     fn peer(&self) -> Option<(PeerId, u64)>;
+    /// Ends when the local copy of the metadata may have changed after this call.
+    fn changed(&self) -> LocalBoxFuture<'_, ()>;
     /// New connections to all peers.
     fn connect(&self) -> Services;
     /// Takes a snapshot of all these volumes at one moment, or of none.

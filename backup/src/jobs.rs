@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use torus_metadata::{Presence, Revision, SessionId};
 
 pub(crate) use self::task::{REPORT_INTERVAL, Task};
@@ -25,6 +25,8 @@ use crate::{Agent, Job, Plan, Row, StoreSettings, Tables, Work};
 /// How often a peer looks at its own copy of the records: while no part waits or sends, and otherwise.
 const IDLE_TICK: Duration = Duration::from_millis(400);
 const BUSY_TICK: Duration = Duration::from_millis(50);
+/// Without jobs and schedules, it looks after a change, and this often: its view may be behind that copy.
+const REST: Duration = Duration::from_secs(5);
 /// The longest pause of a peer after a failure of a job. Readers may wait for it.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -62,15 +64,24 @@ impl Agent {
     pub async fn work(self: Rc<Self>, local: Tables) {
         let mut runner = Runner::default();
         loop {
+            let changed = self.host.changed();
             let has_work = runner.step(&self, &local).await.unwrap_or_else(|error| {
                 tracing::debug!(error = error.line(), "cannot look for jobs");
                 error.is_conflict()
             });
+            let is_idle = !has_work && runner.jobs.1.is_empty() && runner.plans.1.is_empty();
+            let pause = async {
+                if is_idle {
+                    // Both ends mean the same.
+                    let _ = timeout(REST, changed).await;
+                }
+                sleep(if has_work { BUSY_TICK } else { IDLE_TICK }).await;
+            };
             tokio::select! {
                 Some(Ok((id, is_ok))) = runner.tasks.join_next() => runner.ended(&self, id, is_ok),
                 // The local copy needs a moment.
                 () = self.wake.notified() => sleep(BUSY_TICK / 5).await,
-                () = sleep(if has_work { BUSY_TICK } else { IDLE_TICK }) => {}
+                () = pause => {}
             }
         }
     }

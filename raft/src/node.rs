@@ -305,13 +305,8 @@ impl RaftNode {
         let reads = Reads::start(raft.clone(), network.clone());
         let readmission =
             tokio::spawn(readmission::run(raft.clone(), network.clone(), log.clone()));
-        let tasks = vec![
-            leadership_task,
-            failure_task,
-            readmission,
-            space.watch(),
-            log.write_committed_periodically(),
-        ];
+        let tasks =
+            vec![leadership_task, failure_task, readmission, log.write_committed_periodically()];
         let pending_size = Semaphore::new(PENDING_SIZE_MAX);
         Ok(Self {
             caution: Arc::new(Caution::new(options.timing)),

@@ -6,10 +6,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::storage::Storage;
 
@@ -19,6 +19,7 @@ const RESERVE: u64 = 64 << 20;
 /// Bytes that must be free for any entry. It is less than [`RESERVE`], because a new leader has to
 /// write an entry too.
 const MIN_RESERVE: u64 = RESERVE / 2;
+/// How long a measurement is used.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The free space in the file system of a folder.
@@ -26,14 +27,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Space {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    free: AtomicU64,
+    /// In bytes, and when to measure it again.
+    free: Mutex<(u64, Option<Instant>)>,
 }
 
 impl Space {
     pub(crate) fn of(storage: Arc<dyn Storage>, dir: PathBuf) -> Arc<Self> {
-        let space = Self { storage, dir, free: AtomicU64::new(u64::MAX) };
-        space.update();
-        Arc::new(space)
+        Arc::new(Self { storage, dir, free: Mutex::new((u64::MAX, None)) })
     }
 
     /// Whether there is too little space for commands.
@@ -43,26 +43,25 @@ impl Space {
 
     /// Whether there is too little space for any entry.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.free.load(Ordering::Relaxed) < MIN_RESERVE
+        self.free() < MIN_RESERVE
     }
 
     /// Whether there is room for a file of `size` bytes.
     pub(crate) fn has_room(&self, size: u64) -> bool {
-        self.free.load(Ordering::Relaxed) >= RESERVE.saturating_add(size)
+        self.free() >= RESERVE.saturating_add(size)
     }
 
-    /// Updates the free space periodically until the task is aborted.
-    pub(crate) fn watch(self: &Arc<Self>) -> JoinHandle<()> {
-        let space = Arc::clone(self);
-        tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                space.update();
-            }
-        })
+    fn free(&self) -> u64 {
+        let (free, due) = &mut *self.free.lock();
+        let now = Instant::now();
+        if due.is_none_or(|due| due <= now) {
+            *due = Some(now + CHECK_INTERVAL);
+            self.update(free);
+        }
+        *free
     }
 
-    fn update(&self) {
+    fn update(&self, known: &mut u64) {
         let free = match self.storage.free_space(&self.dir) {
             Ok(free) => free,
             Err(error) => {
@@ -71,8 +70,7 @@ impl Space {
                 return;
             }
         };
-        let (was_low, is_low) = (self.is_low(), free < RESERVE);
-        self.free.store(free, Ordering::Relaxed);
+        let (was_low, is_low) = (std::mem::replace(known, free) < RESERVE, free < RESERVE);
         if was_low == is_low {
             return;
         }

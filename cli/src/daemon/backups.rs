@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, OptionFuture};
 use tokio::runtime::Builder;
 use tokio::task::{LocalSet, spawn_local};
 use tokio_util::sync::CancellationToken;
@@ -15,8 +17,8 @@ use torus_backup::{Agent, Answer, Host, Order, Tables};
 use torus_blockstore::PeerId;
 use torus_dial::{Caller, Role};
 use torus_metadata::{
-    AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, ReceivedOrder,
-    Scope, Task, Users, View, Volume, receive_orders,
+    AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
+    ReceivedOrder, Scope, Task, Users, View, Volume, receive_orders,
 };
 use torus_volume::{Options, Services};
 
@@ -58,8 +60,13 @@ pub(super) fn start(
         }
         let (global, cluster) =
             (settings(&metadata).await, Cluster::new(slice::from_ref(&address)));
-        let host =
-            Daemon { storage, metadata: Arc::clone(&metadata), global: global.clone(), cluster };
+        let host = Daemon {
+            storage,
+            metadata: Arc::clone(&metadata),
+            observer,
+            global: global.clone(),
+            cluster,
+        };
         let options = Options { map_bytes: 16 << 20, ..Options::new(owner("torusd"), now_ms) };
         let agent = Agent::new(Box::new(host), Arc::clone(&metadata), global, options);
         spawn_local(Rc::clone(&agent).work(Tables(local)));
@@ -83,6 +90,7 @@ pub(super) fn start(
 struct Daemon {
     storage: Arc<Storage>,
     metadata: Arc<dyn MetadataService>,
+    observer: Option<Observer>,
     global: GlobalMetadata,
     cluster: Cluster,
 }
@@ -96,6 +104,10 @@ impl Host for Daemon {
     fn peer(&self) -> Option<(PeerId, u64)> {
         let server = self.storage.server()?;
         Some((server.identity().peer, server.keeper().counters().syncs.count()))
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        OptionFuture::from(self.observer.as_ref().map(Observer::changed)).map(drop).boxed_local()
     }
 
     fn connect(&self) -> Services {

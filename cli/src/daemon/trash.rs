@@ -20,9 +20,11 @@ fn needs_room(usage: Usage) -> bool {
 /// Purges one volume after another while the store needs room.
 pub(super) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
     loop {
+        view.wait_for(|known| known.all.as_ref().filter(|all| !all.trash().is_empty()).map(drop))
+            .await;
         tokio::time::sleep(INTERVAL).await;
         let is_short = || needs_room(keeper.usage());
-        if !is_short() || view.read().all.as_ref().is_none_or(|all| all.trash().is_empty()) {
+        if !is_short() {
             continue;
         }
         let stored = stored_volumes(&**keeper.store());

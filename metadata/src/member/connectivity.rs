@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use torus_raft::RaftNode;
+use torus_raft::{RaftNode, Role};
 
 use super::core::Core;
 use super::{FormerGeneration, MemberState};
@@ -17,6 +17,8 @@ use crate::admin::GroupStatus;
 use crate::{AdminClient, Client, NodeId, Queries};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Each read costs the leader and the voters a round of heartbeats, and a large cluster has mostly learners.
+const LEARNER_INTERVAL: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Watches are interrupted after this time without contact, so that clients try another member.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,7 +27,8 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
     let mut last = Instant::now();
     let mut addresses = BTreeMap::new();
     loop {
-        if node.linearize(READ_TIMEOUT).await.is_ok() {
+        let has_answered = node.linearize(READ_TIMEOUT).await.is_ok();
+        if has_answered {
             last = Instant::now();
         }
         let is_connected = last.elapsed() < CONTACT_TIMEOUT;
@@ -50,17 +53,19 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
         } else {
             core.is_removed.send_if_modified(std::mem::take);
         }
-        for member in node.status().members {
+        let status = node.status();
+        let is_learner =
+            status.members.iter().any(|it| it.node == status.node && it.role == Role::Learner);
+        for member in &status.members {
             // openraft keeps its links when the address of a member changes.
             if addresses
                 .insert(member.node, member.address.clone())
                 .is_some_and(|old| old != member.address)
             {
-                node.redirect(member.node, member.address);
+                node.redirect(member.node, member.address.clone());
             }
         }
-        let members: Vec<_> =
-            node.status().members.into_iter().map(|member| member.address).collect();
+        let members: Vec<_> = status.members.into_iter().map(|member| member.address).collect();
         if !members.is_empty() {
             core.addresses.send_if_modified(|was| {
                 let changed = *was != members;
@@ -68,7 +73,8 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
                 changed
             });
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(if is_learner && has_answered { LEARNER_INTERVAL } else { INTERVAL })
+            .await;
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::core::Core;
 use crate::{Activity, FeatureLevel, Latency};
 
-/// Reads the memory of one member. Nothing here waits.
+/// Reads the memory of one member.
 #[derive(Clone)]
 pub struct Observer(pub(super) Arc<Core>);
 
@@ -40,6 +40,11 @@ impl Observer {
         if !self.is_leader() {
             self.0.board.replace(activity);
         }
+    }
+
+    /// Ends when the metadata of this member changes after this call.
+    pub fn changed(&self) -> impl Future<Output = ()> {
+        self.0.replica.changed()
     }
 
     /// The log filters that operators send. An empty one stands for that of the start.
