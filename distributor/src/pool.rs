@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -39,8 +38,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The shortest time between two warnings about failed requests to the same peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The pending replies of a replicated operation.
-type Answers = FuturesUnordered<BoxFuture<'static, (PeerId, Result<Response, PeerError>)>>;
+/// The reply of one peer to a replicated operation.
+type Answer = (PeerId, Result<Response, PeerError>);
 
 /// Stores and finds blocks on the peers of the ring.
 #[derive(Clone)]
@@ -108,22 +107,13 @@ impl Distributor {
         .boxed()
     }
 
-    /// Sends a request to each peer at once. `request` gets the position of the peer in `peers`.
-    fn send_all(&self, peers: &[PeerId], request: impl Fn(usize) -> Request) -> Answers {
-        let send = |(index, &peer): (usize, &PeerId)| {
-            let answer = self.shared.peers.request(peer, request(index));
-            answer.map(move |answer| (peer, answer)).boxed()
-        };
-        peers.iter().enumerate().map(send).collect()
-    }
-
     /// Sends requests to one peer one after another, the first immediately. Stops at the first
     /// error.
     fn send_in_sequence(
         &self,
         peer: PeerId,
         requests: Arc<[Request]>,
-    ) -> BoxFuture<'static, (PeerId, Result<Response, PeerError>)> {
+    ) -> impl Future<Output = Answer> + use<> {
         let peers = Arc::clone(&self.shared.peers);
         let mut sent = requests.first().map(|first| peers.request(peer, first.clone()));
         async move {
@@ -136,17 +126,19 @@ impl Distributor {
             }
             (peer, Ok(Response::Done))
         }
-        .boxed()
     }
 
-    /// Sends a request to each peer and waits for the replies.
+    /// Sends a request to each peer at once, and waits for the replies. `request` gets the position of the peer in `peers`.
     fn replicate(
         &self,
         peers: Vec<PeerId>,
         request: impl Fn(usize) -> Request,
         wait_for: WaitFor,
     ) -> PoolFuture<(), ReplicationError> {
-        let answers = self.send_all(&peers, request);
+        let send = |(index, &peer): (usize, &PeerId)| {
+            self.shared.peers.request(peer, request(index)).map(move |answer| (peer, answer))
+        };
+        let answers = peers.iter().enumerate().map(send).collect();
         self.outcome(peers, answers, wait_for)
     }
 
@@ -154,7 +146,7 @@ impl Distributor {
     fn outcome(
         &self,
         peers: Vec<PeerId>,
-        answers: Answers,
+        answers: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
         wait_for: WaitFor,
     ) -> PoolFuture<(), ReplicationError> {
         let shared = Arc::clone(&self.shared);
@@ -165,8 +157,9 @@ impl Distributor {
 /// How long to wait for the replies to a replicated operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitFor {
-    /// Until all peers have replied or one has failed, so that the caller can continue without it.
-    AllOrFailure,
+    /// Until all peers have replied or one has failed, so that the caller can continue without it. The time of each
+    /// peer is measured if this is a sync.
+    AllOrFailure { sync_began: Option<Instant> },
     /// Until all peers have replied or failed.
     All,
 }
@@ -175,15 +168,20 @@ impl Shared {
     async fn collect(
         &self,
         mut write: ReplicatedWrite,
-        mut answers: Answers,
+        mut answers: FuturesUnordered<impl Future<Output = Answer>>,
         wait_for: WaitFor,
     ) -> Result<(), ReplicationError> {
         loop {
-            let answer = if write.has_failed() && wait_for == WaitFor::AllOrFailure {
+            let answer = if write.has_failed() && wait_for != WaitFor::All {
                 answers.next().now_or_never().flatten()
             } else {
                 answers.next().await
             };
+            if let Some((peer, Ok(_))) = answer
+                && let WaitFor::AllOrFailure { sync_began: Some(began) } = wait_for
+            {
+                self.measure(peer, began);
+            }
             let event = match answer {
                 Some((peer, answer)) => self.event_of(peer, answer),
                 None => Event::StopWaiting,
@@ -214,20 +212,13 @@ impl Shared {
         }
     }
 
-    /// Measures how long the peers take to answer.
-    fn measured(self: &Arc<Self>, answers: Answers) -> Answers {
-        let began = Instant::now();
-        let measure = |answer: BoxFuture<'static, _>| {
-            let shared = Arc::clone(self);
-            answer.inspect(move |(peer, answer): &(PeerId, Result<_, _>)| {
-                let now = Instant::now();
-                let took = now.duration_since(began);
-                if answer.is_ok() && shared.latencies.lock().record(*peer, took, now) {
-                    tracing::warn!(%peer, ?took, "the peer is much slower than others; avoiding it");
-                }
-            })
-        };
-        answers.into_iter().map(|answer| measure(answer).boxed()).collect()
+    /// Records how long a peer took for a sync.
+    fn measure(&self, peer: PeerId, began: Instant) {
+        let now = Instant::now();
+        let took = now.duration_since(began);
+        if self.latencies.lock().record(peer, took, now) {
+            tracing::warn!(%peer, ?took, "the peer is much slower than others; avoiding it");
+        }
     }
 
     /// Limits the rate of warnings about a peer, because many requests can fail at once.
@@ -284,11 +275,8 @@ impl BlockPool for Distributor {
     fn append(&self, peers: Vec<PeerId>, append: Append) -> PoolFuture<(), ReplicationError> {
         // Readers prefer the first peer of a block, so only that one should cache the data.
         let request = |index| Request::Append(Append { past_cache: index > 0, ..append.clone() });
-        let mut answers = self.send_all(&peers, request);
-        if append.sync {
-            answers = self.shared.measured(answers);
-        }
-        self.outcome(peers, answers, WaitFor::AllOrFailure)
+        let sync_began = append.sync.then(Instant::now);
+        self.replicate(peers, request, WaitFor::AllOrFailure { sync_began })
     }
 
     fn seal(
