@@ -17,14 +17,16 @@ struct Pending {
 }
 
 impl Pending {
-    fn is_long_zero(&self) -> bool {
-        self.data.is_none() && self.count > INDEXED
-    }
-
     fn cost(&self) -> usize {
-        let indexed = if self.is_long_zero() { 0 } else { self.count as usize };
-        OPERATION_COST + INDEX_COST * indexed + self.data.as_ref().map_or(0, Bytes::len)
+        OPERATION_COST + self.data.as_ref().map_or(0, Bytes::len)
     }
+}
+
+/// Pages up to `end` whose newest operation has this sequence number.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    end: u64,
+    number: u64,
 }
 
 /// The content of one record.
@@ -49,20 +51,14 @@ pub(crate) struct Overlay {
     queue: VecDeque<Pending>,
     /// Sequence number of the queue's front: how many operations have left the queue.
     front: u64,
-    /// Maps each page to the newest operation that covers it. Long zeroings are not included: they
-    /// are few, and found in `long_zeroes`.
-    index: BTreeMap<u64, u64>,
-    /// Sequence number, first page and end page of each long zeroing, oldest first.
-    long_zeroes: VecDeque<(u64, u64, u64)>,
+    /// Spans without overlap, by their first page. Those of operations that have left the queue are removed now and then.
+    index: BTreeMap<u64, Span>,
     bytes: usize,
 }
 
-/// Longer zeroings, in pages, are not indexed page by page.
-const INDEXED: u32 = 1024;
-/// Memory cost of an operation and of each indexed page, in bytes, in addition to the payload.
-/// Zeroings have no payload, but must count towards the limit.
-const OPERATION_COST: usize = 64;
-const INDEX_COST: usize = 32;
+/// Memory cost of an operation in bytes, in addition to the payload. Zeroings have no payload, but must count towards
+/// the limit.
+const OPERATION_COST: usize = 128;
 
 impl Overlay {
     /// Queues `data`, which is whole pages, for `page` and those after it.
@@ -102,14 +98,15 @@ impl Overlay {
 
     /// The newest buffered content of a page.
     pub(crate) fn page(&self, page: u64) -> Option<Page> {
-        let indexed = self.index.get(&page).copied();
-        let covers = |(_, first, end): &&(u64, u64, u64)| (*first..*end).contains(&page);
-        let zeroed = self.long_zeroes.iter().rev().find(covers).map(|(number, _, _)| *number);
-        let number = indexed.max(zeroed)?;
-        let pending = self.queue.get(usize::try_from(number - self.front).ok()?)?;
+        let (_, span) =
+            self.index.range(..=page).next_back().filter(|(_, span)| page < span.end)?;
+        let pending =
+            self.queue.get(usize::try_from(span.number.checked_sub(self.front)?).ok()?)?;
+        // The start of a long write may be in a record already.
+        let before = page.checked_sub(pending.page)?;
         Some(match &pending.data {
             Some(data) => {
-                let start = (page - pending.page) as usize * PAGE as usize;
+                let start = before as usize * PAGE as usize;
                 Page::Data(data.slice(start..start + PAGE as usize))
             }
             None => Page::Zero,
@@ -143,52 +140,55 @@ impl Overlay {
                 break;
             }
             let part = data.split_to((count * PAGE) as usize);
-            self.bytes -= part.len() + INDEX_COST * count as usize;
+            self.bytes -= part.len();
             batch.extents.push(RecordExtent { page: pending.page, count, kind: ExtentKind::Data });
             batch.pages += count as usize;
             batch.data.push(part);
             let whole = count == pending.count;
-            Self::forget(&mut self.index, pending.page, count, self.front);
             pending.page += u64::from(count);
             pending.count -= count;
             if whole {
                 self.pop();
             }
         }
+        // A queued operation has at most two spans on average, so this removes at least half.
+        if self.index.len() > 4 * self.queue.len() {
+            self.index.retain(|_, span| span.number >= self.front);
+        }
         batch
     }
 
     fn push(&mut self, pending: Pending) {
-        let number = self.accepted();
-        let end = pending.page + u64::from(pending.count);
-        if pending.is_long_zero() {
-            self.long_zeroes.push_back((number, pending.page, end));
-        } else {
-            (pending.page..end).for_each(|page| {
-                self.index.insert(page, number);
-            });
+        if pending.count > 0 {
+            let end = pending.page + u64::from(pending.count);
+            self.cover(pending.page, Span { end, number: self.accepted() });
         }
         self.bytes += pending.cost();
         self.queue.push_back(pending);
     }
 
+    /// Puts a span over the older ones.
+    fn cover(&mut self, first: u64, new: Span) {
+        while let Some((&start, span)) = self.index.range_mut(..new.end).next_back()
+            && span.end > first
+        {
+            let old = *span;
+            if start < first {
+                span.end = first;
+            } else {
+                self.index.remove(&start);
+            }
+            if old.end > new.end {
+                self.index.insert(new.end, old);
+            }
+        }
+        self.index.insert(first, new);
+    }
+
     fn pop(&mut self) {
         if let Some(pending) = self.queue.pop_front() {
             self.bytes -= pending.cost();
-            if pending.is_long_zero() {
-                self.long_zeroes.pop_front();
-            } else {
-                Self::forget(&mut self.index, pending.page, pending.count, self.front);
-            }
             self.front += 1;
-        }
-    }
-
-    fn forget(index: &mut BTreeMap<u64, u64>, page: u64, count: u32, number: u64) {
-        for page in page..page + u64::from(count) {
-            if index.get(&page) == Some(&number) {
-                index.remove(&page);
-            }
         }
     }
 }
@@ -222,7 +222,7 @@ mod tests {
         overlay.zero(0, 2);
         let batch = overlay.take_batch(3);
         assert_eq!((batch.pages, batch.extents.len()), (3, 2));
-        assert_eq!(overlay.bytes(), 4096 + 2 * OPERATION_COST + 3 * INDEX_COST);
+        assert_eq!(overlay.bytes(), 4096 + 2 * OPERATION_COST);
         assert_eq!(overlay.page(11), None);
         assert_eq!(overlay.page(12), Some(Page::Data(page(4))));
         assert_eq!(overlay.page(0), Some(Page::Zero));
@@ -231,5 +231,32 @@ mod tests {
         assert_eq!(batch.extents[1], RecordExtent { page: 0, count: 2, kind: ExtentKind::Zero });
         assert!(overlay.is_empty());
         assert_eq!((overlay.page(0), overlay.bytes()), (None, 0));
+    }
+
+    proptest::proptest! {
+        /// Steps of kind 0 take a batch, of kind 1 zero, and others write.
+        #[test]
+        fn a_page_has_the_content_of_its_newest_operation(
+            steps in proptest::collection::vec((0..4_u8, 0..24_u64, 1..12_u32), 1..80),
+        ) {
+            let mut overlay = Overlay::default();
+            for (fill, (kind, first, count)) in (0_u8..).zip(steps) {
+                let pages = (0..count).flat_map(|at| [fill, at as u8].repeat(PAGE as usize / 2));
+                match kind {
+                    0 => drop(overlay.take_batch(count as usize)),
+                    1 => overlay.zero(first, count),
+                    _ => overlay.write(first, pages.collect()),
+                }
+                for page in 0..36 {
+                    let has_it = |it: &&Pending| (it.page..it.page + u64::from(it.count)).contains(&page);
+                    let expected = overlay.queue.iter().rev().find(has_it).map(|it| {
+                        let start = ((page - it.page) * u64::from(PAGE)) as usize;
+                        it.data.as_ref().map_or(Page::Zero, |data| Page::Data(data.slice(start..start + PAGE as usize)))
+                    });
+                    assert!(overlay.page(page) == expected, "page {page}");
+                }
+                assert!(overlay.index.len() <= 4 * overlay.queue.len());
+            }
+        }
     }
 }
