@@ -1,5 +1,7 @@
 //! Reads pages from the replicas, checks each page against the CRC in its record, and decrypts it.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use torus_blockstore::{ByteRange, PeerId, PoolError};
@@ -69,6 +71,26 @@ impl Piece {
         match self {
             Self::Loaded(content) => content,
             Self::Stored(run) => unreachable!("{} has not been read", run.block),
+        }
+    }
+}
+
+/// Held by a read while it is in flight. No block that it may use is deleted meanwhile.
+pub(crate) type ReadGuard = Arc<()>;
+
+/// What the writer answers to a read. The caller fetches the rest on its own thread.
+pub(crate) enum Located {
+    Loaded(Vec<Content>),
+    Stored(Vec<Piece>, Cluster, ReadGuard),
+}
+
+impl Located {
+    /// The content of all its pages.
+    pub(crate) async fn content(self) -> Result<Vec<Content>, Error> {
+        match self {
+            Self::Loaded(content) => Ok(content),
+            // Boxed, so that other reads do not pay for the size of this future.
+            Self::Stored(pieces, cluster, _until_read) => Box::pin(fetch(&cluster, pieces)).await,
         }
     }
 }

@@ -1,7 +1,6 @@
 //! What can be asked of an open volume or snapshot.
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use torus_metadata::{SnapshotId, WriterRequestId};
 
@@ -9,7 +8,7 @@ use crate::Error;
 use crate::checkpoint::LeafPlace;
 use crate::extent::StoredRun;
 use crate::map::Map;
-use crate::read::{Content, pages_of};
+use crate::read::{Located, pages_of};
 use crate::record::PAGE;
 
 /// Where the result of a request goes. If it is dropped instead, the request fails with the error that
@@ -19,11 +18,9 @@ pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 /// A request to the volume. Ranges have been checked against its size.
 pub(crate) enum Request {
     Read {
-        offset: u64,
-        length: u32,
-        /// The caller's, which does the work for what must come from peers.
-        runtime: Handle,
-        reply: Reply<Vec<Content>>,
+        page: u64,
+        count: u32,
+        reply: Reply<Located>,
     },
     Write {
         offset: u64,
@@ -112,9 +109,9 @@ impl Request {
     /// The pages that it reads or changes: first page and count.
     pub(crate) fn pages(&self) -> (u64, u32) {
         match self {
-            Self::Read { offset, length, .. } => pages_of(*offset, *length),
             Self::Write { offset, data, .. } => pages_of(*offset, data.len() as u32),
-            Self::Zero { page, count, .. }
+            Self::Read { page, count, .. }
+            | Self::Zero { page, count, .. }
             | Self::Mapped { page, count, .. }
             | Self::Places { page, count, .. }
             | Self::Leaves { page, count, .. } => (*page, *count),

@@ -1,7 +1,6 @@
 //! The handle of an open volume.
 
 use bytes::{Bytes, BytesMut};
-use tokio::runtime::Handle;
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 
 use torus_blockstore::VolumeId;
@@ -10,7 +9,7 @@ use torus_metadata::SnapshotId;
 use crate::Error;
 use crate::checkpoint::LeafPlace;
 use crate::extent::StoredRun;
-use crate::read::{Content, pages_of};
+use crate::read::{Content, pages_of, trim_to};
 use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Request, Requester};
 use crate::status::Status;
@@ -75,8 +74,10 @@ impl Volume {
     /// Reads a range; the result says where it has holes.
     pub async fn read_sparse(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
         self.check(offset, u64::from(length))?;
-        self.request(|reply| Request::Read { offset, length, runtime: Handle::current(), reply })
-            .await
+        let (page, count) = pages_of(offset, length);
+        let located = self.request(|reply| Request::Read { page, count, reply }).await?;
+        let skip = (offset % u64::from(PAGE)) as usize;
+        Ok(trim_to(&located.content().await?, skip, length as usize))
     }
 
     /// Writes a range. It is durable after the next [`flush`](Self::flush), or on return with

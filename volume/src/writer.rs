@@ -26,7 +26,7 @@
 //! | `collect`, `reclaim`, `sweep` | which blocks are copied and deleted |
 //!
 //! **What this costs.** One volume uses at most one core for everything but reads from peers, which
-//! have tasks of their own. All these files are asked after every event, so what they check each
+//! their callers fetch. All these files are asked after every event, so what they check each
 //! time must not depend on the size of the volume. A slow step delays all requests to the volume.
 
 mod admission;

@@ -4,8 +4,7 @@
 use super::Writer;
 use crate::Error;
 use crate::overlay::Page;
-use crate::read::{self, Piece};
-use crate::record::PAGE;
+use crate::read::{Located, Piece};
 use crate::request::Request;
 
 impl Writer {
@@ -49,22 +48,7 @@ impl Writer {
         let (page, count) = request.pages();
         // The requester may be gone.
         match request {
-            Request::Read { offset, length, runtime, reply } => {
-                let pieces = self.pieces(page, count);
-                let skip = (offset % u64::from(PAGE)) as usize;
-                if pieces.iter().all(Piece::is_loaded) {
-                    self.metering.iter().for_each(|it| it.count_cache_hit());
-                    let whole: Vec<_> = pieces.into_iter().map(Piece::into_content).collect();
-                    let _ = reply.send(Ok(read::trim_to(&whole, skip, length as usize)));
-                    return;
-                }
-                let (cluster, reader) = (self.cluster.clone(), self.reclaimer.reader());
-                runtime.spawn(async move {
-                    let whole = read::fetch(&cluster, pieces).await;
-                    drop(reader);
-                    let _ = reply.send(whole.map(|it| read::trim_to(&it, skip, length as usize)));
-                });
-            }
+            Request::Read { reply, .. } => _ = reply.send(Ok(self.locate(page, count))),
             Request::Mapped { reply, .. } => _ = reply.send(Ok(self.mapped_runs(page, count))),
             Request::Places { reply, .. } => {
                 let mut runs = Vec::new();
@@ -76,6 +60,15 @@ impl Writer {
             }
             _ => {}
         }
+    }
+
+    fn locate(&self, page: u64, count: u32) -> Located {
+        let pieces = self.pieces(page, count);
+        if !pieces.iter().all(Piece::is_loaded) {
+            return Located::Stored(pieces, self.cluster.clone(), self.reclaimer.reader());
+        }
+        self.metering.iter().for_each(|it| it.count_cache_hit());
+        Located::Loaded(pieces.into_iter().map(Piece::into_content).collect())
     }
 
     /// The content of pages: the parts in memory, and the places of the rest.

@@ -4,12 +4,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::read::ReadGuard;
+
 /// A point in time between reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Mark(u64);
-
-/// Held by a read while it is in flight.
-pub(super) type ReadGuard = Arc<()>;
 
 #[derive(Default)]
 pub(super) struct Reads {

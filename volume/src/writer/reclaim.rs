@@ -18,9 +18,10 @@ use torus_blockstore::{BlockKind, BlockRef, INodeRef, PeerId};
 use torus_metadata::{Head, LogPosition, SnapshotId, Volume as Metadata};
 
 use super::Reply;
-use super::reads::{Mark, ReadGuard, Reads};
+use super::reads::{Mark, Reads};
 use crate::Error;
 use crate::checkpoint::{Dead, blocks_of_inode};
+use crate::read::ReadGuard;
 
 /// Delay before a sweep is repeated that failed or missed peers, in ticks (fifteen seconds).
 const RETRY_TICKS: u32 = 3;
