@@ -240,7 +240,7 @@ mod tests {
         let place = Place { block, epoch: Epoch(6), sequence: 7, offset: 0, previous: None };
         let extents = vec![RecordExtent { page: 8, count: 2, kind: ExtentKind::Data }];
         let data = vec![Bytes::from(vec![1; 2 * PAGE as usize])];
-        let mut batch = Batch { extents: extents.clone(), data, pages: 2 };
+        let mut batch = Batch { extents: extents.clone(), data, pages: 2, crcs: Vec::new() };
         let tags = key.encrypt(&place, &mut batch);
         let header = Header { place, length: 512, extents, page_crcs: vec![0, 0], tags };
         (key, header, batch.data.remove(0))

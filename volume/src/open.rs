@@ -166,7 +166,7 @@ async fn lock_and_start(
         // The caller may be gone; the volume is closed all the same.
         let _ = closer.send(writer.release().await);
     });
-    let volume = Volume::new(found.id, sender, status, None);
+    let volume = Volume::new(found, sender, status, None);
     if is_map_ahead {
         // The new generation takes effect when the head moves. Until then, another recovery would
         // start from the old log again. So the journal is replayed completely or not at all, although

@@ -7,6 +7,36 @@ use bytes::Bytes;
 
 use crate::record::{ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent};
 
+/// From this many bytes on, checksums take longer than to pass them to another thread.
+const CHECKED_AHEAD: usize = 64 << 10;
+
+/// The data of a write.
+#[derive(Clone, Debug)]
+pub(crate) struct WriteData {
+    pub(crate) bytes: Bytes,
+    /// The CRC of each page. Empty if the log computes them.
+    crcs: Vec<u32>,
+}
+
+impl WriteData {
+    /// Computes the checksums of a large write now, so that the thread of the writer need not.
+    pub(crate) fn checked(bytes: Bytes) -> Self {
+        let is_worth = bytes.len() >= CHECKED_AHEAD;
+        Self { crcs: if is_worth { page_crcs(&bytes).collect() } else { Vec::new() }, bytes }
+    }
+}
+
+impl From<Bytes> for WriteData {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, crcs: Vec::new() }
+    }
+}
+
+/// The CRC of each page of `data`.
+pub(crate) fn page_crcs(data: &[u8]) -> impl Iterator<Item = u32> {
+    data.chunks_exact(PAGE as usize).map(crc32fast::hash)
+}
+
 /// One accepted write or zeroing of whole pages.
 #[derive(Clone, Debug)]
 struct Pending {
@@ -14,6 +44,8 @@ struct Pending {
     count: u32,
     /// `None` for a zeroing.
     data: Option<Bytes>,
+    /// As in [`WriteData`].
+    crcs: Vec<u32>,
 }
 
 impl Pending {
@@ -36,6 +68,8 @@ pub(crate) struct Batch {
     /// The pages of the data extents, in order. Each piece is a multiple of a page.
     pub(crate) data: Vec<Bytes>,
     pub(crate) pages: usize,
+    /// The CRCs of the first pages, as far as they are known.
+    pub(crate) crcs: Vec<u32>,
 }
 
 /// The buffered content of a page.
@@ -62,14 +96,15 @@ const OPERATION_COST: usize = 128;
 
 impl Overlay {
     /// Queues `data`, which is whole pages, for `page` and those after it.
-    pub(crate) fn write(&mut self, page: u64, data: Bytes) {
-        let count = data.len() as u32 / PAGE;
-        self.push(Pending { page, count, data: Some(data) });
+    pub(crate) fn write(&mut self, page: u64, data: impl Into<WriteData>) {
+        let WriteData { bytes, crcs } = data.into();
+        let count = bytes.len() as u32 / PAGE;
+        self.push(Pending { page, count, data: Some(bytes), crcs });
     }
 
     /// Queues the zeroing of pages.
     pub(crate) fn zero(&mut self, page: u64, count: u32) {
-        self.push(Pending { page, count, data: None });
+        self.push(Pending { page, count, data: None, crcs: Vec::new() });
     }
 
     /// Size of the buffer in bytes, including a fixed cost per operation.
@@ -142,6 +177,12 @@ impl Overlay {
             let part = data.split_to((count * PAGE) as usize);
             self.bytes -= part.len();
             batch.extents.push(RecordExtent { page: pending.page, count, kind: ExtentKind::Data });
+            let crcs = pending.crcs.drain(..pending.crcs.len().min(count as usize));
+            if batch.crcs.len() == batch.pages {
+                batch.crcs.extend(crcs);
+            } else {
+                drop(crcs);
+            }
             batch.pages += count as usize;
             batch.data.push(part);
             let whole = count == pending.count;
@@ -234,6 +275,25 @@ mod tests {
     }
 
     proptest::proptest! {
+        #[test]
+        fn known_checksums_are_those_of_the_first_pages(
+            lengths in proptest::collection::vec(1..60_usize, 1..8),
+            room in 1..MAX_PAGES,
+        ) {
+            let (mut overlay, mut fills) = (Overlay::default(), (0..=u8::MAX).cycle());
+            for length in &lengths {
+                let bytes = fills.by_ref().take(*length).flat_map(page).collect();
+                overlay.write(0, WriteData::checked(bytes));
+            }
+            let are_large = lengths.iter().all(|pages| pages * PAGE as usize >= CHECKED_AHEAD);
+            while !overlay.is_empty() {
+                let batch = overlay.take_batch(room);
+                let all: Vec<_> = page_crcs(&batch.data.concat()).collect();
+                assert!(all.starts_with(&batch.crcs));
+                assert!(!are_large || all == batch.crcs);
+            }
+        }
+
         /// Steps of kind 0 take a batch, of kind 1 zero, and others write.
         #[test]
         fn a_page_has_the_content_of_its_newest_operation(
@@ -245,7 +305,7 @@ mod tests {
                 match kind {
                     0 => drop(overlay.take_batch(count as usize)),
                     1 => overlay.zero(first, count),
-                    _ => overlay.write(first, pages.collect()),
+                    _ => overlay.write(first, pages.collect::<Bytes>()),
                 }
                 for page in 0..36 {
                     let has_it = |it: &&Pending| (it.page..it.page + u64::from(it.count)).contains(&page);

@@ -1,6 +1,5 @@
 //! What can be asked of an open volume or snapshot.
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 use torus_metadata::{SnapshotId, WriterRequestId};
 
@@ -8,6 +7,7 @@ use crate::Error;
 use crate::checkpoint::LeafPlace;
 use crate::extent::StoredRun;
 use crate::map::Map;
+use crate::overlay::WriteData;
 use crate::read::{Located, pages_of};
 use crate::record::PAGE;
 
@@ -24,7 +24,7 @@ pub(crate) enum Request {
     },
     Write {
         offset: u64,
-        data: Bytes,
+        data: WriteData,
         fua: bool,
         reply: Reply<()>,
     },
@@ -109,7 +109,7 @@ impl Request {
     /// The pages that it reads or changes: first page and count.
     pub(crate) fn pages(&self) -> (u64, u32) {
         match self {
-            Self::Write { offset, data, .. } => pages_of(*offset, data.len() as u32),
+            Self::Write { offset, data, .. } => pages_of(*offset, data.bytes.len() as u32),
             Self::Read { page, count, .. }
             | Self::Zero { page, count, .. }
             | Self::Mapped { page, count, .. }

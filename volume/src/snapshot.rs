@@ -102,7 +102,7 @@ async fn pin_and_start(
         let _ = meta.execute(Command::CloseSession(session)).await;
         let _ = closer.send(Ok(()));
     });
-    Ok(Volume::new(id, sender, status, Some(snapshot.created_ms)))
+    Ok(Volume::new(volume, sender, status, Some(snapshot.created_ms)))
 }
 
 /// How a range changed from `base` to `now`: runs in bytes that add up to `length`, `None` for

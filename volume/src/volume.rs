@@ -4,11 +4,12 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 
 use torus_blockstore::VolumeId;
-use torus_metadata::SnapshotId;
+use torus_metadata::{SnapshotId, Volume as Metadata};
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;
 use crate::extent::StoredRun;
+use crate::overlay::WriteData;
 use crate::read::{Content, pages_of, trim_to};
 use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Request, Requester};
@@ -23,16 +24,18 @@ pub struct Volume {
     status: Status,
     /// When it was taken, if it is a snapshot.
     taken_ms: Option<u64>,
+    /// Then the checksums are those of the encrypted pages.
+    is_encrypted: bool,
 }
 
 impl Volume {
     pub(crate) fn new(
-        id: VolumeId,
+        volume: &Metadata,
         requests: mpsc::Sender<Request>,
         status: Status,
         taken_ms: Option<u64>,
     ) -> Self {
-        Self { id, requests, status, taken_ms }
+        Self { id: volume.id, requests, status, taken_ms, is_encrypted: volume.key.is_some() }
     }
 
     /// The volume, whatever its name is now.
@@ -84,6 +87,7 @@ impl Volume {
     /// `fua`.
     pub async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
         self.check(offset, data.len() as u64)?;
+        let data = if self.is_encrypted { data.into() } else { WriteData::checked(data) };
         self.request(|reply| Request::Write { offset, data, fua, reply }).await
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::key::VolumeKey;
-use crate::overlay::Batch;
+use crate::overlay::{Batch, page_crcs};
 use crate::record::{PAGE, Place, encode_header};
 
 /// Encrypts the pages of `batch` if there is a key. Returns the header that comes before them, and their CRCs.
@@ -13,11 +13,14 @@ pub(super) fn encode(
     cipher: Option<&VolumeKey>,
 ) -> (Bytes, Vec<u32>) {
     let tags = cipher.map(|cipher| cipher.encrypt(place, batch)).unwrap_or_default();
-    let page_crcs: Vec<u32> = batch
-        .data
-        .iter()
-        .flat_map(|data| data.chunks_exact(PAGE as usize))
-        .map(crc32fast::hash)
-        .collect();
-    (encode_header(place, &batch.extents, &page_crcs, &tags), page_crcs)
+    let mut crcs = std::mem::take(&mut batch.crcs);
+    if cipher.is_some() {
+        crcs.clear();
+    }
+    let mut known = crcs.len() * PAGE as usize;
+    for data in &batch.data {
+        crcs.extend(page_crcs(data.get(known..).unwrap_or_default()));
+        known = known.saturating_sub(data.len());
+    }
+    (encode_header(place, &batch.extents, &crcs, &tags), crcs)
 }

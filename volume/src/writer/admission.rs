@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::Space;
 
@@ -15,6 +14,7 @@ use super::space::FreeSpace;
 use super::unaligned::partial_pages;
 use super::{Event, Writer};
 use crate::Error;
+use crate::overlay::WriteData;
 use crate::record::PAGE;
 use crate::request::{Reply, Request};
 
@@ -104,7 +104,7 @@ impl Writer {
         }
         match request {
             Request::Write { offset, data, fua, reply } => {
-                let partial = partial_pages(offset, data.len());
+                let partial = partial_pages(offset, data.bytes.len());
                 // Checks all of them, so that their parts of the map are loaded concurrently.
                 let missing = partial.iter().filter(|page| !self.map.ready(**page, 1)).count();
                 match self.room() {
@@ -113,7 +113,7 @@ impl Writer {
                         self.accept_pages(page, data, fua, reply);
                     }
                     Poll::Ready(Ok(())) if missing == 0 => {
-                        self.write_unaligned(offset, data, &partial, fua, reply);
+                        self.write_unaligned(offset, data.bytes, &partial, fua, reply);
                     }
                     _ => return Some(Request::Write { offset, data, fua, reply }),
                 }
@@ -173,10 +173,10 @@ impl Writer {
     }
 
     /// Accepts whole pages. They are acknowledged immediately, or with `fua` when they are durable.
-    pub(super) fn accept_pages(&mut self, page: u64, data: Bytes, fua: bool, reply: Reply<()>) {
+    pub(super) fn accept_pages(&mut self, page: u64, data: WriteData, fua: bool, reply: Reply<()>) {
         let mut kept = true;
-        if !data.is_empty() {
-            self.map.written.client += data.len() as u64;
+        if !data.bytes.is_empty() {
+            self.map.written.client += data.bytes.len() as u64;
             kept = self.buffer.write(page, data);
         }
         self.acknowledge(fua || !kept, reply);

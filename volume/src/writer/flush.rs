@@ -17,7 +17,7 @@ use super::event::Sent;
 use super::{Event, Writer};
 use crate::journal::Journal;
 use crate::log::PoolOp;
-use crate::overlay::Overlay;
+use crate::overlay::{Overlay, WriteData};
 use crate::record::PAGE;
 use crate::request::Reply;
 
@@ -61,8 +61,8 @@ pub(super) struct Buffer {
 
 impl Buffer {
     /// Accepts whole pages. Returns whether this may be acknowledged before it is durable.
-    pub(super) fn write(&mut self, page: u64, data: Bytes) -> bool {
-        let kept = self.keep(page, data.len() as u32 / PAGE, Some(&data));
+    pub(super) fn write(&mut self, page: u64, data: WriteData) -> bool {
+        let kept = self.keep(page, data.bytes.len() as u32 / PAGE, Some(&data.bytes));
         self.writes.write(page, data);
         kept
     }

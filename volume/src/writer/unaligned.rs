@@ -69,7 +69,7 @@ impl Writer {
         self.admission.is_reading_pages = false;
         match merged {
             Ok(_) if self.stopped.is_some() => {}
-            Ok((page, data)) => self.accept_pages(page, data, write.fua, write.reply),
+            Ok((page, data)) => self.accept_pages(page, data.into(), write.fua, write.reply),
             Err(error) => _ = write.reply.send(Err(error)),
         }
     }

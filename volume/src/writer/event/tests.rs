@@ -66,9 +66,12 @@ fn check(script: &str, expected: Expect) {
             };
             let data = Bytes::from_static(&[1; 4096]);
             writer.step(match step {
-                "write" => {
-                    Event::Request(Request::Write { offset: 0, data, fua: false, reply: reply() })
-                }
+                "write" => Event::Request(Request::Write {
+                    offset: 0,
+                    data: data.into(),
+                    fua: false,
+                    reply: reply(),
+                }),
                 "flush" => Event::Request(Request::Flush { reply: reply() }),
                 "lost" => fail(ReplicationError::Lost {
                     failed: vec![PeerId::decode(1_u128.to_be_bytes())],
