@@ -141,8 +141,10 @@ impl Connection {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let begins_block = request.begins_block();
         let is_read = matches!(request, Request::Read { .. });
+        // The next block follows a seal at once. Both go in one call then.
+        let is_seal = matches!(request, Request::Seal { .. });
         let (op, flags, body) = request.encode();
-        let is_bulk = body.payload.length() >= BULK;
+        let is_bulk = is_seal || body.payload.length() >= BULK;
         let parts = frame::encode(Head { op, flags, status: 0, id }, body);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let in_flight = {
