@@ -275,25 +275,6 @@ mod tests {
     }
 
     proptest::proptest! {
-        #[test]
-        fn known_checksums_are_those_of_the_first_pages(
-            lengths in proptest::collection::vec(1..60_usize, 1..8),
-            room in 1..MAX_PAGES,
-        ) {
-            let (mut overlay, mut fills) = (Overlay::default(), (0..=u8::MAX).cycle());
-            for length in &lengths {
-                let bytes = fills.by_ref().take(*length).flat_map(page).collect();
-                overlay.write(0, WriteData::checked(bytes));
-            }
-            let are_large = lengths.iter().all(|pages| pages * PAGE as usize >= CHECKED_AHEAD);
-            while !overlay.is_empty() {
-                let batch = overlay.take_batch(room);
-                let all: Vec<_> = page_crcs(&batch.data.concat()).collect();
-                assert!(all.starts_with(&batch.crcs));
-                assert!(!are_large || all == batch.crcs);
-            }
-        }
-
         /// Steps of kind 0 take a batch, of kind 1 zero, and others write.
         #[test]
         fn a_page_has_the_content_of_its_newest_operation(

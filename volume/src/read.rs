@@ -85,13 +85,14 @@ pub(crate) enum Located {
 }
 
 impl Located {
-    /// The content of all its pages.
-    pub(crate) async fn content(self) -> Result<Vec<Content>, Error> {
-        match self {
-            Self::Loaded(content) => Ok(content),
+    /// The content of the range whose pages these are.
+    pub(crate) async fn content(self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
+        let pages = match self {
+            Self::Loaded(pages) => pages,
             // Boxed, so that other reads do not pay for the size of this future.
-            Self::Stored(pieces, cluster, _until_read) => Box::pin(fetch(&cluster, pieces)).await,
-        }
+            Self::Stored(pieces, cluster, _until_read) => Box::pin(fetch(&cluster, pieces)).await?,
+        };
+        Ok(trim_to(&pages, (offset % u64::from(PAGE)) as usize, length as usize))
     }
 }
 
@@ -245,7 +246,7 @@ pub(crate) async fn fetch(cluster: &Cluster, pieces: Vec<Piece>) -> Result<Vec<C
 }
 
 /// Trims whole pages to the `length` bytes that follow the first `skip`.
-pub(crate) fn trim_to(pieces: &[Content], skip: usize, length: usize) -> Vec<Content> {
+fn trim_to(pieces: &[Content], skip: usize, length: usize) -> Vec<Content> {
     // The first piece has at least one page, and `skip` is less than a page.
     let (mut start, mut left) = (skip, length);
     let cut = pieces.iter().map(|piece| {

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::checkpoint::LeafPlace;
 use crate::extent::StoredRun;
 use crate::overlay::WriteData;
-use crate::read::{Content, pages_of, trim_to};
+use crate::read::{Content, Located, pages_of};
 use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Request, Requester};
 use crate::status::Status;
@@ -68,26 +68,33 @@ impl Volume {
         self.status.failed().await
     }
 
-    /// Reads a range; the result is its bytes in consecutive pieces.
+    /// Reads a range; the result is its bytes in consecutive pieces. A task of its own fetches them, so many reads use
+    /// all threads.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Vec<Bytes>, Error> {
-        let content = self.read_sparse(offset, length).await?;
+        let fetched = tokio::spawn(self.locate(offset, length).await?.content(offset, length));
+        let content = fetched.await.map_err(|_| Error::Closed)??;
         Ok(content.into_iter().map(Content::into_bytes).collect())
     }
 
-    /// Reads a range; the result says where it has holes.
+    /// Reads a range; the result says where it has holes. The future does the work itself, which is cheaper for small
+    /// reads. Poll it or drop it: it keeps blocks from being deleted.
     pub async fn read_sparse(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
+        self.locate(offset, length).await?.content(offset, length).await
+    }
+
+    async fn locate(&self, offset: u64, length: u32) -> Result<Located, Error> {
         self.check(offset, u64::from(length))?;
         let (page, count) = pages_of(offset, length);
-        let located = self.request(|reply| Request::Read { page, count, reply }).await?;
-        let skip = (offset % u64::from(PAGE)) as usize;
-        Ok(trim_to(&located.content().await?, skip, length as usize))
+        self.request(|reply| Request::Read { page, count, reply }).await
     }
 
     /// Writes a range. It is durable after the next [`flush`](Self::flush), or on return with
     /// `fua`.
     pub async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
         self.check(offset, data.len() as u64)?;
-        let data = if self.is_encrypted { data.into() } else { WriteData::checked(data) };
+        let is_aligned = (offset | data.len() as u64).is_multiple_of(PAGE.into());
+        let data =
+            if is_aligned && !self.is_encrypted { WriteData::checked(data) } else { data.into() };
         self.request(|reply| Request::Write { offset, data, fua, reply }).await
     }
 
