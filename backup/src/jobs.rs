@@ -71,11 +71,11 @@ impl Agent {
             });
             let is_idle = !has_work && runner.jobs.1.is_empty() && runner.plans.1.is_empty();
             let pause = async {
-                if is_idle {
-                    // Both ends mean the same.
-                    let _ = timeout(REST, changed).await;
-                }
                 sleep(if has_work { BUSY_TICK } else { IDLE_TICK }).await;
+                if is_idle && timeout(REST, changed).await.is_ok() {
+                    // The view needs a moment.
+                    sleep(BUSY_TICK).await;
+                }
             };
             tokio::select! {
                 Some(Ok((id, is_ok))) = runner.tasks.join_next() => runner.ended(&self, id, is_ok),

@@ -20,8 +20,10 @@ fn needs_room(usage: Usage) -> bool {
 /// Purges one volume after another while the store needs room.
 pub(super) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
     loop {
-        view.wait_for(|known| known.all.as_ref().filter(|all| !all.trash().is_empty()).map(drop))
-            .await;
+        view.wait_for(|known| {
+            known.all.as_ref()?.volumes.values().find_map(|it| it.trashed.map(drop))
+        })
+        .await;
         tokio::time::sleep(INTERVAL).await;
         let is_short = || needs_room(keeper.usage());
         if !is_short() {

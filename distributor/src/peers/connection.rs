@@ -141,10 +141,9 @@ impl Connection {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let begins_block = request.begins_block();
         let is_read = matches!(request, Request::Read { .. });
-        // The next block follows a seal at once. Both go in one call then.
         let is_seal = matches!(request, Request::Seal { .. });
         let (op, flags, body) = request.encode();
-        let is_bulk = is_seal || body.payload.length() >= BULK;
+        let is_bulk = body.payload.length() >= BULK;
         let parts = frame::encode(Head { op, flags, status: 0, id }, body);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let in_flight = {
@@ -165,7 +164,8 @@ impl Connection {
         }
         self.outbox.push(parts, None);
         match &self.target.helper {
-            Some(helper) if is_bulk => self.outbox.flush_on(helper),
+            // The next block of a busy writer follows a seal at once. Both go in one call then.
+            Some(helper) if is_bulk || (is_seal && in_flight > 0) => self.outbox.flush_on(helper),
             _ if is_read && in_flight >= BUSY => self.outbox.flush_on(&self.runtime),
             _ => self.outbox.flush(),
         }
