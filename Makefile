@@ -11,10 +11,11 @@
 #   make test-kubernetes  also with the kernel's NBD driver, in a real Kubernetes, and a migration of QEMU; needs micromamba too
 #   make bench        three daemons beside qemu-nbd on a file; CEPH=1: and beside Ceph, whose packages it installs;
 #                     DOCS=1: the results become those in docs/
-#   make bench-threads  CPU time of the busiest thread for a request; FROM=commit: beside that version
+#   make bench-threads  CPU time of the busiest thread for a request
 #   make bench-peer   CPU time of the threads of one daemon that serves many volumes
-#   make bench-counters  the same with counters on and off
 #   make bench-growth  what idle peers, thin volumes and snapshots cost at three sizes
+#                     FROM=commit: these four also measure that version
+#   make bench-counters  bench-threads with counters on and off
 #   make bench-backup  backups and restores beside qemu-img and restic; needs root and micromamba
 #   make bench-disaster  from an empty host to a database that answers, under User-Mode Linux
 #   make bench-limits  what fio gets from a volume with limits
@@ -45,6 +46,11 @@ CARGO_FLAGS := --release --locked --workspace
 	simulate simulate-selftest simulate-metadata simulate-metadata-selftest fuzz package test-docs test-package lint \
 	test-csi test-kubernetes image test-stores bench-backup bench-disaster \
 	test-monitoring bench-threads bench-peer bench-counters bench-limits bench-growth
+
+# With FROM=commit, a benchmark also measures that version: beside this one, or after it.
+WITH_OTHER = $(if $(filter command,$(origin FROM)),other=$$(tests/binaries-of $(FROM)) && $(1))
+BESIDE = $(call WITH_OTHER,BENCH_OTHER=$$other)
+AGAIN = $(call WITH_OTHER,echo "$(FROM):" && TORUS_BIN_DIR=$$other tests/$@)
 
 build:
 	@tests/setup build
@@ -110,11 +116,11 @@ bench-disaster: build
 
 bench: build
 	@tests/setup bench $(if $(filter 1,$(CEPH)),bench-ceph)
-	@$(if $(filter 1,$(CEPH)),BENCH_CEPH=1) $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv) tests/bench
+	@$(BESIDE) $(if $(filter 1,$(CEPH)),BENCH_CEPH=1) $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv) tests/bench
 
 bench-threads: build
 	@tests/setup bench
-	@$(if $(filter command,$(origin FROM)),other=$$(tests/binaries-of $(FROM)) && BENCH_OTHER=$$other) tests/bench-threads
+	@$(BESIDE) tests/bench-threads
 
 bench-counters: build
 	@tests/setup bench
@@ -123,10 +129,12 @@ bench-counters: build
 bench-peer: build
 	@tests/setup bench
 	@tests/bench-peer
+	@$(AGAIN)
 
 bench-growth: build
 	@tests/setup demo bench
 	@tests/bench-growth
+	@$(AGAIN)
 
 bench-limits: build
 	@tests/setup bench
