@@ -28,9 +28,6 @@ pub(super) const IN_FLIGHT: usize = 1 << 20;
 /// or for this long before they are sent. An append of one page costs a peer nearly as much as one
 /// of sixteen.
 const BATCH_BYTES: usize = 64 << 10;
-/// A client that seldom flushes gets batches of up to this size, but at most a quarter of what it has written since its
-/// last flush. So a flush has little more to wait for.
-const LARGE_BATCH_BYTES: usize = 256 << 10;
 const LINGER: Duration = Duration::from_millis(2);
 /// A client that has just flushed will do it again. A short timer would wake this thread between its requests, and send
 /// some writes without their sync.
@@ -56,8 +53,6 @@ pub(super) struct Buffer {
     pub(super) linger: Linger,
     /// Whether a flush was requested since the timer was last started.
     has_flushed: bool,
-    /// Bytes that were written since the last flush.
-    unflushed: usize,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
     requested: VecDeque<(u64, Reply<()>)>,
     /// Flushes with a sync, oldest first. Each with the last record that must be durable.
@@ -68,7 +63,6 @@ impl Buffer {
     /// Accepts whole pages. Returns whether this may be acknowledged before it is durable.
     pub(super) fn write(&mut self, page: u64, data: WriteData) -> bool {
         let kept = self.keep(page, data.bytes.len() as u32 / PAGE, Some(&data.bytes));
-        self.unflushed = self.unflushed.saturating_add(data.bytes.len());
         self.writes.write(page, data);
         kept
     }
@@ -87,13 +81,8 @@ impl Buffer {
 
     /// Answers `reply` when all writes that were accepted so far are durable.
     pub(super) fn flush(&mut self, reply: Reply<()>) {
-        (self.has_flushed, self.unflushed) = (true, 0);
+        self.has_flushed = true;
         self.requested.push_back((self.writes.accepted(), reply));
-    }
-
-    /// How many bytes are worth an append.
-    fn batch_bytes(&self) -> usize {
-        (self.unflushed / 4).clamp(BATCH_BYTES, LARGE_BATCH_BYTES)
     }
 
     /// Whether a flush needs a sync.
@@ -164,7 +153,7 @@ impl Writer {
     /// Whether the batch is large enough or has waited long enough.
     fn is_batch_due(&self) -> bool {
         let block_size = self.cluster.identity.block_size as usize;
-        let enough = self.log.unacknowledged().min(block_size).max(self.buffer.batch_bytes());
+        let enough = self.log.unacknowledged().min(block_size).max(BATCH_BYTES);
         let is_due = self.buffer.linger == Linger::Over || self.buffer.writes.bytes() >= enough;
         // Writes that wait for buffer space need the batch to be sent.
         (is_due || self.admission.is_waiting()) && self.log.unacknowledged() < IN_FLIGHT
@@ -274,18 +263,6 @@ mod tests {
             sync8
             durable8 answers step 4"#]],
         );
-    }
-
-    #[test]
-    fn batches_grow_until_the_next_flush() {
-        let mut buffer = Buffer::default();
-        let mut after = |kib: usize| {
-            buffer.write(0, Bytes::from(vec![0; kib << 10]).into());
-            buffer.batch_bytes() >> 10
-        };
-        assert_eq!([4, 252, 256, 4096].map(&mut after), [64, 64, 128, 256]);
-        buffer.flush(oneshot::channel().0);
-        assert_eq!(buffer.batch_bytes(), BATCH_BYTES);
     }
 
     #[test]
