@@ -81,6 +81,7 @@ cpu_ms() { # user and system CPU time of all these processes so far
 # use free memory, for buffers or the page cache, would pay this for all others. dd touches its whole buffer.
 warm_memory() {
   local gib most=${BENCH_WARM_GIB:-12}
+  [[ $most =~ ^[0-9]+$ ]] || fail "BENCH_WARM_GIB is a number, not $most"
   # Leaves 4 GiB for running processes.
   gib=$(awk '/^MemFree/ { print int($2 / 2^20) - 4 }' /proc/meminfo)
   [ "$gib" -le "$most" ] || gib=$most
