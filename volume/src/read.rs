@@ -85,14 +85,13 @@ pub(crate) enum Located {
 }
 
 impl Located {
-    /// The content of the range whose pages these are.
-    pub(crate) async fn content(self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
-        let pages = match self {
-            Self::Loaded(pages) => pages,
+    /// The content of the whole pages.
+    pub(crate) async fn pages(self) -> Result<Vec<Content>, Error> {
+        match self {
+            Self::Loaded(pages) => Ok(pages),
             // Boxed, so that other reads do not pay for the size of this future.
-            Self::Stored(pieces, cluster, _until_read) => Box::pin(fetch(&cluster, pieces)).await?,
-        };
-        Ok(trim_to(&pages, (offset % u64::from(PAGE)) as usize, length as usize))
+            Self::Stored(pieces, cluster, _until_read) => Box::pin(fetch(&cluster, pieces)).await,
+        }
     }
 }
 
@@ -245,18 +244,22 @@ pub(crate) async fn fetch(cluster: &Cluster, pieces: Vec<Piece>) -> Result<Vec<C
     .await
 }
 
-/// Trims whole pages to the `length` bytes that follow the first `skip`.
-fn trim_to(pieces: &[Content], skip: usize, length: usize) -> Vec<Content> {
-    // The first piece has at least one page, and `skip` is less than a page.
-    let (mut start, mut left) = (skip, length);
-    let cut = pieces.iter().map(|piece| {
+/// Trims the [pages of](pages_of) a range to its bytes.
+pub(crate) fn trim_to(
+    pieces: &[Content],
+    offset: u64,
+    length: u32,
+) -> impl Iterator<Item = Content> {
+    // The first piece has at least one page, and `start` is less than a page.
+    let (mut start, mut left) = ((offset % u64::from(PAGE)) as usize, length as usize);
+    let cut = pieces.iter().map(move |piece| {
         let end = piece.len().min(start + left);
         let part = piece.slice(start..end);
         left -= end - start;
         start = 0;
         part
     });
-    cut.filter(|part| part.len() > 0).collect()
+    cut.filter(|part| part.len() > 0)
 }
 
 /// The pages that contain a range of bytes: first page and count.

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::checkpoint::LeafPlace;
 use crate::extent::StoredRun;
 use crate::overlay::WriteData;
-use crate::read::{Content, Located, pages_of};
+use crate::read::{Content, Located, pages_of, trim_to};
 use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Request, Requester};
 use crate::status::Status;
@@ -68,18 +68,21 @@ impl Volume {
         self.status.failed().await
     }
 
-    /// Reads a range; the result is its bytes in consecutive pieces. A task of its own fetches them, so many reads use
-    /// all threads.
+    /// Reads a range; the result is its bytes in consecutive pieces. A task of its own fetches them from peers, so many
+    /// reads use all threads.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Vec<Bytes>, Error> {
-        let fetched = tokio::spawn(self.locate(offset, length).await?.content(offset, length));
-        let content = fetched.await.map_err(|_| Error::Closed)??;
-        Ok(content.into_iter().map(Content::into_bytes).collect())
+        let pages = match self.locate(offset, length).await? {
+            Located::Loaded(pages) => pages,
+            stored => tokio::spawn(stored.pages()).await.map_err(|_| Error::Closed)??,
+        };
+        Ok(trim_to(&pages, offset, length).map(Content::into_bytes).collect())
     }
 
     /// Reads a range; the result says where it has holes. The future does the work itself, which is cheaper for small
     /// reads. Poll it or drop it: it keeps blocks from being deleted.
     pub async fn read_sparse(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
-        self.locate(offset, length).await?.content(offset, length).await
+        let pages = self.locate(offset, length).await?.pages().await?;
+        Ok(trim_to(&pages, offset, length).collect())
     }
 
     async fn locate(&self, offset: u64, length: u32) -> Result<Located, Error> {
