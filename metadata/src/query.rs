@@ -1,7 +1,7 @@
 //! Queries of the state. [`Query`] and [`Answer`] are the messages. Callers use [`Queries`], where each query has
 //! its own type of result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use futures::FutureExt;
@@ -282,6 +282,8 @@ pub struct VolumeList {
     /// IDs that a former generation may have assigned. Nothing is known of these volumes.
     pub lost: Vec<RangeInclusive<u64>>,
     pub revision: Revision,
+    /// The volumes in the trash, by the revision of their deletion.
+    trash: BTreeSet<(Revision, VolumeId)>,
 }
 
 impl VolumeList {
@@ -291,8 +293,23 @@ impl VolumeList {
         lost: Vec<RangeInclusive<u64>>,
         revision: Revision,
     ) -> Self {
-        let volumes = volumes.into_iter().map(|volume| (volume.id, volume)).collect();
-        Self { volumes, last_id, lost, revision }
+        let mut list =
+            Self { volumes: BTreeMap::new(), last_id, lost, revision, trash: BTreeSet::new() };
+        volumes.into_iter().for_each(|volume| list.insert(volume));
+        list
+    }
+
+    /// Adds a volume, or replaces it.
+    pub(crate) fn insert(&mut self, volume: Volume) {
+        self.remove(volume.id);
+        self.trash.extend(volume.trashed.map(|it| (it.revision, volume.id)));
+        self.volumes.insert(volume.id, volume);
+    }
+
+    pub(crate) fn remove(&mut self, id: VolumeId) {
+        if let Some(Volume { trashed: Some(trashed), .. }) = self.volumes.remove(&id) {
+            self.trash.remove(&(trashed.revision, id));
+        }
     }
 
     /// The volumes that can be used.
@@ -301,10 +318,8 @@ impl VolumeList {
     }
 
     /// The volumes in the trash, in the order of their deletion.
-    pub fn trash(&self) -> Vec<&Volume> {
-        let mut trash: Vec<_> = self.volumes.values().filter(|it| it.trashed.is_some()).collect();
-        trash.sort_by_key(|volume| volume.trashed.map(|it| it.revision));
-        trash
+    pub fn trash(&self) -> impl DoubleEndedIterator<Item = &Volume> {
+        self.trash.iter().filter_map(|(_, id)| self.volumes.get(id))
     }
 
     /// Whether the volume was deleted for good. An outdated list never says so wrongly: IDs are not reused.
@@ -318,5 +333,32 @@ impl VolumeList {
     pub fn deleted(&self) -> u64 {
         let lost: u64 = self.lost.iter().map(|ids| ids.end() - ids.start() + 1).sum();
         self.last_id - lost - self.volumes.len() as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::BlockSpec;
+
+    use super::*;
+    use crate::Trashed;
+
+    #[test]
+    fn the_trash_follows_deletions_undeletions_and_purges() {
+        let id = |id| VolumeId::new(id).unwrap();
+        let volume = |number, deleted: Option<u64>| Volume {
+            trashed: deleted.map(|at| Trashed { at_ms: 0, revision: Revision(at), left_ms: 1 }),
+            ..Volume::new(id(number), String::new(), 1, BlockSpec::default())
+        };
+        let trash = |all: &VolumeList| all.trash().map(|it| it.id.get()).collect::<Vec<_>>();
+        let volumes = [volume(1, None), volume(2, Some(9)), volume(3, Some(8))];
+        let mut all = VolumeList::new(volumes, 3, Vec::new(), Revision(9));
+        assert_eq!(trash(&all), [3, 2]);
+        all.insert(volume(1, Some(10)));
+        all.insert(volume(3, None));
+        assert_eq!(trash(&all), [2, 1]);
+        all.insert(volume(3, Some(12)));
+        all.remove(id(2));
+        assert_eq!((trash(&all), all.trash.len()), (vec![1, 3], 2));
     }
 }

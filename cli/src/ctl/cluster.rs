@@ -175,7 +175,7 @@ impl Cluster {
 
     /// The deleted volumes that can be brought back, in the order of their deletion.
     pub(crate) async fn trash(&self) -> Result<Vec<Volume>, Failure> {
-        Ok(self.query(Queries::volumes).await?.trash().into_iter().cloned().collect())
+        Ok(self.query(Queries::volumes).await?.trash().cloned().collect())
     }
 
     /// The volume with this name, or with an ID like `id:42`.

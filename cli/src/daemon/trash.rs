@@ -20,10 +20,7 @@ fn needs_room(usage: Usage) -> bool {
 /// Purges one volume after another while the store needs room.
 pub(super) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
     loop {
-        view.wait_for(|known| {
-            known.all.as_ref()?.volumes.values().find_map(|it| it.trashed.map(drop))
-        })
-        .await;
+        view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
         tokio::time::sleep(INTERVAL).await;
         let is_short = || needs_room(keeper.usage());
         if !is_short() {
@@ -59,7 +56,7 @@ fn stored_volumes(store: &dyn BlockStore) -> BTreeSet<VolumeId> {
 /// The oldest volume of the trash that has blocks here. `None` while the space of others is still being freed.
 fn next_to_purge<'a>(all: &'a VolumeList, stored: &BTreeSet<VolumeId>) -> Option<&'a Volume> {
     let is_freeing = stored.iter().any(|id| all.is_deleted(*id));
-    all.trash().into_iter().find(|volume| !is_freeing && stored.contains(&volume.id))
+    all.trash().find(|volume| !is_freeing && stored.contains(&volume.id))
 }
 
 #[cfg(test)]

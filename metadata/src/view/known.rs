@@ -144,11 +144,11 @@ impl Known {
             }
             (Event::VolumeChanged(volume), Some(all)) => {
                 (all.revision, all.last_id) = (revision, all.last_id.max(volume.id.get()));
-                all.volumes.insert(volume.id, volume);
+                all.insert(volume);
             }
             (Event::VolumeDeleted(id), Some(all)) => {
                 all.revision = revision;
-                all.volumes.remove(&id);
+                all.remove(id);
                 // Lost IDs are forgotten with one event for each range.
                 all.lost.retain(|ids| *ids.start() != id.get());
             }

@@ -73,7 +73,7 @@ pub(super) async fn undelete(
     let all = cluster.query(Queries::volumes).await?;
     let is_meant =
         |volume: &Volume, had: &str| had == name && id.is_none_or(|id| id == volume.id.get());
-    let trashed = all.trash().into_iter().rfind(|it| is_meant(it, &it.name));
+    let trashed = all.trash().rfind(|it| is_meant(it, &it.name));
     let trashed = trashed.map(|it| (it.trashed.as_ref().map_or(0, |it| it.at_ms), it.id));
     let retired = all.volumes.values().filter_map(|volume| {
         let retired = volume.retired.as_ref().filter(|it| is_meant(volume, &it.name))?;
