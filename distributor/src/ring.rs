@@ -30,12 +30,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use torus_blockstore::{BlockRef, PeerId};
-use torus_metadata::{Ring, RingKind, RingVersion};
+use torus_metadata::{Domains, Ring, RingKind, RingVersion};
 
 /// Determines the peers of blocks in a ring.
 #[derive(Debug)]
 pub struct Placer {
     ring: Ring,
+    domains: Domains,
     points: Arc<ketama::Points>,
 }
 
@@ -46,7 +47,7 @@ impl Placer {
             RingKind::Ketama => ketama::Points::new(&ring.members),
             RingKind::Empty | RingKind::Single | RingKind::Mod => ketama::Points::default(),
         };
-        Self { ring: ring.clone(), points: Arc::new(points) }
+        Self::with_points(ring, Arc::new(points))
     }
 
     /// The same for a later ring. This takes no time if only marks of absent members have changed, or copies.
@@ -55,9 +56,18 @@ impl Placer {
             ring.members.iter().map(|member| (member.peer, member.weight)).collect()
         };
         if ring.kind == self.ring.kind && weights(ring) == weights(&self.ring) {
-            return Self { ring: ring.clone(), points: Arc::clone(&self.points) };
+            return Self::with_points(ring, Arc::clone(&self.points));
         }
         Self::new(ring)
+    }
+
+    fn with_points(ring: &Ring, points: Arc<ketama::Points>) -> Self {
+        Self { ring: ring.clone(), domains: Domains::of(ring), points }
+    }
+
+    /// The failure domains of the ring.
+    pub(crate) fn domains(&self) -> &Domains {
+        &self.domains
     }
 
     /// The ring.

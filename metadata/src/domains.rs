@@ -71,9 +71,10 @@ impl Domains {
         copies: usize,
         unwanted: impl IntoIterator<Item = PeerId>,
     ) {
+        let spread = self.spread(peers, copies);
         for unwanted in unwanted {
             let others: Vec<PeerId> = peers.iter().copied().filter(|it| *it != unwanted).collect();
-            if self.spread(&others, copies) == self.spread(peers, copies) {
+            if self.spread(&others, copies) == spread {
                 *peers = others;
             }
         }
@@ -143,6 +144,11 @@ pub fn machines<'a>(peers: impl IntoIterator<Item = &'a Peer>) -> BTreeMap<&'a s
     let machines =
         peers.into_iter().filter_map(|it| Some((it.host(), &*it.site.as_ref()?.machine)));
     machines.filter(|(_, machine)| !machine.is_empty()).collect()
+}
+
+/// The fewest of so many voters that can decide.
+pub fn majority(voters: usize) -> usize {
+    voters / 2 + 1
 }
 
 /// How many domains with these numbers of votes may fail, whichever they are, and leave a `majority`.

@@ -154,19 +154,20 @@ fn check(ring: &Ring, presence: impl Fn(PeerId) -> Presence, copies: u32) -> Res
         RingKind::Empty | RingKind::Single => 1,
         RingKind::Mod | RingKind::Ketama => usize::try_from(copies).unwrap_or(usize::MAX),
     };
-    // A member without a label is a domain of its own.
-    let domains = |members: &[&RingMember]| {
+    // Unlike in `Domains`, zones count in every kind of ring. A member without one is a zone of its own.
+    let zones = |members: &[&RingMember]| {
         let labels: BTreeSet<_> = members.iter().map(|it| it.zone.split('/').next()).collect();
         let unlabelled = members.iter().filter(|member| member.zone.is_empty()).count();
         labels.into_iter().flatten().filter(|label| !label.is_empty()).count() + unlabelled
     };
     let all: Vec<_> = ring.members.iter().collect();
     let left: Vec<_> = used().filter(|member| !is_absent(member.peer)).collect();
+    let domains = Domains::of(ring);
     let hosts = |members: &[&RingMember]| {
-        Domains::of(ring).hosts(&members.iter().map(|member| member.peer).collect::<Vec<_>>())
+        domains.hosts(&members.iter().map(|member| member.peer).collect::<Vec<_>>())
     };
     for (left, all) in
-        [(left.len(), all.len()), (hosts(&left), hosts(&all)), (domains(&left), domains(&all))]
+        [(left.len(), all.len()), (hosts(&left), hosts(&all)), (zones(&left), zones(&all))]
     {
         let needed = copies.min(all);
         if left < needed {

@@ -71,7 +71,7 @@ pub use client::Client;
 pub use clock::now_ms;
 pub use command::{Applied, Command, Event, EventKind, Outcome, Response};
 pub use dial::is_loopback;
-pub use domains::{Domains, machines, spare_domains};
+pub use domains::{Domains, machines, majority, spare_domains};
 pub use error::{Error, Reason, Refusal};
 pub use follow::follow;
 pub use healing::{Healing, Obstacle, Presence, heal};

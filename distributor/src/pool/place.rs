@@ -61,7 +61,7 @@ impl Shared {
             |peer| if was_full(peer) { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) };
         let healthy: Vec<_> = healthy.into_iter().map(|peer| (peer, usage(peer))).collect();
         // A slow peer is better than a full one.
-        let mut accepted = peers_with_room(&domains, needed, &healthy);
+        let mut accepted = peers_with_room(domains, needed, &healthy);
         domains.drop_spare(&mut accepted, needed, slow);
         if accepted.is_empty() {
             return Err(PoolError::TooFewPeers { found: 0, needed });
@@ -102,11 +102,15 @@ impl Shared {
             .filter(|peer| matches!(health.get(peer), Some(Health::Up { .. })))
             .map(|peer| (peer, self.peers.usage(peer)))
             .collect();
-        space(&domains, copies, &live)
+        space(domains, copies, &live)
     }
 
     /// The failure domains of a ring, and how many copies the blocks of a volume should have there.
-    fn domains(&self, ring: &Placer, volume: VolumeId) -> Result<(Domains, usize), PoolError> {
-        Ok((Domains::of(ring.ring()), self.rings.copies(ring, volume)? as usize))
+    fn domains<'a>(
+        &self,
+        ring: &'a Placer,
+        volume: VolumeId,
+    ) -> Result<(&'a Domains, usize), PoolError> {
+        Ok((ring.domains(), self.rings.copies(ring, volume)? as usize))
     }
 }

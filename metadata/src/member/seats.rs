@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::planted::{InjectedBug, is_planted};
-use crate::{Peer, host_of, machines, spare_domains};
+use crate::{Peer, host_of, machines, majority, spare_domains};
 
 /// The failure domains of the members. Each level has the name of the domain of each member: machines, zones from the
 /// largest down, and hosts.
@@ -63,7 +63,7 @@ impl Seats {
     /// How safe `voters` are, of which those in `given_up` do not work.
     pub(super) fn safety(&self, voters: &BTreeSet<u64>, given_up: &BTreeSet<u64>) -> Safety {
         let working: BTreeSet<u64> = voters.difference(given_up).copied().collect();
-        let majority = voters.len() / 2 + 1;
+        let majority = majority(voters.len());
         let spare = |level, voters: &BTreeSet<u64>| spare_domains(votes(level, voters), majority);
         Safety {
             survives_one: self.levels.iter().rev().map(|it| spare(it, voters) > 0).collect(),

@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::seats::{Safety, Seats};
+use crate::majority;
 use crate::planted::{InjectedBug, is_planted};
 
 /// The members of the group, as the leader sees them.
@@ -40,7 +41,7 @@ pub(super) fn best_count(available: usize, max: usize) -> usize {
 
 /// How many more of `voters` answer than a majority needs.
 fn spare(voters: &BTreeSet<u64>, silent: &BTreeSet<u64>) -> Option<usize> {
-    voters.difference(silent).count().checked_sub(voters.len() / 2 + 1)
+    voters.difference(silent).count().checked_sub(majority(voters.len()))
 }
 
 impl VoterChoice {
