@@ -177,7 +177,7 @@ impl Group {
         let voters = self.members.iter().filter(|member| member.role != "learner");
         let running = voters.clone().filter(|member| is_running(member.state)).count();
         let voters = voters.count();
-        (voters, running, voters / 2 + 1)
+        (voters, running, torus_metadata::majority(voters))
     }
 
     /// Whether a leader reaches a majority. One that has lost it may go on calling itself the leader.

@@ -26,8 +26,7 @@ pub(super) async fn remove(
     let is_up = is_up(session, disk, loss).await?;
     remove_peer(session, disk, loss).await?;
     let mut to_do = check_forgotten(session, disk, is_up).await?;
-    disk.service.remove()?;
-    to_do.extend(after_first(host, disk));
+    to_do.extend(remove_service(host, disk)?);
     Ok(report(disk, None, to_do, Report::new("", json!({ "to_do": [] }))))
 }
 
@@ -57,8 +56,7 @@ pub(super) async fn replace(
     let command = PeerCommand::Replace { old: name_of(peer)?, new, force, lose_data };
     peer::run(&session.cluster, &command).await?;
     let mut to_do = check_forgotten(session, old, is_up).await?;
-    old.service.remove()?;
-    to_do.extend(after_first(host, old));
+    to_do.extend(remove_service(host, old)?);
     Ok(report(old, Some(dir), to_do, plan.report().await?))
 }
 
@@ -77,8 +75,7 @@ async fn replace_failed(
     let mut to_do = check_forgotten(session, old, false).await?;
     // The new disk was added before, and has a service already.
     if plan.service != old.service {
-        old.service.remove()?;
-        to_do.extend(after_first(host, old));
+        to_do.extend(remove_service(host, old)?);
     }
     let finish = async {
         plan.start().await?;
@@ -145,15 +142,15 @@ async fn check_forgotten(
     }
 }
 
-/// What is left to do if the host no longer has the ports of `torusd.service`.
-fn after_first(host: &Host, removed: &Disk) -> Option<String> {
-    let address = removed.address().filter(|_| removed.service == Service::First)?;
+/// Returns what is left to do if the host no longer has the ports of `torusd.service`.
+fn remove_service(host: &Host, disk: &Disk) -> Result<Option<String>, Failure> {
+    disk.service.remove()?;
     let nbd = host.config.value("nbd-address").map(|nbd| format!(", or NBD at {nbd}"));
-    Some(format!(
+    Ok(disk.address().filter(|_| disk.service == Service::First).map(|address| format!(
         "give another address to clients on other hosts that use {address}{}; the next disk that is added here \
          gets it again",
         nbd.unwrap_or_default()
-    ))
+    )))
 }
 
 /// Adds the removal of a disk to the report about the one in `successor`.
