@@ -20,6 +20,7 @@ pub(crate) struct Hosts<'a> {
     metadata: &'a Metadata,
     /// The machine of each host that has reported it.
     machines: BTreeMap<&'a str, &'a str>,
+    are_one_machine: bool,
 }
 
 /// Why two copies of a block can be on one machine, though there are several.
@@ -33,23 +34,28 @@ pub(crate) enum Sharing<'a> {
 
 impl<'a> Hosts<'a> {
     pub(crate) fn of(metadata: &'a Metadata) -> Self {
-        Self { metadata, machines: machines(&metadata.peers) }
+        let machines = machines(&metadata.peers);
+        let distinct = machines.values().collect::<BTreeSet<_>>().len();
+        Self { metadata, are_one_machine: machines.len() > 1 && distinct == 1, machines }
     }
 
     /// Whether there are several hosts, and all that have reported their machine are the same.
     pub(crate) fn are_one_machine(&self) -> bool {
-        self.machines.len() > 1 && self.machines.values().collect::<BTreeSet<_>>().len() == 1
+        self.are_one_machine
+    }
+
+    /// The hosts that fail together with this one.
+    pub(crate) fn machine(&self, host: &'a str) -> Machine<'a> {
+        let own = self.machines.get(host).filter(|_| !self.are_one_machine);
+        let others = self.machines.iter().filter(|(_, machine)| Some(*machine) == own);
+        others.map(|(host, _)| *host).chain([host]).collect()
     }
 
     /// Groups things by the machine of their address.
     fn group<T>(&self, all: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<Machine<'a>, Vec<T>> {
-        let is_trial = self.are_one_machine();
         let mut groups: BTreeMap<_, Vec<T>> = BTreeMap::new();
-        for (host, thing) in all.map(|(address, thing)| (host_of(address), thing)) {
-            let own = self.machines.get(host).filter(|_| !is_trial);
-            let others = self.machines.iter().filter(|(_, machine)| Some(*machine) == own);
-            let machine = others.map(|(host, _)| *host).chain([host]).collect();
-            groups.entry(machine).or_default().push(thing);
+        for (address, thing) in all {
+            groups.entry(self.machine(host_of(address))).or_default().push(thing);
         }
         groups
     }

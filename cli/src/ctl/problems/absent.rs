@@ -1,4 +1,4 @@
-//! Daemons that do not work. If that holds for all of a host, it is one problem.
+//! Daemons that do not work. If that holds for all of a host or a machine, it is one problem.
 
 use torus_metadata::{Healing, Obstacle, Presence, heal};
 
@@ -6,6 +6,7 @@ use super::group::daemon;
 use super::{Code, Problem};
 use crate::clock::span;
 use crate::ctl::group::Group;
+use crate::ctl::hosts::{self, Hosts, Machine};
 use crate::ctl::metadata::{Daemon, Metadata, handles};
 use crate::ctl::overview::Store;
 
@@ -43,19 +44,29 @@ pub(super) fn of_peers(group: &Group, store: &Store) -> Vec<Problem> {
 
 fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem> {
     let mut problems = Vec::new();
+    let hosts = store.map(|store| Hosts::of(&store.metadata));
     for seen in all {
+        let is_on = |machine: &Machine<'_>, seen: &Seen<'_>| {
+            seen.daemon.host().is_some_and(|host| machine.contains(host))
+        };
+        let has_failed = |machine: &Machine<'_>| {
+            all.iter().filter(|it| is_on(machine, it)).all(|it| OF_HOSTS.contains(&it.state))
+        };
         let host = seen.daemon.host();
-        let together: Vec<_> =
-            all.iter().filter(|it| host.is_some() && it.daemon.host() == host).collect();
+        let machine = hosts.as_ref().zip(host).map(|(hosts, host)| hosts.machine(host));
+        let machine = machine.filter(has_failed).unwrap_or_else(|| host.into_iter().collect());
+        let together: Vec<_> = all.iter().filter(|it| is_on(&machine, it)).collect();
         let common =
             OF_HOSTS.into_iter().find(|state| together.iter().any(|it| it.state == *state));
-        let is_host = together.len() > 1 && together.iter().all(|it| OF_HOSTS.contains(&it.state));
-        let (name, handle, state, has_left) = match host.zip(common).filter(|_| is_host) {
+        let is_host = together.len() > 1 && has_failed(&machine);
+        let (name, handle, state, has_left) = match common.filter(|_| is_host) {
             Some(_) if together[0].daemon != seen.daemon => continue,
-            Some((host, state)) => {
+            Some(state) => {
                 let peers = handles(together.iter().map(|it| &it.daemon));
                 let has_left = together.iter().all(|it| it.has_left);
-                (format!("host {host} (peers {peers})"), format!("{host}:all"), state, has_left)
+                let handle: Vec<_> = machine.iter().map(|host| format!("{host}:all")).collect();
+                let name = format!("{} (peers {peers})", hosts::name(&machine));
+                (name, handle.join(" "), state, has_left)
             }
             None => (name_of(seen), seen.daemon.handle(), seen.state, seen.has_left),
         };
