@@ -70,6 +70,11 @@ fn a_plan_says_what_would_move_and_changes_nothing() {
     let address = cluster.address(1);
     let plan = cluster.ctl(&["ring", "plan", "--remove", &address]).success().stdout;
     assert!(plan.contains("0.0 %") && plan.contains("would be copied"), "{plan}");
+    assert!(!plan.contains("Warning"), "{plan}");
+    let other = cluster.address(2);
+    let plan = cluster.ctl_json(&["ring", "plan", "--remove", &address, "--remove", &other]);
+    let warning = plan["warnings"][0].as_str();
+    assert!(warning.is_some_and(|text| text.contains("would be refused")), "{plan}");
     let plan = cluster.ctl_json(&["ring", "plan", "--weight", &format!("{address}=512MiB")]);
     let peers = plan["peers"].as_array().expect("a list");
     assert!(peers.iter().any(|peer| peer["permille_then"].as_u64() > Some(350)), "{plan}");

@@ -33,6 +33,15 @@ impl Report {
         Self { text: text.into(), json, aside: false, exit_code: 0, failure: None }
     }
 
+    /// Adds a warning to the text and to the JSON object.
+    pub(crate) fn warn(&mut self, warning: String) {
+        self.text += &format!("Warning: {warning}\n");
+        match &mut self.json["warnings"] {
+            Value::Array(warnings) => warnings.push(warning.into()),
+            none => *none = [warning].into(),
+        }
+    }
+
     /// Lines that begin with "Next: " are hints, which only a terminal gets.
     pub(crate) fn print(self, json: bool) -> Result<ExitCode, Failure> {
         let text = if json {

@@ -85,9 +85,7 @@ pub(crate) async fn warn_of_shortage(
     let metadata = Metadata::read(cluster).await?;
     if let Some(shortage) = shortage(&metadata, before, &metadata.ring, &statuses(&metadata).await)
     {
-        let warning = format!("{shortage} now, as writes are refused when it is full");
-        report.text += &format!("Warning: {warning}\n");
-        report.json["warnings"] = [warning].into();
+        report.warn(format!("{shortage} now, as writes are refused when it is full"));
     }
     Ok(report)
 }

@@ -3,7 +3,7 @@
 mod add;
 mod blocks;
 mod leave;
-mod moving;
+pub(super) mod moving;
 mod stop;
 
 use serde_json::json;

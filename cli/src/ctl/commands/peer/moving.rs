@@ -42,7 +42,7 @@ pub(super) fn remaining(metadata: &Metadata, leaving: &[Daemon], joining: &[Peer
 }
 
 /// Refuses changes that would cost copies of blocks, or could not be completed.
-pub(super) fn check(
+pub(crate) fn check(
     metadata: &Metadata,
     leaving: &[Daemon],
     joining: &[Peer],

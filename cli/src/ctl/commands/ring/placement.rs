@@ -10,6 +10,7 @@ use torus_volume::{PAGE, stored_pages};
 
 use crate::ctl::arguments::{PeerName, Weight};
 use crate::ctl::cluster::Cluster;
+use crate::ctl::commands::peer::moving;
 use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::peers::{data_path, statuses};
 use crate::ctl::report::{Report, count, table};
@@ -32,13 +33,21 @@ pub(super) async fn plan(
         let peers = metadata.peers.iter().filter(|peer| found.contains(&Daemon::from(*peer)));
         Ok(peers.cloned().collect())
     };
-    let leaving: Vec<PeerId> = peers(remove)?.iter().map(|peer| peer.id).collect();
+    let (joining, leaving) = (peers(add)?, peers(remove)?);
+    let ids: Vec<PeerId> = leaving.iter().map(|peer| peer.id).collect();
     let before = &metadata.ring;
-    let mut after = change(before, &peers(add)?, &leaving).unwrap_or_else(|| before.clone());
+    let mut after = change(before, &joining, &ids).unwrap_or_else(|| before.clone());
     after = with_weights(&after, &in_blocks(&metadata, &after, weights)?).unwrap_or(after);
-    let used: u64 = statuses(&metadata).await.values().flatten().map(|it| it.used_blocks).sum();
-    let used = used * u64::from(metadata.global.block_size);
-    Ok(report(&metadata, &after, used))
+    let statuses = statuses(&metadata).await;
+    let used: u64 = statuses.values().flatten().map(|it| it.used_blocks).sum();
+    let mut report = report(&metadata, &after, used * u64::from(metadata.global.block_size));
+    let leaving: Vec<Daemon> = leaving.iter().map(Daemon::from).collect();
+    if !leaving.is_empty()
+        && let Err(refusal) = moving::check(&metadata, &leaving, &joining, &statuses)
+    {
+        report.warn(format!("this change would be refused, because {}", refusal.line()));
+    }
+    Ok(report)
 }
 
 /// The weights of members of a ring, in blocks.
