@@ -28,6 +28,7 @@ mod everyday;
 mod failed_store;
 mod failover;
 mod fill;
+mod frozen;
 mod garbage;
 mod golden;
 mod handover;
