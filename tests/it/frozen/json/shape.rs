@@ -42,7 +42,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
     ("number", &[
         "members[].applied", "members[].feature_level", "lag", "snapshot_age_ms", "unsaved",
         "quorum_acked_ms", "peer.id", "blocks[].length", "peers[].left_ms", "frees", "own",
-        "write_amplification", "volumes[].left_ms",
+        "write_amplification", "volumes[].left_ms", "backups[].sent",
         "peers[].id", "peers[].size", "peers[].used", "reserve", "counted_revision",
         "damaged_volume", "days_left", "seconds_left", "ended_ms", "scrubs.*[]", "rebuild_rate",
         "limits.iops", "limits.bytes_per_second", "burst_ms", "stores[].bytes_per_second",
@@ -52,7 +52,8 @@ const NULLABLE: &[(&str, &[&str])] = &[
     ("string", &[
         "members[].version", "peers[].version", "peers[].uuid", "peers[].host", "data_dir",
         "device", "machine", "vote", "in_use_by", "client", "parent", "feed", "last", "schedule",
-        "Job:error", "endpoint", "region", "mirrors[].snapshot", "torusctl volume import:snapshot",
+        "Job:error", "Job:store", "evicted", "endpoint", "region",
+        "mirrors[].snapshot", "torusctl volume import:snapshot",
         "since", "group.leader", "torusctl status:leader", "torusctl member list:leader",
         "torusctl member status:leader", "volumes[].store", "Web page:volumes[].limits",
     ]),
