@@ -10,7 +10,7 @@ use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tonic::{Request, Status};
+use tonic::Status;
 use torus_blockstore::VolumeId;
 use torus_dial::{Access, Caller, Duty, Quota, Role, User};
 use uuid::Uuid;
@@ -104,11 +104,6 @@ pub(crate) enum Needs {
     Admin,
     /// Only daemons make this call.
     Peer,
-}
-
-/// Who has made a call; `None` for a daemon.
-pub(crate) fn caller<T>(request: &Request<T>) -> Option<Caller> {
-    request.extensions().get::<Option<Caller>>().cloned().flatten()
 }
 
 /// The caller with its quota, its duty and the volumes that it has created. Its certificate has none of these.

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::Error;
-use crate::error::call_failed;
 use crate::rpc::Failure;
+use crate::rpc::call_failed;
 
 /// Why an attempt failed.
 #[derive(Debug)]

@@ -19,8 +19,8 @@ use torus_dial::Dial;
 
 use crate::attempts::{AttemptError, Round};
 use crate::requests::Requests;
+use crate::rpc::Backend;
 use crate::rpc::{Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
-use crate::serve::Backend;
 use crate::{
     Activity, Answer, Applied, Command, Error, Filter, MetadataService, Query, Report, Revision,
     SessionId, Watch,

@@ -10,7 +10,7 @@ use minicbor::encode::{self, Encoder, Write};
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use crate::requests::RequestId;
+use crate::model::RequestId;
 use crate::{Refusal, Response};
 
 /// Maximum number of clients.

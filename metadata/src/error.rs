@@ -1,14 +1,11 @@
-//! Errors: refusals of the state machine, which are the same on every member, and failures to reach
-//! it.
+//! The refusals of the state machine, which are the same on every member.
 
-use std::sync::Arc;
+mod reasons;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{Epoch, VolumeId};
 
-mod reasons;
-
-use crate::{FeatureLevel, Revision, RingVersion};
+use crate::{FeatureLevel, RingVersion};
 #[cfg(test)]
 pub(crate) use reasons::REASONS;
 pub use reasons::Reason;
@@ -206,75 +203,4 @@ pub enum Refusal {
         #[n(0)]
         name: String,
     },
-}
-
-/// Why a call of the metadata service failed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// The state machine rejected the command.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// No member answered, or the group has no leader. Retrying later may help.
-    #[error("the metadata service at {tried} does not answer")]
-    Unavailable {
-        tried: String,
-        #[source]
-        source: Option<Arc<dyn std::error::Error + Send + Sync>>,
-    },
-    /// Not proposed: the disk of the leader is too full for commands. Reads still work, and
-    /// commands are accepted again once there is space.
-    #[error(
-        "the metadata service accepts no changes: the disk of its leader at {address} has less \
-         than 64 MiB left; free some space there"
-    )]
-    NoSpace { address: String },
-    /// The member does not belong to a cluster yet.
-    #[error("the daemon at {address} is not part of a cluster yet; run 'torusctl init'")]
-    NotInitialised { address: String },
-    /// The credentials of this process do not allow the call, or were revoked.
-    #[error("{why}")]
-    Forbidden { why: String },
-    /// The history that a watch requires is no longer available.
-    #[error("changes up to revision {compacted} are no longer kept")]
-    Compacted { compacted: Revision },
-    /// The response is invalid for this version.
-    #[error("the metadata service sent an answer that this version does not understand: {what}")]
-    Protocol { what: &'static str },
-}
-
-/// A failed call. Displays only the innermost cause, because gRPC wraps it several times.
-#[derive(Debug)]
-struct CallFailed(tonic::Status);
-
-impl std::error::Error for CallFailed {}
-
-impl std::fmt::Display for CallFailed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut cause = std::error::Error::source(&self.0);
-        while let Some(deeper) = cause.and_then(|cause| cause.source()) {
-            cause = Some(deeper);
-        }
-        match cause {
-            Some(cause) => write!(f, "{cause}"),
-            None => f.write_str(self.0.message()),
-        }
-    }
-}
-
-/// The source of an [`Error::Unavailable`].
-pub(crate) fn call_failed(status: tonic::Status) -> Arc<dyn std::error::Error + Send + Sync> {
-    Arc::new(CallFailed(status))
-}
-
-/// An error and its causes, in one line.
-#[cfg(feature = "member")]
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut line = error.to_string();
-    let mut cause = error.source();
-    while let Some(deeper) = cause {
-        line = format!("{line}: {deeper}");
-        cause = deeper.source();
-    }
-    line
 }

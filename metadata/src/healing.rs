@@ -13,50 +13,12 @@
 //! copying everything would make it worse.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::PeerId;
 
-use crate::{Domains, Ring, RingKind, RingMember, RingVersion, SessionId};
-
-/// Whether a peer serves its blocks, according to its own session.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum Presence {
-    /// It has had no session yet.
-    #[default]
-    #[n(0)]
-    Unknown,
-    #[n(1)]
-    Present(#[n(0)] SessionId),
-    /// Its session ended this long ago, in milliseconds. The time is counted in steps, and not at
-    /// all during maintenance, without a majority, or after the peer was marked as away.
-    #[n(2)]
-    Absent {
-        #[n(0)]
-        ms: u64,
-    },
-}
-
-impl fmt::Display for Presence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Unknown => "unknown",
-            Self::Present(_) => "present",
-            Self::Absent { .. } => "absent",
-        })
-    }
-}
-
-impl Presence {
-    fn absent_ms(self) -> Option<u64> {
-        match self {
-            Self::Absent { ms } => Some(ms),
-            Self::Unknown | Self::Present(_) => None,
-        }
-    }
-}
+use crate::{Domains, Presence, Ring, RingKind, RingMember, RingVersion};
 
 /// When the blocks of absent peers are copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -214,7 +176,7 @@ pub(crate) fn counts(presence: Presence, healing: Healing, unknown_too: bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::{SessionId, fixtures};
     use expect_test::{Expect, expect};
 
     /// Prints the next step for a ring with `copies` copies. `members` has a word for each peer: its

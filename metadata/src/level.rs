@@ -21,15 +21,7 @@
 
 use std::fmt;
 
-use minicbor::{Decode, Encode};
-
-use crate::machine::Proposal;
-use crate::{Command, Healing};
-
-/// A set of commands. Each level includes all lower ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-#[cbor(transparent)]
-pub struct FeatureLevel(pub u32);
+use crate::{Command, FeatureLevel, Healing};
 
 impl FeatureLevel {
     /// The level of this version.
@@ -129,18 +121,6 @@ impl Command {
             | Self::AskSeveralWriters { .. }
             | Self::TakeStep { .. } => FeatureLevel(8),
             Self::DescribePeer { .. } => FeatureLevel(9),
-        }
-    }
-}
-
-impl Proposal {
-    /// The level that a member needs for this log entry.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        match self {
-            Self::Command { audit: Some(_), command, .. } => command.level().max(FeatureLevel(3)),
-            Self::Command { command, .. } => command.level(),
-            Self::RaiseLevel(level) => *level,
-            Self::BeginTenure(_) | Self::Expire { .. } => FeatureLevel(1),
         }
     }
 }

@@ -72,10 +72,9 @@ pub use clock::now_ms;
 pub use command::{Applied, Command, Event, EventKind, Outcome, Response};
 pub use dial::is_loopback;
 pub use domains::{Domains, machines, majority, spare_domains};
-pub use error::{Error, Reason, Refusal};
+pub use error::{Reason, Refusal};
 pub use follow::follow;
-pub use healing::{Healing, Obstacle, Presence, heal};
-pub use level::FeatureLevel;
+pub use healing::{Healing, Obstacle, heal};
 #[cfg(feature = "member")]
 pub use member::{
     Change, DiskLatency, Entries, FormerGeneration, Member, MemberOptions, MemberState, Observer,
@@ -84,17 +83,19 @@ pub use member::{
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
-    AuditEntry, AuthorityId, Feed, GlobalMetadata, Group, GroupMember, Head, Incident,
-    IssuedCredentials, Limits, Lock, LogPosition, NodeId, Parent, Peer, ProtectedKey, Provision,
-    Record, RecordEdit, Retired, Revision, Ring, RingKind, RingKindError, RingMember, RingVersion,
-    Session, SessionId, Site, Snapshot, SnapshotId, Step, Table, Task, Tenancy, Token, TokenId,
-    Transaction, Trashed, Volume, VolumeEdit, VolumeSetting, Window, WriterAnswer, WriterId,
-    WriterRequest, WriterRequestId, host_of,
+    AuditEntry, AuthorityId, FeatureLevel, Feed, GlobalMetadata, Group, GroupMember, Head,
+    Incident, IssuedCredentials, Limits, Lock, LogPosition, NodeId, Parent, Peer, Presence,
+    ProtectedKey, Provision, Record, RecordEdit, Retired, Revision, Ring, RingKind, RingKindError,
+    RingMember, RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Step, Table, Task,
+    Tenancy, Token, TokenId, Transaction, Trashed, Volume, VolumeEdit, VolumeSetting, Window,
+    WriterAnswer, WriterId, WriterRequest, WriterRequestId, host_of,
 };
 pub use orders::{ReceivedOrder, receive_orders, send_order};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
-pub use query::{Answer, Queries, Query, VolumeList};
+pub use query::{Answer, Query, VolumeList};
+pub use service::error::Error;
+pub use service::queries::Queries;
 pub use service::{Filter, MetadataService, Watch, WatchItem};
 pub use state::{BLOCK_SIZE_MAX, State, block_size_is_valid};
 pub use temp::TempService;

@@ -7,8 +7,8 @@ use minicbor::{Decode, Encode};
 
 use crate::dedupe::Responses;
 use crate::history::History;
+use crate::model::RequestId;
 use crate::planted::{InjectedBug, is_planted};
-use crate::requests::RequestId;
 use crate::{
     Applied, AuditEntry, Command, FeatureLevel, GroupMember, Outcome, Response, SessionId, State,
 };
@@ -48,6 +48,18 @@ pub(crate) enum Proposal {
     /// All members support the commands of this level.
     #[n(3)]
     RaiseLevel(#[n(0)] FeatureLevel),
+}
+
+impl Proposal {
+    /// The level that a member needs for this log entry.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Command { audit: Some(_), command, .. } => command.level().max(FeatureLevel(3)),
+            Self::Command { command, .. } => command.level(),
+            Self::RaiseLevel(level) => *level,
+            Self::BeginTenure(_) | Self::Expire { .. } => FeatureLevel(1),
+        }
+    }
 }
 
 /// The replicated state machine of one member.

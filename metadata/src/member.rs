@@ -49,7 +49,7 @@ use uuid::Uuid;
 use self::core::Core;
 use crate::admin::rpc::AdminServer;
 use crate::image::Image;
-use crate::serve::Backend;
+use crate::rpc::Backend;
 use crate::{Client, FeatureLevel, MetadataService, NodeId, Users, serve};
 
 pub use observer::Observer;
@@ -322,4 +322,15 @@ async fn changed_address(node: &RaftNode, address: &str) -> Option<String> {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// An error and its causes, in one line.
+fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut line = error.to_string();
+    let mut cause = error.source();
+    while let Some(deeper) = cause {
+        line = format!("{line}: {deeper}");
+        cause = deeper.source();
+    }
+    line
 }

@@ -17,7 +17,6 @@ pub use self::volume::{
     Head, Lock, LogPosition, Parent, ProtectedKey, Provision, Retired, Snapshot, Step, Task,
     Tenancy, Trashed, Volume, Window, WriterAnswer, WriterRequest,
 };
-use crate::Presence;
 
 /// Counts the changes of the state. Each command that changes something increments it. It survives
 /// a restore and is not the Raft log index.
@@ -29,6 +28,21 @@ pub struct Revision(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct RingVersion(pub u64);
+
+/// A set of commands. Each level includes all lower ones; `level.rs` lists them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
+pub struct FeatureLevel(pub u32);
+
+/// Identifies one request of one client. Each new request has a higher sequence; a retry has the
+/// same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct RequestId {
+    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+    pub(crate) client: uuid::Uuid,
+    #[n(1)]
+    pub(crate) sequence: u64,
+}
 
 /// The ID of a member of the Raft group; allocated by the group and never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -182,6 +196,43 @@ pub struct Peer {
     /// Where it runs. `None` until it has [said so](crate::Command::DescribePeer).
     #[n(6)]
     pub site: Option<Site>,
+}
+
+/// Whether a peer serves its blocks, according to its own session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Presence {
+    /// It has had no session yet.
+    #[default]
+    #[n(0)]
+    Unknown,
+    #[n(1)]
+    Present(#[n(0)] SessionId),
+    /// Its session ended this long ago, in milliseconds. The time is counted in steps, and not at
+    /// all during maintenance, without a majority, or after the peer was marked as away.
+    #[n(2)]
+    Absent {
+        #[n(0)]
+        ms: u64,
+    },
+}
+
+impl fmt::Display for Presence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unknown => "unknown",
+            Self::Present(_) => "present",
+            Self::Absent { .. } => "absent",
+        })
+    }
+}
+
+impl Presence {
+    pub(crate) fn absent_ms(self) -> Option<u64> {
+        match self {
+            Self::Absent { ms } => Some(ms),
+            Self::Unknown | Self::Present(_) => None,
+        }
+    }
 }
 
 /// Where a daemon runs, as it reports itself. Placement does not depend on it. A text is empty if it is not known.

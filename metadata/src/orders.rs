@@ -7,11 +7,11 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use torus_dial::{Caller, Dial};
 
-use crate::error::call_failed;
-use crate::rpc::MESSAGE_MAX;
+use crate::rpc::call_failed;
 use crate::rpc::generated::orders_client::OrdersClient;
 use crate::rpc::generated::orders_server::{Orders, OrdersServer};
-use crate::{Error, access, dial};
+use crate::rpc::{MESSAGE_MAX, caller};
+use crate::{Error, dial};
 
 /// An order that a daemon has received. Nobody has checked the rights of its caller.
 pub struct ReceivedOrder {
@@ -42,7 +42,7 @@ struct Server(mpsc::Sender<ReceivedOrder>);
 impl Orders for Server {
     async fn run(&self, request: Request<ByteVec>) -> Result<Response<ByteVec>, Status> {
         let stopped = || Status::unavailable("the daemon is shutting down");
-        let (caller, (answer, answered)) = (access::caller(&request), oneshot::channel());
+        let (caller, (answer, answered)) = (caller(&request), oneshot::channel());
         let order = ReceivedOrder { caller, body: request.into_inner().into(), answer };
         self.0.send(order).await.map_err(|_| stopped())?;
         Ok(Response::new(answered.await.map_err(|_| stopped())?.into()))

@@ -1,18 +1,16 @@
-//! Queries of the state. [`Query`] and [`Answer`] are the messages. Callers use [`Queries`], where each query has
-//! its own type of result.
+//! Queries of the state. [`Query`] and [`Answer`] are the messages. Callers use
+//! [`Queries`](crate::Queries), where each query has its own type of result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 
 use crate::model::{Incident, Record, Table};
 use crate::{
-    AuditEntry, Error, FeatureLevel, GlobalMetadata, Group, Healing, IssuedCredentials,
-    MetadataService, Peer, Revision, Ring, RingVersion, Session, Token, Volume,
+    AuditEntry, FeatureLevel, GlobalMetadata, Group, Healing, IssuedCredentials, Peer, Revision,
+    Ring, RingVersion, Session, Token, Volume,
 };
 
 /// A query of the state.
@@ -215,62 +213,6 @@ impl Answer {
         }
     }
 }
-
-/// Makes a method of each line: the query that it sends, and what it takes from the answer.
-macro_rules! queries {
-    ($($(#[$doc:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty =
-        $query:expr, $answer:pat => $value:expr;)*) => {$(
-        $(#[$doc])*
-        fn $name(&self $(, $argument: $type)*) -> BoxFuture<'_, Result<$result, Error>> {
-            let result = |answer| match answer? {
-                $answer => Ok($value),
-                _ => Err(Error::Protocol { what: "the answer is for another query" }),
-            };
-            self.query($query).map(result).boxed()
-        }
-    )*};
-}
-
-/// The queries of every [`MetadataService`].
-pub trait Queries: MetadataService {
-    queries! {
-        /// `None` before `init`.
-        fn settings() -> Option<(GlobalMetadata, Healing)> =
-            Query::Cluster, Answer::Cluster { global, healing, .. } => global.zip(Some(healing));
-        fn level() -> FeatureLevel = Query::Cluster, Answer::Cluster { level, .. } => level;
-        fn volumes() -> VolumeList =
-            Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>
-            VolumeList::new(volumes.into_iter().chain(trash), last_volume_id, lost, revision);
-        /// A page of the volumes, and where the next one begins. It may be empty for a client.
-        fn volumes_from(first: VolumeId) -> (Vec<Volume>, Option<VolumeId>) =
-            Query::VolumesFrom(first), Answer::VolumePage { volumes, next, .. } => (volumes, next);
-        fn volume_by_name(name: &str) -> Option<Volume> =
-            Query::VolumeByName(name.to_owned()), Answer::Volume { volume, .. } => volume;
-        /// With the revision at which it was read.
-        fn volume_by_id(id: VolumeId) -> Option<(Revision, Volume)> =
-            Query::VolumeById(id), Answer::Volume { volume, revision } => Some(revision).zip(volume);
-        /// The current ring, or a version that an open window still refers to.
-        fn ring(version: Option<RingVersion>) -> Option<Ring> =
-            Query::Ring(version), Answer::Ring { ring, .. } => ring;
-        fn peers() -> Vec<Peer> = Query::Peers, Answer::Peers { peers, .. } => peers;
-        fn group() -> Group = Query::Group, Answer::Group { group, .. } => group;
-        fn tokens() -> Vec<Token> = Query::Tokens, Answer::Tokens { tokens, .. } => tokens;
-        fn credentials() -> Vec<IssuedCredentials> =
-            Query::Credentials, Answer::Credentials { credentials, .. } => credentials;
-        /// A page of the audit trail, by default the last one, and the number of the entry before it.
-        fn audit(after: Option<u64>) -> (u64, Vec<AuditEntry>) =
-            after.map_or(Query::Audit, Query::AuditAfter), Answer::Audit { entries, after, .. } => (after, entries);
-        fn record(table: Table, key: &str) -> Option<Record> =
-            Query::Record(table, key.to_owned()), Answer::Record { record, .. } => record;
-        /// `None` if none has changed after `known`.
-        fn records(table: Table, known: Revision) -> Option<(Revision, BTreeMap<String, Record>)> =
-            Query::Records(table, known), Answer::Records { records, revision } => Some(revision).zip(records);
-        fn incidents(after: u64) -> Vec<(u64, Incident)> = Query::IncidentsAfter(after),
-            Answer::Incidents { incidents, .. } => incidents;
-    }
-}
-
-impl<T: MetadataService + ?Sized> Queries for T {}
 
 /// All volumes at one revision.
 #[derive(Debug)]

@@ -5,21 +5,12 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use minicbor::{Decode, Encode};
 use uuid::Uuid;
+
+use crate::model::RequestId;
 
 /// Free IDs that are kept for later commands.
 const IDLE_MAX: usize = 64;
-
-/// Identifies one request of one client. Each new request has a higher sequence; a retry has the
-/// same one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct RequestId {
-    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
-    pub(crate) client: Uuid,
-    #[n(1)]
-    pub(crate) sequence: u64,
-}
 
 /// The free IDs.
 #[derive(Default)]

@@ -1,16 +1,19 @@
 //! The gRPC service for commands, queries and watches: its messages. `build.rs` lists the methods.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use minicbor::{Decode, Encode};
 use tonic::transport::Channel;
 use torus_blockstore::VolumeId;
+use torus_dial::Caller;
 
-use crate::requests::RequestId;
+use crate::model::RequestId;
 use crate::{
-    Activity, Answer, AuditEntry, Command, Error, EventKind, Query, Report, Response, Revision,
-    SessionId, WatchItem,
+    Activity, Answer, AuditEntry, Command, Error, EventKind, Filter, Query, Report, Response,
+    Revision, SessionId, WatchItem,
 };
 
 #[expect(
@@ -159,3 +162,42 @@ pub(crate) struct WatchReply {
 
 /// The items of a watch.
 pub(crate) type Items = BoxStream<'static, Result<WatchItem, Failure>>;
+
+/// A single member, which makes one attempt per call. After a [`Failure`] another attempt or
+/// another member may succeed.
+pub(crate) trait Backend: Send + Sync + 'static {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<Reply, Failure>>;
+
+    /// The changes after `from`. Without `from`, lists of all objects and then the later changes.
+    /// Ends with a failure.
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items;
+}
+
+/// Who has made a call; `None` for a daemon.
+pub(crate) fn caller<T>(request: &tonic::Request<T>) -> Option<Caller> {
+    request.extensions().get::<Option<Caller>>().cloned().flatten()
+}
+
+/// A failed call. Displays only the innermost cause, because gRPC wraps it several times.
+#[derive(Debug)]
+struct CallFailed(tonic::Status);
+
+impl std::error::Error for CallFailed {}
+
+impl std::fmt::Display for CallFailed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut cause = std::error::Error::source(&self.0);
+        while let Some(deeper) = cause.and_then(|cause| cause.source()) {
+            cause = Some(deeper);
+        }
+        match cause {
+            Some(cause) => write!(f, "{cause}"),
+            None => f.write_str(self.0.message()),
+        }
+    }
+}
+
+/// The source of an [`Error::Unavailable`].
+pub(crate) fn call_failed(status: tonic::Status) -> Arc<dyn std::error::Error + Send + Sync> {
+    Arc::new(CallFailed(status))
+}

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::{Request, Response as Answered, Status};
@@ -13,20 +12,10 @@ use crate::access::{self, Needs};
 use crate::relay::Relay;
 use crate::replica::Replica;
 use crate::rpc::{
-    Call, CallReply, CallRequest, Failure, Items, MESSAGE_MAX, Metadata, MetadataServer, Reply,
-    WatchReply, WatchRequest,
+    Backend, Call, CallReply, CallRequest, Failure, MESSAGE_MAX, Metadata, MetadataServer, Reply,
+    WatchReply, WatchRequest, caller,
 };
-use crate::{Command, Filter, Refusal, Revision, WatchItem};
-
-/// A single member, which makes one attempt per call. After a [`Failure`] another attempt or
-/// another member may succeed.
-pub(crate) trait Backend: Send + Sync + 'static {
-    fn call(&self, call: Call) -> BoxFuture<'_, Result<Reply, Failure>>;
-
-    /// The changes after `from`. Without `from`, lists of all objects and then the later changes.
-    /// Ends with a failure.
-    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items;
-}
+use crate::{Command, Filter, Refusal, WatchItem};
 
 /// The addresses of the group's members, which replies include. They change with the group.
 #[derive(Clone)]
@@ -71,7 +60,7 @@ pub(crate) struct Server {
 #[tonic::async_trait]
 impl Metadata for Server {
     async fn call(&self, request: Request<CallRequest>) -> Result<Answered<CallReply>, Status> {
-        let caller = access::caller(&request);
+        let caller = caller(&request);
         let CallRequest { mut call, relay } = request.into_inner();
         if let Some(caller) = &caller {
             let state = &self.replica.read().state;
@@ -92,7 +81,7 @@ impl Metadata for Server {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Answered<Self::WatchStream>, Status> {
-        let caller = access::caller(&request);
+        let caller = caller(&request);
         let WatchRequest { from, kinds, volumes } = request.into_inner();
         let filter = Filter { kinds, volumes };
         let (members, replica) = (self.members.clone(), Arc::clone(&self.replica));

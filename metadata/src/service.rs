@@ -1,5 +1,8 @@
 //! The interface of the metadata service, a consistent store and lock server.
 
+pub(crate) mod error;
+pub(crate) mod queries;
+
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;

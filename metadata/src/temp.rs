@@ -21,8 +21,9 @@ use crate::board::Board;
 use crate::deadlines::Deadlines;
 use crate::machine::{Machine, Proposal};
 use crate::replica::Replica;
+use crate::rpc::Backend;
 use crate::rpc::{Call, Failure, Items, Reply};
-use crate::serve::{self, Backend};
+use crate::serve;
 use crate::{
     Answer, Applied, Command, Error, FeatureLevel, Filter, MetadataService, Query, Refusal, Report,
     Response, Revision, SessionId, Users, Watch,

@@ -8,7 +8,7 @@ use torus_dial::Name;
 
 use super::hide::hide;
 use super::*;
-use crate::requests::RequestId;
+use crate::model::RequestId;
 use crate::rpc::Freshness;
 use crate::{
     Answer, Event, FeatureLevel, IssuedCredentials, SnapshotId, WatchItem, WriterRequestId,

@@ -13,8 +13,8 @@ use super::rpc::{AdminStub, Change, ChangeResult, StatusResult, Target};
 use super::{AdminError, Applicant, Denied, GroupStatus, InitOptions, Initialised, Membership};
 use crate::attempts::{AttemptError, Round};
 use crate::dial::channel;
-use crate::error::call_failed;
 use crate::rpc::Failure;
+use crate::rpc::call_failed;
 use crate::{NodeId, Refusal};
 
 /// How long a call looks for the leader.

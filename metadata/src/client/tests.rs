@@ -14,8 +14,8 @@ use torus_dial::Dial;
 
 use super::Client;
 use crate::replica::Replica;
+use crate::rpc::Backend;
 use crate::rpc::{Call, Failure, Items, Reply};
-use crate::serve::Backend;
 use crate::{
     Answer, Command, Error, Event, EventKind, MetadataService, Outcome, Query, Refusal, Revision,
     SessionId, TempService, WatchItem, follow,

@@ -8,7 +8,7 @@ use futures::{Stream, StreamExt};
 use tonic::Status;
 
 use super::{Client, WATCH_TIMEOUT};
-use crate::error::call_failed;
+use crate::rpc::call_failed;
 use crate::rpc::{WatchReply, WatchRequest, metadata_stub};
 use crate::{Error, Filter, Revision, WatchItem};
 

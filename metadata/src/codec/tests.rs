@@ -20,7 +20,7 @@ use crate::admin::{
 use crate::error::REASONS;
 use crate::image::{Image, ImageError};
 use crate::machine::{Machine, Proposal, Tenure};
-use crate::requests::RequestId;
+use crate::model::RequestId;
 use crate::rpc::Failure;
 use crate::{
     Answer, Applied, Backup, BackupError, BackupInfo, Command, FeatureLevel, GroupMember, Head,

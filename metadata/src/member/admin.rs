@@ -13,17 +13,18 @@ use tonic::{Request, Response as Reply, Status, Streaming};
 use torus_blockstore::PeerId;
 
 use super::core::Core;
+use super::error_chain;
 use super::operator::OperatorRequest;
 use super::{audit, backup, group, joining, leadership, moving};
 use crate::access::{self, Needs};
 use crate::admin::rpc::{
-    self, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult, StatusResult, Target,
+    Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult,
+    StatusResult, Target,
 };
 use crate::admin::{
     AdminClient, Applicant, Denied, GroupStatus, InitOptions, Initialised, Membership, Restored,
 };
-use crate::error::error_chain;
-use crate::rpc::Failure;
+use crate::rpc::{Failure, caller};
 use crate::{Backup, NodeId, now_ms};
 
 /// How often `init` checks whether the members are voters.
@@ -148,7 +149,7 @@ impl Admin {
 
     /// Fails if the caller may not do this. Logs who does it.
     fn check<T: Debug>(&self, request: &Request<T>, needs: Needs) -> Result<(), Status> {
-        let caller = access::caller(request);
+        let caller = caller(request);
         access::check(&self.0.replica.read().state, caller.as_ref(), needs)?;
         if let Some(caller) = caller.filter(|_| needs > Needs::Any) {
             let (change, host) = (request.get_ref(), caller.address);
@@ -192,7 +193,7 @@ impl Admin {
 }
 
 #[tonic::async_trait]
-impl rpc::Admin for Admin {
+impl AdminService for Admin {
     async fn init(&self, options: Request<InitOptions>) -> Answer<InitResult> {
         self.check(&options, Needs::Admin)?;
         Ok(Reply::new(self.0.unless_stopped(self.init_cluster(options.into_inner())).await))
@@ -220,7 +221,7 @@ impl rpc::Admin for Admin {
         };
         self.check(&change, needs)?;
         let core = &self.0;
-        let (caller, asked) = (access::caller(&change), change.get_ref().clone());
+        let (caller, asked) = (caller(&change), change.get_ref().clone());
         let change = async {
             match change.into_inner() {
                 Change::Join(applicant) => self.add_member(applicant).await,

@@ -8,9 +8,9 @@ use torus_raft::{Identity, Position, RaftNode};
 use uuid::Uuid;
 
 use super::core::{Core, linearize};
+use super::error_chain;
 use crate::admin::{Denied, Restored};
 use crate::clock::now_ms;
-use crate::error::error_chain;
 use crate::image::Image;
 use crate::machine::Machine;
 use crate::rpc::Failure;

@@ -23,11 +23,11 @@ use crate::admin::{Denied, Membership};
 use crate::board::Board;
 use crate::deadlines::Deadlines;
 use crate::machine::{Proposal, Tenure};
+use crate::model::RequestId;
 use crate::planted::{InjectedBug, is_planted};
 use crate::replica::Replica;
-use crate::requests::RequestId;
+use crate::rpc::Backend;
 use crate::rpc::{Call, Failure, Freshness, Items, Reply};
-use crate::serve::Backend;
 use crate::{
     Applied, AuditEntry, Client, Command, FeatureLevel, Filter, Latency, NodeId, Outcome, Refusal,
     Response, Revision, SessionId, codec,

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use torus_raft::{Identity, RaftNode};
 
 use super::core::Core;
+use super::error_chain;
 use super::operator::{Answer, OperatorRequest};
 use super::{
     MemberState, backup, connectivity, group, healing, leadership, level, moving, sessions,
 };
 use crate::admin::{AdminClient, Applicant, Denied, InitOptions, Membership, Restored};
-use crate::error::error_chain;
 use crate::rpc::Failure;
 use crate::{
     AdminError, Backup, Command, Error, GlobalMetadata, MetadataService, NodeId, Query, Refusal,

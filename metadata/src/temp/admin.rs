@@ -9,7 +9,8 @@ use tonic::{Request, Response as Reply, Status, Streaming};
 
 use super::Core;
 use crate::admin::rpc::{
-    self, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult, StatusResult, Target,
+    Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult,
+    StatusResult, Target,
 };
 use crate::admin::{Denied, GroupStatus, InitOptions};
 use crate::rpc::Failure;
@@ -58,7 +59,7 @@ impl Admin {
 }
 
 #[tonic::async_trait]
-impl rpc::Admin for Admin {
+impl AdminService for Admin {
     async fn status(&self, target: Request<Target>) -> Answer<StatusResult> {
         Ok(Reply::new(match target.into_inner() {
             None => self.status(),
