@@ -1,5 +1,5 @@
 //! Generates the gRPC services. Their messages are types of this crate (`src/rpc.rs`,
-//! `src/admin/rpc.rs`), in the encoding of `src/codec.rs`.
+//! `src/rpc/admin.rs`), in the encoding of `src/codec.rs`.
 
 use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
 
@@ -14,16 +14,16 @@ fn main() {
     let admin = Service::builder()
         .package("torus")
         .name("Admin")
-        .method(method("Init", "admin::InitOptions", "admin::rpc::InitResult").build())
-        .method(method("Status", "admin::rpc::Target", "admin::rpc::StatusResult").build())
-        .method(method("Change", "admin::rpc::Change", "admin::rpc::ChangeResult").build())
+        .method(method("Init", "rpc::admin::InitOptions", "rpc::admin::InitResult").build())
+        .method(method("Status", "rpc::admin::Target", "rpc::admin::StatusResult").build())
+        .method(method("Change", "rpc::admin::Change", "rpc::admin::ChangeResult").build())
         .method(
-            method("Backup", "admin::rpc::Nothing", "admin::rpc::BackupPart")
+            method("Backup", "rpc::admin::Nothing", "rpc::admin::BackupPart")
                 .server_streaming()
                 .build(),
         )
         .method(
-            method("Restore", "admin::rpc::Chunk", "admin::rpc::RestoreResult")
+            method("Restore", "rpc::admin::Chunk", "rpc::admin::RestoreResult")
                 .client_streaming()
                 .build(),
         )
@@ -31,7 +31,7 @@ fn main() {
     let orders = Service::builder()
         .package("torus")
         .name("Orders")
-        .method(method("Run", "admin::rpc::Chunk", "admin::rpc::Chunk").build())
+        .method(method("Run", "rpc::admin::Chunk", "rpc::admin::Chunk").build())
         .build();
     Builder::new().compile(&[metadata, admin, orders]);
 }

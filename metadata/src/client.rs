@@ -3,8 +3,11 @@
 //! All attempts of a command have the same request ID, so that it is applied only once. Reads need
 //! no ID.
 
+pub(crate) mod admin;
+mod attempts;
 mod contacts;
 mod renewals;
+mod request_ids;
 #[cfg(test)]
 mod tests;
 mod watches;
@@ -17,16 +20,14 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use torus_dial::Dial;
 
-use crate::attempts::{AttemptError, Round};
-use crate::requests::Requests;
-use crate::rpc::Backend;
-use crate::rpc::{Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
-use crate::{
-    Activity, Answer, Applied, Command, Error, Filter, MetadataService, Query, Report, Revision,
-    SessionId, Watch,
-};
-use contacts::Contacts;
-use renewals::Renewals;
+use self::attempts::{AttemptError, Round};
+use self::contacts::Contacts;
+use self::renewals::Renewals;
+use self::request_ids::Requests;
+use crate::model::{Activity, Answer, Applied, Command, Query, Report, Revision, SessionId};
+use crate::rpc::{Backend, Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
+use crate::service::error::Error;
+use crate::service::{Filter, MetadataService, Watch};
 
 /// How long a call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,7 +2,9 @@
 
 use torus_blockstore::{BlockSpec, PeerId};
 
-use crate::{Command, GlobalMetadata, Peer, ProtectedKey, Ring, RingKind, RingMember, RingVersion};
+use crate::model::{
+    Command, GlobalMetadata, Peer, ProtectedKey, Ring, RingKind, RingMember, RingVersion,
+};
 
 pub(crate) fn init() -> Command {
     let global = GlobalMetadata {

@@ -1,4 +1,19 @@
 //! The metadata of a cluster: one pure state machine and the services that run it.
+//!
+//! The modules are layers. Each imports only from those listed before it.
+//!
+//! | module           | contains                                                               |
+//! |------------------|------------------------------------------------------------------------|
+//! | `model`          | the stored objects, commands, queries and refusals                     |
+//! | `state`          | the rules by which commands change the state                           |
+//! | `machine`        | what the log replicates: the state, deduplication, snapshots, backups  |
+//! | `service`        | the interface for other crates, and the live view that is built on it  |
+//! | `rpc`            | the gRPC services, their messages and channels                         |
+//! | `client`         | the clients, which find the leader and retry                           |
+//! | `server`         | what both services share: access control, watches, session deadlines   |
+//! | `member`, `temp` | the two services: a member of the Raft group, and one in memory        |
+//!
+//! `clock`, `codec` and `planted` are below all layers.
 
 #![cfg_attr(
     not(feature = "member"),
@@ -12,69 +27,35 @@
     expect(unused_imports, reason = "as above; tests without the feature use them")
 )]
 
-mod activity;
-mod command;
-mod domains;
-mod error;
-mod healing;
-mod level;
+mod clock;
+mod codec;
+mod planted;
+
 mod model;
-mod query;
-mod service;
 
 mod state;
 
-mod deadlines;
-mod dedupe;
-mod history;
 mod machine;
 
-mod planted;
-mod replica;
+mod service;
 
-mod codec;
-mod image;
-mod requests;
 mod rpc;
 
-mod access;
-mod admin;
-mod attempts;
-mod backup;
-mod board;
 mod client;
-mod clock;
-mod dial;
-mod follow;
-mod orders;
-mod relay;
-mod serve;
-mod temp;
-mod view;
+
+mod server;
 
 #[cfg(feature = "member")]
 mod member;
+mod temp;
 
 #[cfg(test)]
 mod fixtures;
 
-pub use access::{ConnectedUser, Users};
-pub use activity::{
-    Activity, Counters, Latency, Meter, Minute, Operation, Reading, Report, Requests, Scrub,
-    Stopwatch, VolumeActivity,
-};
-pub use admin::{
-    AdminClient, AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored,
-};
-pub use backup::{Backup, BackupError, BackupInfo};
 pub use client::Client;
+pub use client::admin::AdminClient;
 pub use clock::now_ms;
-pub use command::{Applied, Command, Event, EventKind, Outcome, Response};
-pub use dial::is_loopback;
-pub use domains::{Domains, machines, majority, spare_domains};
-pub use error::{Reason, Refusal};
-pub use follow::follow;
-pub use healing::{Healing, Obstacle, heal};
+pub use machine::backup::{Backup, BackupError, BackupInfo};
 #[cfg(feature = "member")]
 pub use member::{
     Change, DiskLatency, Entries, FormerGeneration, Member, MemberOptions, MemberState, Observer,
@@ -83,20 +64,26 @@ pub use member::{
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
-    AuditEntry, AuthorityId, FeatureLevel, Feed, GlobalMetadata, Group, GroupMember, Head,
-    Incident, IssuedCredentials, Limits, Lock, LogPosition, NodeId, Parent, Peer, Presence,
-    ProtectedKey, Provision, Record, RecordEdit, Retired, Revision, Ring, RingKind, RingKindError,
-    RingMember, RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Step, Table, Task,
-    Tenancy, Token, TokenId, Transaction, Trashed, Volume, VolumeEdit, VolumeSetting, Window,
-    WriterAnswer, WriterId, WriterRequest, WriterRequestId, host_of,
+    Activity, Answer, Applied, AuditEntry, AuthorityId, Command, Counters, Domains, Event,
+    EventKind, FeatureLevel, Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Incident,
+    IssuedCredentials, Latency, Limits, Lock, LogPosition, Meter, Minute, NodeId, Obstacle,
+    Operation, Outcome, Parent, Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason,
+    Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring, RingKind,
+    RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, Snapshot, SnapshotId,
+    Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed, Volume,
+    VolumeActivity, VolumeEdit, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
+    WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
 };
-pub use orders::{ReceivedOrder, receive_orders, send_order};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
-pub use query::{Answer, Query, VolumeList};
+pub use rpc::admin::{AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored};
+pub use rpc::channel::is_loopback;
+pub use rpc::orders::{ReceivedOrder, receive_orders, send_order};
+pub use server::access::{ConnectedUser, Users};
 pub use service::error::Error;
+pub use service::follow::follow;
 pub use service::queries::Queries;
+pub use service::view::{Followed, Known, PeerMap, Scope, View};
 pub use service::{Filter, MetadataService, Watch, WatchItem};
 pub use state::{BLOCK_SIZE_MAX, State, block_size_is_valid};
 pub use temp::TempService;
-pub use view::{Followed, Known, PeerMap, Scope, View};

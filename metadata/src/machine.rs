@@ -3,15 +3,21 @@
 //!
 //! Pure, as the state is. The history of events, which watches read, is not replicated.
 
+pub(crate) mod backup;
+mod dedupe;
+mod history;
+pub(crate) mod image;
+
 use minicbor::{Decode, Encode};
 
-use crate::dedupe::Responses;
-use crate::history::History;
-use crate::model::RequestId;
-use crate::planted::{InjectedBug, is_planted};
-use crate::{
-    Applied, AuditEntry, Command, FeatureLevel, GroupMember, Outcome, Response, SessionId, State,
+use self::dedupe::Responses;
+use self::history::History;
+use crate::model::{
+    Applied, AuditEntry, Command, FeatureLevel, GroupMember, Outcome, RequestId, Response,
+    SessionId,
 };
+use crate::planted::{InjectedBug, is_planted};
+use crate::state::State;
 
 /// A leader's permission to expire sessions: a random number. A new leader commits its own tenure
 /// before it answers keep-alives, which invalidates expiries that earlier leaders have proposed.
@@ -140,7 +146,7 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Refusal, Session};
+    use crate::model::{Refusal, Session};
 
     fn open_session() -> Command {
         Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000 }

@@ -47,10 +47,14 @@ use torus_raft::RaftNode;
 use uuid::Uuid;
 
 use self::core::Core;
-use crate::admin::rpc::AdminServer;
-use crate::image::Image;
+use crate::client::Client;
+use crate::machine::image::Image;
+use crate::model::{FeatureLevel, NodeId};
 use crate::rpc::Backend;
-use crate::{Client, FeatureLevel, MetadataService, NodeId, Users, serve};
+use crate::rpc::admin::AdminServer;
+use crate::server;
+use crate::server::access::Users;
+use crate::service::MetadataService;
 
 pub use observer::Observer;
 #[cfg(feature = "raft")]
@@ -223,7 +227,7 @@ impl Member {
         let admin = AdminServer::new(admin::Admin(Arc::clone(&self.core)));
         let replica = Arc::clone(&self.core.replica);
         let (members, dial) = (self.core.members().into(), self.core.tuning.dial.clone());
-        let service = serve::service(backend, replica, members, dial);
+        let service = server::service(backend, replica, members, dial);
         tonic::service::Routes::new(service).add_service(admin)
     }
 

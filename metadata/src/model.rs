@@ -1,6 +1,13 @@
-//! The objects that the metadata service stores.
+//! The objects that the metadata service stores, and the commands and queries for them.
 
+mod activity;
+mod command;
+mod domains;
+pub(crate) mod healing;
+mod level;
+mod query;
 mod records;
+pub(crate) mod refusal;
 mod settings;
 mod volume;
 
@@ -11,7 +18,16 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, PeerId};
 use torus_dial::User;
 
+pub use self::activity::{
+    Activity, Counters, Latency, Meter, Minute, Operation, Reading, Report, Requests, Scrub,
+    Stopwatch, VolumeActivity,
+};
+pub use self::command::{Applied, Command, Event, EventKind, Outcome, Response};
+pub use self::domains::{Domains, machines, majority, spare_domains};
+pub use self::healing::{Healing, Obstacle, heal};
+pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
+pub use self::refusal::{Reason, Refusal};
 pub use self::settings::{Limits, VolumeSetting};
 pub use self::volume::{
     Head, Lock, LogPosition, Parent, ProtectedKey, Provision, Retired, Snapshot, Step, Task,

@@ -1,5 +1,9 @@
 //! The gRPC service for commands, queries and watches: its messages. `build.rs` lists the methods.
 
+pub(crate) mod admin;
+pub(crate) mod channel;
+pub(crate) mod orders;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,11 +14,12 @@ use tonic::transport::Channel;
 use torus_blockstore::VolumeId;
 use torus_dial::Caller;
 
-use crate::model::RequestId;
-use crate::{
-    Activity, Answer, AuditEntry, Command, Error, EventKind, Filter, Query, Report, Response,
-    Revision, SessionId, WatchItem,
+use crate::model::{
+    Activity, Answer, AuditEntry, Command, EventKind, Query, Report, RequestId, Response, Revision,
+    SessionId,
 };
+use crate::service::error::Error;
+use crate::service::{Filter, WatchItem};
 
 #[expect(
     clippy::allow_attributes,

@@ -1,7 +1,9 @@
 //! The interface of the metadata service, a consistent store and lock server.
 
 pub(crate) mod error;
+pub(crate) mod follow;
 pub(crate) mod queries;
+pub(crate) mod view;
 
 use std::collections::BTreeSet;
 
@@ -10,8 +12,9 @@ use futures::stream::BoxStream;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 
-use crate::{
-    Answer, Applied, Command, Error, Event, EventKind, Query, Report, Revision, SessionId,
+use self::error::Error;
+use crate::model::{
+    Answer, Applied, Command, Event, EventKind, Query, Report, Revision, SessionId,
 };
 
 /// One item of a watch.

@@ -39,11 +39,10 @@ use std::ops::RangeInclusive;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
-use crate::model::{Incident, Table};
-use crate::{
+use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
-    IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
-    RingVersion, Session, SessionId, Token, TokenId, Volume,
+    Incident, IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
+    RingVersion, Session, SessionId, Table, Token, TokenId, Volume,
 };
 
 /// The volumes in one page of a list.

@@ -16,18 +16,19 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use torus_dial::Dial;
 
-use crate::admin::rpc::AdminServer;
-use crate::board::Board;
-use crate::deadlines::Deadlines;
 use crate::machine::{Machine, Proposal};
-use crate::replica::Replica;
-use crate::rpc::Backend;
-use crate::rpc::{Call, Failure, Items, Reply};
-use crate::serve;
-use crate::{
-    Answer, Applied, Command, Error, FeatureLevel, Filter, MetadataService, Query, Refusal, Report,
-    Response, Revision, SessionId, Users, Watch,
+use crate::model::{
+    Answer, Applied, Command, FeatureLevel, Query, Refusal, Report, Response, Revision, SessionId,
 };
+use crate::rpc::admin::AdminServer;
+use crate::rpc::{Backend, Call, Failure, Items, Reply};
+use crate::server;
+use crate::server::access::Users;
+use crate::server::activity::Board;
+use crate::server::deadlines::Deadlines;
+use crate::server::replica::Replica;
+use crate::service::error::Error;
+use crate::service::{Filter, MetadataService, Watch};
 
 /// The pause between attempts while the service is unreachable.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -129,7 +130,7 @@ impl TempService {
         let replica = Arc::clone(&self.core.replica);
         let admin = admin::Admin { core: Arc::clone(&self.core), address: address.to_owned() };
         let members = vec![address.to_owned()].into();
-        tonic::service::Routes::new(serve::service(backend, replica, members, Dial::default()))
+        tonic::service::Routes::new(server::service(backend, replica, members, Dial::default()))
             .add_service(AdminServer::new(admin))
     }
 }
@@ -292,8 +293,9 @@ mod tests {
     use futures::StreamExt;
 
     use super::*;
-    use crate::{Event, Outcome, fixtures};
-    use crate::{EventKind, WatchItem};
+    use crate::fixtures;
+    use crate::model::{Event, EventKind, Outcome};
+    use crate::service::WatchItem;
 
     async fn open_session(service: &TempService, ttl_ms: u32) -> SessionId {
         let command = Command::OpenSession { owner: "host".to_owned(), ttl_ms };

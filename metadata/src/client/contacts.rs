@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use torus_dial::Dial;
 
-use crate::attempts::AttemptError;
-use crate::dial::channel;
-use crate::host_of;
+use crate::client::attempts::AttemptError;
+use crate::model::host_of;
+use crate::rpc::channel::channel;
 
 /// How long the other members pass calls on, before the leader is called itself again.
 const RELAY_TIME: Duration = Duration::from_secs(10);

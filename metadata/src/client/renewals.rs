@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::Client;
+use crate::model::{Refusal, Report, SessionId};
 use crate::rpc::{Call, Reply};
-use crate::{Error, Refusal, Report, SessionId};
+use crate::service::error::Error;
 
 /// How long a session waits for others, so that they share a call. From then on they are renewed
 /// at the same time.

@@ -13,14 +13,16 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_dial::Dial;
 
 use super::Client;
-use crate::replica::Replica;
-use crate::rpc::Backend;
-use crate::rpc::{Call, Failure, Items, Reply};
-use crate::{
-    Answer, Command, Error, Event, EventKind, MetadataService, Outcome, Query, Refusal, Revision,
-    SessionId, TempService, WatchItem, follow,
+use crate::fixtures;
+use crate::model::{
+    Answer, Command, Event, EventKind, Outcome, Query, Refusal, Revision, SessionId,
 };
-use crate::{Filter, fixtures};
+use crate::rpc::{Backend, Call, Failure, Items, Reply};
+use crate::server::replica::Replica;
+use crate::service::error::Error;
+use crate::service::follow::follow;
+use crate::service::{Filter, MetadataService, WatchItem};
+use crate::temp::TempService;
 
 struct Server {
     address: String,
@@ -50,7 +52,7 @@ async fn serve_routes(
 async fn serve_backend(backend: impl Backend) -> (String, AbortOnDropHandle<()>) {
     serve_routes(|address| {
         let members = vec![address.to_owned()].into();
-        let service = crate::serve::service(
+        let service = crate::server::service(
             Arc::new(backend),
             Arc::new(Replica::new()),
             members,

@@ -8,9 +8,10 @@ use futures::{Stream, StreamExt};
 use tonic::Status;
 
 use super::{Client, WATCH_TIMEOUT};
-use crate::rpc::call_failed;
-use crate::rpc::{WatchReply, WatchRequest, metadata_stub};
-use crate::{Error, Filter, Revision, WatchItem};
+use crate::model::Revision;
+use crate::rpc::{WatchReply, WatchRequest, call_failed, metadata_stub};
+use crate::service::error::Error;
+use crate::service::{Filter, WatchItem};
 
 /// Watches a member until that is interrupted. Then the next watch starts with another member.
 ///

@@ -14,18 +14,19 @@ use self::values::{
     volumes,
 };
 use super::encode;
-use crate::admin::{
-    Applicant, Denied, GroupStatus, InitOptions, Initialised, Membership, Restored,
-};
-use crate::error::REASONS;
-use crate::image::{Image, ImageError};
+use crate::fixtures;
+use crate::machine::backup::{Backup, BackupError, BackupInfo};
+use crate::machine::image::{Image, ImageError};
 use crate::machine::{Machine, Proposal, Tenure};
-use crate::model::RequestId;
+use crate::model::refusal::REASONS;
+use crate::model::{
+    Answer, Applied, Command, FeatureLevel, GroupMember, Head, Healing, LogPosition, NodeId,
+    Refusal, RequestId, Response, Revision, RingKind, RingVersion, SessionId, SnapshotId, Task,
+    Window, WriterRequestId,
+};
 use crate::rpc::Failure;
-use crate::{
-    Answer, Applied, Backup, BackupError, BackupInfo, Command, FeatureLevel, GroupMember, Head,
-    Healing, LogPosition, NodeId, Refusal, Response, Revision, RingKind, RingVersion, SessionId,
-    SnapshotId, Task, Window, WriterRequestId, fixtures,
+use crate::rpc::admin::{
+    Applicant, Denied, GroupStatus, InitOptions, Initialised, Membership, Restored,
 };
 
 mod values;

@@ -16,16 +16,17 @@ use super::core::Core;
 use super::error_chain;
 use super::operator::OperatorRequest;
 use super::{audit, backup, group, joining, leadership, moving};
-use crate::access::{self, Needs};
-use crate::admin::rpc::{
-    Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult,
-    StatusResult, Target,
-};
-use crate::admin::{
-    AdminClient, Applicant, Denied, GroupStatus, InitOptions, Initialised, Membership, Restored,
+use crate::client::admin::AdminClient;
+use crate::clock::now_ms;
+use crate::machine::backup::Backup;
+use crate::model::NodeId;
+use crate::rpc::admin::{
+    Admin as AdminService, Applicant, BackupPart, Change, ChangeResult, Chunk, Denied, GroupStatus,
+    InitOptions, InitResult, Initialised, Membership, RestoreResult, Restored, StatusResult,
+    Target,
 };
 use crate::rpc::{Failure, caller};
-use crate::{Backup, NodeId, now_ms};
+use crate::server::access::{self, Needs};
 
 /// How often `init` checks whether the members are voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use torus_dial::Caller;
 
 use super::core::Core;
-use crate::admin::rpc::Change;
-use crate::{AuditEntry, Command, FeatureLevel, MetadataService, NodeId, now_ms};
+use crate::clock::now_ms;
+use crate::model::{AuditEntry, Command, FeatureLevel, NodeId};
+use crate::rpc::admin::Change;
+use crate::service::MetadataService;
 
 /// `node` is the member that the answer names. `caller`: `None` for a daemon.
 pub(super) fn record(core: &Arc<Core>, caller: Option<Caller>, change: &Change, node: NodeId) {

@@ -9,12 +9,12 @@ use uuid::Uuid;
 
 use super::core::{Core, linearize};
 use super::error_chain;
-use crate::admin::{Denied, Restored};
 use crate::clock::now_ms;
-use crate::image::Image;
 use crate::machine::Machine;
+use crate::machine::backup::{Backup, BackupInfo};
+use crate::machine::image::Image;
 use crate::rpc::Failure;
-use crate::{Backup, BackupInfo};
+use crate::rpc::admin::{Denied, Restored};
 
 /// Bytes of a backup in one message.
 const CHUNK: usize = 256 << 10;

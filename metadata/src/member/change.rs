@@ -5,9 +5,9 @@ use std::time::Duration;
 use torus_raft::{MemberError, RaftNode};
 
 use super::core::not_leader;
-use crate::NodeId;
-use crate::admin::Denied;
+use crate::model::NodeId;
 use crate::rpc::Failure;
+use crate::rpc::admin::Denied;
 
 /// How often the leader checks whether a change is due.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(300);

@@ -13,8 +13,11 @@ use torus_raft::{RaftNode, Role};
 
 use super::core::Core;
 use super::{FormerGeneration, MemberState};
-use crate::admin::GroupStatus;
-use crate::{AdminClient, Client, NodeId, Queries};
+use crate::client::Client;
+use crate::client::admin::AdminClient;
+use crate::model::NodeId;
+use crate::rpc::admin::GroupStatus;
+use crate::service::queries::Queries;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Each read costs the leader and the voters a round of heartbeats, and a large cluster has mostly learners.

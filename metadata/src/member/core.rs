@@ -19,19 +19,20 @@ use super::machine::Applier;
 use super::operator::OperatorRequest;
 use super::transport::SharedTransport;
 use super::{MemberOptions, MemberState, Tuning};
-use crate::admin::{Denied, Membership};
-use crate::board::Board;
-use crate::deadlines::Deadlines;
+use crate::client::Client;
+use crate::codec;
 use crate::machine::{Proposal, Tenure};
-use crate::model::RequestId;
-use crate::planted::{InjectedBug, is_planted};
-use crate::replica::Replica;
-use crate::rpc::Backend;
-use crate::rpc::{Call, Failure, Freshness, Items, Reply};
-use crate::{
-    Applied, AuditEntry, Client, Command, FeatureLevel, Filter, Latency, NodeId, Outcome, Refusal,
-    Response, Revision, SessionId, codec,
+use crate::model::{
+    Applied, AuditEntry, Command, FeatureLevel, Latency, NodeId, Outcome, Refusal, RequestId,
+    Response, Revision, SessionId,
 };
+use crate::planted::{InjectedBug, is_planted};
+use crate::rpc::admin::{Denied, Membership};
+use crate::rpc::{Backend, Call, Failure, Freshness, Items, Reply};
+use crate::server::activity::Board;
+use crate::server::deadlines::Deadlines;
+use crate::server::replica::Replica;
+use crate::service::Filter;
 
 /// How long one attempt may take before the caller looks for another leader.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);

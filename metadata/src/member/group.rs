@@ -13,9 +13,9 @@ use super::level::maintain_level;
 use super::probes::{is_ready, near_learners, ready_learners, silent_voters};
 use super::seats::Seats;
 use super::voters::VoterChoice;
-use crate::admin::{Denied, Membership};
+use crate::model::{NodeId, Peer, Refusal};
 use crate::rpc::Failure;
-use crate::{NodeId, Peer, Refusal};
+use crate::rpc::admin::{Denied, Membership};
 
 /// Maintains the voters and the feature level while this member is the leader.
 pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {

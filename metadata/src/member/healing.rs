@@ -1,4 +1,4 @@
-//! Takes the steps of [`healing`](crate::healing), and counts the time of the trash, while this member is the leader.
+//! Takes the steps of [`healing`](crate::model::healing), and counts the time of the trash, while this member is the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use torus_raft::RaftNode;
 
 use super::core::Core;
-use crate::MetadataService;
+use crate::service::MetadataService;
 
 /// How often the leader looks for absent and returned peers, in its own memory.
 const TICK: Duration = Duration::from_millis(500);

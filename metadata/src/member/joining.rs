@@ -8,9 +8,13 @@ use torus_raft::{RaftNode, Role};
 use super::change::{check_leader, retry_on_conflict};
 use super::core::Core;
 use super::probes::is_alive;
-use crate::admin::{AdminClient, Applicant, Denied, Membership};
+use crate::client::admin::AdminClient;
+use crate::model::{Command, NodeId, Outcome};
 use crate::rpc::Failure;
-use crate::{Command, Error, MetadataService, NodeId, Outcome, is_loopback};
+use crate::rpc::admin::{Applicant, Denied, Membership};
+use crate::rpc::channel::is_loopback;
+use crate::service::MetadataService;
+use crate::service::error::Error;
 
 /// Adds a daemon to the group: allocates a node ID, then adds it as a learner.
 pub(super) async fn join(core: &Arc<Core>, applicant: Applicant) -> Result<Membership, Denied> {

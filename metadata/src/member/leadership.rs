@@ -9,10 +9,11 @@ use torus_raft::{MemberError, RaftNode, Role};
 use super::change::{CHECK_INTERVAL, check_leader, denied};
 use super::core::{Core, not_leader};
 use super::probes::is_near;
-use crate::NodeId;
-use crate::admin::{AdminClient, Denied, Membership};
+use crate::client::admin::AdminClient;
+use crate::model::NodeId;
 use crate::planted::{InjectedBug, is_planted};
 use crate::rpc::Failure;
+use crate::rpc::admin::{Denied, Membership};
 
 /// Hands over the leadership while the disk has no room for commands. Does not wait for a change of
 /// the group, which can take long.

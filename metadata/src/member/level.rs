@@ -3,9 +3,9 @@
 use torus_raft::RaftNode;
 
 use super::core::Core;
-use crate::NodeId;
-use crate::admin::AdminClient;
+use crate::client::admin::AdminClient;
 use crate::machine::Proposal;
+use crate::model::NodeId;
 
 /// Raises the feature level of the cluster to what all members support.
 pub(super) async fn maintain_level(core: &Core, node: &RaftNode) {

@@ -16,12 +16,14 @@ use super::operator::{Answer, OperatorRequest};
 use super::{
     MemberState, backup, connectivity, group, healing, leadership, level, moving, sessions,
 };
-use crate::admin::{AdminClient, Applicant, Denied, InitOptions, Membership, Restored};
+use crate::client::admin::AdminClient;
+use crate::machine::backup::Backup;
+use crate::model::{Command, GlobalMetadata, NodeId, Query, Refusal, Ring, RingVersion};
 use crate::rpc::Failure;
-use crate::{
-    AdminError, Backup, Command, Error, GlobalMetadata, MetadataService, NodeId, Query, Refusal,
-    Ring, RingVersion, block_size_is_valid,
-};
+use crate::rpc::admin::{AdminError, Applicant, Denied, InitOptions, Membership, Restored};
+use crate::service::MetadataService;
+use crate::service::error::Error;
+use crate::state::block_size_is_valid;
 
 /// The pause between attempts to join.
 const RETRY: Duration = Duration::from_millis(200);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use torus_raft::{Role, SnapshotWriter, StateMachine};
 
-use crate::image::Image;
 use crate::machine::Proposal;
-use crate::replica::Replica;
-use crate::{FeatureLevel, GroupMember, NodeId};
+use crate::machine::image::Image;
+use crate::model::{FeatureLevel, GroupMember, NodeId};
+use crate::server::replica::Replica;
 
 /// Applies the log to the replica, from which the rest of the member reads.
 pub(super) struct Applier {

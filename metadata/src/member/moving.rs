@@ -13,9 +13,10 @@ use torus_raft::RaftNode;
 
 use super::change::{check_leader, retry_on_conflict};
 use super::core::Core;
-use crate::NodeId;
-use crate::admin::{AdminClient, Denied, Membership};
+use crate::client::admin::AdminClient;
+use crate::model::NodeId;
 use crate::rpc::Failure;
+use crate::rpc::admin::{Denied, Membership};
 
 const RETRY: Duration = Duration::from_millis(500);
 /// Attempts between two log lines.

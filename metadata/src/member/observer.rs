@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::watch;
 
 use super::core::Core;
-use crate::{Activity, FeatureLevel, Latency};
+use crate::model::{Activity, FeatureLevel, Latency};
 
 /// Reads the memory of one member.
 #[derive(Clone)]

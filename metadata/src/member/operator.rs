@@ -2,8 +2,8 @@
 
 use tokio::sync::oneshot;
 
-use crate::Backup;
-use crate::admin::{Denied, InitOptions, Membership, Restored};
+use crate::machine::backup::Backup;
+use crate::rpc::admin::{Denied, InitOptions, Membership, Restored};
 
 /// Where the result is expected.
 pub(super) type Answer = oneshot::Sender<Result<Membership, Denied>>;

@@ -6,8 +6,9 @@ use futures::future::join_all;
 use torus_raft::{Role, Status};
 
 use super::core::Core;
-use crate::NodeId;
-use crate::admin::{AdminClient, GroupStatus};
+use crate::client::admin::AdminClient;
+use crate::model::NodeId;
+use crate::rpc::admin::GroupStatus;
 
 /// A learner has caught up if it lags at most this many entries behind.
 const LAG_MAX: u64 = 100;

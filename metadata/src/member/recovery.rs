@@ -10,12 +10,13 @@ use torus_raft::{Identity, Options, RaftNode, RecoveredState};
 use uuid::Uuid;
 
 use super::machine::Applier;
-use crate::admin::Restored;
 use crate::clock::now_ms;
-use crate::image::Image;
 use crate::machine::Machine;
-use crate::replica::Replica;
-use crate::{FeatureLevel, NodeId, State};
+use crate::machine::image::Image;
+use crate::model::{FeatureLevel, NodeId};
+use crate::rpc::admin::Restored;
+use crate::server::replica::Replica;
+use crate::state::State;
 
 /// Why the recovery failed. The folder of the old member was not changed.
 #[derive(Debug, thiserror::Error)]

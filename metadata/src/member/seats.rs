@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::model::{Peer, host_of, machines, majority, spare_domains};
 use crate::planted::{InjectedBug, is_planted};
-use crate::{Peer, host_of, machines, majority, spare_domains};
 
 /// The failure domains of the members. Each level has the name of the domain of each member: machines, zones from the
 /// largest down, and hosts.

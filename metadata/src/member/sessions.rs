@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use torus_raft::RaftNode;
 
 use super::core::{Core, LeaderSessions};
-use crate::SessionId;
-use crate::deadlines::Deadlines;
 use crate::machine::{Proposal, Tenure};
+use crate::model::SessionId;
 use crate::rpc::Failure;
+use crate::server::deadlines::Deadlines;
 
 /// How often expired sessions are looked for.
 const TICK: Duration = Duration::from_millis(100);

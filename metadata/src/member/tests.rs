@@ -16,12 +16,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Member, MemberOptions, MemberState, StartError, Timing, Tuning};
-use crate::admin::{Applicant, Denied};
-use crate::{
-    AdminClient, AdminError, Answer, Client, Command, Error, Event, EventKind, GroupStatus,
-    InitOptions, MetadataService, NodeId, Outcome, Query, Refusal, RingKind, SessionId, WatchItem,
-    fixtures, fixtures::create, follow,
+use crate::client::Client;
+use crate::client::admin::AdminClient;
+use crate::fixtures;
+use crate::fixtures::create;
+use crate::model::{
+    Answer, Command, Event, EventKind, NodeId, Outcome, Query, Refusal, RingKind, SessionId,
 };
+use crate::rpc::admin::{AdminError, Applicant, Denied, GroupStatus, InitOptions};
+use crate::service::error::Error;
+use crate::service::follow::follow;
+use crate::service::{MetadataService, WatchItem};
 
 /// Upper limit for everything that a test waits for, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -85,7 +90,7 @@ impl Daemon {
             server.serve_with_incoming_shutdown(incoming, stopped).await.unwrap();
         });
         let (mut state, service) = (member.state(), member.service());
-        let peer = crate::Peer { address: address.clone(), ..fixtures::peer(number) };
+        let peer = crate::model::Peer { address: address.clone(), ..fixtures::peer(number) };
         let registration = tokio::spawn(async move {
             state.wait_for(|state| matches!(state, MemberState::Running { .. })).await.unwrap();
             while service.execute(Command::RegisterPeer(peer.clone())).await.is_err() {}
@@ -336,7 +341,7 @@ async fn members_are_invited_and_removed_and_the_leader_changes() {
     let taken = Applicant {
         peer: fixtures::peer_id(9),
         address: second.address.clone(),
-        level: crate::FeatureLevel::OWN,
+        level: crate::model::FeatureLevel::OWN,
     };
     let denied = admin.join(taken).await.unwrap().unwrap_err();
     assert!(matches!(denied, Denied::AddressTaken(_)), "{denied:?}");

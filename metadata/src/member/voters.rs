@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::seats::{Safety, Seats};
-use crate::majority;
+use crate::model::majority;
 use crate::planted::{InjectedBug, is_planted};
 
 /// The members of the group, as the leader sees them.

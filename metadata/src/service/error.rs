@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{Refusal, Revision};
+use crate::model::{Refusal, Revision};
 
 /// Why a call of the metadata service failed.
 #[derive(Clone, Debug, thiserror::Error)]

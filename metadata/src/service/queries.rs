@@ -6,11 +6,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use torus_blockstore::VolumeId;
 
-use crate::{
-    Answer, AuditEntry, Error, FeatureLevel, GlobalMetadata, Group, Healing, Incident,
-    IssuedCredentials, MetadataService, Peer, Query, Record, Revision, Ring, RingVersion, Table,
-    Token, Volume, VolumeList,
+use crate::model::{
+    Answer, AuditEntry, FeatureLevel, GlobalMetadata, Group, Healing, Incident, IssuedCredentials,
+    Peer, Query, Record, Revision, Ring, RingVersion, Table, Token, Volume, VolumeList,
 };
+use crate::service::MetadataService;
+use crate::service::error::Error;
 
 /// Makes a method of each line: the query that it sends, and what it takes from the answer.
 macro_rules! queries {

@@ -1,7 +1,7 @@
 //! The audit trail: what users have changed. Entries are numbered from 1.
 
 use super::{Change, State};
-use crate::{Answer, AuditEntry, FeatureLevel, Refusal};
+use crate::model::{Answer, AuditEntry, FeatureLevel, Refusal};
 
 /// The entries of one answer. This many are always kept.
 const PAGE: usize = 1000;
@@ -63,7 +63,8 @@ impl AuditEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, fixtures};
+    use crate::fixtures;
+    use crate::model::Command;
 
     /// A state with entries of these times, each of `size` bytes.
     fn trail(level: u32, times: impl Iterator<Item = u64>, size: usize) -> State {

@@ -1,6 +1,6 @@
 //! What names and sizes may be, and other checks that several commands share.
 
-use crate::{Lock, Refusal, Volume};
+use crate::model::{Lock, Refusal, Volume};
 
 pub(super) const NAME_MAX: usize = 255;
 const SIZE_MAX: u64 = 256 << 40;

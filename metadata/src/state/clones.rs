@@ -5,7 +5,7 @@ use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 
 use super::volumes::NewVolume;
 use super::{Change, State, requests};
-use crate::{
+use crate::model::{
     Event, Feed, Head, LogPosition, Parent, Refusal, Snapshot, SnapshotId, Volume, WriterRequestId,
 };
 

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::{Change, State};
-use crate::{AuthorityId, IssuedCredentials, Refusal};
+use crate::model::{AuthorityId, IssuedCredentials, Refusal};
 
 impl State {
     /// Adds credentials, and forgets those that have expired.
@@ -57,7 +57,8 @@ mod tests {
     use torus_dial::{Name, Role, User};
 
     use super::*;
-    use crate::{Command, FeatureLevel, fixtures};
+    use crate::fixtures;
+    use crate::model::{Command, FeatureLevel};
 
     fn issued(id: u128, created_ms: u64, expires_ms: u64) -> IssuedCredentials {
         let user = User::new(Name::from_text("ann"), Role::Operator);

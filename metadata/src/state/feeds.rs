@@ -7,7 +7,7 @@ use torus_blockstore::{BlockIndex, VolumeId};
 use super::checks::{check_size, in_use};
 use super::snapshots::{add_snapshot, release_checkpoint};
 use super::{Change, State, requests};
-use crate::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
+use crate::model::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
 
 /// Readers whose page is pushed out ask again.
 const WANTED_MAX: usize = 128;

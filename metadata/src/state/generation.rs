@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use torus_blockstore::{Epoch, INodeIndex, VolumeId};
 
 use super::{Change, State};
-use crate::{Event, Group, Refusal, Revision, RingVersion, SnapshotId, Table};
+use crate::model::{Event, Group, Refusal, Revision, RingVersion, SnapshotId, Table};
 
 /// The counters start from zero in 2020.
 const ZERO_MS: u64 = 1_577_836_800_000;

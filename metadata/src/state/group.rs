@@ -3,7 +3,7 @@
 use torus_blockstore::PeerId;
 
 use super::{Change, State};
-use crate::{Event, Group, GroupMember, NodeId, Refusal};
+use crate::model::{Event, Group, GroupMember, NodeId, Refusal};
 
 /// More voters would slow down every commit without making a group safer.
 const VOTERS_LIMIT: u32 = 9;
@@ -52,7 +52,7 @@ pub(crate) fn validate_voters_max(voters_max: u32) -> Result<(), Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Answer, Command, Query};
+    use crate::model::{Answer, Command, Query};
 
     fn place(node: u64, votes: bool) -> GroupMember {
         GroupMember { node: NodeId(node), address: format!("a:{node}"), votes }

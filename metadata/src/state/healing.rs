@@ -1,12 +1,14 @@
-//! The sessions of peers, and the settings and steps of [`healing`](crate::healing).
+//! The sessions of peers, and the settings and steps of [`healing`](crate::model::healing).
 
 use std::time::Duration;
 
 use torus_blockstore::PeerId;
 
 use super::{Change, State};
-use crate::healing::{Step, counts, next_step};
-use crate::{Command, Event, FeatureLevel, Healing, Outcome, Peer, Presence, Refusal, SessionId};
+use crate::model::healing::{Step, counts, next_step};
+use crate::model::{
+    Command, Event, FeatureLevel, Healing, Outcome, Peer, Presence, Refusal, SessionId,
+};
 
 impl State {
     /// Opens the session that says that a peer serves its blocks. Ends its former one: if this

@@ -1,7 +1,7 @@
 //! The newest incidents. They are numbered from 1.
 
 use super::{Change, State};
-use crate::{Answer, Incident, Refusal};
+use crate::model::{Answer, Incident, Refusal};
 
 const KEPT: usize = 2000;
 

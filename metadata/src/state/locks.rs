@@ -4,7 +4,7 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::in_use;
 use super::{Change, State, requests};
-use crate::{Event, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
+use crate::model::{Event, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
 
 impl State {
     pub(super) fn lock_volume(

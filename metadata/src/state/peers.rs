@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use torus_blockstore::PeerId;
 
 use super::{Change, State};
-use crate::{Event, NodeId, Outcome, Peer, Presence, Refusal, Site};
+use crate::model::{Event, NodeId, Outcome, Peer, Presence, Refusal, Site};
 
 const TEXT_MAX: usize = 255;
 /// `PATH_MAX` of Linux.

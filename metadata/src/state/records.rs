@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 
 use super::{Change, State};
-use crate::{Answer, Record, RecordEdit, Refusal, Revision, Table, Transaction};
+use crate::model::{Answer, Record, RecordEdit, Refusal, Revision, Table, Transaction};
 
 /// The records of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

@@ -9,7 +9,7 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::{check_size, check_snapshot_count, check_snapshot_name};
 use super::{Change, State};
-use crate::{
+use crate::model::{
     Event, Outcome, Refusal, Step, Task, Volume, WriterAnswer, WriterRequest, WriterRequestId,
 };
 

@@ -7,7 +7,7 @@ use torus_blockstore::VolumeId;
 
 use super::checks::{NAME_MAX, in_use};
 use super::{Change, State};
-use crate::{Command, Event, Refusal, Retired, Snapshot, SnapshotId, Volume};
+use crate::model::{Command, Event, Refusal, Retired, Snapshot, SnapshotId, Volume};
 
 /// Whether something that is retired may not be needed after this command.
 pub(super) fn may_release(command: &Command) -> bool {

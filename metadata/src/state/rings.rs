@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Change, State};
-use crate::{Event, Refusal, Ring, RingKind, RingVersion};
+use crate::model::{Event, Refusal, Ring, RingKind, RingVersion};
 
 const REPLICATION_MAX: u32 = 16;
 

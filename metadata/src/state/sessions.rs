@@ -1,7 +1,7 @@
 //! Sessions. Only the leader knows when one has expired.
 
 use super::{Change, State, requests};
-use crate::{Event, Outcome, Refusal, Session, SessionId, Volume};
+use crate::model::{Event, Outcome, Refusal, Session, SessionId, Volume};
 
 const OWNER_MAX: usize = 255;
 const TTL_MIN_MS: u32 = 100;

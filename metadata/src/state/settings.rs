@@ -4,7 +4,7 @@ use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
 use super::{Change, State};
-use crate::{Event, Outcome, ProtectedKey, Refusal, Volume, VolumeSetting};
+use crate::model::{Event, Outcome, ProtectedKey, Refusal, Volume, VolumeSetting};
 
 const LABELS_MAX: usize = 32;
 /// With less, one large request would hold up a volume for hours.

@@ -7,7 +7,7 @@ use torus_blockstore::{BlockIndex, Epoch, VolumeId};
 
 use super::checks::{check_size, check_snapshot_count, check_snapshot_name};
 use super::{Change, State, clones, requests};
-use crate::{
+use crate::model::{
     Event, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId, Volume,
     WriterRequestId,
 };

@@ -4,7 +4,8 @@ use expect_test::expect;
 
 use self::script::{check, check_on, parse, prepared};
 use super::State;
-use crate::{Command, FeatureLevel, fixtures};
+use crate::fixtures;
+use crate::model::{Command, FeatureLevel};
 
 mod clones;
 mod feeds;
@@ -77,7 +78,10 @@ fn volume_names_are_checked() {
         let name = bad.to_owned();
         let (response, _) =
             state.apply(Command::CreateVolume { name, size: 1, spec: None, key: None });
-        assert!(matches!(response, Err(crate::Refusal::Invalid { .. })), "{bad:?}: {response:?}");
+        assert!(
+            matches!(response, Err(crate::model::Refusal::Invalid { .. })),
+            "{bad:?}: {response:?}"
+        );
     }
 }
 

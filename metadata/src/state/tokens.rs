@@ -1,7 +1,7 @@
 //! Tokens that let new peers join.
 
 use super::{Change, State};
-use crate::{Refusal, Token, TokenId};
+use crate::model::{Refusal, Token, TokenId};
 
 impl State {
     /// Adds a token, and forgets those that have expired.
@@ -36,7 +36,8 @@ mod tests {
     use expect_test::{Expect, expect};
 
     use super::*;
-    use crate::{Command, fixtures};
+    use crate::fixtures;
+    use crate::model::Command;
 
     /// Runs a script of `create ID NOW EXPIRY USES`, `use ID NOW` and `revoke ID`.
     #[track_caller]

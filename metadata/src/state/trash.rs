@@ -9,7 +9,7 @@ use std::time::Duration;
 use torus_blockstore::VolumeId;
 
 use super::{Change, State};
-use crate::{Command, Event, Outcome, Refusal, Trashed, Volume};
+use crate::model::{Command, Event, Outcome, Refusal, Trashed, Volume};
 
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 /// How often the leader counts. The first step may come at once, so each volume gets one more.

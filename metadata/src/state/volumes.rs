@@ -4,7 +4,7 @@ use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 
 use super::checks::{NameError, check_size, in_use, name_error};
 use super::{Change, State, requests, settings};
-use crate::{
+use crate::model::{
     Event, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Snapshot, Volume,
     WriterRequestId,
 };

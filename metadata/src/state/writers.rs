@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use torus_blockstore::{Epoch, INodeIndex, VolumeId};
 
 use super::{Change, State};
-use crate::{Event, Head, LogPosition, Outcome, Refusal, Volume, Window};
+use crate::model::{Event, Head, LogPosition, Outcome, Refusal, Volume, Window};
 
 /// Maximum number of blocks in a window.
 const WINDOW_BLOCKS_MAX: u64 = 1 << 16;

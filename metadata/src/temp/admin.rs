@@ -8,13 +8,13 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response as Reply, Status, Streaming};
 
 use super::Core;
-use crate::admin::rpc::{
-    Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, InitResult, RestoreResult,
-    StatusResult, Target,
-};
-use crate::admin::{Denied, GroupStatus, InitOptions};
+use crate::clock::now_ms;
+use crate::model::{FeatureLevel, GroupMember, NodeId};
 use crate::rpc::Failure;
-use crate::{FeatureLevel, GroupMember, NodeId, now_ms};
+use crate::rpc::admin::{
+    Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, Denied, GroupStatus,
+    InitOptions, InitResult, RestoreResult, StatusResult, Target,
+};
 
 /// The only member.
 const NODE: NodeId = NodeId(1);

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 
-use crate::error::REASONS;
 use crate::fixtures;
-use crate::{
+use crate::model::refusal::REASONS;
+use crate::model::{
     Command, Event, FeatureLevel, Group, GroupMember, Head, Healing, Lock, LogPosition, NodeId,
     Outcome, Parent, Peer, Presence, ProtectedKey, Query, Refusal, Ring, RingKind, RingMember,
     RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Task, Token, TokenId, Volume,
@@ -83,7 +83,7 @@ prop_compose! {
         task in tasks(),
         group in proptest::collection::vec(volume_ids(), 0..3),
     ) -> WriterRequest {
-        let steps = group.first().map(|volume| [(*volume, crate::Step::Paused)].into());
+        let steps = group.first().map(|volume| [(*volume, crate::model::Step::Paused)].into());
         WriterRequest { id: WriterRequestId(id), task, group, steps }
     }
 }
@@ -149,12 +149,12 @@ prop_compose! {
         let (inode_index, epoch) = (INodeIndex(inode_index), Epoch(epoch));
         Volume {
             trashed: None,
-            limits: crate::Limits { iops: size, bytes_per_second: epoch.0, burst_ms: inode_index.0 },
+            limits: crate::model::Limits { iops: size, bytes_per_second: epoch.0, burst_ms: inode_index.0 },
             labels: [("team".to_owned(), name.clone())].into(),
-            feed: Some(crate::Feed::Filling { snapshot: SnapshotId(size), wanted: vec![epoch.0] }),
+            feed: Some(crate::model::Feed::Filling { snapshot: SnapshotId(size), wanted: vec![epoch.0] }),
             has_copied_pages: true,
-            retired: Some(crate::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
-            tenancy: Some(crate::Tenancy {
+            retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
+            tenancy: Some(crate::model::Tenancy {
                 controller: torus_dial::Name::from_text(&name),
                 ticket: uuid::Uuid::from_u128(size.into()),
             }),
@@ -248,7 +248,7 @@ pub(super) fn sessions() -> impl Strategy<Value = Session> {
     })
 }
 
-pub(super) fn init() -> (crate::GlobalMetadata, Ring) {
+pub(super) fn init() -> (crate::model::GlobalMetadata, Ring) {
     match fixtures::init() {
         Command::Init { global, ring } => (global, ring),
         other => panic!("{other:?}"),
@@ -278,12 +278,12 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
         any::<(u128, u64, u128)>().prop_map(|(id, now_ms, authority)| Command::RenewCredentials {
             id: uuid::Uuid::from_u128(id),
             now_ms,
-            authority: crate::AuthorityId(uuid::Uuid::from_u128(authority)),
+            authority: crate::model::AuthorityId(uuid::Uuid::from_u128(authority)),
         }),
         (volume_ids(), any::<[u8; 16]>(), keys())
             .prop_map(|(volume, former, key)| Command::ChangeVolumeKey { volume, former, key }),
         (any::<u64>(), ".*", ".*", ".*").prop_map(|(at_ms, user, host, change)| {
-            Command::RecordChange(crate::AuditEntry { at_ms, user, host, change })
+            Command::RecordChange(crate::model::AuditEntry { at_ms, user, host, change })
         }),
         (volume_ids(), any::<bool>())
             .prop_map(|(volume, force)| Command::DeleteVolume { volume, force }),
@@ -322,10 +322,10 @@ fn csi_commands() -> impl Strategy<Value = Command> {
     (volumes(), tasks(), 0..7_usize).prop_map(|(it, task, kind)| {
         let Volume { id: volume, name, size, epoch, last_snapshot_id: snapshot, tenancy, .. } = it;
         let (spec, source) = (Some(it.block_spec), Some((volume, snapshot)));
-        let settings = vec![crate::VolumeSetting::Iops(size)];
-        let (request, step) = (WriterRequestId(size), crate::Step::Ready);
+        let settings = vec![crate::model::VolumeSetting::Iops(size)];
+        let (request, step) = (WriterRequestId(size), crate::model::Step::Ready);
         let all = [
-            Command::Provision(Box::new(crate::Provision {
+            Command::Provision(Box::new(crate::model::Provision {
                 name,
                 size,
                 spec,

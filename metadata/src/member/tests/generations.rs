@@ -1,8 +1,10 @@
 //! New groups that continue with an old state, and members of different versions.
 
 use super::*;
-use crate::admin::Denied;
-use crate::{Backup, FeatureLevel, OfflineMember};
+use crate::machine::backup::Backup;
+use crate::member::OfflineMember;
+use crate::model::FeatureLevel;
+use crate::rpc::admin::Denied;
 
 async fn bytes_of(daemon: &Daemon) -> Vec<u8> {
     daemon.admin().backup().await.unwrap()

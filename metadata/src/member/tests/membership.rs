@@ -158,7 +158,7 @@ async fn a_group_on_loopback_rejects_daemons_of_other_hosts() {
     let applicant = Applicant {
         peer: fixtures::peer_id(2),
         address: elsewhere.to_owned(),
-        level: crate::FeatureLevel::OWN,
+        level: crate::model::FeatureLevel::OWN,
     };
     let denied = admin.join(applicant).await.unwrap().unwrap_err();
     assert_eq!(denied, Denied::LoopbackMember(first.address.clone()));

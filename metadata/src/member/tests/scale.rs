@@ -5,7 +5,7 @@ use futures::stream;
 use torus_raft::Role;
 
 use super::*;
-use crate::WatchItem;
+use crate::service::WatchItem;
 
 const VOLUMES: usize = 10_000;
 const PEERS: u128 = 1000;

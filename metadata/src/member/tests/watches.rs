@@ -7,7 +7,8 @@ use tokio::sync::watch;
 use torus_blockstore::VolumeId;
 
 use super::*;
-use crate::{Revision, WatchItem};
+use crate::model::Revision;
+use crate::service::WatchItem;
 
 /// What a watch has received.
 #[derive(Clone, Debug, Default)]

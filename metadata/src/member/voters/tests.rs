@@ -40,7 +40,10 @@ fn placed(members: &str) -> VoterChoice {
         let place = word.trim_end_matches(['*', '!']);
         let (zone, host) = place.rsplit_once('/').unwrap_or(("", place));
         let id = crate::fixtures::peer_id(node.into());
-        peers.push((node, crate::Peer::new(id, format!("{host}:{node}"), zone.to_owned(), 1)));
+        peers.push((
+            node,
+            crate::model::Peer::new(id, format!("{host}:{node}"), zone.to_owned(), 1),
+        ));
         if word.contains('*') { &mut choice.voters } else { &mut choice.ready }.insert(node);
         choice.given_up.extend(word.contains('!').then_some(node));
     }

@@ -5,10 +5,12 @@ use torus_blockstore::{Epoch, VolumeId};
 use super::prepared;
 use super::script::parse;
 use super::snapshots::WRITTEN;
-use crate::{
-    Command, FeatureLevel, Feed, RecordEdit, Refusal, Revision, SessionId, SnapshotId, State,
-    Table, Transaction, VolumeEdit, fixtures,
+use crate::fixtures;
+use crate::model::{
+    Command, FeatureLevel, Feed, RecordEdit, Refusal, Revision, SessionId, SnapshotId, Table,
+    Transaction, VolumeEdit,
 };
+use crate::state::State;
 
 const VOLUME: VolumeId = VolumeId::new(1).unwrap();
 const LOCK: Command =

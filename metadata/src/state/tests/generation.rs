@@ -3,10 +3,10 @@
 use torus_blockstore::{Epoch, INodeIndex, VolumeId};
 
 use crate::fixtures::{create, init, peer, peer_id, ring};
-use crate::{
-    Answer, Command, Event, FeatureLevel, Outcome, Query, Refusal, Revision, RingVersion,
-    SessionId, State,
+use crate::model::{
+    Answer, Command, Event, FeatureLevel, Outcome, Query, Refusal, Revision, RingVersion, SessionId,
 };
+use crate::state::State;
 
 /// In 2026.
 const NOW_MS: u64 = 1_795_000_000_000;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use expect_test::expect;
 
 use super::script::{check_on, parse};
+use crate::fixtures;
+use crate::model::{Command, FeatureLevel};
 use crate::state::State;
-use crate::{Command, FeatureLevel, fixtures};
 
 /// Three peers in the ring, with two copies of each block.
 fn prepared() -> State {
@@ -132,9 +133,9 @@ fn older_members_never_get_such_a_ring() {
 
 #[test]
 fn a_peer_that_only_votes_is_never_given_up() {
-    let absent = crate::Presence::Absent { ms: 600_000 };
-    let storing = crate::Peer { presence: absent, ..crate::fixtures::peer(1) };
-    let voting = crate::Peer { size_blocks: 0, ..storing.clone() };
-    let state = crate::State::default();
+    let absent = crate::model::Presence::Absent { ms: 600_000 };
+    let storing = crate::model::Peer { presence: absent, ..crate::fixtures::peer(1) };
+    let voting = crate::model::Peer { size_blocks: 0, ..storing.clone() };
+    let state = crate::state::State::default();
     assert_eq!([state.is_given_up(&storing), state.is_given_up(&voting)], [true, false]);
 }

@@ -4,7 +4,9 @@ use torus_blockstore::VolumeId;
 
 use super::prepared;
 use super::snapshots::WRITTEN;
-use crate::{Command, FeatureLevel, Outcome, Refusal, SnapshotId, State, Volume, fixtures};
+use crate::fixtures;
+use crate::model::{Command, FeatureLevel, Outcome, Refusal, SnapshotId, Volume};
+use crate::state::State;
 
 fn create(state: &mut State) -> Result<Volume, Refusal> {
     let (name, key) = ("v".to_owned(), Some(fixtures::key(1)));

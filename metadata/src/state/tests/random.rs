@@ -6,12 +6,13 @@ use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 
 use crate::fixtures;
-use crate::image::Image;
 use crate::machine::Machine;
-use crate::{
-    Command, Event, Head, LogPosition, Revision, RingVersion, Session, SessionId, SnapshotId,
-    State, Task, Volume, Window, WriterRequestId,
+use crate::machine::image::Image;
+use crate::model::{
+    Command, Event, Head, LogPosition, Revision, RingVersion, Session, SessionId, SnapshotId, Task,
+    Volume, Window, WriterRequestId,
 };
+use crate::state::State;
 
 /// The random numbers for one command.
 type Draw = (u8, u8, u8, u8);
@@ -232,7 +233,7 @@ proptest! {
     fn random_commands_keep_the_invariants(draws in proptest::collection::vec(any::<Draw>(), 300)) {
         let mut machine = Machine::default();
         machine.change(fixtures::init()).unwrap();
-        machine.state.level = crate::FeatureLevel::OWN;
+        machine.state.level = crate::model::FeatureLevel::OWN;
         let mut watcher = Watcher::default();
         for draw in draws {
             let before = machine.state.clone();

@@ -4,7 +4,7 @@ use expect_test::expect;
 
 use super::snapshots::WRITTEN;
 use super::{check_on, parse, prepared};
-use crate::{Command, Refusal, WriterRequestId};
+use crate::model::{Command, Refusal, WriterRequestId};
 
 /// Volumes 1 and 2, locked by alice with epoch 1, and volume 3, which is not locked.
 const TWO: &str = "create v 4096
@@ -165,7 +165,7 @@ fn groups_and_open_asks_are_limited() {
     let mut state = prepared(WRITTEN);
     let volume = |raw| torus_blockstore::VolumeId::new(raw).unwrap();
     for group in [vec![], (1..=65).map(volume).collect()] {
-        let task = crate::Task::Snapshot { name: "a".to_owned(), created_ms: 7 };
+        let task = crate::model::Task::Snapshot { name: "a".to_owned(), created_ms: 7 };
         let command = Command::AskWriters { volumes: group, task };
         assert_eq!(state.apply(command).0, Err(Refusal::REQUEST_GROUP_SIZE));
     }

@@ -4,7 +4,8 @@ use expect_test::expect;
 
 use super::snapshots::WRITTEN;
 use super::{check_on, prepared};
-use crate::{FeatureLevel, State};
+use crate::model::FeatureLevel;
+use crate::state::State;
 
 /// Volume 1 is open with epoch 1. Then `more` follows.
 fn state(more: &str) -> State {

@@ -6,12 +6,12 @@ use expect_test::Expect;
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 
 use crate::fixtures;
-use crate::state::State;
-use crate::{
+use crate::model::{
     Command, Event, Head, Healing, LogPosition, Outcome, Parent, Presence, Provision, RingVersion,
     SessionId, Snapshot, SnapshotId, Task, Volume, VolumeSetting, Window, WriterAnswer, WriterId,
     WriterRequest, WriterRequestId,
 };
+use crate::state::State;
 
 /// Runs `script` on an initialised state and compares the responses.
 #[track_caller]

@@ -3,7 +3,7 @@
 use expect_test::expect;
 
 use super::{check_on, parse, prepared};
-use crate::{Command, Refusal, SnapshotId};
+use crate::model::{Command, Refusal, SnapshotId};
 
 /// Volume 1, locked by session 3 with epoch 1; INodes 1 to 9 are reserved, the head is 2.
 pub(super) const WRITTEN: &str = "create v 4096

@@ -7,7 +7,8 @@ use expect_test::expect;
 use super::script::parse;
 use super::snapshots::WRITTEN;
 use super::{check_on, prepared};
-use crate::{Command, FeatureLevel, Refusal, State};
+use crate::model::{Command, FeatureLevel, Refusal};
+use crate::state::State;
 
 /// Volume 1 has snapshot 1 and no writer.
 fn closed() -> State {

@@ -1,0 +1,313 @@
+//! The client for the administration of the group.
+
+mod backup;
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::transport::Channel;
+use torus_dial::Dial;
+
+use crate::client::attempts::{AttemptError, Round};
+use crate::model::{NodeId, Refusal};
+use crate::rpc::admin::{
+    AdminError, AdminStub, Applicant, Change, ChangeResult, Denied, GroupStatus, InitOptions,
+    Initialised, Membership, StatusResult, Target,
+};
+use crate::rpc::channel::channel;
+use crate::rpc::{Failure, call_failed};
+
+/// How long a call looks for the leader.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long one daemon may take. A change of the voters takes several rounds of messages.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `init` may take. On the daemon it waits up to 15 s each for its start, the peers and
+/// the voters.
+const INIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long one daemon may take to return its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A client of the daemons' administration.
+#[derive(Clone, Debug)]
+pub struct AdminClient {
+    addresses: Vec<String>,
+    dial: Dial,
+}
+
+impl AdminClient {
+    /// A client that knows the daemons at these addresses, each `HOST:PORT`.
+    pub fn new(addresses: impl IntoIterator<Item = String>) -> Self {
+        Self::over(Dial::default(), addresses)
+    }
+
+    /// As [`new`](Self::new), but connects with `dial`.
+    pub fn over(dial: Dial, addresses: impl IntoIterator<Item = String>) -> Self {
+        Self { addresses: addresses.into_iter().collect(), dial }
+    }
+
+    /// As [`new`](Self::new), from a comma-separated list.
+    pub fn parse(addresses: &str) -> Self {
+        let parts = addresses.split(',').map(str::trim).filter(|part| !part.is_empty());
+        Self::new(parts.map(str::to_owned))
+    }
+
+    /// Creates a cluster on the first daemon that answers. Returns when the daemons that were
+    /// waiting to join it are members, or after 15 s.
+    pub async fn init(&self, options: InitOptions) -> Result<Initialised, AdminError> {
+        let (address, is_member) = match self.find_site().await? {
+            // A second cluster must not be created. The call is made nevertheless, because it
+            // completes an `init` that was interrupted.
+            Site::Member(address, _) => (address, true),
+            Site::Unassigned(address) => (address, false),
+        };
+        match init_at(&self.dial, address, options).await {
+            Ok(Err(Denied::AlreadyMember(_))) => Err(Refusal::AlreadyInitialised.into()),
+            Ok(result) => result.map_err(|denied| denied.at(address)),
+            Err(_) if is_member => Err(Refusal::AlreadyInitialised.into()),
+            Err(error) => Err(outcome_unknown(error, address)),
+        }
+    }
+
+    /// A daemon that belongs to a cluster, or else the first one without a cluster. Only one daemon
+    /// is asked to create something: if it does not answer, the outcome is unknown.
+    async fn find_site(&self) -> Result<Site<'_>, AdminError> {
+        let mut round = Round::default();
+        let (mut unassigned, mut denied) = (None, None);
+        for address in &self.addresses {
+            match status_of(&self.dial, address, None).await {
+                Ok(Ok(status)) => return Ok(Site::Member(address, Box::new(status))),
+                Ok(Err(Denied::Failure(Failure::NotInitialised))) => {
+                    unassigned.get_or_insert(address);
+                }
+                Ok(Err(reason)) => denied = Some(reason.at(address)),
+                Err(error) => round.note(address.clone(), error)?,
+            }
+        }
+        match unassigned {
+            Some(address) => Ok(Site::Unassigned(address)),
+            None => Err(denied.unwrap_or_else(|| round.unavailable().into())),
+        }
+    }
+
+    /// The group as its leader sees it, or another member if the leader does not answer.
+    pub async fn status(&self) -> Result<GroupStatus, AdminError> {
+        let (_, status) = self.first_status().await?;
+        let leader = status.leader().filter(|leader| leader.node != status.node);
+        if let Some(leader) = leader
+            && let Ok(Ok(better)) = status_of(&self.dial, &leader.address, None).await
+        {
+            return Ok(better);
+        }
+        Ok(status)
+    }
+
+    /// The group as the first member sees it that answers, and the address of this member. All are
+    /// asked at once.
+    ///
+    /// A daemon that has become a cluster of its own may listen at one of the addresses. A group
+    /// that is too small for most of the addresses is therefore shown only if no daemon knows a
+    /// larger one.
+    pub async fn first_status(&self) -> Result<(String, GroupStatus), AdminError> {
+        let answers = self
+            .addresses
+            .iter()
+            .map(|address| async move { (address, status_of(&self.dial, address, None).await) });
+        let mut answers: FuturesUnordered<_> = answers.collect();
+        let mut round = Round::default();
+        let mut denied = None;
+        let mut largest: Option<(String, GroupStatus)> = None;
+        while let Some((address, answer)) = answers.next().await {
+            match answer {
+                Ok(Ok(status)) => {
+                    let members = status.members.len();
+                    if largest.as_ref().is_none_or(|(_, other)| other.members.len() < members) {
+                        largest = Some((address.clone(), status));
+                    }
+                    if members * 2 > self.addresses.len() {
+                        break;
+                    }
+                }
+                Ok(Err(reason)) => denied = Some(reason.at(address)),
+                Err(error) => round.note(address.clone(), error)?,
+            }
+        }
+        largest.ok_or_else(|| denied.unwrap_or_else(|| round.unavailable().into()))
+    }
+
+    /// The group as the daemon at `address` sees it, asked by the daemon at `through`.
+    pub async fn status_through(through: &str, address: &str) -> Result<GroupStatus, AdminError> {
+        let target = Some(address.to_owned());
+        status_or_error(address, status_of(&Dial::default(), through, target).await)
+    }
+
+    /// Makes the daemon at `address`, which must not belong to a cluster, join this one.
+    pub async fn invite(&self, address: &str) -> Result<Membership, AdminError> {
+        self.change_group(Change::Invite(address.to_owned())).await
+    }
+
+    /// Removes a member from the group. The daemon itself should be stopped afterwards.
+    pub async fn remove_member(&self, node: NodeId) -> Result<(), AdminError> {
+        self.change_group(Change::Remove(node)).await.map(|_| ())
+    }
+
+    /// Transfers the leadership, to the voter with the longest log if `to` is `None`. Returns the
+    /// new leader.
+    pub async fn transfer_leader(&self, to: Option<NodeId>) -> Result<Membership, AdminError> {
+        self.change_group(Change::Transfer(to)).await
+    }
+
+    /// Makes a learner a voter, in place of `instead_of` if that is given. Repeating the call
+    /// finishes a change that was interrupted.
+    pub async fn promote(
+        &self,
+        node: NodeId,
+        instead_of: Option<NodeId>,
+    ) -> Result<Membership, AdminError> {
+        self.change_group(Change::Promote(node, instead_of)).await
+    }
+
+    /// The group as the daemon at `address` sees it. No other daemon is called.
+    pub async fn own_status(address: &str) -> Result<GroupStatus, AdminError> {
+        status_or_error(address, status_of(&Dial::default(), address, None).await)
+    }
+
+    /// Sets the log filter of the first daemon that answers. An empty one stands for that of its start.
+    pub async fn set_log_filter(&self, filter: String) -> Result<(), AdminError> {
+        self.change_group(Change::Log(filter)).await.map(drop)
+    }
+
+    /// Asks the leader to add this daemon to the group; returns its answer.
+    pub(crate) async fn join(
+        &self,
+        applicant: Applicant,
+    ) -> Result<Result<Membership, Denied>, AdminError> {
+        Ok(self.call_leader(Change::Join(applicant)).await?.1)
+    }
+
+    /// Asks one daemon to join the cluster of `members`. `None` if it does not answer.
+    pub(crate) async fn join_cluster(
+        dial: &Dial,
+        address: &str,
+        members: Vec<String>,
+    ) -> Option<Result<Membership, Denied>> {
+        send(dial, address, &Change::JoinCluster(members)).await.ok()
+    }
+
+    /// The status of one daemon; `None` if it does not answer.
+    pub(crate) async fn probe(dial: &Dial, address: &str) -> Option<Result<GroupStatus, Denied>> {
+        status_of(dial, address, None).await.ok()
+    }
+
+    /// Tells the daemon at `other` the new address of a member. `None` if it does not answer.
+    #[cfg(feature = "member")]
+    pub(crate) async fn announce(
+        dial: &Dial,
+        other: &str,
+        node: NodeId,
+        address: String,
+    ) -> Option<ChangeResult> {
+        send(dial, other, &Change::Move(node, address)).await.ok()
+    }
+
+    async fn change_group(&self, change: Change) -> Result<Membership, AdminError> {
+        let (address, answer) = self.call_leader(change).await?;
+        answer.map_err(|denied| denied.at(&address))
+    }
+
+    /// Calls the daemons and the leaders that they name, until the leader has answered. Returns its
+    /// address and its answer.
+    async fn call_leader(
+        &self,
+        change: Change,
+    ) -> Result<(String, Result<Membership, Denied>), AdminError> {
+        let end = Instant::now() + CALL_TIMEOUT;
+        loop {
+            let mut round = Round::default();
+            let change = &change;
+            let attempt = |address: String| async move {
+                match send(&self.dial, &address, change).await? {
+                    Err(Denied::Failure(failure)) => Err(AttemptError::Failure(failure)),
+                    answer => Ok(answer),
+                }
+            };
+            if let Some(answer) = round.try_each(self.addresses.clone(), None, attempt).await? {
+                return Ok(answer);
+            }
+            // If no daemon can be reached, the user is told at once; an election is waited for.
+            let is_late = !round.members || Instant::now() >= end;
+            if let Some(error) = round.error(is_late) {
+                return Err(error.into());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Where to create or restore a cluster.
+enum Site<'a> {
+    /// Nowhere: this daemon already belongs to a cluster.
+    Member(&'a str, Box<GroupStatus>),
+    Unassigned(&'a str),
+}
+
+/// The error for a request that may have taken effect.
+fn outcome_unknown(error: AttemptError, address: &str) -> AdminError {
+    let source = match error {
+        AttemptError::Status(status) => Some(call_failed(*status)),
+        _ => None,
+    };
+    AdminError::OutcomeUnknown { address: address.to_owned(), source }
+}
+
+async fn init_at(
+    dial: &Dial,
+    address: &str,
+    options: InitOptions,
+) -> Result<Result<Initialised, Denied>, AttemptError> {
+    with_timeout(INIT_TIMEOUT, stub(dial, address)?.init(options)).await
+}
+
+fn status_or_error(
+    address: &str,
+    answer: Result<StatusResult, AttemptError>,
+) -> Result<GroupStatus, AdminError> {
+    let mut round = Round::default();
+    match answer {
+        Ok(answer) => answer.map_err(|denied| denied.at(address)),
+        Err(error) => {
+            round.note(address.to_owned(), error)?;
+            Err(round.unavailable().into())
+        }
+    }
+}
+
+/// The status of the daemon at `address`, or of the one that it is to ask.
+async fn status_of(
+    dial: &Dial,
+    address: &str,
+    target: Target,
+) -> Result<StatusResult, AttemptError> {
+    with_timeout(STATUS_TIMEOUT, stub(dial, address)?.status(target)).await
+}
+
+async fn send(dial: &Dial, address: &str, change: &Change) -> Result<ChangeResult, AttemptError> {
+    with_timeout(ATTEMPT_TIMEOUT, stub(dial, address)?.change(change.clone())).await
+}
+
+async fn with_timeout<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, AttemptError> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(reply) => Ok(reply?.into_inner()),
+        Err(_) => Err(AttemptError::Failure(Failure::Unavailable)),
+    }
+}
+
+fn stub(dial: &Dial, address: &str) -> Result<AdminStub<Channel>, AttemptError> {
+    Ok(AdminStub::new(channel(dial, address).ok_or(AttemptError::Address)?))
+}

@@ -1,0 +1,113 @@
+//! The newest changes, which watches read. Each member has its own; snapshots do not include it.
+
+use std::collections::VecDeque;
+
+use crate::model::{Event, Revision};
+
+/// Maximum number of revisions.
+const REVISIONS_MAX: usize = 100_000;
+/// Approximate limit for their memory.
+const BYTES_MAX: usize = 64 << 20;
+
+/// Consecutive revisions and their events.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    compacted: Revision,
+    /// The first is revision `compacted + 1`.
+    changes: VecDeque<Vec<Event>>,
+    bytes: usize,
+}
+
+impl History {
+    /// An empty history that starts after `revision`.
+    pub(crate) fn starting_at(revision: Revision) -> Self {
+        Self { compacted: revision, ..Self::default() }
+    }
+
+    pub(crate) fn push(&mut self, revision: Revision, events: Vec<Event>) {
+        let next = self.newest().0 + 1;
+        assert_eq!(revision.0, next, "revisions follow one another");
+        self.bytes += size(&events);
+        self.changes.push_back(events);
+        while self.changes.len() > REVISIONS_MAX || self.bytes > BYTES_MAX {
+            let Some(oldest) = self.changes.pop_front() else { break };
+            self.bytes -= size(&oldest);
+            self.compacted.0 += 1;
+        }
+    }
+
+    /// The changes after `from`; `None` if some of them are no longer available.
+    pub(crate) fn after(
+        &self,
+        from: Revision,
+    ) -> Option<impl Iterator<Item = (Revision, &Vec<Event>)>> {
+        let skipped = usize::try_from(from.0.checked_sub(self.compacted.0)?).unwrap_or(usize::MAX);
+        let changes = self.changes.range(skipped.min(self.changes.len())..);
+        // A client may send any revision. After the newest one there are no changes yet.
+        let first = from.0.saturating_add(1);
+        Some((first..u64::MAX).map(Revision).zip(changes))
+    }
+
+    pub(crate) fn compacted(&self) -> Revision {
+        self.compacted
+    }
+
+    fn newest(&self) -> Revision {
+        Revision(self.compacted.0 + self.changes.len() as u64)
+    }
+}
+
+/// The approximate memory of `events`. Only the parts that can be numerous are counted.
+fn size(events: &[Event]) -> usize {
+    let event = |event: &Event| match event {
+        Event::VolumeChanged(volume) => 128 * volume.windows.len() + 256 * volume.snapshots.len(),
+        Event::RingChanged(ring) => 64 * ring.members.len(),
+        Event::GroupChanged(group) => 64 * group.members.len(),
+        _ => 0,
+    };
+    events.iter().map(|e| 256 + event(e)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::SessionId;
+
+    fn ended(number: u64) -> Vec<Event> {
+        vec![Event::SessionEnded(SessionId(number))]
+    }
+
+    fn after(
+        history: &History,
+        from: u64,
+        limit: usize,
+    ) -> Option<VecDeque<(Revision, Vec<Event>)>> {
+        Some(history.after(Revision(from))?.take(limit).map(|(at, it)| (at, it.clone())).collect())
+    }
+
+    #[test]
+    fn changes_are_in_order_and_without_gaps() {
+        let mut history = History::starting_at(Revision(10));
+        for number in 11..=13 {
+            history.push(Revision(number), ended(number));
+        }
+        let after = |from, limit| after(&history, from, limit);
+        assert_eq!(after(9, 9), None);
+        assert_eq!(after(12, 9), Some([(Revision(13), ended(13))].into()));
+        assert_eq!(after(10, 1), Some([(Revision(11), ended(11))].into()));
+        assert_eq!(after(13, 9), Some(VecDeque::new()));
+        // A member that lags behind the previously watched one has no new changes yet.
+        assert_eq!(after(99, 9), Some(VecDeque::new()));
+    }
+
+    #[test]
+    fn the_oldest_changes_are_compacted() {
+        let mut history = History::default();
+        for number in 1..=REVISIONS_MAX as u64 + 5 {
+            history.push(Revision(number), ended(number));
+        }
+        assert_eq!(history.compacted(), Revision(5));
+        assert_eq!(after(&history, 4, 1), None);
+        assert_eq!(after(&history, 5, 1), Some([(Revision(6), ended(6))].into()));
+    }
+}

@@ -1,0 +1,573 @@
+//! Commands change the state through the log, and events report what they have changed.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
+use uuid::Uuid;
+
+use crate::model::healing::Healing;
+use crate::model::refusal::Refusal;
+use crate::model::{
+    AuditEntry, AuthorityId, GlobalMetadata, Group, Head, Incident, IssuedCredentials, NodeId,
+    Peer, ProtectedKey, Provision, Revision, Ring, Session, SessionId, Site, SnapshotId, Step,
+    Task, Token, TokenId, Transaction, Volume, VolumeSetting, Window, WriterId, WriterRequestId,
+};
+
+/// A change of the state.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Command {
+    /// Initialises the cluster; rejected if that was already done.
+    #[n(0)]
+    Init {
+        #[n(0)]
+        global: GlobalMetadata,
+        #[n(1)]
+        ring: Ring,
+    },
+    /// Allocates an ID in the Raft group for a peer.
+    #[n(1)]
+    AllocateNode {
+        #[n(0)]
+        peer: PeerId,
+    },
+    /// Registers a storage node or updates its registration.
+    #[n(2)]
+    RegisterPeer(#[n(0)] Peer),
+    /// Removes a peer; rejected while it is in a ring that is in use.
+    #[n(3)]
+    RemovePeer(#[n(0)] PeerId),
+    /// Changes the maximum number of voters in the Raft group. It must be odd.
+    #[n(4)]
+    SetVotersMax(#[n(0)] u32),
+    /// Replaces the ring. The current version must be one less than the new one.
+    #[n(5)]
+    SetRing(#[n(0)] Ring),
+    /// Creates a volume. Without `spec` it gets that of the cluster.
+    #[n(6)]
+    CreateVolume {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        size: u64,
+        #[n(2)]
+        spec: Option<BlockSpec>,
+        /// Of an encrypted volume.
+        #[n(3)]
+        key: Option<ProtectedKey>,
+    },
+    /// Deletes a volume that is not locked and has no clones. If it has snapshots, `force` is
+    /// required.
+    #[n(7)]
+    DeleteVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        force: bool,
+    },
+    /// Renames a volume, even while it is locked.
+    #[n(8)]
+    RenameVolume {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        to: String,
+    },
+    /// Creates a volume from a snapshot of another one; returns the new volume.
+    #[n(9)]
+    CloneVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+        #[n(2)]
+        name: String,
+    },
+    /// Changes a volume's size. Anyone may grow it (`epoch` is `None`). Only its writer may shrink
+    /// it, after it has deleted the data beyond the new size. Completes `request`.
+    #[n(10)]
+    ResizeVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Option<Epoch>,
+        #[n(2)]
+        size: u64,
+        #[n(3)]
+        request: Option<WriterRequestId>,
+    },
+    /// Deletes a snapshot that has no clones. If it is being read, `force` is required.
+    #[n(11)]
+    DeleteSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+        #[n(2)]
+        force: bool,
+    },
+    /// Protects a snapshot from deletion until the session ends.
+    #[n(12)]
+    PinSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+        #[n(2)]
+        session: SessionId,
+    },
+    /// Sends a request to the writers of locked volumes; returns its ID. Only a snapshot can be
+    /// requested of several volumes at once, and only if they all have the same owner.
+    #[n(13)]
+    AskWriters {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        task: Task,
+    },
+    /// Withdraws a request from the writers that have not answered it.
+    #[n(14)]
+    WithdrawRequest {
+        #[n(0)]
+        request: WriterRequestId,
+    },
+    #[n(15)]
+    OpenSession {
+        #[n(0)]
+        owner: String,
+        #[n(1)]
+        ttl_ms: u32,
+    },
+    /// Ends a session and releases its locks.
+    #[n(16)]
+    CloseSession(#[n(0)] SessionId),
+    /// As `CloseSession`, by the leader for expired sessions. Unknown sessions are ignored.
+    #[n(17)]
+    ExpireSessions(#[n(0)] Vec<SessionId>),
+    /// Takes the volume's lock with the next epoch. Rejected while another session holds it, unless
+    /// that belongs to the former process of the same `writer`. A writer names the volume's current
+    /// epoch as `former`, so that nobody has opened the volume since it looked.
+    #[n(18)]
+    LockVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        session: SessionId,
+        #[n(2)]
+        writer: Option<WriterId>,
+        #[n(3)]
+        former: Option<Epoch>,
+    },
+    /// Takes a lost lock again with its old epoch. Rejected if there is a newer epoch.
+    #[n(19)]
+    RelockVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        session: SessionId,
+        #[n(2)]
+        epoch: Epoch,
+    },
+    /// Releases the lock.
+    #[n(20)]
+    UnlockVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        /// The number of snapshots, if the peers store only blocks that these or the head need. If
+        /// one was deleted since, the volume is not clean.
+        #[n(2)]
+        swept_snapshots: Option<u64>,
+    },
+    /// Reserves `count` INode indexes; returns the first.
+    #[n(21)]
+    ReserveINodes {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        count: u64,
+    },
+    /// Opens a window after the volume's last one.
+    #[n(22)]
+    CommitWindow {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        window: Window,
+    },
+    /// Moves the head. Windows that end before its position are dropped.
+    #[n(23)]
+    CommitHead {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        head: Head,
+    },
+    /// Takes a snapshot: keeps the current head under a name; returns its ID. Completes `request`.
+    #[n(24)]
+    CommitSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        name: String,
+        /// Size of the volume at the time of the head's checkpoint; it may have changed since.
+        #[n(3)]
+        size: u64,
+        #[n(4)]
+        created_ms: u64,
+        #[n(5)]
+        request: Option<WriterRequestId>,
+    },
+    /// Resets head and size to those of a snapshot; the former head is lost. Sent by the lock's
+    /// holder, which must have committed everything that it has written.
+    #[n(25)]
+    RestoreSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        snapshot: SnapshotId,
+    },
+    /// The head no longer refers to blocks of the parent. Completes `request`.
+    #[n(26)]
+    CommitFlattened {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        request: Option<WriterRequestId>,
+    },
+    /// The writer rejects a request, for the reason `error`.
+    #[n(28)]
+    RejectRequest {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        request: WriterRequestId,
+        #[n(3)]
+        error: String,
+    },
+    /// Lets the peers delete the blocks of volumes that only a former generation knew.
+    #[n(29)]
+    ForgetLostVolumes,
+    /// Opens the session of a peer that serves its blocks. Until it ends, the peer is present.
+    #[n(40)]
+    OpenPeerSession {
+        #[n(0)]
+        peer: PeerId,
+        #[n(1)]
+        ttl_ms: u32,
+    },
+    /// Adds to the time for which absent peers have been absent. Sent by the leader.
+    #[n(41)]
+    CountAbsence {
+        #[n(0)]
+        elapsed_ms: u64,
+        /// Peers that have had no session yet are absent too. Old versions have no sessions.
+        #[n(1)]
+        #[cbor(default)]
+        unknown_too: bool,
+    },
+    /// Sets when the blocks of absent peers are copied to others.
+    #[n(42)]
+    SetHealing(#[n(0)] Healing),
+    /// Removes a peer that is lost for good, although the end of a volume's log may be on it; rejected
+    /// while it is in the present ring. From then on, recoveries do not wait for it.
+    #[n(48)]
+    GiveUpPeer(#[n(0)] PeerId),
+    /// Adds a token for new peers.
+    #[n(30)]
+    CreateToken(#[n(0)] Token),
+    /// Counts a use of a token; rejected if it is not valid at `now_ms`.
+    #[n(31)]
+    UseToken {
+        #[n(0)]
+        token: TokenId,
+        /// Milliseconds since 1970.
+        #[n(1)]
+        now_ms: u64,
+    },
+    #[n(32)]
+    RevokeToken(#[n(0)] TokenId),
+    /// Allows daemons to issue these credentials.
+    #[n(33)]
+    AddCredentials(#[n(0)] IssuedCredentials),
+    #[n(34)]
+    RevokeCredentials(#[cbor(n(0), with = "torus_blockstore::uuid_bytes")] Uuid),
+    /// Protects the key of an encrypted volume with another secret. Rejected if the secret has
+    /// changed since the client read `former`.
+    #[n(35)]
+    ChangeVolumeKey {
+        #[n(0)]
+        volume: VolumeId,
+        /// The salt of the former one.
+        #[cbor(n(1), with = "minicbor::bytes")]
+        former: [u8; 16],
+        #[n(2)]
+        key: ProtectedKey,
+    },
+    /// The credentials were signed again, and are valid for as long as they were at first.
+    #[n(36)]
+    RenewCredentials {
+        #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+        id: Uuid,
+        /// Milliseconds since 1970.
+        #[n(1)]
+        now_ms: u64,
+        #[n(2)]
+        authority: AuthorityId,
+    },
+    /// Adds to the audit trail what a user has changed outside of the metadata. Each daemon that was changed sends it.
+    #[n(51)]
+    RecordChange(#[n(0)] AuditEntry),
+    /// As `DeleteVolume`, but the volume stays in the trash for a week.
+    #[n(52)]
+    TrashVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        force: bool,
+        #[n(2)]
+        now_ms: u64,
+    },
+    /// Takes a volume out of the trash; returns it.
+    #[n(53)]
+    UndeleteVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        name: String,
+    },
+    /// Deletes a volume in the trash for good.
+    #[n(54)]
+    PurgeVolume(#[n(0)] VolumeId),
+    /// Counts time for the volumes in the trash, and purges those that have none left. Sent by the leader.
+    #[n(55)]
+    AgeTrash {
+        #[n(0)]
+        elapsed_ms: u64,
+    },
+    /// Forbids or allows the deletion of a snapshot.
+    #[n(56)]
+    ProtectSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+        #[n(2)]
+        is_protected: bool,
+    },
+    /// Takes a snapshot without a writer. Rejected unless `head` is the volume's
+    /// [closed head](Volume::closed_head).
+    #[n(57)]
+    SnapshotClosed {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        head: Head,
+        #[n(2)]
+        name: String,
+        #[n(3)]
+        created_ms: u64,
+    },
+    /// Changes limits and labels, even while the volume is locked; returns the volume.
+    #[n(58)]
+    ChangeVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        settings: Vec<VolumeSetting>,
+    },
+    /// What daemons make of the `CreateVolume` of a client with a quota.
+    #[n(59)]
+    CreateOwnVolume {
+        #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+        credentials: Uuid,
+        #[n(1)]
+        name: String,
+        #[n(2)]
+        size: u64,
+        #[n(3)]
+        key: Option<ProtectedKey>,
+    },
+    #[n(60)]
+    RecordIncident(#[n(0)] Incident),
+    #[n(61)]
+    Transact(#[n(0)] Transaction),
+    /// A reader waits for this page of a volume that is being filled.
+    #[n(62)]
+    WantPage {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        page: u64,
+    },
+    /// As `LockVolume`, for a volume that [needs a new client](Volume::needs_new_client).
+    #[n(63)]
+    LockFedVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        session: SessionId,
+        #[n(2)]
+        writer: Option<WriterId>,
+        #[n(3)]
+        former: Option<Epoch>,
+    },
+    /// Creates a volume or a clone with its settings; returns it.
+    #[n(64)]
+    Provision(#[n(0)] Box<Provision>),
+    /// As `TrashVolume` with `force`, but a volume that others still need is [retired](crate::Retired).
+    #[n(65)]
+    RetireVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        kept: BTreeSet<SnapshotId>,
+        #[n(2)]
+        now_ms: u64,
+    },
+    /// Deletes a snapshot as soon as it has neither clones nor readers. Its name is free at once.
+    #[n(66)]
+    RetireSnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+    },
+    /// Takes the volume from the writer of this epoch, which cannot continue.
+    #[n(67)]
+    EvictWriter {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+    },
+    /// Asks the holder of the lock to hand it over.
+    #[n(68)]
+    WantLock(#[n(0)] VolumeId),
+    /// As `AskWriters`, for volumes of several processes. These meet with `TakeStep`.
+    #[n(69)]
+    AskSeveralWriters {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        task: Task,
+    },
+    /// Tells the volumes of `group` that this one has taken a step for their snapshot.
+    #[n(70)]
+    TakeStep {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        request: WriterRequestId,
+        #[n(3)]
+        group: Vec<VolumeId>,
+        #[n(4)]
+        step: Step,
+    },
+    /// Records where a registered peer runs.
+    #[n(71)]
+    DescribePeer {
+        #[n(0)]
+        peer: PeerId,
+        #[n(1)]
+        site: Site,
+    },
+}
+
+/// The result of a successful command.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Applied {
+    /// The revision after the command.
+    #[n(0)]
+    pub revision: Revision,
+    #[n(1)]
+    pub outcome: Outcome,
+}
+
+/// What a command returns.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "moved once a command")]
+pub enum Outcome {
+    #[n(0)]
+    Done,
+    #[n(1)]
+    Volume(#[n(0)] Volume),
+    #[n(2)]
+    Session(#[n(0)] SessionId),
+    #[n(3)]
+    Epoch(#[n(0)] Epoch),
+    #[n(4)]
+    INode(#[n(0)] INodeIndex),
+    #[n(5)]
+    Node(#[n(0)] NodeId),
+    #[n(6)]
+    Snapshot(#[n(0)] SnapshotId),
+    #[n(7)]
+    Requested(#[n(0)] WriterRequestId),
+}
+
+/// The state machine's response to a command: the same on every member.
+pub type Response = Result<Applied, Refusal>;
+
+/// A change of the state, as watches report it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "the largest is by far the most frequent")]
+pub enum Event {
+    #[n(0)]
+    Initialised(#[n(0)] GlobalMetadata),
+    #[n(1)]
+    PeerChanged(#[n(0)] Peer),
+    #[n(2)]
+    PeerRemoved(#[n(0)] PeerId),
+    #[n(3)]
+    RingChanged(#[n(0)] Ring),
+    /// Created, or its head, windows, lock or size changed.
+    #[n(4)]
+    VolumeChanged(#[n(0)] Volume),
+    #[n(5)]
+    VolumeDeleted(#[n(0)] VolumeId),
+    #[n(6)]
+    SessionOpened(#[n(0)] Session),
+    #[n(7)]
+    SessionEnded(#[n(0)] SessionId),
+    #[n(8)]
+    GroupChanged(#[n(0)] Group),
+    #[n(20)]
+    HealingChanged(#[n(0)] Healing),
+}
+
+/// A kind of events that can be watched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(index_only)]
+pub enum EventKind {
+    #[n(0)]
+    Cluster,
+    #[n(1)]
+    Peer,
+    #[n(2)]
+    Ring,
+    #[n(3)]
+    Volume,
+    #[n(4)]
+    Session,
+    #[n(5)]
+    Member,
+}
+
+impl EventKind {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Cluster, Self::Peer, Self::Ring, Self::Volume, Self::Session, Self::Member];
+}

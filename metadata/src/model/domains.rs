@@ -1,0 +1,253 @@
+//! The failure domains of a ring: how far apart some of its members can keep the copies of a block, whether that is
+//! enough for a write, and how much they can store that way. Pure.
+//!
+//! The domains are those by which the ring places blocks. The zone of a member is a path whose last part is its host. A
+//! member without a zone is a host of its own, and so is each member of a ring that ignores zones.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_blockstore::{PeerId, Spread};
+
+use crate::model::{Peer, Presence, Ring, RingKind};
+
+/// The zones and hosts of the members of a ring.
+#[derive(Clone, Debug, Default)]
+pub struct Domains {
+    /// The numbers of the domains of each member: its zones from the largest down, its host, and itself. All paths have
+    /// the same length.
+    paths: BTreeMap<PeerId, Vec<usize>>,
+    /// The position of the host in a path.
+    host_level: usize,
+    /// The number of the host of each member. It is one host also if its members are in different zones.
+    hosts: BTreeMap<PeerId, usize>,
+}
+
+impl Domains {
+    /// The domains of all members, also of those that are away.
+    pub fn of(ring: &Ring) -> Self {
+        let has_zones = ring.kind == RingKind::Ketama;
+        let zones = ring.members.iter().map(|member| match &*member.zone {
+            zone if has_zones && !zone.is_empty() => zone.split('/').collect(),
+            _ => Vec::new(),
+        });
+        let zones: Vec<Vec<&str>> = zones.collect();
+        let host_level = zones.iter().map(Vec::len).max().unwrap_or(0).saturating_sub(1);
+        // A domain has the number of its first member.
+        let mut numbers = BTreeMap::new();
+        let paths = ring.members.iter().zip(&zones).enumerate().map(|(index, (member, zone))| {
+            let domain = |level: usize| match &zone[..zone.len().min(level + 1)] {
+                [] => index,
+                name => *numbers.entry((level, name)).or_insert(index),
+            };
+            (member.peer, (0..=host_level).map(domain).chain([index]).collect())
+        });
+        let mut names = BTreeMap::new();
+        let hosts = ring.members.iter().zip(&zones).enumerate().map(|(index, (member, zone))| {
+            (member.peer, zone.last().map_or(index, |host| *names.entry(host).or_insert(index)))
+        });
+        Self { paths: paths.collect(), host_level, hosts: hosts.collect() }
+    }
+
+    /// The number of hosts of these peers. Those that are not members do not count.
+    pub fn hosts(&self, peers: &[PeerId]) -> usize {
+        peers.iter().filter_map(|peer| self.hosts.get(peer)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// How far apart the ring puts `copies` copies if it may use only `peers`.
+    pub fn spread(&self, peers: &[PeerId], copies: usize) -> Spread {
+        let reached = |level| self.width(level, peers).min(copies);
+        Spread {
+            hosts: self.hosts(peers).min(copies),
+            zones: (0..self.host_level).map(reached).sum(),
+            copies: reached(self.host_level + 1),
+        }
+    }
+
+    /// Removes those of `unwanted` from `peers`, in this order, without which `copies` copies are as far apart.
+    pub fn drop_spare(
+        &self,
+        peers: &mut Vec<PeerId>,
+        copies: usize,
+        unwanted: impl IntoIterator<Item = PeerId>,
+    ) {
+        let spread = self.spread(peers, copies);
+        for unwanted in unwanted {
+            let others: Vec<PeerId> = peers.iter().copied().filter(|it| *it != unwanted).collect();
+            if self.spread(&others, copies) == spread {
+                *peers = others;
+            }
+        }
+    }
+
+    /// The least with which a volume of `copies` copies accepts writes: half of them, rounded up, each on another host
+    /// as far as the ring has hosts. So two of three, and one of two.
+    pub fn needed(&self, copies: usize) -> Spread {
+        let half = copies.div_ceil(2).max(1);
+        Spread { hosts: self.all_hosts().min(half), zones: 0, copies: half }
+    }
+
+    /// Whether a volume of `copies` copies can be written with only these peers.
+    pub fn suffice(&self, peers: &[PeerId], copies: usize) -> bool {
+        let (found, needed) = (self.spread(peers, copies), self.needed(copies));
+        found.hosts >= needed.hosts && found.copies >= needed.copies
+    }
+
+    /// The fewest of `copies` copies that these peers make when space is short. While hosts are down, the others take
+    /// their copies too, but that must not be what fills them.
+    pub fn copies_when_short(&self, peers: &[PeerId], copies: usize) -> usize {
+        let hosts = self.hosts(peers);
+        let is_enough = hosts < self.all_hosts() && hosts >= self.needed(copies).copies;
+        copies.min(if is_enough { hosts } else { peers.len() })
+    }
+
+    /// Bytes of blocks that fit into the `rooms` of some members, if the `copies` of each are as far apart as these members
+    /// allow. So a host with more room than the others need for the remaining copies cannot use all of it. `u64::MAX`
+    /// without members.
+    pub fn usable(&self, rooms: &[(PeerId, u64)], copies: usize) -> u64 {
+        let peers: Vec<PeerId> = rooms.iter().map(|(peer, _)| *peer).collect();
+        let copies = self.copies_when_short(&peers, copies);
+        let rooms = rooms.iter().filter_map(|(peer, room)| Some((&**self.paths.get(peer)?, *room)));
+        let mut rooms: Vec<(&[usize], u64)> = rooms.collect();
+        rooms.sort_unstable();
+        let width = |level| rooms.chunk_by(|one, other| one.0[level] == other.0[level]).count();
+        let is_wide: Vec<bool> = (0..=self.host_level + 1).map(|it| width(it) >= copies).collect();
+        let total: u128 = rooms.iter().map(|(_, room)| u128::from(*room)).sum();
+        let most = total.checked_div(copies as u128).and_then(|most| most.try_into().ok());
+        let (mut fitting, mut most) = (0, most.unwrap_or(u64::MAX));
+        while fitting < most {
+            let bytes = most - (most - fitting) / 2;
+            let taken = take(&rooms, &is_wide, 0, bytes.into());
+            match taken.is_some_and(|taken| taken >= u128::from(bytes) * copies as u128) {
+                true => fitting = bytes,
+                false => most = bytes - 1,
+            }
+        }
+        fitting
+    }
+
+    fn all_hosts(&self) -> usize {
+        self.hosts(&self.paths.keys().copied().collect::<Vec<_>>())
+    }
+
+    /// The number of domains that these peers have at a level of their paths.
+    fn width(&self, level: usize, peers: &[PeerId]) -> usize {
+        let domains = peers.iter().filter_map(|peer| Some(self.paths.get(peer)?[level]));
+        domains.collect::<BTreeSet<_>>().len()
+    }
+}
+
+/// The machine of each host that has reported one. A peer that is absent may not know of the last boot, so others count first.
+pub fn machines<'a>(peers: impl IntoIterator<Item = &'a Peer>) -> BTreeMap<&'a str, &'a str> {
+    let mut peers: Vec<&Peer> = peers.into_iter().collect();
+    peers.sort_by_key(|peer| matches!(peer.presence, Presence::Present(_)));
+    let machines =
+        peers.into_iter().filter_map(|it| Some((it.host(), &*it.site.as_ref()?.machine)));
+    machines.filter(|(_, machine)| !machine.is_empty()).collect()
+}
+
+/// The fewest of so many voters that can decide.
+pub fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+/// How many domains with these numbers of votes may fail, whichever they are, and leave a `majority`.
+pub fn spare_domains(mut votes: Vec<usize>, majority: usize) -> usize {
+    votes.sort_unstable_by_key(|votes| Reverse(*votes));
+    (1..=votes.len()).take_while(|&lost| votes[lost..].iter().sum::<usize>() >= majority).count()
+}
+
+/// How much the domains of a level can take of the copies of `bytes` of blocks. A level is *wide* if it has a domain for each
+/// copy: then none takes a block twice. Otherwise each must take all blocks once; `None` if one cannot.
+fn take(rooms: &[(&[usize], u64)], is_wide: &[bool], level: usize, bytes: u128) -> Option<u128> {
+    let Some(&has_enough) = is_wide.get(level) else {
+        return Some(rooms.iter().map(|(_, room)| u128::from(*room)).sum());
+    };
+    let domains = rooms.chunk_by(|one, other| one.0[level] == other.0[level]);
+    let taken = domains.map(|domain| match take(domain, is_wide, level + 1, bytes)? {
+        room if has_enough => Some(room.min(bytes)),
+        room => (room >= bytes).then_some(room),
+    });
+    taken.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use crate::model::RingMember;
+    use expect_test::{Expect, expect};
+
+    /// `members` has a word for each: its zone, a colon, and its room, or `x` if it is down.
+    #[track_caller]
+    fn check_kind(kind: RingKind, copies: usize, members: &str, expected: Expect) {
+        let mut ring = Ring { kind, ..fixtures::ring(1, &[]) };
+        let mut rooms = Vec::new();
+        for (number, word) in (1..).zip(members.split_whitespace()) {
+            let (zone, room) = word.split_once(':').unwrap();
+            ring.members.push(RingMember::new(fixtures::peer_id(number), 1, zone.to_owned()));
+            rooms.extend(room.parse().map(|room: u64| (fixtures::peer_id(number), room)));
+        }
+        let domains = Domains::of(&ring);
+        let up: Vec<_> = rooms.iter().map(|(peer, _)| *peer).collect();
+        let Spread { hosts, zones, copies: found } = domains.spread(&up, copies);
+        let writes = if domains.suffice(&up, copies) { "writes" } else { "waits" };
+        let usable = domains.usable(&rooms, copies);
+        expected.assert_eq(&format!("{found} on {hosts} hosts, {zones} zones, {writes}, {usable}"));
+    }
+
+    #[track_caller]
+    fn check(copies: usize, members: &str, expected: Expect) {
+        check_kind(RingKind::Ketama, copies, members, expected);
+    }
+
+    #[test]
+    fn three_copies_need_two_hosts() {
+        check(3, "a:9 a:9 b:9 c:x", expect!["3 on 2 hosts, 0 zones, writes, 9"]);
+        check(3, "a:9 a:9 b:x c:x", expect!["2 on 1 hosts, 0 zones, waits, 9"]);
+        check(3, "a:9 a:9 b:x b:x", expect!["2 on 1 hosts, 0 zones, waits, 9"]);
+        check(2, "a:9 a:9 b:x b:x", expect!["2 on 1 hosts, 0 zones, writes, 18"]);
+    }
+
+    #[test]
+    fn a_cluster_of_one_host_counts_its_disks() {
+        check(3, "a:9 a:9 a:x", expect!["2 on 1 hosts, 0 zones, writes, 9"]);
+        check(3, "a:9 a:x a:x", expect!["1 on 1 hosts, 0 zones, waits, 9"]);
+        check(2, "a:10 a:10 a:10", expect!["2 on 1 hosts, 0 zones, writes, 15"]);
+    }
+
+    #[test]
+    fn a_large_host_cannot_use_all_of_its_room() {
+        check(3, "a:10 b:10 c:50 c:50", expect!["3 on 3 hosts, 0 zones, writes, 10"]);
+        check(3, "a:0 b:0 c:50 c:50 c:50", expect!["3 on 3 hosts, 0 zones, writes, 0"]);
+        check(3, "a:10 b:10 c:10 d:50 d:50", expect!["3 on 3 hosts, 0 zones, writes, 15"]);
+        check(3, "a:0 b:50 b:50 b:50", expect!["3 on 2 hosts, 0 zones, writes, 0"]);
+    }
+
+    #[test]
+    fn each_zone_needs_room_for_a_copy() {
+        check(2, "r/a:10 s/b:50 s/c:50", expect!["2 on 2 hosts, 2 zones, writes, 10"]);
+        check(3, "r/a:10 s/b:50 s/c:50 s/d:50", expect!["3 on 3 hosts, 2 zones, writes, 10"]);
+        check(3, "r/a:x s/b:50 s/c:50 s/d:50", expect!["3 on 3 hosts, 1 zones, writes, 50"]);
+        check(2, "x/r/a:10 x/s/b:50 x/s/c:50", expect!["2 on 2 hosts, 3 zones, writes, 10"]);
+    }
+
+    #[test]
+    fn a_host_in_two_zones_is_one_host() {
+        check(3, "a:9 r/a:9 b:x c:x", expect!["2 on 1 hosts, 2 zones, waits, 9"]);
+    }
+
+    #[test]
+    fn members_without_a_zone_are_hosts_of_their_own() {
+        check(3, ":9 :9 :x", expect!["2 on 2 hosts, 0 zones, writes, 9"]);
+        let expected = expect!["2 on 2 hosts, 0 zones, writes, 9"];
+        check_kind(RingKind::Mod, 3, "a:9 a:9 b:x c:x", expected);
+    }
+
+    #[test]
+    fn unknown_room_has_no_limit() {
+        let members = format!("a:{0} b:{0}", u64::MAX);
+        check(2, &members, expect!["2 on 2 hosts, 0 zones, writes, 18446744073709551615"]);
+        check(2, "a:x b:x", expect!["0 on 0 hosts, 0 zones, waits, 18446744073709551615"]);
+    }
+}

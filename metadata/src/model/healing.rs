@@ -1,0 +1,304 @@
+//! Decides when the blocks of a dead peer are copied to other peers. Pure.
+//!
+//! Each peer that stores blocks has a session of its own, so all clients agree on which peers are
+//! there. The state counts how long a peer has been absent. Only a leader that reaches a majority
+//! can count, so an outage of the metadata makes no peer older. After [`Healing::after_ms`] the
+//! leader marks the peer as *away* in the ring. Then its blocks have other places, and the peers
+//! copy them there. When the peer returns, the mark is removed: its copies are still valid, and
+//! only blocks that were written in between move.
+//!
+//! Invariants: nothing is deleted because a peer is absent. Peers are marked only if all blocks can
+//! have all their copies on the others, each in its own failure domain as before, and if more than
+//! half of the peers are there. Otherwise the cause is probably a network or a power supply, and
+//! copying everything would make it worse.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::PeerId;
+
+use crate::model::domains::Domains;
+use crate::model::{Presence, Ring, RingKind, RingMember, RingVersion};
+
+/// When the blocks of absent peers are copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Healing {
+    /// How long a peer must be absent, in milliseconds. `None`: its blocks are never copied without
+    /// a command.
+    #[n(0)]
+    pub after_ms: Option<u64>,
+    /// Hosts are stopped on purpose: nothing is copied because of that.
+    #[n(1)]
+    pub is_in_maintenance: bool,
+    /// How many bytes a second each peer copies to others at most. `None`: as many as it can without
+    /// slowing down clients.
+    #[n(2)]
+    pub rebuild_rate: Option<u64>,
+}
+
+impl Healing {
+    /// The smallest and the largest [`after_ms`](Self::after_ms): 10 seconds and 30 days.
+    pub(crate) const AFTER_MS: std::ops::RangeInclusive<u64> = 10_000..=30 * 24 * 3_600_000;
+
+    /// Whether the time of an absent peer is over.
+    pub(crate) fn is_overdue(self, presence: Presence) -> bool {
+        let absent = presence.absent_ms().zip(self.after_ms);
+        !self.is_in_maintenance && absent.is_some_and(|(ms, after)| ms >= after)
+    }
+}
+
+impl Default for Healing {
+    fn default() -> Self {
+        Self { after_ms: Some(600_000), is_in_maintenance: false, rebuild_rate: None }
+    }
+}
+
+/// Why the blocks of absent peers are not copied although their time is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Half of the peers or more are absent.
+    ManyAbsent { absent: usize, members: usize },
+    /// Too few peers or failure domains are left for all copies.
+    TooFewPlaces { left: usize, needed: usize },
+}
+
+/// What the leader does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Nobody's absence has to be counted.
+    Rest,
+    /// Some absences are being counted.
+    Wait,
+    /// Add the time since the last count to the absences.
+    Count,
+    /// Replace the ring.
+    Change(Ring),
+}
+
+/// Absences are counted in this many steps. Each is an entry in the log.
+const STEPS: u32 = 20;
+
+/// The ring in which returned peers have their places again, and others whose time is over are
+/// away. `None` if that is the present ring. `copies` is the largest number of copies of a block.
+pub fn heal(
+    ring: &Ring,
+    presence: impl Fn(PeerId) -> Presence,
+    copies: u32,
+    healing: Healing,
+) -> Result<Option<Ring>, Obstacle> {
+    let mut next = ring.clone();
+    for member in &mut next.members {
+        member.is_away &= !matches!(presence(member.peer), Presence::Present(_));
+    }
+    let overdue = |peer| healing.is_overdue(presence(peer));
+    let mut result = Ok(());
+    if next.members.iter().any(|member| !member.is_away && overdue(member.peer)) {
+        result = check(&next, &presence, copies);
+        if result.is_ok() {
+            for member in &mut next.members {
+                member.is_away |= overdue(member.peer);
+            }
+        }
+    }
+    if next.members != ring.members {
+        next.version = RingVersion(ring.version.0 + 1);
+        return Ok(Some(next));
+    }
+    result.map(|()| None)
+}
+
+/// Whether the absent members of the ring can be replaced by the others.
+fn check(ring: &Ring, presence: impl Fn(PeerId) -> Presence, copies: u32) -> Result<(), Obstacle> {
+    let is_absent = |peer| presence(peer).absent_ms().is_some();
+    let used = || ring.members.iter().filter(|member| !member.is_away);
+    let (members, absent) = (used().count(), used().filter(|it| is_absent(it.peer)).count());
+    let copies = match ring.kind {
+        RingKind::Empty | RingKind::Single => 1,
+        RingKind::Mod | RingKind::Ketama => usize::try_from(copies).unwrap_or(usize::MAX),
+    };
+    // Unlike in `Domains`, zones count in every kind of ring. A member without one is a zone of its own.
+    let zones = |members: &[&RingMember]| {
+        let labels: BTreeSet<_> = members.iter().map(|it| it.zone.split('/').next()).collect();
+        let unlabelled = members.iter().filter(|member| member.zone.is_empty()).count();
+        labels.into_iter().flatten().filter(|label| !label.is_empty()).count() + unlabelled
+    };
+    let all: Vec<_> = ring.members.iter().collect();
+    let left: Vec<_> = used().filter(|member| !is_absent(member.peer)).collect();
+    let domains = Domains::of(ring);
+    let hosts = |members: &[&RingMember]| {
+        domains.hosts(&members.iter().map(|member| member.peer).collect::<Vec<_>>())
+    };
+    for (left, all) in
+        [(left.len(), all.len()), (hosts(&left), hosts(&all)), (zones(&left), zones(&all))]
+    {
+        let needed = copies.min(all);
+        if left < needed {
+            return Err(Obstacle::TooFewPlaces { left, needed });
+        }
+    }
+    if 2 * absent >= members { Err(Obstacle::ManyAbsent { absent, members }) } else { Ok(()) }
+}
+
+/// The next step of the leader, which last counted the absences `uncounted` ago.
+pub(crate) fn next_step(
+    ring: &Ring,
+    presence: impl Fn(PeerId) -> Presence,
+    copies: u32,
+    healing: Healing,
+    unknown_too: bool,
+    uncounted: Duration,
+) -> Step {
+    if let Ok(Some(ring)) = heal(ring, &presence, copies, healing) {
+        return Step::Change(ring);
+    }
+    let is_counted = |member: &RingMember| {
+        !member.is_away && counts(presence(member.peer), healing, unknown_too).is_some()
+    };
+    match healing.after_ms {
+        Some(after_ms) if ring.members.iter().any(is_counted) => {
+            let step = Duration::from_millis(after_ms) / STEPS;
+            if uncounted >= step { Step::Count } else { Step::Wait }
+        }
+        _ => Step::Rest,
+    }
+}
+
+/// For how long the peer has been absent, in milliseconds, if that is still counted. `unknown_too`: a
+/// peer that never had a session has died early.
+pub(crate) fn counts(presence: Presence, healing: Healing, unknown_too: bool) -> Option<u64> {
+    let after_ms = healing.after_ms.filter(|_| !healing.is_in_maintenance)?;
+    match presence {
+        Presence::Unknown if unknown_too => Some(0),
+        _ => presence.absent_ms().filter(|&ms| ms < after_ms),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use crate::model::SessionId;
+    use expect_test::{Expect, expect};
+
+    /// Prints the next step for a ring with `copies` copies. `members` has a word for each peer: its
+    /// presence (`+` present, `?` unknown, a number for the minutes of its absence), `x` if it is
+    /// away in the ring, and its zone.
+    #[track_caller]
+    fn check_with(healing: Healing, copies: u32, members: &str, expected: Expect) {
+        let mut ring = fixtures::ring(7, &[]);
+        let mut presences = Vec::new();
+        for (number, word) in (1..).zip(members.split_whitespace()) {
+            let presence = word.trim_end_matches(|c: char| c.is_ascii_lowercase() || c == '/');
+            let (is_away, zone) = match word[presence.len()..].strip_prefix('x') {
+                Some(zone) => (true, zone),
+                None => (false, &word[presence.len()..]),
+            };
+            let peer = fixtures::peer_id(number);
+            ring.members.push(RingMember { peer, weight: 1, zone: zone.to_owned(), is_away });
+            presences.push(match presence {
+                "+" => Presence::Present(SessionId(1)),
+                "?" => Presence::Unknown,
+                minutes => Presence::Absent { ms: 60_000 * minutes.parse::<u64>().unwrap() },
+            });
+        }
+        let presence = |peer| presences[ring.members.iter().position(|m| m.peer == peer).unwrap()];
+        let step = |seconds| {
+            next_step(&ring, presence, copies, healing, false, Duration::from_secs(seconds))
+        };
+        let text = match (step(0), heal(&ring, presence, copies, healing)) {
+            (Step::Change(next), _) => {
+                assert_eq!(next.version, RingVersion(8));
+                let away = next.members.iter().filter(|member| member.is_away);
+                let away: Vec<_> = away.map(|it| it.peer.0.as_u128().to_string()).collect();
+                format!("away: {}", away.join(" "))
+            }
+            (step, Err(obstacle)) => format!("{step:?}, {obstacle:?}"),
+            (step, Ok(_)) => format!("{step:?}"),
+        };
+        // A step is a twentieth of ten minutes.
+        if text.starts_with("Wait") {
+            assert_eq!((step(29), step(30)), (Step::Wait, Step::Count));
+        }
+        expected.assert_eq(text.trim_end());
+    }
+
+    #[track_caller]
+    fn check(copies: u32, members: &str, expected: Expect) {
+        check_with(Healing::default(), copies, members, expected);
+    }
+
+    #[test]
+    fn a_peer_is_away_after_ten_minutes() {
+        check(2, "+ + +", expect!["Rest"]);
+        check(2, "+ + 0", expect!["Wait"]);
+        check(2, "+ + 9", expect!["Wait"]);
+        check(2, "+ + 10", expect!["away: 3"]);
+        check(2, "+ + 10x", expect!["Rest"]);
+    }
+
+    #[test]
+    fn a_peer_that_returns_gets_its_place_back() {
+        check(2, "+ + +x", expect!["away:"]);
+        check(2, "+ + 10x + +x", expect!["away: 3"]);
+        // Also if another one leaves at the same time, or too many are missing.
+        check(2, "+ + +x + 10", expect!["away: 5"]);
+        check(2, "+x 10 10 10", expect!["away:"]);
+    }
+
+    #[test]
+    fn a_peer_without_a_session_may_have_an_older_version() {
+        check(2, "? ? ?", expect!["Rest"]);
+        check(2, "? ? 10", expect!["away: 3"]);
+    }
+
+    #[test]
+    fn a_peer_may_die_before_its_first_session() {
+        let healing = Healing::default();
+        assert_eq!(counts(Presence::Unknown, healing, false), None);
+        assert_eq!(counts(Presence::Unknown, healing, true), Some(0));
+    }
+
+    #[test]
+    fn nothing_is_copied_if_the_others_cannot_have_all_copies() {
+        check(3, "+ + 10", expect!["Rest, TooFewPlaces { left: 2, needed: 3 }"]);
+        check(2, "+ 10", expect!["Rest, TooFewPlaces { left: 1, needed: 2 }"]);
+        check(1, "+ 10", expect!["Rest, ManyAbsent { absent: 1, members: 2 }"]);
+        // A new peer makes it possible.
+        check(3, "+ + 10 +", expect!["away: 3"]);
+        check(3, "+ + 10x 10 +", expect!["away: 3 4"]);
+    }
+
+    #[test]
+    fn several_peers_may_die_one_after_another_but_not_half_at_once() {
+        check(3, "+ + + 10 10", expect!["away: 4 5"]);
+        check(3, "+ + + 10 10x", expect!["away: 4 5"]);
+        check(2, "+ + 10 10", expect!["Rest, ManyAbsent { absent: 2, members: 4 }"]);
+        // Those whose time is not over count too.
+        check(2, "+ + 10 1", expect!["Wait, ManyAbsent { absent: 2, members: 4 }"]);
+        check(2, "10 10 10", expect!["Rest, TooFewPlaces { left: 0, needed: 2 }"]);
+    }
+
+    #[test]
+    fn copies_stay_in_different_zones() {
+        check(2, "+a +a +b 10b", expect!["away: 4"]);
+        check(3, "+a +a +b +b 10c", expect!["Rest, TooFewPlaces { left: 2, needed: 3 }"]);
+        check(3, "+a +a +a +b 10b", expect!["away: 5"]);
+    }
+
+    #[test]
+    fn copies_stay_on_different_hosts_of_a_zone() {
+        check(3, "+r/a +r/a +r/b 10r/c", expect!["Rest, TooFewPlaces { left: 2, needed: 3 }"]);
+        check(3, "+r/a +r/b +r/c 10r/c", expect!["away: 4"]);
+    }
+
+    #[test]
+    fn an_operator_can_prevent_it() {
+        let maintenance = Healing { is_in_maintenance: true, ..Healing::default() };
+        check_with(maintenance, 2, "+ + 5", expect!["Rest"]);
+        check_with(maintenance, 2, "+ + 10", expect!["Rest"]);
+        check_with(maintenance, 2, "+ + +x", expect!["away:"]);
+        let off = Healing { after_ms: None, ..Healing::default() };
+        check_with(off, 2, "+ + 10", expect!["Rest"]);
+    }
+}

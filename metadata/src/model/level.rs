@@ -1,0 +1,128 @@
+//! Feature levels: the commands that a group may use while its members run different versions.
+//!
+//! A member must stop when the log contains an entry that it does not know, and stops again at
+//! every start. So the leader writes commands of a later level to the log only when every member
+//! supports it. Every new command needs a new level. The leader raises the level of the state once
+//! all members do, and from then on rejects new members with a lower one. The level never falls.
+//!
+//! | level | what it adds                                                           |
+//! |------:|------------------------------------------------------------------------|
+//! |     1 | all other commands; older builds without levels are not compatible     |
+//! |     2 | `Command::ForgetLostVolumes`, sessions of peers, members that are away |
+//! |     3 | credentials of users, the audit trail, absence of peers that never had a session |
+//! |     4 | encrypted volumes, renewal of credentials, [`Healing::rebuild_rate`]   |
+//! |     5 | `Command::GiveUpPeer`, the trash, protected snapshots, backup jobs, a long audit trail |
+//! |     6 | limits and labels of volumes, quotas of clients, events                |
+//! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
+//! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
+//! |     9 | the machine, data directory and device of a peer                       |
+//!
+//! Tokens are in level 1: only secure clusters have any, and all members of those know them.
+
+use std::fmt;
+
+use crate::model::FeatureLevel;
+use crate::model::command::Command;
+use crate::model::healing::Healing;
+
+impl FeatureLevel {
+    /// The level of this version.
+    pub const OWN: Self = Self(9);
+    /// From this level on, the CSI driver works, and clients can share a volume.
+    pub const CSI: Self = Self(8);
+    /// From this level on, there are schedules, backups and mirrors.
+    pub const BACKUPS: Self = Self(7);
+    /// From this level on, the leader knows events and the activity of volumes.
+    pub const MONITORING: Self = Self(6);
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+impl Command {
+    /// The level that this command requires. There is no default, as a new command needs a new one.
+    #[expect(clippy::too_many_lines, reason = "a table of the commands")]
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Init { .. }
+            | Self::AllocateNode { .. }
+            | Self::RegisterPeer(_)
+            | Self::RemovePeer(_)
+            | Self::SetVotersMax(_)
+            | Self::CreateVolume { key: None, .. }
+            | Self::DeleteVolume { .. }
+            | Self::RenameVolume { .. }
+            | Self::CloneVolume { .. }
+            | Self::ResizeVolume { .. }
+            | Self::DeleteSnapshot { .. }
+            | Self::PinSnapshot { .. }
+            | Self::AskWriters { .. }
+            | Self::WithdrawRequest { .. }
+            | Self::OpenSession { .. }
+            | Self::CloseSession(_)
+            | Self::ExpireSessions(_)
+            | Self::LockVolume { .. }
+            | Self::RelockVolume { .. }
+            | Self::UnlockVolume { .. }
+            | Self::ReserveINodes { .. }
+            | Self::CommitWindow { .. }
+            | Self::CommitHead { .. }
+            | Self::CommitSnapshot { .. }
+            | Self::RestoreSnapshot { .. }
+            | Self::CommitFlattened { .. }
+            | Self::RejectRequest { .. }
+            | Self::CreateToken(_)
+            | Self::UseToken { .. }
+            | Self::RevokeToken(_) => FeatureLevel(1),
+            Self::SetRing(ring) if ring.members.iter().all(|member| !member.is_away) => {
+                FeatureLevel(1)
+            }
+            Self::SetRing(_)
+            | Self::ForgetLostVolumes
+            | Self::OpenPeerSession { .. }
+            | Self::CountAbsence { unknown_too: false, .. }
+            | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
+            Self::AddCredentials(new) if new.user.duty.is_some() => FeatureLevel(8),
+            Self::AddCredentials(new) if new.user.quota.is_some() => FeatureLevel(6),
+            Self::AddCredentials(new) if !new.user.backs_up.is_empty() => FeatureLevel(5),
+            Self::CountAbsence { unknown_too: true, .. }
+            | Self::AddCredentials(_)
+            | Self::RevokeCredentials(_) => FeatureLevel(3),
+            Self::CreateVolume { key: Some(_), .. }
+            | Self::ChangeVolumeKey { .. }
+            | Self::RenewCredentials { .. }
+            | Self::SetHealing(_) => FeatureLevel(4),
+            Self::GiveUpPeer(_)
+            | Self::RecordChange(_)
+            | Self::TrashVolume { .. }
+            | Self::UndeleteVolume { .. }
+            | Self::PurgeVolume(_)
+            | Self::AgeTrash { .. }
+            | Self::ProtectSnapshot { .. }
+            | Self::SnapshotClosed { .. } => FeatureLevel(5),
+            Self::Transact(_) | Self::WantPage { .. } | Self::LockFedVolume { .. } => {
+                FeatureLevel(7)
+            }
+            Self::ChangeVolume { .. } | Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => {
+                FeatureLevel(6)
+            }
+            Self::Provision(_)
+            | Self::RetireVolume { .. }
+            | Self::RetireSnapshot { .. }
+            | Self::EvictWriter { .. }
+            | Self::WantLock(_)
+            | Self::AskSeveralWriters { .. }
+            | Self::TakeStep { .. } => FeatureLevel(8),
+            Self::DescribePeer { .. } => FeatureLevel(9),
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The gRPC service for the administration of the Raft group, which `torusctl` and other daemons
+//! call: its messages. `build.rs` lists the methods.
+
+mod error;
+
+use std::collections::BTreeMap;
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use torus_blockstore::BlockSpec;
+use uuid::Uuid;
+
+use crate::model::{FeatureLevel, GroupMember, NodeId, Revision, RingKind};
+
+pub(crate) use super::generated::admin_client::AdminClient as AdminStub;
+pub(crate) use super::generated::admin_server::{Admin, AdminServer};
+pub use error::AdminError;
+pub(crate) use error::{Applicant, Denied};
+
+/// The options of `init`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct InitOptions {
+    /// Bytes in a block: a power of two from 64 KiB to 32 MiB.
+    #[n(0)]
+    pub block_size: u32,
+    /// The block spec of new volumes.
+    #[n(1)]
+    pub block_spec: BlockSpec,
+    /// How many peers hold each block, 1 to 16.
+    #[n(2)]
+    pub replication: u32,
+    /// The kind of the first ring, which has no members yet; not [`RingKind::Single`].
+    #[n(3)]
+    pub ring: RingKind,
+    /// Maximum number of voters; odd. `None`: 5.
+    #[n(4)]
+    pub voters_max: Option<u32>,
+}
+
+/// The result of `init`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Initialised {
+    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+    pub cluster: Uuid,
+    /// Daemons that are registered in it: the first one and those that were waiting to join.
+    #[n(1)]
+    pub peers: u32,
+}
+
+/// A new group with the state of a former one: of a backup, or of a single member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Restored {
+    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+    pub cluster: Uuid,
+    /// Counts the Raft groups that have continued with its state.
+    #[n(1)]
+    pub generation: u64,
+    /// The first member.
+    #[n(2)]
+    pub node: NodeId,
+}
+
+/// A member of the Raft group of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Membership {
+    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+    pub cluster: Uuid,
+    /// The Raft group.
+    #[cbor(n(1), with = "torus_blockstore::uuid_bytes")]
+    pub group: Uuid,
+    #[n(2)]
+    pub node: NodeId,
+}
+
+/// The group as one member sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GroupStatus {
+    #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
+    pub cluster: Uuid,
+    /// Counts the Raft groups that have continued with the cluster's state; 0 if it is not known
+    /// yet.
+    #[n(1)]
+    pub generation: u64,
+    /// The feature levels of the cluster and of the member that answered.
+    #[n(2)]
+    pub level: FeatureLevel,
+    #[n(3)]
+    pub known_level: FeatureLevel,
+    /// Version of the answering program.
+    #[n(4)]
+    pub version: String,
+    /// The member that answered.
+    #[n(5)]
+    pub node: NodeId,
+    #[n(6)]
+    pub term: u64,
+    /// Indexes of its last log entry and of the last one that it has applied.
+    #[n(7)]
+    pub last_log: u64,
+    #[n(8)]
+    pub applied: u64,
+    /// Index up to which it knows the log to be committed.
+    #[n(9)]
+    pub committed: u64,
+    /// On the leader: milliseconds since a majority last answered it.
+    #[n(10)]
+    pub quorum_acked_ms: Option<u64>,
+    /// Index of the last entry in its snapshot; 0 when it has none.
+    #[n(11)]
+    pub snapshot: u64,
+    /// Milliseconds since that was written.
+    #[n(12)]
+    pub snapshot_age_ms: Option<u64>,
+    /// Its disk is too full for commands.
+    #[n(13)]
+    pub is_full: bool,
+    #[n(14)]
+    pub revision: Revision,
+    #[n(15)]
+    pub sessions: u64,
+    /// Sorted by node.
+    #[n(16)]
+    pub members: Vec<GroupMember>,
+    /// The leader, as far as the answering member knows.
+    #[n(17)]
+    pub leader: Option<NodeId>,
+    /// The newest log entry that each member is known to have. Only the leader knows.
+    #[n(18)]
+    pub matched: BTreeMap<NodeId, u64>,
+    /// A change of the voters is in progress.
+    #[n(19)]
+    pub joint: bool,
+    /// Maximum number of voters.
+    #[n(20)]
+    pub voters_max: u32,
+    /// The clock of its host, in milliseconds since 1970. 0: an old version does not say it.
+    #[n(21)]
+    #[cbor(default)]
+    pub clock_ms: u64,
+}
+
+impl GroupStatus {
+    /// The leader, if it is known and a member.
+    pub fn leader(&self) -> Option<&GroupMember> {
+        self.members.iter().find(|member| Some(member.node) == self.leader)
+    }
+}
+
+/// A change of the group, or of the daemon that is asked. The answer is a membership.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(crate) enum Change {
+    /// A daemon asks the leader to let it join.
+    #[n(0)]
+    Join(#[n(0)] Applicant),
+    /// Makes the daemon at this address join the cluster. It must not belong to one yet.
+    #[n(1)]
+    Invite(#[n(0)] String),
+    /// A member tells a daemon which cluster to join: that of these members.
+    #[n(2)]
+    JoinCluster(#[n(0)] Vec<String>),
+    #[n(3)]
+    Remove(#[n(0)] NodeId),
+    /// Transfers the leadership, to the voter with the longest log if none is given.
+    #[n(4)]
+    Transfer(#[n(0)] Option<NodeId>),
+    /// Gives a learner a vote, in place of the second member if there is one.
+    #[n(5)]
+    Promote(#[n(0)] NodeId, #[n(1)] Option<NodeId>),
+    /// A member says that it has this address now.
+    #[n(6)]
+    Move(#[n(0)] NodeId, #[n(1)] String),
+    /// Sets the log filter of the daemon. An empty one stands for that of its start.
+    #[n(7)]
+    Log(#[n(0)] String),
+}
+
+pub(crate) type InitResult = Result<Initialised, Denied>;
+/// The daemon whose status is wanted, which the caller may not be able to reach. `None`: the one that
+/// is called.
+pub(crate) type Target = Option<String>;
+pub(crate) type StatusResult = Result<GroupStatus, Denied>;
+pub(crate) type ChangeResult = Result<Membership, Denied>;
+pub(crate) type Nothing = ();
+/// Bytes of a backup.
+pub(crate) type Chunk = ByteVec;
+pub(crate) type BackupPart = Result<Chunk, Denied>;
+pub(crate) type RestoreResult = Result<Restored, Denied>;

@@ -1,0 +1,130 @@
+//! Serves a member over gRPC. The modules below are what `member` and `temp` have in common.
+
+pub(crate) mod access;
+pub(crate) mod activity;
+pub(crate) mod deadlines;
+mod relay;
+pub(crate) mod replica;
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use tokio::sync::watch;
+use tonic::{Request, Response as Answered, Status};
+use torus_dial::Dial;
+
+use self::access::Needs;
+use self::relay::Relay;
+use self::replica::Replica;
+use crate::model::{Command, Refusal};
+use crate::rpc::{
+    Backend, Call, CallReply, CallRequest, Failure, MESSAGE_MAX, Metadata, MetadataServer, Reply,
+    WatchReply, WatchRequest, caller,
+};
+use crate::service::{Filter, WatchItem};
+
+/// The addresses of the group's members, which replies include. They change with the group.
+#[derive(Clone)]
+pub(crate) struct Members(watch::Receiver<Vec<String>>);
+
+impl From<Vec<String>> for Members {
+    fn from(addresses: Vec<String>) -> Self {
+        Self(watch::channel(addresses).1)
+    }
+}
+
+impl From<watch::Receiver<Vec<String>>> for Members {
+    fn from(addresses: watch::Receiver<Vec<String>>) -> Self {
+        Self(addresses)
+    }
+}
+
+impl Members {
+    fn addresses(&self) -> Vec<String> {
+        self.0.borrow().clone()
+    }
+}
+
+/// The tonic service. `replica` says what callers may do, `dial` is for connections to the leader.
+pub(crate) fn service(
+    backend: Arc<dyn Backend>,
+    replica: Arc<Replica>,
+    members: Members,
+    dial: Dial,
+) -> MetadataServer<Server> {
+    let server = Server { backend, replica, members, relay: Relay::new(dial) };
+    MetadataServer::new(server).max_decoding_message_size(MESSAGE_MAX)
+}
+
+pub(crate) struct Server {
+    backend: Arc<dyn Backend>,
+    replica: Arc<Replica>,
+    members: Members,
+    relay: Relay,
+}
+
+#[tonic::async_trait]
+impl Metadata for Server {
+    async fn call(&self, request: Request<CallRequest>) -> Result<Answered<CallReply>, Status> {
+        let caller = caller(&request);
+        let CallRequest { mut call, relay } = request.into_inner();
+        if let Some(caller) = &caller {
+            let state = &self.replica.read().state;
+            access::admit(state, &access::complete(state, caller), &mut call)?;
+        }
+        let mut reply = self.answer(call, relay).await;
+        if let Ok(reply) = &mut reply.result
+            && let Some(caller) = &caller
+        {
+            access::hide_from_reply(&access::complete(&self.replica.read().state, caller), reply);
+        }
+        Ok(Answered::new(reply))
+    }
+
+    type WatchStream = BoxStream<'static, Result<WatchReply, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<WatchRequest>,
+    ) -> Result<Answered<Self::WatchStream>, Status> {
+        let caller = caller(&request);
+        let WatchRequest { from, kinds, volumes } = request.into_inner();
+        let filter = Filter { kinds, volumes };
+        let (members, replica) = (self.members.clone(), Arc::clone(&self.replica));
+        let replies = self.backend.watch(from, filter).map(move |mut item| {
+            if let Some(caller) = &caller {
+                // Again for each item, as credentials may be revoked. There is one every two seconds.
+                access::check(&replica.read().state, Some(caller), Needs::Any)?;
+                if let Ok(item) = &mut item {
+                    access::hide_from_watch(&access::complete(&replica.read().state, caller), item);
+                }
+            }
+            let members = match item {
+                Ok(WatchItem::Progress(_) | WatchItem::Listed(_)) => members.addresses(),
+                _ => Vec::new(),
+            };
+            Ok(WatchReply { item, members })
+        });
+        Ok(Answered::new(replies.boxed()))
+    }
+}
+
+impl Server {
+    async fn answer(&self, call: Call, relay: bool) -> CallReply {
+        let relayed = relay.then(|| call.clone());
+        let mut result = match call {
+            Call::Execute(_, Command::ExpireSessions(_), _) => {
+                Ok(Reply::Response(Err(Refusal::NOT_FOR_CLIENTS)))
+            }
+            call => self.backend.call(call).await,
+        };
+        if let (Err(Failure::NotLeader { leader: Some(leader) }), Some(call)) = (&result, relayed) {
+            match self.relay.call(leader, call).await {
+                Some(reply) => return reply,
+                None => result = Err(Failure::Unavailable),
+            }
+        }
+        CallReply { result, members: self.members.addresses() }
+    }
+}

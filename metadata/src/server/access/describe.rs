@@ -1,0 +1,178 @@
+//! The texts of the audit trail.
+
+use std::time::Duration;
+
+use torus_blockstore::{PeerId, Size, VolumeId};
+
+use crate::model::{Command, Healing, Ring, Task};
+use crate::state::State;
+
+/// Says what a command of an administrator changes. `None` for what clients and daemons do all the time. There is no
+/// default, so that the audit trail misses no new command.
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
+pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
+    let name = |id: &VolumeId| {
+        let volume = state.volumes.get(id).or(state.trash.get(id));
+        volume.map_or_else(|| format!("with ID {id}"), |volume| volume.name.clone())
+    };
+    let snapshot = |volume: &VolumeId, id| {
+        let snapshots = state.volumes.get(volume).map(|volume| &*volume.snapshots);
+        let found = snapshots.unwrap_or_default().iter().find(|snapshot| snapshot.id == id);
+        let snapshot = found.map_or_else(|| format!("{}", id.0), |found| found.name.clone());
+        format!("{}@{snapshot}", name(volume))
+    };
+    Some(match command {
+        Command::CreateVolume { name, size, .. } | Command::CreateOwnVolume { name, size, .. } => {
+            format!("create volume {name} of {}", Size(*size))
+        }
+        Command::ChangeVolume { volume, settings } => {
+            let settings: Vec<_> = settings.iter().map(ToString::to_string).collect();
+            format!("set volume {}: {}", name(volume), settings.join(", "))
+        }
+        Command::Provision(new) => match new.source {
+            Some((volume, id)) => format!("create volume {} from {}", new.name, snapshot(&volume, id)),
+            None => format!("create volume {} of {}", new.name, Size(new.size)),
+        },
+        Command::EvictWriter { volume, .. } => format!("evict the writer of volume {}", name(volume)),
+        Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } | Command::RetireVolume { volume, .. } => {
+            format!("delete volume {}", name(volume))
+        }
+        Command::UndeleteVolume { volume, name: new } if *new == name(volume) => {
+            format!("undelete volume {new}")
+        }
+        Command::UndeleteVolume { volume, name: new } => {
+            format!("undelete volume {} as {new}", name(volume))
+        }
+        Command::PurgeVolume(volume) => format!("purge volume {}", name(volume)),
+        Command::ProtectSnapshot { volume, snapshot: id, is_protected } => {
+            let verb = if *is_protected { "protect" } else { "unprotect" };
+            format!("{verb} snapshot {}", snapshot(volume, *id))
+        }
+        Command::ChangeVolumeKey { volume, .. } => {
+            format!("change the key of volume {}", name(volume))
+        }
+        Command::RenameVolume { name, to } => format!("rename volume {name} to {to}"),
+        Command::CloneVolume { volume, snapshot: from, name } => {
+            format!("create volume {name} from {}", snapshot(volume, *from))
+        }
+        Command::ResizeVolume { volume, size, request: None, .. } => {
+            format!("resize volume {} to {}", name(volume), Size(*size))
+        }
+        Command::CommitSnapshot { volume, name: new, request: None, .. }
+        | Command::SnapshotClosed { volume, name: new, .. } => {
+            format!("create snapshot {}@{new}", name(volume))
+        }
+        Command::CommitFlattened { volume, request: None, .. } => {
+            format!("flatten volume {}", name(volume))
+        }
+        Command::DeleteSnapshot { volume, snapshot: id, .. } | Command::RetireSnapshot { volume, snapshot: id } => {
+            format!("delete snapshot {}", snapshot(volume, *id))
+        }
+        Command::RestoreSnapshot { volume, snapshot: id, .. } => {
+            format!("restore snapshot {}", snapshot(volume, *id))
+        }
+        Command::AskWriters { volumes, task } | Command::AskSeveralWriters { volumes, task } => {
+            let volumes = volumes.iter().map(name).collect::<Vec<_>>().join(", ");
+            match task {
+                Task::Snapshot { name, .. } => format!("create snapshot {name} of {volumes}"),
+                Task::Resize { size, .. } => format!("resize volume {volumes} to {}", Size(*size)),
+                Task::Flatten => format!("flatten volume {volumes}"),
+            }
+        }
+        Command::RemovePeer(peer) => match state.peers.get(peer) {
+            Some(known) => format!("remove peer {peer} at {}", known.address),
+            None => format!("remove peer {peer}"),
+        },
+        Command::GiveUpPeer(peer) => match state.peers.get(peer) {
+            Some(known) => format!("give up peer {peer} at {}", known.address),
+            None => format!("give up peer {peer}"),
+        },
+        Command::SetRing(ring) => ring_changes(state, ring)
+            .unwrap_or_else(|| format!("change the ring to version {}", ring.version.0)),
+        Command::SetVotersMax(count) => format!("set the number of voters to {count}"),
+        Command::SetHealing(new) => setting_changes(&state.healing, new)?,
+        Command::ForgetLostVolumes => "forget lost volumes".to_owned(),
+        Command::CreateToken(token) => format!("create token {}", token.id.0),
+        Command::RevokeToken(token) => format!("revoke token {}", token.0),
+        Command::AddCredentials(new) => format!("create credentials {} of {}", new.id, new.user),
+        Command::RevokeCredentials(id) => match state.find_credentials(*id) {
+            Some(known) => format!("revoke credentials {id} of {}", known.user),
+            None => format!("revoke credentials {id}"),
+        },
+        Command::Init { .. }
+        | Command::AllocateNode { .. }
+        | Command::RegisterPeer(_)
+        | Command::PinSnapshot { .. }
+        | Command::WithdrawRequest { .. }
+        | Command::OpenSession { .. }
+        | Command::CloseSession(_)
+        | Command::ExpireSessions(_)
+        | Command::LockVolume { .. }
+        | Command::RelockVolume { .. }
+        | Command::UnlockVolume { .. }
+        | Command::ReserveINodes { .. }
+        | Command::CommitWindow { .. }
+        | Command::CommitHead { .. }
+        // `AskWriters` is in the trail.
+        | Command::CommitSnapshot { request: Some(_), .. }
+        | Command::CommitFlattened { request: Some(_), .. }
+        | Command::ResizeVolume { request: Some(_), .. }
+        | Command::RejectRequest { .. }
+        | Command::DescribePeer { .. }
+        | Command::OpenPeerSession { .. }
+        | Command::CountAbsence { .. }
+        | Command::AgeTrash { .. }
+        | Command::UseToken { .. }
+        | Command::RenewCredentials { .. }
+        | Command::RecordIncident(_)
+        | Command::Transact(_)
+        | Command::WantPage { .. }
+        | Command::WantLock(_)
+        | Command::TakeStep { .. }
+        | Command::LockFedVolume { .. }
+        | Command::RecordChange(_) => return None,
+    })
+}
+
+/// How a ring differs from the current one.
+fn ring_changes(state: &State, new: &Ring) -> Option<String> {
+    let (old, block_size) = (state.rings.get(&state.ring)?, state.global.as_ref()?.block_size);
+    let name = |id: PeerId| {
+        state.peers.get(&id).map_or_else(|| id.to_string(), |peer| peer.address.clone())
+    };
+    let mut changes = Vec::new();
+    for member in &new.members {
+        let (peer, weight) =
+            (name(member.peer), Size(member.weight.saturating_mul(block_size.into())));
+        match old.members.iter().find(|former| former.peer == member.peer) {
+            None => changes.push(format!("add peer {peer}")),
+            Some(former) if former.weight != member.weight => {
+                changes.push(format!("set the weight of peer {peer} to {weight}"))
+            }
+            Some(_) => {}
+        }
+    }
+    let gone =
+        old.members.iter().filter(|former| new.members.iter().all(|it| it.peer != former.peer));
+    changes.extend(gone.map(|member| format!("drain peer {}", name(member.peer))));
+    if new.replication != old.replication {
+        changes.push(format!("set the replication to {}", new.replication));
+    }
+    (!changes.is_empty()).then(|| changes.join(", "))
+}
+
+/// The settings that differ, with the names of `torusctl cluster`.
+fn setting_changes(old: &Healing, new: &Healing) -> Option<String> {
+    let texts = |it: &Healing| {
+        let after = it.after_ms.map(|ms| format!("{:?}", Duration::from_millis(ms)));
+        let rate = it.rebuild_rate.map(|rate| format!("{}/s", Size(rate)));
+        [
+            format!("maintenance {}", if it.is_in_maintenance { "on" } else { "off" }),
+            format!("set heal-after to {}", after.as_deref().unwrap_or("off")),
+            format!("set rebuild-rate to {}", rate.as_deref().unwrap_or("auto")),
+        ]
+    };
+    let former = texts(old);
+    let changes: Vec<_> = texts(new).into_iter().filter(|text| !former.contains(text)).collect();
+    (!changes.is_empty()).then(|| changes.join(", "))
+}

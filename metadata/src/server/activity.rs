@@ -1,0 +1,51 @@
+//! Where a member keeps the [`Activity`], and runs its clock.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::Instant;
+
+use crate::clock::now_ms;
+use crate::model::{Activity, Report};
+use crate::state::State;
+
+pub(crate) struct Board(Mutex<Running>);
+
+struct Running {
+    activity: Activity,
+    /// A moment, and the clock of the activity then.
+    start: (Instant, u64),
+}
+
+impl Board {
+    pub(crate) fn new() -> Self {
+        let activity = Activity { origin: now_ms(), ..Activity::default() };
+        Self(Mutex::new(Running { activity, start: (Instant::now(), 0) }))
+    }
+
+    pub(crate) fn add(&self, reports: Vec<Report>) {
+        let activity = &mut self.lock().activity;
+        reports.into_iter().for_each(|report| activity.add(report));
+    }
+
+    /// Forgets what no longer exists, and returns the rest.
+    pub(crate) fn read(&self, state: &State) -> Activity {
+        let activity = &mut self.lock().activity;
+        activity.volumes.retain(|id, _| state.volumes.contains_key(id));
+        activity.scrubs.retain(|id, _| state.peers.contains_key(id));
+        activity.prune();
+        activity.clone()
+    }
+
+    /// Takes over what the leader has.
+    pub(crate) fn replace(&self, activity: Activity) {
+        *self.lock() = Running { start: (Instant::now(), activity.clock_ms), activity };
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Running> {
+        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (moment, clock_ms) = running.start;
+        running.activity.clock_ms =
+            clock_ms + u64::try_from(moment.elapsed().as_millis()).unwrap_or(0);
+        running
+    }
+}
