@@ -23,7 +23,7 @@ use torus_dial::Dial;
 use self::attempts::{AttemptError, Round};
 use self::contacts::Contacts;
 use self::renewals::Renewals;
-use self::request_ids::Requests;
+use self::request_ids::RequestIdPool;
 use crate::model::{Activity, Answer, Applied, Command, Query, Report, Revision, SessionId};
 use crate::rpc::{Backend, Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
 use crate::service::error::Error;
@@ -59,7 +59,7 @@ pub struct Client {
 
 struct Shared {
     contacts: Mutex<Contacts>,
-    requests: Requests,
+    request_ids: RequestIdPool,
     renewals: Renewals,
     local: Option<Local>,
 }
@@ -140,8 +140,8 @@ impl Client {
         local: Option<Local>,
     ) -> Self {
         let contacts = Mutex::new(Contacts::new(addresses, dial));
-        let (requests, renewals) = (Requests::default(), Renewals::default());
-        let shared = Shared { contacts, requests, renewals, local };
+        let (request_ids, renewals) = (RequestIdPool::default(), Renewals::default());
+        let shared = Shared { contacts, request_ids, renewals, local };
         let freshness = Freshness::Linearizable;
         Self { shared: Arc::new(shared), deadline: CALL_TIMEOUT, local_only: false, freshness }
     }
@@ -256,10 +256,10 @@ impl Client {
 impl MetadataService for Client {
     fn execute(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
         async {
-            let request = self.shared.requests.begin();
+            let request = self.shared.request_ids.begin();
             match self.call(Call::Execute(request, command, None)).await? {
                 Reply::Response(response) => {
-                    self.shared.requests.end(request);
+                    self.shared.request_ids.end(request);
                     Ok(response?)
                 }
                 _ => Err(Error::Protocol { what: "the answer to a command" }),
@@ -270,11 +270,11 @@ impl MetadataService for Client {
 
     fn execute_until_answered(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
         async move {
-            let request = self.shared.requests.begin();
+            let request = self.shared.request_ids.begin();
             loop {
                 match self.call(Call::Execute(request, command.clone(), None)).await {
                     Ok(Reply::Response(response)) => {
-                        self.shared.requests.end(request);
+                        self.shared.request_ids.end(request);
                         return Ok(response?);
                     }
                     Ok(_) => return Err(Error::Protocol { what: "the answer to a command" }),

@@ -10,7 +10,7 @@ pub(crate) mod image;
 
 use minicbor::{Decode, Encode};
 
-use self::dedupe::Responses;
+use self::dedupe::ResponseCache;
 use self::history::History;
 use crate::model::{
     Applied, AuditEntry, Command, FeatureLevel, GroupMember, Outcome, RequestId, Response,
@@ -72,14 +72,14 @@ impl Proposal {
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     pub(crate) state: State,
-    pub(crate) responses: Responses,
+    pub(crate) responses: ResponseCache,
     pub(crate) tenure: Tenure,
     pub(crate) history: History,
 }
 
 impl Machine {
     /// Restores a machine from a snapshot. Its history starts empty.
-    pub(crate) fn restored(state: State, responses: Responses, tenure: Tenure) -> Self {
+    pub(crate) fn restored(state: State, responses: ResponseCache, tenure: Tenure) -> Self {
         let history = History::starting_at(state.revision());
         Self { state, responses, tenure, history }
     }

@@ -70,7 +70,7 @@ pub struct NodeId(pub u64);
 #[cbor(transparent)]
 pub struct SnapshotId(pub u64);
 
-/// The ID of an [`WriterRequest`]: the revision at which it was created.
+/// The ID of a [`WriterRequest`]: the revision at which it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct WriterRequestId(pub u64);

@@ -166,7 +166,7 @@ pub(crate) struct WatchReply {
 }
 
 /// The items of a watch.
-pub(crate) type Items = BoxStream<'static, Result<WatchItem, Failure>>;
+pub(crate) type WatchItems = BoxStream<'static, Result<WatchItem, Failure>>;
 
 /// A single member, which makes one attempt per call. After a [`Failure`] another attempt or
 /// another member may succeed.
@@ -175,7 +175,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// The changes after `from`. Without `from`, lists of all objects and then the later changes.
     /// Ends with a failure.
-    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items;
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> WatchItems;
 }
 
 /// Who has made a call; `None` for a daemon.

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::watch;
-use tonic::{Request, Response as Answered, Status};
+use tonic::{Request, Response, Status};
 use torus_dial::Dial;
 
-use self::access::Needs;
+use self::access::Privilege;
 use self::relay::Relay;
 use self::replica::Replica;
 use crate::model::{Command, Refusal};
@@ -66,20 +66,21 @@ pub(crate) struct Server {
 
 #[tonic::async_trait]
 impl Metadata for Server {
-    async fn call(&self, request: Request<CallRequest>) -> Result<Answered<CallReply>, Status> {
+    async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
         let caller = caller(&request);
         let CallRequest { mut call, relay } = request.into_inner();
         if let Some(caller) = &caller {
             let state = &self.replica.read().state;
-            access::admit(state, &access::complete(state, caller), &mut call)?;
+            access::authorize(state, &access::with_stored_rights(state, caller), &mut call)?;
         }
         let mut reply = self.answer(call, relay).await;
         if let Ok(reply) = &mut reply.result
             && let Some(caller) = &caller
         {
-            access::hide_from_reply(&access::complete(&self.replica.read().state, caller), reply);
+            let caller = access::with_stored_rights(&self.replica.read().state, caller);
+            access::hide_from_reply(&caller, reply);
         }
-        Ok(Answered::new(reply))
+        Ok(Response::new(reply))
     }
 
     type WatchStream = BoxStream<'static, Result<WatchReply, Status>>;
@@ -87,7 +88,7 @@ impl Metadata for Server {
     async fn watch(
         &self,
         request: Request<WatchRequest>,
-    ) -> Result<Answered<Self::WatchStream>, Status> {
+    ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = caller(&request);
         let WatchRequest { from, kinds, volumes } = request.into_inner();
         let filter = Filter { kinds, volumes };
@@ -95,9 +96,10 @@ impl Metadata for Server {
         let replies = self.backend.watch(from, filter).map(move |mut item| {
             if let Some(caller) = &caller {
                 // Again for each item, as credentials may be revoked. There is one every two seconds.
-                access::check(&replica.read().state, Some(caller), Needs::Any)?;
+                access::check(&replica.read().state, Some(caller), Privilege::Any)?;
                 if let Ok(item) = &mut item {
-                    access::hide_from_watch(&access::complete(&replica.read().state, caller), item);
+                    let caller = access::with_stored_rights(&replica.read().state, caller);
+                    access::hide_from_watch(&caller, item);
                 }
             }
             let members = match item {
@@ -106,7 +108,7 @@ impl Metadata for Server {
             };
             Ok(WatchReply { item, members })
         });
-        Ok(Answered::new(replies.boxed()))
+        Ok(Response::new(replies.boxed()))
     }
 }
 

@@ -21,10 +21,10 @@ use crate::model::{
     Answer, Applied, Command, FeatureLevel, Query, Refusal, Report, Response, Revision, SessionId,
 };
 use crate::rpc::admin::AdminServer;
-use crate::rpc::{Backend, Call, Failure, Items, Reply};
+use crate::rpc::{Backend, Call, Failure, Reply, WatchItems};
 use crate::server;
 use crate::server::access::Users;
-use crate::server::activity::Board;
+use crate::server::activity::ActivityTracker;
 use crate::server::deadlines::Deadlines;
 use crate::server::replica::Replica;
 use crate::service::error::Error;
@@ -53,7 +53,7 @@ struct Core {
     /// Without a clock, nobody ends the sessions that have expired.
     deadlines: Mutex<Deadlines>,
     reachability: Arc<Reachability>,
-    board: Board,
+    activity: ActivityTracker,
 }
 
 /// Whether the service answers. Wakes tasks in the order in which they started waiting, as
@@ -178,7 +178,7 @@ impl MetadataService for TempService {
         report: Option<Report>,
     ) -> BoxFuture<'_, Result<(), Error>> {
         async move {
-            self.core.board.add(Vec::from_iter(report));
+            self.core.activity.add(Vec::from_iter(report));
             let ended = self
                 .core
                 .check_reachable()
@@ -200,7 +200,7 @@ impl Core {
             replica,
             index: AtomicU64::new(0),
             deadlines: Mutex::default(),
-            board: Board::new(),
+            activity: ActivityTracker::new(),
             reachability: Arc::new(Reachability {
                 is_reachable: AtomicBool::new(true),
                 changed: Notify::new(),
@@ -252,16 +252,16 @@ impl Backend for Core {
                 }
                 Call::Query(query, _) => Reply::Answer(self.replica.answer(&query)),
                 Call::KeepAlive(sessions, reports) => {
-                    self.board.add(reports);
+                    self.activity.add(reports);
                     Reply::KeptAlive(self.extend_sessions(&sessions)?)
                 }
-                Call::Activity => Reply::Activity(self.board.read(&self.replica.read().state)),
+                Call::Activity => Reply::Activity(self.activity.read(&self.replica.read().state)),
             })
         }
         .boxed()
     }
 
-    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items {
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> WatchItems {
         let reachability = Arc::clone(&self.reachability);
         let interrupted = async move { reachability.wait_until_unreachable().await };
         self.replica.watch(from, filter, interrupted)

@@ -14,11 +14,11 @@ const IDLE_MAX: usize = 64;
 
 /// The free IDs.
 #[derive(Default)]
-pub(crate) struct Requests {
+pub(crate) struct RequestIdPool {
     free: Mutex<Vec<RequestId>>,
 }
 
-impl Requests {
+impl RequestIdPool {
     /// An ID for a new command, which no other command in flight has.
     pub(crate) fn begin(&self) -> RequestId {
         let id = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn commands_in_flight_have_different_client_ids() {
-        let requests = Requests::default();
+        let requests = RequestIdPool::default();
         let (first, second) = (requests.begin(), requests.begin());
         assert_ne!(first.client, second.client);
         requests.end(first);

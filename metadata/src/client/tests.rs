@@ -17,7 +17,7 @@ use crate::fixtures;
 use crate::model::{
     Answer, Command, Event, EventKind, Outcome, Query, Refusal, Revision, SessionId,
 };
-use crate::rpc::{Backend, Call, Failure, Items, Reply};
+use crate::rpc::{Backend, Call, Failure, Reply, WatchItems};
 use crate::server::replica::Replica;
 use crate::service::error::Error;
 use crate::service::follow::follow;
@@ -71,7 +71,7 @@ impl Backend for WithoutHistory {
         future::ready(Err(Failure::Unavailable)).boxed()
     }
 
-    fn watch(&self, from: Option<Revision>, _: Filter) -> Items {
+    fn watch(&self, from: Option<Revision>, _: Filter) -> WatchItems {
         let item = match from {
             Some(from) if from < self.0 => Err(Failure::Compacted(self.0)),
             _ => Ok(WatchItem::Progress(Revision(9))),
@@ -91,7 +91,7 @@ impl Backend for SecondHasEnded {
         future::ready(Ok(Reply::KeptAlive(sessions))).boxed()
     }
 
-    fn watch(&self, _: Option<Revision>, _: Filter) -> Items {
+    fn watch(&self, _: Option<Revision>, _: Filter) -> WatchItems {
         stream::pending().boxed()
     }
 }

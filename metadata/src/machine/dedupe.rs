@@ -17,7 +17,7 @@ const CLIENTS_MAX: usize = 10_000;
 
 /// The responses, by client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Responses {
+pub(crate) struct ResponseCache {
     clients: BTreeMap<Uuid, Last>,
     /// The clients by the log index of their last request, which is unique.
     by_use: BTreeMap<u64, Uuid>,
@@ -30,7 +30,7 @@ struct Last {
     response: Response,
 }
 
-impl Responses {
+impl ResponseCache {
     /// The response to the request at `index` of the log, if it is a duplicate. If the client has
     /// sent newer requests since, it is a refusal.
     pub(crate) fn lookup(&mut self, index: u64, request: RequestId) -> Option<Response> {
@@ -73,7 +73,7 @@ impl Responses {
 }
 
 /// As a list, in the order of the last use.
-impl<C> Encode<C> for Responses {
+impl<C> Encode<C> for ResponseCache {
     fn encode<W: Write>(
         &self,
         to: &mut Encoder<W>,
@@ -84,7 +84,7 @@ impl<C> Encode<C> for Responses {
     }
 }
 
-impl<'b, C> Decode<'b, C> for Responses {
+impl<'b, C> Decode<'b, C> for ResponseCache {
     fn decode(from: &mut Decoder<'b>, context: &mut C) -> Result<Self, decode::Error> {
         let mut responses = Self::default();
         for entry in from.array_iter_with(context)? {
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_client_is_dropped() {
-        let mut responses = Responses::default();
+        let mut responses = ResponseCache::default();
         let request = |client| RequestId { client: Uuid::from_u128(client), sequence: 1 };
         let response = || Err(Refusal::NoSuchPeer);
         let mut index = 0;

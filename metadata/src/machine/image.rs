@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, Read, Write};
 use minicbor::encode::write::Writer;
 use minicbor::{Decode, Encode};
 
-use crate::machine::dedupe::Responses;
+use crate::machine::dedupe::ResponseCache;
 use crate::machine::{Machine, Tenure};
 use crate::model::FeatureLevel;
 use crate::state::State;
@@ -19,7 +19,7 @@ pub(crate) struct Image {
     #[n(0)]
     pub(crate) state: State,
     #[n(1)]
-    responses: Responses,
+    responses: ResponseCache,
     #[n(2)]
     tenure: Tenure,
 }

@@ -26,7 +26,7 @@ use crate::rpc::admin::{
     Target,
 };
 use crate::rpc::{Failure, caller};
-use crate::server::access::{self, Needs};
+use crate::server::access::{self, Privilege};
 
 /// How often `init` checks whether the members are voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -149,10 +149,10 @@ impl Admin {
     }
 
     /// Fails if the caller may not do this. Logs who does it.
-    fn check<T: Debug>(&self, request: &Request<T>, needs: Needs) -> Result<(), Status> {
+    fn check<T: Debug>(&self, request: &Request<T>, needs: Privilege) -> Result<(), Status> {
         let caller = caller(request);
         access::check(&self.0.replica.read().state, caller.as_ref(), needs)?;
-        if let Some(caller) = caller.filter(|_| needs > Needs::Any) {
+        if let Some(caller) = caller.filter(|_| needs > Privilege::Any) {
             let (change, host) = (request.get_ref(), caller.address);
             tracing::info!(user = %caller, %host, ?change, "administration");
         }
@@ -196,12 +196,12 @@ impl Admin {
 #[tonic::async_trait]
 impl AdminService for Admin {
     async fn init(&self, options: Request<InitOptions>) -> Answer<InitResult> {
-        self.check(&options, Needs::Admin)?;
+        self.check(&options, Privilege::Admin)?;
         Ok(Reply::new(self.0.unless_stopped(self.init_cluster(options.into_inner())).await))
     }
 
     async fn status(&self, target: Request<Target>) -> Answer<StatusResult> {
-        self.check(&target, Needs::Any)?;
+        self.check(&target, Privilege::Any)?;
         Ok(Reply::new(match target.into_inner() {
             None => self.status(),
             Some(address) => {
@@ -213,12 +213,12 @@ impl AdminService for Admin {
 
     async fn change(&self, change: Request<Change>) -> Answer<ChangeResult> {
         let needs = match change.get_ref() {
-            Change::Join(_) | Change::JoinCluster(_) | Change::Move(..) => Needs::Peer,
+            Change::Join(_) | Change::JoinCluster(_) | Change::Move(..) => Privilege::Peer,
             Change::Invite(_)
             | Change::Remove(_)
             | Change::Transfer(_)
             | Change::Promote(..)
-            | Change::Log(_) => Needs::Operator,
+            | Change::Log(_) => Privilege::Operator,
         };
         self.check(&change, needs)?;
         let core = &self.0;
@@ -254,7 +254,7 @@ impl AdminService for Admin {
     type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;
 
     async fn backup(&self, request: Request<()>) -> Answer<Self::BackupStream> {
-        self.check(&request, Needs::Operator)?;
+        self.check(&request, Privilege::Operator)?;
         Ok(Reply::new(match self.0.unless_stopped(backup::create(&self.0)).await {
             Ok(chunks) => ReceiverStream::new(chunks).map(|chunk| Ok(Ok(chunk.into()))).boxed(),
             Err(denied) => stream::iter([Ok(Err(denied))]).boxed(),
@@ -262,7 +262,7 @@ impl AdminService for Admin {
     }
 
     async fn restore(&self, chunks: Request<Streaming<Chunk>>) -> Answer<RestoreResult> {
-        self.check(&chunks, Needs::Admin)?;
+        self.check(&chunks, Privilege::Admin)?;
         let mut chunks = chunks.into_inner();
         Ok(Reply::new(self.0.unless_stopped(self.restore(&mut chunks)).await))
     }

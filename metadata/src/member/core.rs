@@ -28,8 +28,8 @@ use crate::model::{
 };
 use crate::planted::{InjectedBug, is_planted};
 use crate::rpc::admin::{Denied, Membership};
-use crate::rpc::{Backend, Call, Failure, Freshness, Items, Reply};
-use crate::server::activity::Board;
+use crate::rpc::{Backend, Call, Failure, Freshness, Reply, WatchItems};
+use crate::server::activity::ActivityTracker;
 use crate::server::deadlines::Deadlines;
 use crate::server::replica::Replica;
 use crate::service::Filter;
@@ -57,7 +57,7 @@ pub(super) struct Core {
     pub(super) requests: mpsc::Sender<OperatorRequest>,
     /// Held while the group is changed.
     pub(super) change_lock: Semaphore,
-    pub(super) board: Board,
+    pub(super) activity: ActivityTracker,
     pub(super) commits: Mutex<Latency>,
     pub(super) log_filter: watch::Sender<String>,
     tasks: TaskTracker,
@@ -92,7 +92,7 @@ impl Core {
             recent_joins: Mutex::default(),
             requests,
             change_lock: Semaphore::new(1),
-            board: Board::new(),
+            activity: ActivityTracker::new(),
             commits: Mutex::default(),
             log_filter: watch::Sender::default(),
             tasks: TaskTracker::new(),
@@ -322,19 +322,19 @@ impl Backend for Core {
                 }
                 Call::KeepAlive(sessions, reports) => {
                     let ended = self.extend_sessions(&sessions).await?;
-                    self.board.add(reports);
+                    self.activity.add(reports);
                     Reply::KeptAlive(ended)
                 }
                 Call::Activity => {
                     self.leader()?;
-                    Reply::Activity(self.board.read(&self.replica.read().state))
+                    Reply::Activity(self.activity.read(&self.replica.read().state))
                 }
             })
         })
         .boxed()
     }
 
-    fn watch(&self, from: Option<Revision>, filter: Filter) -> Items {
+    fn watch(&self, from: Option<Revision>, filter: Filter) -> WatchItems {
         let failed = |failure| stream::iter([Err(failure)]).boxed();
         let Some(node) = self.node() else { return failed(Failure::NotInitialised) };
         let (mut is_connected, stop) = (self.is_connected.subscribe(), self.stop.clone());

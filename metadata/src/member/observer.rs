@@ -38,7 +38,7 @@ impl Observer {
     /// Keeps a copy of what the leader knows, in case this member follows it.
     pub fn remember(&self, activity: Activity) {
         if !self.is_leader() {
-            self.0.board.replace(activity);
+            self.0.activity.replace(activity);
         }
     }
 

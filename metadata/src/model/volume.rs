@@ -328,7 +328,7 @@ pub enum Task {
     Flatten,
 }
 
-/// The result of an [`WriterRequest`].
+/// The result of a [`WriterRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WriterAnswer {
     #[n(0)]

@@ -99,7 +99,7 @@ impl ConnectedUser {
 
 /// What a call needs that is not about a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Needs {
+pub(crate) enum Privilege {
     Any,
     Operator,
     Admin,
@@ -108,7 +108,7 @@ pub(crate) enum Needs {
 }
 
 /// The caller with its quota, its duty and the volumes that it has created. Its certificate has none of these.
-pub(crate) fn complete(state: &State, caller: &Caller) -> Caller {
+pub(crate) fn with_stored_rights(state: &State, caller: &Caller) -> Caller {
     let known = caller.user.as_deref().and_then(|(id, _)| {
         let mut user = with_more_rights(state, *id)?.clone();
         if user.duty == Some(Duty::Controller) {
@@ -132,22 +132,26 @@ fn controls(user: &User, volume: &Volume) -> bool {
 }
 
 /// Fails if the caller may not do something.
-pub(crate) fn check(state: &State, caller: Option<&Caller>, needs: Needs) -> Result<(), Status> {
+pub(crate) fn check(
+    state: &State,
+    caller: Option<&Caller>,
+    needs: Privilege,
+) -> Result<(), Status> {
     let Some((id, user)) = caller.and_then(|caller| caller.user.as_deref()) else { return Ok(()) };
     if is_revoked(state, *id) {
         return Err(Status::permission_denied(format!("the credentials of {user} were revoked")));
     }
     let given = match user.role {
-        Role::Admin => Needs::Admin,
-        Role::Operator => Needs::Operator,
-        Role::Client(_) => Needs::Any,
+        Role::Admin => Privilege::Admin,
+        Role::Operator => Privilege::Operator,
+        Role::Client(_) => Privilege::Any,
     };
     if given >= needs { Ok(()) } else { Err(forbidden(user)) }
 }
 
 /// Fails if the caller may not make this call. Else adds to the call who makes it.
-pub(crate) fn admit(state: &State, caller: &Caller, call: &mut Call) -> Result<(), Status> {
-    check(state, Some(caller), Needs::Any)?;
+pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Result<(), Status> {
+    check(state, Some(caller), Privilege::Any)?;
     let user = caller.user.as_deref().map(|(_, user)| user);
     if let Some((_, user)) = caller.user.as_deref().filter(|user| !allows(state, user, call)) {
         return Err(forbidden(user));

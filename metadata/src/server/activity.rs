@@ -8,18 +8,18 @@ use crate::clock::now_ms;
 use crate::model::{Activity, Report};
 use crate::state::State;
 
-pub(crate) struct Board(Mutex<Running>);
+pub(crate) struct ActivityTracker(Mutex<Tracked>);
 
-struct Running {
+struct Tracked {
     activity: Activity,
     /// A moment, and the clock of the activity then.
     start: (Instant, u64),
 }
 
-impl Board {
+impl ActivityTracker {
     pub(crate) fn new() -> Self {
         let activity = Activity { origin: now_ms(), ..Activity::default() };
-        Self(Mutex::new(Running { activity, start: (Instant::now(), 0) }))
+        Self(Mutex::new(Tracked { activity, start: (Instant::now(), 0) }))
     }
 
     pub(crate) fn add(&self, reports: Vec<Report>) {
@@ -38,14 +38,14 @@ impl Board {
 
     /// Takes over what the leader has.
     pub(crate) fn replace(&self, activity: Activity) {
-        *self.lock() = Running { start: (Instant::now(), activity.clock_ms), activity };
+        *self.lock() = Tracked { start: (Instant::now(), activity.clock_ms), activity };
     }
 
-    fn lock(&self) -> MutexGuard<'_, Running> {
-        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (moment, clock_ms) = running.start;
-        running.activity.clock_ms =
+    fn lock(&self) -> MutexGuard<'_, Tracked> {
+        let mut tracked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (moment, clock_ms) = tracked.start;
+        tracked.activity.clock_ms =
             clock_ms + u64::try_from(moment.elapsed().as_millis()).unwrap_or(0);
-        running
+        tracked
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::machine::Machine;
 use crate::model::{Answer, Event, EventKind, Query, Revision};
-use crate::rpc::{Failure, Items};
+use crate::rpc::{Failure, WatchItems};
 use crate::service::{Filter, WatchItem};
 
 /// How often an idle watch sends a progress mark.
@@ -65,7 +65,7 @@ impl Replica {
         from: Option<Revision>,
         filter: Filter,
         interrupted: impl Future<Output = ()> + Send + 'static,
-    ) -> Items {
+    ) -> WatchItems {
         watch_stream(Arc::clone(self), from, filter, interrupted).boxed()
     }
 

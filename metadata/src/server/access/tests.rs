@@ -92,7 +92,7 @@ fn each_role_has_its_calls() {
     let state = state();
     let lines = calls.map(|(name, call)| {
         let allowed = roles().map(|role| {
-            let is_allowed = admit(&state, &caller(role), &mut call.clone()).is_ok();
+            let is_allowed = authorize(&state, &caller(role), &mut call.clone()).is_ok();
             if is_allowed { "yes" } else { "no" }
         });
         format!("{name}: {}", allowed.join(" "))
@@ -119,7 +119,7 @@ fn clients_end_only_their_own_sessions() {
     let client = caller(Role::Client(BTreeMap::new()));
     let mut open = |caller: &Caller| {
         let mut call = execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000 });
-        admit(&state, caller, &mut call).unwrap();
+        authorize(&state, caller, &mut call).unwrap();
         let Call::Execute(_, command, None) = call else { panic!("{call:?}") };
         match state.apply(command).0.unwrap().outcome {
             crate::model::Outcome::Session(session) => session,
@@ -127,7 +127,7 @@ fn clients_end_only_their_own_sessions() {
         }
     };
     let (own, foreign) = (open(&client), open(&caller(Role::Admin)));
-    let close = |session| admit(&state, &client, &mut execute(Command::CloseSession(session)));
+    let close = |session| authorize(&state, &client, &mut execute(Command::CloseSession(session)));
     assert!(close(own).is_ok());
     assert!(close(foreign).is_err());
 }
@@ -162,7 +162,7 @@ fn tokens_are_dated_by_the_daemon() {
     let token = crate::model::TokenId(ID);
     let token = Token { id: token, created_ms: 5, expires_ms: 15, uses: 1 };
     let mut call = execute(Command::CreateToken(token));
-    admit(&state(), &caller(Role::Admin), &mut call).unwrap();
+    authorize(&state(), &caller(Role::Admin), &mut call).unwrap();
     let Call::Execute(_, Command::CreateToken(token), _) = call else { panic!("{call:?}") };
     assert!(token.created_ms >= 1_767_225_600_000, "{token:?}");
     assert_eq!(token.expires_ms - token.created_ms, 10);
@@ -182,12 +182,12 @@ fn revoked_credentials_are_good_for_nothing() {
         authority: None,
     };
     state.apply(Command::AddCredentials(credentials)).0.unwrap();
-    assert!(check(&state, Some(&admin), Needs::Admin).is_ok());
-    assert!(check(&state, Some(&admin), Needs::Peer).is_err());
+    assert!(check(&state, Some(&admin), Privilege::Admin).is_ok());
+    assert!(check(&state, Some(&admin), Privilege::Peer).is_err());
     state.apply(Command::RevokeCredentials(ID)).0.unwrap();
-    let status = check(&state, Some(&admin), Needs::Any).unwrap_err();
+    let status = check(&state, Some(&admin), Privilege::Any).unwrap_err();
     assert_eq!(status.message(), "the credentials of admin/ann were revoked");
-    assert!(check(&state, None, Needs::Peer).is_ok(), "daemons have no user");
+    assert!(check(&state, None, Privilege::Peer).is_ok(), "daemons have no user");
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn a_controller_has_only_the_volumes_of_its_name() {
         }))
     };
     let mut call = execute(provision(None));
-    admit(&state, &complete(&state, &callers[0]), &mut call).unwrap();
+    authorize(&state, &with_stored_rights(&state, &callers[0]), &mut call).unwrap();
     let Call::Execute(_, command, _) = call else { panic!("{call:?}") };
     state.apply(command).0.unwrap();
 
@@ -276,7 +276,8 @@ fn a_controller_has_only_the_volumes_of_its_name() {
     ];
     let lines = commands.map(|(name, command)| {
         let may = |it: &Caller| {
-            admit(&state, &complete(&state, it), &mut execute(command.clone())).is_ok()
+            authorize(&state, &with_stored_rights(&state, it), &mut execute(command.clone()))
+                .is_ok()
         };
         let allowed: Vec<_> = callers.iter().map(|it| if may(it) { "yes" } else { "no" }).collect();
         format!("{name}: {}", allowed.join(" "))
@@ -294,7 +295,7 @@ fn a_controller_has_only_the_volumes_of_its_name() {
 
     let sees_ticket = |caller: &Caller| {
         let mut answer = state.answer(&Query::VolumesFrom(volume(3)));
-        hide(&complete(&state, caller), &mut answer);
+        hide(&with_stored_rights(&state, caller), &mut answer);
         let Answer::VolumePage { volumes, .. } = answer else { panic!("{answer:?}") };
         volumes.first().map(|it| !it.tenancy.as_ref().unwrap().ticket.is_nil())
     };
