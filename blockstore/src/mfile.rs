@@ -54,9 +54,9 @@ mod tables;
 use blocks::Entry;
 use commit::{CommitResult, GroupCommit};
 pub(crate) use files::owner;
-use index::{Changes, FreeSlot, Index, SealEntry};
+use index::{Changes, FreeSlot, Index};
 use recover::{checksum, recover};
-use slot::SlotIndex;
+use slot::{SealEntry, SlotIndex};
 use tables::Tables;
 
 /// The size of a store.

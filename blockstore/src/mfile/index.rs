@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::blocks::{Blocks, Entry};
 use super::cells::{self, Cells};
 use super::recover::Recovered;
-use super::slot::SlotIndex;
+use super::slot::{SealEntry, SlotIndex};
 use crate::{BlockRef, BlockState, Geometry, Seal};
 
 /// A slot that was free.
@@ -21,16 +21,6 @@ pub(super) struct FreeSlot {
     pub(super) index: SlotIndex,
     /// The slot was probably never written to.
     pub(super) is_new: bool,
-}
-
-/// The new entry of a slot in the seal table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SealEntry {
-    Open(BlockRef),
-    Sealed(BlockRef, Seal),
-    /// With the size of its cells.
-    Shared(u32),
-    Clear,
 }
 
 /// The changes that the next sync must make durable, in the order of the fields.

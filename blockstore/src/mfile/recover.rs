@@ -15,8 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
 use super::files::Files;
-use super::index::SealEntry;
-use super::slot::{Found, SEAL_LEN, SlotIndex, classify};
+use super::slot::{Found, SEAL_LEN, SealEntry, SlotIndex, classify};
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;

@@ -48,6 +48,16 @@ impl SlotIndex {
     }
 }
 
+/// The new entry of a slot in the seal table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SealEntry {
+    Open(BlockRef),
+    Sealed(BlockRef, Seal),
+    /// With the size of its cells.
+    Shared(u32),
+    Clear,
+}
+
 const LENGTH: usize = 0;
 const CONTENT_CRC: usize = 4;
 const STATE: usize = 8;

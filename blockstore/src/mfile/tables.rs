@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::cells;
-use super::index::SealEntry;
-use super::slot::{self, FREE, SEAL_LEN, SlotIndex};
+use super::slot::{self, FREE, SEAL_LEN, SealEntry, SlotIndex};
 use crate::disk::DiskFile;
 use crate::{BlockRef, Error};
 
