@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use torus_blockstore::{BlockRef, BlockState, Epoch, PeerId, PoolError, Seal};
 use torus_metadata::{Head, Volume};
 
-use super::given_up::ROUNDS;
+use super::given_up::{ROUNDS, Registered};
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, log_blocks, shows_end};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
@@ -100,9 +100,9 @@ pub(crate) async fn recover(
     recovery.replay(map).await
 }
 
-pub(super) struct Recovery<'a> {
-    pub(super) cluster: &'a Cluster,
-    pub(super) volume: &'a Volume,
+struct Recovery<'a> {
+    cluster: &'a Cluster,
+    volume: &'a Volume,
     head: &'a Head,
     deadline: Instant,
     /// Peers that reject the former writer.
@@ -235,7 +235,7 @@ impl Recovery<'_> {
             if unfenced.peek().is_none() {
                 return Ok(());
             }
-            let registered = self.registered().await;
+            let registered = Registered::query(self.cluster, self.volume).await;
             let Some(unfenced) = unfenced.find(|it| !registered.has_given_up(&it.peers)) else {
                 return Ok(());
             };
@@ -378,7 +378,7 @@ impl Recovery<'_> {
         copies: &Copies,
         rounds: &mut u32,
     ) -> Vec<PeerId> {
-        let registered = self.registered().await;
+        let registered = Registered::query(self.cluster, self.volume).await;
         if registered.given_up.is_empty() {
             return located.peers.clone();
         }
@@ -420,7 +420,7 @@ impl Recovery<'_> {
         if copies.len() >= 2 || copies.values().any(is_end) || is_trusted {
             return Vec::new();
         }
-        let given_up = self.registered().await.given_up;
+        let given_up = Registered::query(self.cluster, self.volume).await.given_up;
         let is_late = |peer: &PeerId| !copies.contains_key(peer) && !given_up.contains(peer);
         let late: Vec<PeerId> = located.peers.iter().copied().filter(is_late).collect();
         if late.is_empty() {

@@ -12,9 +12,9 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Queries, RingVersion};
+use torus_metadata::{Queries, RingVersion, Volume};
 
-use super::driver::Recovery;
+use crate::cluster::Cluster;
 
 /// How often all peers must say that they lack a block, as it may be moving between two of them.
 pub(super) const ROUNDS: u32 = 5;
@@ -33,31 +33,29 @@ impl Registered {
     pub(super) fn has_given_up(&self, peers: &[PeerId]) -> bool {
         !peers.is_empty() && peers.iter().all(|peer| self.given_up.contains(peer))
     }
-}
 
-impl Recovery<'_> {
     /// Asks the metadata, because the view of this process may lack a peer that has joined just now. While
     /// there is no answer, no peer counts as given up.
-    pub(super) async fn registered(&self) -> Registered {
+    pub(super) async fn query(cluster: &Cluster, volume: &Volume) -> Self {
         let members = async |version| {
-            let ring = self.cluster.view.service().ring(version).await.ok()??;
+            let ring = cluster.view.service().ring(version).await.ok()??;
             Some(ring.members.iter().map(|member| member.peer).collect::<BTreeSet<PeerId>>())
         };
-        let windows = &self.volume.windows;
+        let windows = &volume.windows;
         let rings: BTreeSet<RingVersion> = windows.iter().map(|window| window.ring).collect();
         let mut named = BTreeSet::new();
         for ring in rings {
-            let Some(mut members) = members(Some(ring)).await else { return Registered::default() };
+            let Some(mut members) = members(Some(ring)).await else { return Self::default() };
             named.append(&mut members);
         }
         // After the rings: whoever is in one of them was registered before.
-        let Ok(peers) = self.cluster.view.service().peers().await else {
-            return Registered::default();
+        let Ok(peers) = cluster.view.service().peers().await else {
+            return Self::default();
         };
         // Nobody in the present ring can be given up.
-        let Some(mut kept) = members(None).await else { return Registered::default() };
+        let Some(mut kept) = members(None).await else { return Self::default() };
         kept.extend(peers.iter().map(|peer| peer.id));
         let storing = peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id);
-        Registered { storing: storing.collect(), given_up: &named - &kept }
+        Self { storing: storing.collect(), given_up: &named - &kept }
     }
 }

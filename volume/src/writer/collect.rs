@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use torus_blockstore::{BlockRef, ByteRange, PeerId, Space};
 use torus_metadata::{LogPosition, Snapshot};
 
+use super::event::Victim;
 use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
 use crate::cluster::Cluster;
@@ -32,15 +33,6 @@ const VICTIMS_WHEN_BUSY: usize = 1;
 const VICTIMS_WHEN_IDLE: usize = 4;
 /// Clients count as idle after this long without a request.
 const IDLE: Duration = Duration::from_millis(200);
-
-/// A block that was read to copy its live pages.
-pub(super) struct Victim {
-    number: u32,
-    /// Identifies the block: its number may be reused while it is read.
-    block: BlockRef,
-    /// `None` if no intact copy can be read now.
-    content: Option<(Vec<Header>, Bytes)>,
-}
 
 #[derive(Default)]
 pub(super) struct Collector {

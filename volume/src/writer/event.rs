@@ -5,17 +5,16 @@
 mod tests;
 
 use bytes::Bytes;
-use torus_blockstore::{BlockIndex, INodeIndex, PeerId, Protection, ReplicationError};
+use torus_blockstore::{BlockIndex, BlockRef, INodeIndex, PeerId, Protection, ReplicationError};
 use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequestId};
 
 use super::Writer;
-use super::collect::Victim;
-use super::flush::Linger;
 use super::reclaim::Swept;
 use crate::Error;
 use crate::checkpoint::LoadError;
 use crate::log::WindowBlocks;
 use crate::map::ObjectName;
+use crate::record::Header;
 use crate::request::{Reply, Request, Requester};
 
 /// The first three come from outside. Each other one ends an operation that the writer has started.
@@ -67,6 +66,15 @@ pub(super) struct Sent {
     pub(super) sync: bool,
 }
 
+/// A block that was read to copy its live pages.
+pub(super) struct Victim {
+    pub(super) number: u32,
+    /// Identifies the block: its number may be reused while it is read.
+    pub(super) block: BlockRef,
+    /// `None` if no intact copy can be read now.
+    pub(super) content: Option<(Vec<Header>, Bytes)>,
+}
+
 /// How an unaligned write is answered.
 pub(super) struct Unaligned {
     pub(super) fua: bool,
@@ -91,7 +99,7 @@ impl Writer {
             Event::MetadataChanged(newest) => self.metadata_changed(newest.0, newest.1),
             Event::Tick => self.tick(),
             Event::Yielded | Event::Reported => {}
-            Event::LingerOver => self.buffer.linger = Linger::Over,
+            Event::LingerOver => self.buffer.end_linger(),
             Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
             Event::PagesMerged(merged, write) => self.pages_merged(merged, write),
             Event::Appended(sent, Ok(())) => self.log.acknowledged(sent.index, sent.end, sent.sync),

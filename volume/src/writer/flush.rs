@@ -37,7 +37,7 @@ const MAX_OPEN_BLOCKS: usize = 16;
 
 /// Whether buffered writes are held back to be batched.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Linger {
+enum Linger {
     /// Nothing is held back, or the timer has not started.
     #[default]
     No,
@@ -50,7 +50,7 @@ pub(super) enum Linger {
 pub(super) struct Buffer {
     pub(super) writes: Overlay,
     pub(super) journal: Option<Journal>,
-    pub(super) linger: Linger,
+    linger: Linger,
     /// Whether a flush was requested since the timer was last started.
     has_flushed: bool,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
@@ -60,6 +60,11 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
+    /// Stops holding writes back, as their time is over.
+    pub(super) fn end_linger(&mut self) {
+        self.linger = Linger::Over;
+    }
+
     /// Accepts whole pages. Returns whether this may be acknowledged before it is durable.
     pub(super) fn write(&mut self, page: u64, data: WriteData) -> bool {
         let kept = self.keep(page, data.bytes.len() as u32 / PAGE, Some(&data.bytes));
