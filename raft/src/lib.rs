@@ -16,6 +16,7 @@ mod config;
 mod error;
 mod log;
 mod machine;
+mod member;
 mod metrics;
 mod node;
 mod options;
@@ -32,9 +33,10 @@ pub use error::{
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
 pub use machine::{Response, SnapshotWriter, StateMachine};
+pub use member::{Member, Role};
 pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Identity, Options, Timing};
-pub use status::{Leadership, Member, Role, Status};
+pub use status::{Leadership, Status};
 pub use storage::{Change, DiskLatency, Entries, Records, Storage};
 pub use torus_dial::{MEMBER, PeekedStream};
 pub use transport::{Transport, demux};

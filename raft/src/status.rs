@@ -7,6 +7,7 @@ use openraft::Instant;
 
 use crate::config::{Membership, Metrics};
 use crate::error::Leader;
+use crate::member::{Member, Role};
 
 /// The group as one node sees it. Another node may see it differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,23 +43,6 @@ pub struct Status {
     /// On the leader: milliseconds since a quorum last acknowledged it. `None` on others, and on
     /// a leader that no quorum has acknowledged yet.
     pub quorum_acked_ms: Option<u64>,
-}
-
-/// One member of the group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    pub node: u64,
-    pub address: String,
-    pub role: Role,
-    /// On the leader: index up to which this member's log is known to match the leader's.
-    pub matched: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    Voter,
-    /// Receives the log but does not vote.
-    Learner,
 }
 
 /// The current leader.

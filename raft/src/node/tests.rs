@@ -19,8 +19,9 @@ use super::RaftNode;
 use crate::config::engine;
 use crate::error::{Error, MemberError, WriteError};
 use crate::machine::{SnapshotWriter, StateMachine};
+use crate::member::Role;
 use crate::options::{Identity, Options, Timing};
-use crate::status::{Role, Status};
+use crate::status::Status;
 
 pub(super) const CLUSTER: [u8; 16] = [7; 16];
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);

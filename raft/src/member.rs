@@ -1,0 +1,18 @@
+//! The members of a group, as the status and the state machine see them.
+
+/// One member of the group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub node: u64,
+    pub address: String,
+    pub role: Role,
+    /// On the leader: index up to which this member's log is known to match the leader's.
+    pub matched: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Voter,
+    /// Receives the log but does not vote.
+    Learner,
+}
