@@ -129,17 +129,19 @@ impl Distributor {
     }
 
     /// Sends a request to each peer at once, and waits for the replies. `request` gets the position of the peer in `peers`.
+    /// With `sync_began`, the time that each peer takes is measured.
     fn replicate(
         &self,
         peers: Vec<PeerId>,
         request: impl Fn(usize) -> Request,
         wait_for: WaitFor,
+        sync_began: Option<Instant>,
     ) -> PoolFuture<(), ReplicationError> {
         let send = |(index, &peer): (usize, &PeerId)| {
             self.shared.peers.request(peer, request(index)).map(move |answer| (peer, answer))
         };
         let answers = peers.iter().enumerate().map(send).collect();
-        self.outcome(peers, answers, wait_for)
+        self.outcome(peers, answers, wait_for, sync_began)
     }
 
     /// The outcome of an operation that all of `peers` have been sent.
@@ -148,18 +150,18 @@ impl Distributor {
         peers: Vec<PeerId>,
         answers: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
         wait_for: WaitFor,
+        sync_began: Option<Instant>,
     ) -> PoolFuture<(), ReplicationError> {
         let shared = Arc::clone(&self.shared);
-        async move { shared.collect(ReplicatedWrite::new(peers), answers, wait_for).await }.boxed()
+        async move { shared.collect(ReplicatedWrite::new(peers), answers, wait_for, sync_began).await }.boxed()
     }
 }
 
 /// How long to wait for the replies to a replicated operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitFor {
-    /// Until all peers have replied or one has failed, so that the caller can continue without it. The time of each
-    /// peer is measured if this is a sync.
-    AllOrFailure { sync_began: Option<Instant> },
+    /// Until all peers have replied or one has failed, so that the caller can continue without it.
+    AllOrFailure,
     /// Until all peers have replied or failed.
     All,
 }
@@ -170,6 +172,7 @@ impl Shared {
         mut write: ReplicatedWrite,
         mut answers: FuturesUnordered<impl Future<Output = Answer>>,
         wait_for: WaitFor,
+        sync_began: Option<Instant>,
     ) -> Result<(), ReplicationError> {
         loop {
             let answer = if write.has_failed() && wait_for != WaitFor::All {
@@ -178,7 +181,7 @@ impl Shared {
                 answers.next().await
             };
             if let Some((peer, Ok(_))) = answer
-                && let WaitFor::AllOrFailure { sync_began: Some(began) } = wait_for
+                && let Some(began) = sync_began
             {
                 self.measure(peer, began);
             }
@@ -283,7 +286,7 @@ impl BlockPool for Distributor {
         let request =
             |index| Request::Append(Append { past_cache: Some(index) != read, ..append.clone() });
         let sync_began = append.sync.then(Instant::now);
-        self.replicate(peers, request, WaitFor::AllOrFailure { sync_began })
+        self.replicate(peers, request, WaitFor::AllOrFailure, sync_began)
     }
 
     fn seal(
@@ -293,7 +296,7 @@ impl BlockPool for Distributor {
         epoch: Epoch,
         seal: Seal,
     ) -> PoolFuture<(), ReplicationError> {
-        self.replicate(peers, |_| Request::Seal { block, epoch, seal }, WaitFor::All)
+        self.replicate(peers, |_| Request::Seal { block, epoch, seal }, WaitFor::All, None)
     }
 
     fn read(
@@ -327,7 +330,7 @@ impl BlockPool for Distributor {
         data: Bytes,
     ) -> PoolFuture<(), ReplicationError> {
         let request = |_| Request::Put { block, epoch, data: data.clone() };
-        self.replicate(peers, request, WaitFor::All)
+        self.replicate(peers, request, WaitFor::All, None)
     }
 
     fn delete(
@@ -342,7 +345,7 @@ impl BlockPool for Distributor {
             .collect();
         let answers =
             peers.iter().map(|&peer| self.send_in_sequence(peer, Arc::clone(&batches))).collect();
-        self.outcome(peers, answers, WaitFor::All)
+        self.outcome(peers, answers, WaitFor::All, None)
     }
 
     fn list(
