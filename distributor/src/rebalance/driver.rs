@@ -204,7 +204,8 @@ impl Places {
         let peers = known.peers.iter().flat_map(|peers| peers.values());
         let absent = peers.filter(|peer| matches!(peer.presence, Presence::Absent { .. }));
         let ring = known.ring.as_ref().map(|ring| ring.version);
-        let logs = known.all.as_ref().zip(ring).map(|(all, ring)| other_placements(all, ring));
+        let logs =
+            known.all.as_ref().zip(ring).map(|(all, ring)| other_placements(all, ring).collect());
         Self { ring, absent: absent.map(|peer| peer.id).collect(), logs: logs.unwrap_or_default() }
     }
 }

@@ -174,7 +174,8 @@ impl<'a> Pass<'a> {
 
     async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {
         let store = Arc::clone(self.context.keeper.store());
-        let is_placed_otherwise = |all: &_| !other_placements(all, self.ring.version()).is_empty();
+        let is_placed_otherwise =
+            |all: &_| other_placements(all, self.ring.version()).next().is_some();
         self.outcome.has_other_placements =
             self.context.view.read().all.iter().any(is_placed_otherwise);
         let mut unchecked = only.map_or(store.stored_blocks(), |blocks| blocks.len() as u64);

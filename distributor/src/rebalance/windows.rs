@@ -8,14 +8,17 @@ use torus_metadata::{RingVersion, Volume, VolumeList, Window};
 
 /// The volumes with an open window that uses another placement than the ring of this version, each with the start of its
 /// last window. That changes when the writer moves on.
-pub(super) fn other_placements(list: &VolumeList, ring: RingVersion) -> Vec<BlockRef> {
-    let is_other = |window: &Window| window.ring != ring || !window.excluded.is_empty();
-    let volumes = list.volumes.values().filter(|volume| volume.windows.iter().any(is_other));
+pub(super) fn other_placements(
+    list: &VolumeList,
+    ring: RingVersion,
+) -> impl Iterator<Item = BlockRef> {
+    let is_other = move |window: &Window| window.ring != ring || !window.excluded.is_empty();
+    let volumes = list.volumes.values().filter(move |volume| volume.windows.iter().any(is_other));
     let start = |volume: &Volume| {
         let Window { inode, first, .. } = *volume.windows.last()?;
         Some(BlockRef { volume: volume.id, kind: BlockKind::Data, inode, index: first })
     };
-    volumes.filter_map(start).collect()
+    volumes.filter_map(start)
 }
 
 /// The open windows that contain a block of `volume`. None if a checkpoint already includes it.
