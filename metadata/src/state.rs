@@ -28,6 +28,7 @@ mod settings;
 mod snapshots;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod tokens;
 mod trash;
 mod volumes;
@@ -407,6 +408,7 @@ impl State {
 pub(crate) use group::validate_voters_max;
 #[cfg(feature = "member")]
 pub(crate) use rings::validate as validate_ring;
+pub(crate) use timers::LeaderTimers;
 
 /// The largest [`GlobalMetadata::block_size`].
 pub const BLOCK_SIZE_MAX: u32 = 32 << 20;

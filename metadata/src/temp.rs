@@ -29,6 +29,7 @@ use crate::server::deadlines::Deadlines;
 use crate::server::replica::Replica;
 use crate::service::error::Error;
 use crate::service::{Filter, MetadataService, Watch};
+use crate::state::LeaderTimers;
 
 /// The pause between attempts while the service is unreachable.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -270,18 +271,17 @@ impl Backend for Core {
 
 /// Expires sessions and heals the ring, as the leader of a group does.
 async fn keep_time(core: Arc<Core>) {
-    let (mut uncounted, mut unaged) = (Duration::ZERO, Duration::ZERO);
+    let mut timers = LeaderTimers::default();
     loop {
         tokio::time::sleep(TICK).await;
-        uncounted += TICK;
+        timers.absence += TICK;
+        timers.trash += TICK;
         let now = Instant::now();
         let expired = core.deadlines(now).take_expired(now, usize::MAX);
         if !expired.is_empty() {
             core.change(Command::ExpireSessions(expired)).ok();
         }
-        let command = core.replica.read().state.next_healing_command(&mut uncounted);
-        unaged += TICK;
-        let command = command.or_else(|| core.replica.read().state.next_trash_command(&mut unaged));
+        let command = timers.next_command(&core.replica.read().state);
         if let Some(command) = command {
             core.change(command).ok();
         }

@@ -8,6 +8,7 @@ use torus_raft::RaftNode;
 
 use super::core::Core;
 use crate::service::MetadataService;
+use crate::state::LeaderTimers;
 
 /// How often the leader looks for absent and returned peers, in its own memory.
 const TICK: Duration = Duration::from_millis(500);
@@ -15,16 +16,14 @@ const TICK: Duration = Duration::from_millis(500);
 pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
     let mut leadership = node.leadership();
     while leadership.wait_for(|now| now.is_self).await.is_ok() {
-        let (mut uncounted, mut unaged) = (Duration::ZERO, Duration::ZERO);
+        let mut timers = LeaderTimers::default();
         while leadership.borrow().is_self {
             let began = Instant::now();
             tokio::time::sleep(TICK).await;
             // While this process was suspended, it could not hear the peers.
-            uncounted += began.elapsed().min(2 * TICK);
-            let command = core.replica.read().state.next_healing_command(&mut uncounted);
-            unaged += TICK;
-            let command =
-                command.or_else(|| core.replica.read().state.next_trash_command(&mut unaged));
+            timers.absence += began.elapsed().min(2 * TICK);
+            timers.trash += TICK;
+            let command = timers.next_command(&core.replica.read().state);
             let Some(command) = command else { continue };
             // The next tick decides again.
             if let Err(error) = core.client().execute(command).await {

@@ -80,7 +80,7 @@ impl State {
 
     /// The next command of the leader, which last counted the absences `uncounted` ago. Resets
     /// `uncounted` when that time is no longer needed.
-    pub(crate) fn next_healing_command(&self, uncounted: &mut Duration) -> Option<Command> {
+    pub(super) fn next_healing_command(&self, uncounted: &mut Duration) -> Option<Command> {
         let ring = self.rings.get(&self.ring)?;
         let presence = |peer| self.peers.get(&peer).map_or(Presence::Unknown, |it| it.presence);
         let volumes = self.volumes.values().filter_map(|volume| volume.block_spec.copies());

@@ -68,7 +68,7 @@ impl State {
     }
 
     /// The command that counts the time since the last one, if it is due.
-    pub(crate) fn next_trash_command(&self, uncounted: &mut Duration) -> Option<Command> {
+    pub(super) fn next_trash_command(&self, uncounted: &mut Duration) -> Option<Command> {
         *uncounted = uncounted.checked_sub(Duration::from_millis(STEP_MS))?;
         (!self.trash.is_empty()).then_some(Command::AgeTrash { elapsed_ms: STEP_MS })
     }
