@@ -34,7 +34,9 @@ use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::disk::DiskFile;
 use crate::store::{LARGE_TRANSFER, check_append, check_crc, check_seal, checked_end, readable};
@@ -154,7 +156,7 @@ impl Mfile {
     fn lock(&self) -> MutexGuard<'_, State> {
         // The state is consistent even after a panic, because nothing panics between related
         // changes.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Locks the state once `block` is not locked by another caller. Fails if the store is
@@ -163,7 +165,7 @@ impl Mfile {
         let mut state = self.lock();
         while state.index.is_locked(block) {
             state.waiting += 1;
-            state = self.unlocked.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.unlocked.wait(&mut state);
             state.waiting -= 1;
         }
         if state.poisoned { Err(self.poisoned()) } else { Ok(state) }
@@ -250,7 +252,7 @@ impl Mfile {
 
     /// Performs one sync for the group commit. See the module documentation for the steps.
     fn sync_round(&self) -> Result<(), Error> {
-        let tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.lock();
         let changes = self.lock().index.take_changes();
         let synced = self.write_changes(&tables, &changes);
         let mut state = self.lock();

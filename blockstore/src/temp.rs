@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::{check_append, check_crc, check_seal, checked_end, readable};
 use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, Seal};
@@ -36,7 +37,7 @@ impl Temp {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<BlockRef, Block>> {
-        self.blocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.blocks.lock()
     }
 
     fn check_room(&self, used: usize) -> Result<(), Error> {

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 /// How long to wait for the current addresses of a name whose last ones are known.
@@ -58,7 +59,7 @@ struct Name {
 
 impl Names {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     async fn resolve(

@@ -4,9 +4,9 @@
 //! credentials on, and fall back to plain text.
 
 use std::io;
-use std::sync::{PoisonError, RwLock};
 
 use futures::FutureExt;
+use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use uuid::Uuid;
 
@@ -28,16 +28,16 @@ static SECURITY: RwLock<Security> = RwLock::new(Security::Plain);
 /// Determines how this process secures the connections that it makes from now on. Without this call they are
 /// in plain text.
 pub fn secure_process(security: Security) {
-    *SECURITY.write().unwrap_or_else(PoisonError::into_inner) = security;
+    *SECURITY.write() = security;
 }
 
 /// Whether this process connects in plain text.
 pub fn is_plain() -> bool {
-    matches!(*SECURITY.read().unwrap_or_else(PoisonError::into_inner), Security::Plain)
+    matches!(*SECURITY.read(), Security::Plain)
 }
 
 fn security() -> io::Result<Option<TlsClient>> {
-    match SECURITY.read().unwrap_or_else(PoisonError::into_inner).clone() {
+    match SECURITY.read().clone() {
         Security::Plain => Ok(None),
         Security::Tls(client) => Ok(Some(client)),
         Security::NoCredentials(why) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why)),

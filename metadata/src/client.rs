@@ -12,11 +12,12 @@ mod request_ids;
 mod tests;
 mod watches;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use torus_dial::Dial;
 
@@ -147,7 +148,7 @@ impl Client {
     }
 
     fn contacts<T>(&self, action: impl FnOnce(&mut Contacts) -> T) -> T {
-        action(&mut self.shared.contacts.lock().unwrap_or_else(PoisonError::into_inner))
+        action(&mut self.shared.contacts.lock())
     }
 
     /// Tries members until one answers or the deadline has passed.

@@ -5,12 +5,13 @@
 
 mod admin;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -227,7 +228,7 @@ impl Core {
 
     /// The deadlines of the sessions that are open `now`.
     fn deadlines(&self, now: Instant) -> MutexGuard<'_, Deadlines> {
-        let mut deadlines = self.deadlines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deadlines = self.deadlines.lock();
         deadlines.update(&self.replica.read().state.sessions, now, Duration::ZERO);
         deadlines
     }
@@ -410,7 +411,7 @@ mod tests {
                 while let Some(item) = watch.next().await {
                     match item {
                         Ok(WatchItem::Events { revision, .. }) => {
-                            received.lock().unwrap().push((number, revision.0));
+                            received.lock().push((number, revision.0));
                         }
                         Ok(WatchItem::Progress(_) | WatchItem::Listed(_)) => {}
                         Err(_) => return,
@@ -425,7 +426,7 @@ mod tests {
         }
         service.set_reachable(false);
         tasks.join_all().await;
-        std::mem::take(&mut *received.lock().unwrap())
+        std::mem::take(&mut *received.lock())
     }
 
     #[test]

@@ -2,10 +2,11 @@
 //! [`Export`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 use crate::{Export, ExportError, ExportInfo, Exports, Extent, OpenError, ReadPiece};
 
@@ -69,7 +70,7 @@ impl MemoryDisk {
     fn clear(&self, offset: u64, length: u64, keep: bool) {
         for Part { chunk, start, length } in Self::parts(offset, length) {
             // Chunks are always consistent, even if another thread panicked.
-            let mut slot = self.chunks[chunk].write().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = self.chunks[chunk].write();
             match &mut *slot {
                 Some(_) if length == CHUNK && !keep => *slot = None,
                 Some(bytes) => bytes[start..start + length].fill(0),
@@ -88,13 +89,9 @@ impl Export for MemoryDisk {
 
     async fn read(&self, offset: u64, length: u32) -> Result<Vec<ReadPiece>, ExportError> {
         let parts = Self::parts(offset, length.into());
-        let read = parts.map(|Part { chunk, start, length }| {
-            match &*self.chunks[chunk].read().unwrap_or_else(PoisonError::into_inner) {
-                Some(bytes) => {
-                    ReadPiece::Data(Bytes::copy_from_slice(&bytes[start..start + length]))
-                }
-                None => ReadPiece::Hole(u32::try_from(length).unwrap_or(u32::MAX)),
-            }
+        let read = parts.map(|Part { chunk, start, length }| match &*self.chunks[chunk].read() {
+            Some(bytes) => ReadPiece::Data(Bytes::copy_from_slice(&bytes[start..start + length])),
+            None => ReadPiece::Hole(u32::try_from(length).unwrap_or(u32::MAX)),
         });
         Ok(read.collect())
     }
@@ -104,7 +101,7 @@ impl Export for MemoryDisk {
         for Part { chunk, start, length } in Self::parts(offset, data.len() as u64) {
             let (piece, after) = rest.split_at(length);
             rest = after;
-            let mut slot = self.chunks[chunk].write().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = self.chunks[chunk].write();
             let bytes = slot.get_or_insert_with(|| vec![0; CHUNK].into());
             bytes[start..start + length].copy_from_slice(piece);
         }
@@ -139,7 +136,7 @@ impl Export for MemoryDisk {
     ) -> Result<Vec<Extent>, ExportError> {
         let mut extents: Vec<Extent> = Vec::new();
         for Part { chunk, length, .. } in Self::parts(offset, length) {
-            let slot = self.chunks[chunk].read().unwrap_or_else(PoisonError::into_inner);
+            let slot = self.chunks[chunk].read();
             let status = if slot.is_none() { Extent::HOLE | Extent::ZERO } else { 0 };
             let length = length as u64;
             match extents.last_mut() {

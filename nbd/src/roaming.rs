@@ -8,10 +8,11 @@ mod socket;
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -63,7 +64,7 @@ impl Roaming {
         }
         let own = load::work(bytes);
         let all = work.fetch_add(own, Ordering::Relaxed) + own;
-        let mut load = self.load.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut load = self.load.lock();
         self.is_busy.store(load.count(own, in_flight, all, Instant::now()), Ordering::Relaxed);
     }
 

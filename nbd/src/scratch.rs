@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Errno, Export, ExportError, ExportInfo, ReadPiece};
 
@@ -30,7 +31,7 @@ impl Scratch {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Box<[u8]>>> {
-        self.sectors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sectors.lock()
     }
 
     fn put<'a>(

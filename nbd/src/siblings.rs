@@ -16,12 +16,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::os::fd::RawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use nix::libc;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 /// The connections to one export. Clones share them.
@@ -62,7 +63,7 @@ impl Siblings {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Ends the connections other than `own` that their client has closed. The result waits until their
@@ -155,7 +156,7 @@ pub(crate) struct Families(Arc<Mutex<BTreeMap<String, Weak<Entries>>>>);
 
 impl Families {
     pub(crate) fn of(&self, export: &str) -> Siblings {
-        let mut families = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut families = self.0.lock();
         families.retain(|_, siblings| siblings.strong_count() > 0);
         let found = families.get(export).and_then(Weak::upgrade);
         Siblings(found.unwrap_or_else(|| {

@@ -10,11 +10,12 @@
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
 use memmap2::{Advice, MmapMut, MmapOptions, UncheckedAdvice};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use torus_blockstore::{BlockRef, VolumeId};
@@ -97,12 +98,11 @@ impl PageCache {
     /// it would take this memory before everything else, even the pages of files that nobody uses.
     pub fn set_memory_short(&self, is_short: bool) {
         let Some(ring) = &self.ring else { return };
-        let lock = || ring.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_short = std::mem::replace(&mut lock().is_memory_short, is_short);
+        let was_short = std::mem::replace(&mut ring.lock().is_memory_short, is_short);
         if is_short && !was_short {
-            let end = lock().entries.len();
+            let end = ring.lock().entries.len();
             // Others use the cache in between, because this takes some time for a large one.
-            (0..end).step_by(PART).for_each(|first| lock().give_back(first));
+            (0..end).step_by(PART).for_each(|first| ring.lock().give_back(first));
         }
     }
 
@@ -115,7 +115,7 @@ impl PageCache {
     /// writes 15 % slower, and those are seldom read again soon.
     pub(crate) fn put(&self, run: StoredRun, content: &[u8]) {
         let Some(ring) = self.ring.as_ref().filter(|_| content.len() < LARGE) else { return };
-        let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = ring.lock();
         for (run, content) in run.pages().zip(content.chunks_exact(PAGE_BYTES)) {
             let (page, place) = (run.page, (run.block, run.offset));
             ring.put(Entry { page, place, crc: crc32fast::hash(content) }, content);
@@ -143,7 +143,7 @@ impl PageCache {
 
     /// The content of these pages, if it has all of them.
     pub(crate) fn get(&self, run: StoredRun) -> Option<Bytes> {
-        let ring = self.ring.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let ring = self.ring.as_ref()?.lock();
         let mut pages = BytesMut::new();
         for page in run.pages() {
             let at = ring.find(page)?;
@@ -162,7 +162,7 @@ impl PageCache {
     /// A page is stored at another place now, with the same content.
     pub(crate) fn moved(&self, from: StoredRun, to: StoredRun) {
         let Some(ring) = &self.ring else { return };
-        let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = ring.lock();
         if let Some(at) = ring.find(from) {
             ring.unlink(at);
             ring.entries[at].place = (to.block, to.offset);
@@ -174,7 +174,7 @@ impl PageCache {
     #[cfg(any(test, feature = "sim"))]
     pub fn lose_memory(&self) -> io::Result<()> {
         let Some(ring) = &self.ring else { return Ok(()) };
-        let ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let ring = ring.lock();
         // SAFETY: the mutex is locked, so nothing refers to the memory, and any content is valid.
         unsafe { ring.memory.unchecked_advise(UncheckedAdvice::DontNeed) }
     }
@@ -354,7 +354,7 @@ mod tests {
     fn the_kernel_takes_pages_back_only_while_memory_is_short() {
         let cache = PageCache::new(PART * PAGE_BYTES).unwrap();
         let are_there_after_reclaim = || {
-            let mut ring = cache.ring.as_ref().unwrap().lock().unwrap();
+            let mut ring = cache.ring.as_ref().unwrap().lock();
             let memory = &mut ring.memory;
             // SAFETY: this is a whole mapping, and any content is valid.
             let done = unsafe {

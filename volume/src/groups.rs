@@ -9,9 +9,10 @@
 //! late: its volume stays paused until it has fixed its content, or else it rejects the request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
@@ -62,7 +63,7 @@ impl Groups {
         step: Step,
         volume: VolumeId,
     ) -> watch::Receiver<BTreeSet<VolumeId>> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         waiting.retain(|_, arrived| arrived.receiver_count() > 0);
         let group = waiting.entry((request, step)).or_default();
         group.send_if_modified(|arrived| arrived.insert(volume));
@@ -100,7 +101,7 @@ mod tests {
         let groups = Groups::default();
         assert!(arrive(&groups, Step::Ready, 1).await.is_err());
         drop(arrive(&groups, Step::Paused, 1));
-        let waiting = groups.waiting.lock().unwrap();
+        let waiting = groups.waiting.lock();
         assert_eq!(waiting.keys().map(|(_, step)| *step).collect::<Vec<_>>(), [Step::Paused]);
     }
 }

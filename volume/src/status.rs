@@ -1,8 +1,9 @@
 //! What the handles of a volume know without asking its task.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use crate::Error;
@@ -60,11 +61,11 @@ impl Status {
 
     /// The error of requests that the task dropped.
     pub(crate) fn unanswered(&self) -> Error {
-        self.0.unanswered.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.unanswered.lock().clone()
     }
 
     pub(crate) fn set_unanswered(&self, error: Error) {
-        *self.0.unanswered.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *self.0.unanswered.lock() = error;
     }
 
     /// The volume has failed with this error.

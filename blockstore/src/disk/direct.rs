@@ -14,9 +14,9 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, PoisonError};
 
 use memmap2::MmapMut;
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, statx};
 
 /// Size of a buffer, and the largest single transfer, in bytes.
@@ -97,11 +97,10 @@ impl Direct {
     }
 
     fn with_buffer<T>(&self, work: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
-        let lock = || self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = lock().pop();
+        let idle = self.buffers.lock().pop();
         let mut buffer = idle.map_or_else(|| MmapMut::map_anon(BUFFER_SIZE), Ok)?;
         let done = work(&mut buffer);
-        let mut buffers = lock();
+        let mut buffers = self.buffers.lock();
         if buffers.len() < MAX_IDLE_BUFFERS {
             buffers.push(buffer);
         }
@@ -161,7 +160,7 @@ pub(super) mod tests {
     }
 
     fn idle_buffers(direct: &Direct) -> usize {
-        direct.buffers.lock().unwrap().len()
+        direct.buffers.lock().len()
     }
 
     #[test]

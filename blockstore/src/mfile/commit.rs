@@ -3,7 +3,7 @@
 //! One of them performs it as soon as the current sync ends. There is no timer: the slower the
 //! disk, the more callers share a sync.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(super) struct GroupCommit {
@@ -47,7 +47,7 @@ impl GroupCommit {
                 break;
             }
             rounds.waiting += 1;
-            rounds = self.round_ended.wait(rounds).unwrap_or_else(PoisonError::into_inner);
+            self.round_ended.wait(&mut rounds);
             rounds.waiting -= 1;
         }
         rounds.started += 1;
@@ -60,7 +60,7 @@ impl GroupCommit {
     }
 
     fn lock(&self) -> MutexGuard<'_, Rounds> {
-        self.rounds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rounds.lock()
     }
 }
 

@@ -6,10 +6,11 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
 use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
@@ -215,10 +216,6 @@ struct Session<S> {
     answers: Outgoing,
 }
 
-fn lock<S>(session: &Mutex<Session<S>>) -> MutexGuard<'_, Session<S>> {
-    session.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A connection after the handshake.
 pub type TlsStream<S> = Join<TlsReader<S>, TlsWriter<S>>;
 
@@ -302,7 +299,7 @@ pub(crate) async fn open<S: Side>(
 impl<S: Side> TlsReader<S> {
     /// Calls `look` with the results of the handshake.
     pub(crate) fn inspect<T>(&self, look: impl FnOnce(&CommonState) -> Option<T>) -> Option<T> {
-        look(lock(&self.session).side.as_ref()?.common())
+        look(self.session.lock().side.as_ref()?.common())
     }
 
     /// The [fingerprint](crate::Authority::fingerprint) of the authority that has signed the certificate of the other
@@ -316,7 +313,7 @@ impl<S: Side> TlsReader<S> {
         let given = self.rest.len().min(buffer.remaining());
         buffer.put_slice(&self.rest.split_to(given));
         while buffer.remaining() > 0 && !self.is_closed {
-            let mut session = lock(&self.session);
+            let mut session = self.session.lock();
             let Session { side, answers } = &mut *session;
             let working = side.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
             let plain = |data: &[u8]| {
@@ -363,7 +360,7 @@ impl<S: Side> AsyncRead for TlsReader<S> {
 impl<S: Side> TlsWriter<S> {
     /// Encrypts data to send, or the end of the connection.
     fn encrypt(&mut self, data: &[u8]) -> io::Result<()> {
-        let mut session = lock(&self.session);
+        let mut session = self.session.lock();
         let Session { side, answers } = &mut *session;
         let side = side.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
         if !answers.left().is_empty() {
@@ -485,7 +482,7 @@ mod tests {
 
     /// Asks for new keys, which the library does by itself after many records.
     fn refresh_keys<S: Side>(writer: &TlsWriter<S>) {
-        let mut session = lock(&writer.session);
+        let mut session = writer.session.lock();
         let side = session.side.as_mut().unwrap();
         let Ok(ConnectionState::WriteTraffic(traffic)) = side.process(&mut []).state else {
             panic!("the connection is not ready");

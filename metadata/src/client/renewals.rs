@@ -1,9 +1,9 @@
 //! Keeps sessions open, with one call for many of them. Each open volume has a session, and a
 //! process may have hundreds.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Client;
@@ -31,7 +31,7 @@ impl Renewals {
     ) -> Result<(), Error> {
         let (sender, answer) = oneshot::channel();
         let is_first = {
-            let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.0.lock();
             waiting.push((session, report, sender));
             waiting.len() == 1
         };
@@ -45,8 +45,7 @@ impl Renewals {
 
     async fn call(&self, client: &Client) {
         tokio::time::sleep(DELAY).await;
-        let mut waiting =
-            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut waiting = std::mem::take(&mut *self.0.lock());
         let sessions = waiting.iter().map(|(session, ..)| *session).collect();
         let reports = waiting.iter_mut().filter_map(|(_, report, _)| report.take()).collect();
         let reply = client.call(Call::KeepAlive(sessions, reports)).await;

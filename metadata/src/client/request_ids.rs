@@ -3,8 +3,7 @@
 //! The service stores only the last response to each client ID. So each command in flight has a
 //! client ID of its own, which is reused when the command has been answered.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::model::RequestId;
@@ -21,7 +20,7 @@ pub(crate) struct RequestIdPool {
 impl RequestIdPool {
     /// An ID for a new command, which no other command in flight has.
     pub(crate) fn begin(&self) -> RequestId {
-        let id = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let id = self.free.lock().pop();
         let id = id
             .unwrap_or_else(|| RequestId { client: Uuid::from_u128(rand::random()), sequence: 0 });
         RequestId { sequence: id.sequence + 1, ..id }
@@ -30,7 +29,7 @@ impl RequestIdPool {
     /// Frees the ID of a command that was answered. The ID of an abandoned command must not be
     /// freed, because a copy of the command may still be in flight.
     pub(crate) fn end(&self, request: RequestId) {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.free.lock();
         if free.len() < IDLE_MAX {
             free.push(request);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
@@ -69,7 +69,7 @@ impl Admin {
     }
 
     fn recently_joining(&self) -> BTreeSet<PeerId> {
-        let joins = self.0.recent_joins.lock().unwrap_or_else(PoisonError::into_inner);
+        let joins = self.0.recent_joins.lock();
         let recent = joins.iter().filter(|(_, asked)| asked.elapsed() < RECENT_JOIN);
         recent.map(|(peer, _)| *peer).collect()
     }
@@ -110,7 +110,7 @@ impl Admin {
 
     async fn add_member(&self, applicant: Applicant) -> Result<Membership, Denied> {
         if self.0.node().is_none() {
-            let mut joins = self.0.recent_joins.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut joins = self.0.recent_joins.lock();
             joins.insert(applicant.peer, Instant::now());
         }
         joining::join(&self.0, applicant).await

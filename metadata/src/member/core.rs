@@ -1,12 +1,13 @@
 //! The state that the tasks and calls of a member share, and its answers to calls.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -155,7 +156,7 @@ impl Core {
     }
 
     pub(super) fn node(&self) -> Option<Arc<RaftNode>> {
-        self.node.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.node.read().clone()
     }
 
     /// The node, or the failure of a daemon without one.
@@ -166,7 +167,7 @@ impl Core {
     pub(super) fn set_node(&self, node: RaftNode) -> Arc<RaftNode> {
         let node = Arc::new(node);
         self.transport.set(Some(node.transport()));
-        *self.node.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&node));
+        *self.node.write() = Some(Arc::clone(&node));
         node
     }
 
@@ -209,7 +210,7 @@ impl Core {
     }
 
     pub(super) fn take_node(&self) -> Option<Arc<RaftNode>> {
-        self.node.write().unwrap_or_else(PoisonError::into_inner).take()
+        self.node.write().take()
     }
 
     /// Runs a task until the member stops.
@@ -236,7 +237,7 @@ impl Core {
         let began = Instant::now();
         let written = node.write(codec::encode(proposal), ATTEMPT_TIMEOUT).await;
         if written.is_ok() {
-            self.commits.lock().unwrap_or_else(PoisonError::into_inner).record(began.elapsed());
+            self.commits.lock().record(began.elapsed());
         }
         match written {
             // `Applier` returns no other type.
@@ -248,7 +249,7 @@ impl Core {
     }
 
     pub(super) fn leader_sessions(&self) -> MutexGuard<'_, Option<LeaderSessions>> {
-        self.leader_sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leader_sessions.lock()
     }
 
     async fn execute(

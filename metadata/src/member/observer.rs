@@ -1,6 +1,6 @@
 //! What the monitoring of a daemon needs from its member.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -32,7 +32,7 @@ impl Observer {
 
     /// How long commits took while this member was the leader.
     pub fn commits(&self) -> Latency {
-        *self.0.commits.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.commits.lock()
     }
 
     /// Keeps a copy of what the leader knows, in case this member follows it.

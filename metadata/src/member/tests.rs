@@ -173,7 +173,7 @@ async fn three() -> [Daemon; 3] {
     let first = Daemon::start(1, &[]).await;
     let (second, third) = (Daemon::start(2, &[&first]).await, Daemon::start(3, &[&first]).await);
     // `init` waits for daemons that have already asked to join.
-    let asked = || first.member.core.recent_joins.lock().unwrap().len();
+    let asked = || first.member.core.recent_joins.lock().len();
     wait_until("two daemons that ask to join", async || asked(), |count| *count == 2).await;
     let initialised = first.admin().init(options()).await.unwrap();
     assert_eq!(initialised.peers, 3);

@@ -1,7 +1,8 @@
 //! The Raft transport of a daemon, which listens before it has a node.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use torus_raft::Transport;
 
 /// The node's transport, if there is one.
@@ -11,10 +12,10 @@ pub(super) struct SharedTransport(Arc<RwLock<Option<Transport>>>);
 impl SharedTransport {
     /// Sets or removes the transport.
     pub(super) fn set(&self, transport: Option<Transport>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = transport;
+        *self.0.write() = transport;
     }
 
     pub(super) fn get(&self) -> Option<Transport> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }

@@ -1,7 +1,6 @@
 //! Where a member keeps the [`Activity`], and runs its clock.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
@@ -42,7 +41,7 @@ impl ActivityTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tracked> {
-        let mut tracked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tracked = self.0.lock();
         let (moment, clock_ms) = tracked.start;
         tracked.activity.clock_ms =
             clock_ms + u64::try_from(moment.elapsed().as_millis()).unwrap_or(0);

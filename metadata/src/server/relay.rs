@@ -3,9 +3,9 @@
 //! A client asks for this with `relay`. The call that is passed on is without it, so it goes over
 //! at most one other member.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tonic::transport::Channel;
 use torus_dial::Dial;
 
@@ -45,7 +45,7 @@ impl Relay {
     }
 
     fn channel(&self, leader: &str) -> Option<Channel> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Some((address, channel)) = &*last
             && address == leader
         {

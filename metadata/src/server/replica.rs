@@ -3,10 +3,11 @@
 //! A watch has no queue. It reads the history at its own pace, so it neither blocks the log nor
 //! loses events. If it is too slow for the history, it gets an error.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::MissedTickBehavior;
@@ -50,7 +51,7 @@ impl Replica {
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Machine> {
         // A panic while applying ends the process or the test, so the data is not used any more.
-        self.machine.read().unwrap_or_else(PoisonError::into_inner)
+        self.machine.read()
     }
 
     /// Resolves when the revision changes after this call.
@@ -105,7 +106,7 @@ impl Replica {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Machine> {
-        self.machine.write().unwrap_or_else(PoisonError::into_inner)
+        self.machine.write()
     }
 }
 

@@ -5,10 +5,11 @@ mod known;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::VolumeId;
@@ -71,7 +72,7 @@ impl View {
 
     /// What is known now. Changes wait for the result, so keep it for a moment only.
     pub fn read(&self) -> RwLockReadGuard<'_, Known> {
-        self.shared.known.read().unwrap_or_else(PoisonError::into_inner)
+        self.shared.known.read()
     }
 
     /// Waits until `find` finds something.
@@ -120,7 +121,7 @@ impl View {
 
 impl Shared {
     fn write(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        self.known.write()
     }
 
     async fn run(self: Arc<Self>) {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::RPCTypes;
 use openraft::errors::{NetworkError, RPCError, Timeout, Unreachable};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -70,12 +71,12 @@ impl Network {
     }
 
     pub(crate) fn moved(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.moved.lock()
     }
 
     /// The members that certainly do not vote.
     pub(crate) fn learners(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.learners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.learners.lock()
     }
 
     pub(crate) fn link(&self, target: u64, address: &str) -> Link {

@@ -1,11 +1,11 @@
 //! Recovers a volume: fences its former writer, reads the checkpoint, and replays the log after it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use torus_blockstore::{BlockRef, BlockState, Epoch, PeerId, PoolError, Seal};
 use torus_metadata::{Head, Volume};
@@ -246,7 +246,7 @@ impl Recovery<'_> {
     }
 
     fn fenced(&self) -> BTreeSet<PeerId> {
-        self.fenced.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.fenced.lock().clone()
     }
 
     /// The fenced peers of a block.
@@ -269,7 +269,7 @@ impl Recovery<'_> {
                     return Err(OpenError::TakenOver { name: self.volume.name.clone() });
                 }
                 Ok(_) => {
-                    self.fenced.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
+                    self.fenced.lock().insert(peer);
                 }
                 Err(error) => tracing::info!(%peer, %error, "cannot fence the peer"),
             }

@@ -1,9 +1,9 @@
 //! Counts the work of an open volume.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use torus_blockstore::VolumeId;
 
 use super::{Operation, Reading, Report};
@@ -53,7 +53,7 @@ impl Meter {
 
     /// Requests wait for the result, so keep it for a moment only.
     pub fn lock(&self) -> MutexGuard<'_, Reading> {
-        self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reading.lock()
     }
 
     /// Begins a request. Call the result with whether it has succeeded.
