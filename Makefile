@@ -158,23 +158,23 @@ bench-blocks: build
 	@tests/bench-blocks
 
 bench-clients: build
-	cargo build --release --locked -p torus-tests --bin metadata-load
+	cargo build --release --locked -p torus-metadata-load
 	@tests/bench-clients
 
 bench-metadata: build
 	@tests/setup bench-metadata
-	cargo build --release --locked -p torus-tests --bin metadata-load
+	cargo build --release --locked -p torus-metadata-load
 	@tests/bench-metadata
 
 soak-metadata: build
 	@tests/setup soak-metadata
-	cargo run --release --locked -p torus-tests --bin soak-metadata -- --minutes $(or $(MINUTES),30) --from $(or $(SEED),1)
+	cargo run --release --locked -p torus-soak -- --minutes $(or $(MINUTES),30) --from $(or $(SEED),1)
 
 simulate:
-	cargo run --release --locked -p torus-tests --bin simulate -- --minutes 1000000
+	cargo run --release --locked -p torus-simulate -- --minutes 1000000
 
 simulate-selftest:
-	cargo run --release --locked -p torus-tests --features planted --bin simulate -- --mutate all --seeds 10000
+	cargo run --release --locked -p torus-simulate --features planted -- --mutate all --seeds 10000
 
 SIMULATE_METADATA := cargo run --release --locked -p torus-simulate-metadata
 SEEDS ?= 1000

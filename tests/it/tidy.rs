@@ -35,12 +35,26 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-csi",
         ],
     ),
-    // The system tests link to none of them; the simulation does.
-    ("torus-tests", &["torus-blockstore", "torus-metadata", "torus-distributor", "torus-volume"]),
+    // The system tests link to none of them, so an edit of the product does not rebuild them.
+    ("torus-tests", &[]),
+    ("torus-simulation", &["torus-tests"]),
+    (
+        "torus-simulate",
+        &[
+            "torus-blockstore",
+            "torus-metadata",
+            "torus-distributor",
+            "torus-volume",
+            "torus-simulation",
+            "torus-tests",
+        ],
+    ),
     (
         "torus-simulate-metadata",
-        &["torus-blockstore", "torus-dial", "torus-metadata", "torus-tests"],
+        &["torus-blockstore", "torus-dial", "torus-metadata", "torus-simulation", "torus-tests"],
     ),
+    ("torus-soak", &["torus-blockstore", "torus-metadata", "torus-tests"]),
+    ("torus-metadata-load", &["torus-blockstore", "torus-metadata"]),
 ];
 
 /// Crates of others that only these of ours may use.

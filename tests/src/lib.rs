@@ -2,16 +2,14 @@
 //! loopback.
 //!
 //! The harness uses no crate of the project. It knows Torus only by its command lines, its JSON
-//! output and the NBD protocol, like an operator's script. (The modules [`simulate`] and [`soak`]
-//! are separate and do use the crates.) A failure is a panic that names the awaited state and the
-//! last one seen, followed by the logs of all processes. No process outlives its test: a
-//! [`Cluster`] kills its processes when it is dropped, and the kernel kills them if the test itself
-//! is killed.
+//! output and the NBD protocol, like an operator's script. A failure is a panic that names the
+//! awaited state and the last one seen, followed by the logs of all processes. No process outlives
+//! its test: a [`Cluster`] kills its processes when it is dropped, and the kernel kills them if the
+//! test itself is killed.
 #![expect(clippy::panic, clippy::expect_used, reason = "a harness fails its test by panicking")]
 #![expect(clippy::print_stdout, reason = "a failed test must show its seed")]
 #![expect(clippy::print_stderr, reason = "a failed test must show its logs")]
 
-mod chance;
 mod clocks;
 mod cluster;
 mod history;
@@ -22,13 +20,10 @@ mod placement;
 mod ports;
 mod process;
 mod server;
-pub mod simulate;
-pub mod soak;
 mod tools;
 mod volumes;
 mod wait;
 
-pub use chance::Chance;
 pub use cluster::{Cluster, ClusterOptions};
 pub use history::{History, PAGE, Prefix, Random};
 pub use image::Image;

@@ -1,0 +1,282 @@
+//! Checks after all faults are removed: volumes open and have the right content, and all copies of
+//! their blocks are equal and where the ring wants them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use torus_blockstore::{BlockRef, BlockState, BlockStore, PeerId, Seal, VolumeId};
+use torus_distributor::Placer;
+use torus_simulation::Chance;
+use torus_volume::Volume;
+
+use super::chain;
+use super::cluster::{Client, Cluster, Tracked};
+use super::network::millis;
+use super::node::lock;
+use super::oracle::{Generation, SECTOR, content};
+use super::workload::{Failure, read_whole};
+
+/// Time limit for opening a volume without faults; the session of the former client must expire
+/// first.
+const OPEN_LIMIT: Duration = Duration::from_secs(90);
+/// Time limit for any other step.
+const STEP_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit until all copies are in place: two periods of the daemons' own checks.
+const COPIES_LIMIT: Duration = Duration::from_secs(700);
+
+/// Opens the volume, checks its content against its history, and checks that it can be used.
+pub(crate) async fn check_volume(cluster: &Arc<Cluster>, volume: &Tracked) -> Result<(), String> {
+    let tracked = volume;
+    let Tracked { name, host, history, .. } = tracked;
+    let chance = Chance::new(cluster.context.seed, name);
+    let mut expected = None;
+    for round in 0..2 {
+        let started = Instant::now();
+        let (_client, volume) = open_at_last(cluster, tracked, *host).await?;
+        cluster.context.trace.note("opened at last", &[round, millis(started.elapsed())]);
+        let found = read_at_last(&volume, tracked).await?;
+        if expected.as_ref().is_some_and(|expected| *expected != found) {
+            return Err(format!("{name} has other content after it was closed and opened"));
+        }
+        let generation = history.begin(found).map_err(|what| format!("{name}: {what}"))?;
+        write_and_flush(&volume, name, &generation, &chance).await?;
+        expected = Some(match timeout(STEP_LIMIT, read_whole(&volume, history.sectors())).await {
+            Ok(Ok(found)) => found,
+            _ => return Err(format!("{name} does not read what was just written")),
+        });
+        step(name, "close", volume.close()).await?;
+    }
+    Ok(())
+}
+
+/// Opens the volume on this host. There are no faults, but the session of a former client may have to expire.
+pub(crate) async fn open_at_last(
+    cluster: &Arc<Cluster>,
+    volume: &Tracked,
+    host: u32,
+) -> Result<(Client, Volume), String> {
+    let (name, started, client) = (&volume.name, Instant::now(), cluster.client(host));
+    loop {
+        match timeout(OPEN_LIMIT, cluster.open(&client, volume)).await {
+            Ok(Ok(volume)) => return Ok((client, volume)),
+            Ok(Err(error)) if started.elapsed() >= OPEN_LIMIT => {
+                return Err(format!("{name} does not open: {}", chain(&error)));
+            }
+            Ok(Err(_)) => sleep(Duration::from_millis(500)).await,
+            Err(_) => return Err(format!("{name} does not open")),
+        }
+    }
+}
+
+/// The content of an open volume.
+pub(crate) async fn read_at_last(volume: &Volume, tracked: &Tracked) -> Result<Vec<u64>, String> {
+    let Tracked { name, history, .. } = tracked;
+    match timeout(STEP_LIMIT, read_whole(volume, history.sectors())).await {
+        Ok(Ok(found)) => Ok(found),
+        Ok(Err(Failure::Wrong(what))) => Err(format!("{name}: {what}")),
+        Ok(Err(Failure::Error(error))) => Err(format!("{name} does not read: {}", chain(&error))),
+        Err(_) => Err(format!("{name} does not read")),
+    }
+}
+
+/// Writes some pages and flushes them.
+pub(crate) async fn write_and_flush(
+    volume: &Volume,
+    name: &str,
+    generation: &Mutex<Generation>,
+    chance: &Chance,
+) -> Result<(), String> {
+    for _ in 0..4 {
+        let first = chance.within(0..volume.size() / SECTOR / 8) * 8;
+        let value = lock(generation).fresh_value();
+        let span = lock(generation).issue(first, first + 8, value);
+        let data = content(first, first + 8, value).into();
+        step(name, "write", volume.write(first * SECTOR, data, false)).await?;
+        lock(generation).accept(span);
+    }
+    let accepted = lock(generation).accepted();
+    step(name, "flush", volume.flush()).await?;
+    lock(generation).flushed(accepted)
+}
+
+pub(super) async fn step(
+    name: &str,
+    what: &str,
+    doing: impl Future<Output = Result<(), torus_volume::Error>>,
+) -> Result<(), String> {
+    match timeout(STEP_LIMIT, doing).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(format!("{name}: {what} fails: {}", chain(&error))),
+        Err(_) => Err(format!("{name}: {what} takes too long")),
+    }
+}
+
+/// The sealed copies of all blocks, by peer.
+type Copies = BTreeMap<BlockRef, BTreeMap<PeerId, Seal>>;
+
+fn copies(cluster: &Cluster) -> Copies {
+    let mut copies = Copies::new();
+    for node in &cluster.nodes {
+        let Some(incarnation) = node.incarnation() else { continue };
+        for (block, state) in incarnation.store().list(None, usize::MAX) {
+            if let BlockState::Sealed(seal) = state {
+                copies.entry(block).or_default().insert(node.peer(), seal);
+            }
+        }
+    }
+    // A block that only a dead writer had stored on a damaged disk cannot be repaired. The volumes
+    // have been read, so nothing refers to it.
+    copies.retain(|block, copies| {
+        copies.iter().any(|(peer, seal)| is_good(cluster, *peer, *block, *seal))
+    });
+    copies
+}
+
+fn is_good(cluster: &Cluster, peer: PeerId, block: BlockRef, seal: Seal) -> bool {
+    let Some(incarnation) =
+        cluster.nodes.iter().find(|node| node.peer() == peer).and_then(|it| it.incarnation())
+    else {
+        return false;
+    };
+    let mut bytes = vec![0; seal.length as usize];
+    incarnation.store().read(block, 0, &mut bytes).is_ok() && Seal::of(&bytes) == seal
+}
+
+/// Waits until every sealed block has equal copies on exactly the peers that the ring wants.
+pub(crate) async fn wait_for_copies(cluster: &Arc<Cluster>) -> Result<(), String> {
+    let started = Instant::now();
+    let volumes = cluster.volumes().await.into_values().map(|volume| volume.id).collect();
+    loop {
+        // It changes when peers return.
+        let Some(ring) = cluster.present_ring().await else { return Err("no ring".to_owned()) };
+        let wrong =
+            misplaced(cluster, &Placer::new(&ring)).or_else(|| left_over(cluster, &volumes));
+        let Some(wrong) = wrong else { break };
+        if started.elapsed() > COPIES_LIMIT {
+            return Err(format!("after {} s {wrong}", COPIES_LIMIT.as_secs()));
+        }
+        sleep(Duration::from_secs(5)).await;
+    }
+    cluster.context.trace.note("settled", &[millis(started.elapsed())]);
+    count_corrupt(cluster);
+    Ok(())
+}
+
+/// Whether every sealed block is on all peers that the ring wants. Others may have it too.
+pub(crate) async fn are_copies_complete(cluster: &Cluster) -> bool {
+    let Some(ring) = cluster.present_ring().await else { return false };
+    let ring = Placer::new(&ring);
+    copies(cluster).into_iter().all(|(block, copies)| {
+        let places = ring.places(&block, &BTreeSet::new(), None);
+        places.iter().all(|peer| copies.contains_key(peer))
+    })
+}
+
+/// The first block with different or misplaced copies.
+fn misplaced(cluster: &Cluster, ring: &Placer) -> Option<String> {
+    for (block, copies) in copies(cluster) {
+        let seals: BTreeSet<_> = copies.values().map(|seal| (seal.length, seal.crc)).collect();
+        if seals.len() > 1 {
+            return Some(format!("{block} is sealed in several ways: {seals:?}"));
+        }
+        let places: BTreeSet<PeerId> =
+            ring.places(&block, &BTreeSet::new(), None).into_iter().collect();
+        let holders: BTreeSet<PeerId> = copies.keys().copied().collect();
+        if places != holders {
+            let name = |peers: &BTreeSet<PeerId>| -> Vec<u128> {
+                peers.iter().map(|peer| peer.0.as_u128()).collect()
+            };
+            let generations =
+                cluster.nodes.iter().filter_map(|node| Some((node, node.incarnation()?)));
+            let states: Vec<_> = generations
+                .map(|(node, incarnation)| {
+                    (node.peer().0.as_u128(), incarnation.store().state(block))
+                })
+                .collect();
+            return Some(format!(
+                "{block} is on peers {:?} and belongs on {:?}: {states:?}",
+                name(&holders),
+                name(&places)
+            ));
+        }
+    }
+    None
+}
+
+/// A block of a volume that does not exist any more.
+fn left_over(cluster: &Cluster, volumes: &BTreeSet<VolumeId>) -> Option<String> {
+    for node in &cluster.nodes {
+        let Some(incarnation) = node.incarnation() else { continue };
+        let blocks = incarnation.store().list(None, usize::MAX);
+        let of_deleted = |(block, _): &&(BlockRef, _)| !volumes.contains(&block.volume);
+        if let Some((block, state)) = blocks.iter().find(of_deleted) {
+            let peer = node.peer().0.as_u128();
+            return Some(format!("{block} of a deleted volume is on peer {peer}: {state:?}"));
+        }
+    }
+    None
+}
+
+/// Counts corrupt copies that no read has found. They are left to a scrub.
+fn count_corrupt(cluster: &Cluster) {
+    for (block, copies) in copies(cluster) {
+        let rotten = copies.iter().filter(|(peer, seal)| !is_good(cluster, **peer, block, **seal));
+        if rotten.count() > 0 {
+            cluster.context.trace.sometimes("an unread copy is still corrupt");
+        }
+    }
+}
+
+/// Time limit for reclaiming all unneeded blocks.
+const RECLAIM_LIMIT: Duration = Duration::from_secs(600);
+
+/// Opens the volume until it is clean, then checks that the peers have exactly the blocks that it
+/// needs.
+pub(crate) async fn check_space(cluster: &Arc<Cluster>, volume: &Tracked) -> Result<(), String> {
+    let (tracked, name) = (volume, &volume.name);
+    let started = Instant::now();
+    loop {
+        let client = cluster.client(volume.host);
+        let open = match timeout(OPEN_LIMIT, cluster.open(&client, tracked)).await {
+            Ok(Ok(open)) => open,
+            Ok(Err(error)) => return Err(format!("{name} does not open: {}", chain(&error))),
+            Err(_) => return Err(format!("{name} does not open again")),
+        };
+        // A failed sweep of a peer is retried within this time.
+        sleep(Duration::from_secs(70)).await;
+        step(name, "close", open.close()).await?;
+        let Some(metadata) = cluster.present(volume).await else {
+            return Err(format!("{name} is gone"));
+        };
+        let needed = client.needed(&metadata).await.map_err(|error| format!("{name}: {error}"))?;
+        let mut held = BTreeSet::new();
+        for node in &cluster.nodes {
+            let Some(incarnation) = node.incarnation() else { continue };
+            let blocks =
+                incarnation.store().list(None, usize::MAX).into_iter().map(|(block, _)| block);
+            held.extend(blocks.filter(|block| block.volume == metadata.id));
+        }
+        if let Some(missing) = needed.difference(&held).next() {
+            return Err(format!("{name} needs {missing}, which no peer holds"));
+        }
+        let leaked: Vec<_> = held.difference(&needed).collect();
+        if cluster.nodes.iter().any(|node| node.incarnation().is_none() && !node.is_gone()) {
+            // Blocks in a store that does not start cannot be deleted.
+            return Ok(());
+        }
+        if metadata.is_clean {
+            return match leaked.first() {
+                Some(leaked) => Err(format!("{name} is clean, but {leaked} came back")),
+                None => Ok(()),
+            };
+        }
+        if started.elapsed() > RECLAIM_LIMIT {
+            return Err(format!(
+                "{name} has not become clean: {} blocks that nothing needs",
+                leaked.len()
+            ));
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Hosts that are restarted one after another while a writer is idle. When all are back, any one of them, or a zone,
+//! may be lost: the volume still opens, with everything that was flushed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use torus_simulation::Chance;
+
+use super::check::{are_copies_complete, open_at_last, read_at_last, write_and_flush};
+use super::cluster::{Cluster, Tracked};
+use super::hosts::node_of;
+use super::node::{End, Node};
+
+/// Within this time, a writer uses peers that have returned. It is also the time that operators must wait
+/// between two restarts.
+const NOTICED: Duration = Duration::from_secs(15);
+/// Time limit for the copies of complete blocks.
+const COPIES_LIMIT: Duration = Duration::from_secs(300);
+
+/// Restarts hosts under an idle writer, then loses the writer and one host or zone.
+pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> Result<(), String> {
+    let (context, tracked) = (&cluster.context, volume);
+    let swarm = &context.swarm;
+    let chance = Chance::new(context.seed, &format!("restarts under {}", volume.name));
+    let nodes: Vec<&Arc<Node>> = cluster.left().into_iter().map(|at| &cluster.nodes[at]).collect();
+    let nodes: Vec<&Arc<Node>> =
+        nodes.into_iter().filter(|it| it.incarnation().is_some()).collect();
+    // With a damaged copy or a store that does not start, the loss of a node would be the second one.
+    let is_damaged = swarm.replication >= 3 && (swarm.rot || swarm.damaged_ends);
+    if swarm.replication < 2
+        || is_damaged
+        || swarm.loses_writes()
+        || nodes.len() < cluster.left().len()
+    {
+        return Ok(());
+    }
+    let (client, volume) = open_at_last(cluster, tracked, tracked.host).await?;
+    let found = read_at_last(&volume, tracked).await?;
+    let generation =
+        tracked.history.begin(found).map_err(|what| format!("{}: {what}", tracked.name))?;
+    let left = cluster.left();
+    let of = |indexes: &[usize]| indexes.iter().map(|&at| &cluster.nodes[at]).collect::<Vec<_>>();
+    let writes = async || write_and_flush(&volume, &tracked.name, &generation, &chance).await;
+    for _ in 0..chance.within(1..4) {
+        if chance.happens(500_000) {
+            writes().await?;
+        }
+        let host = of(&swarm.layout.together(*chance.pick(&left), &left, false));
+        let end = if chance.happens(500_000) { End::Power } else { End::Kill };
+        host.iter().for_each(|node| node.stop(end));
+        sleep(chance.millis(0..12_000)).await;
+        if chance.happens(500_000) {
+            writes().await?;
+        }
+        host.iter().for_each(|node| _ = node.start(&cluster.nodes));
+        sleep(NOTICED).await;
+    }
+    let returned = Instant::now();
+    while !are_copies_complete(cluster).await {
+        if returned.elapsed() > COPIES_LIMIT {
+            return Err("not all copies are made after restarts under an idle writer".to_owned());
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    context.trace.sometimes("nodes were restarted under an idle writer");
+
+    client.kill();
+    let lost = choose_loss(cluster, *chance.pick(&left)).await;
+    of(&lost).iter().for_each(|node| node.stop(End::Power));
+    let (_client, volume) = open_at_last(cluster, tracked, tracked.host + 1)
+        .await
+        .map_err(|what| format!("without the nodes {lost:?}: {what}"))?;
+    let found = read_at_last(&volume, tracked).await?;
+    tracked.history.begin(found).map_err(|what| format!("{}: {what}", tracked.name))?;
+    context.trace.sometimes("a volume was opened after any node was lost");
+    of(&lost).iter().for_each(|node| _ = node.start(&cluster.nodes));
+    volume.close().await.map_err(|error| super::chain(&error))
+}
+
+/// The nodes of the zone of `node` if the other zones of the ring have enough hosts for writes, else those of its host.
+async fn choose_loss(cluster: &Cluster, node: usize) -> Vec<usize> {
+    let (swarm, left) = (&cluster.context.swarm, cluster.left());
+    let zone = swarm.layout.together(node, &left, true);
+    let members = cluster.present_ring().await.into_iter().flat_map(|ring| ring.members);
+    let others = members.map(|member| node_of(member.peer)).filter(|node| !zone.contains(node));
+    let is_survivable = swarm.layout.count(others) >= swarm.replication.div_ceil(2) as usize;
+    swarm.layout.together(node, &left, is_survivable)
+}

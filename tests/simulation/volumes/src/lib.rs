@@ -1,0 +1,126 @@
+//! The deterministic simulation: volumes, distributor, block stores and metadata in one process and
+//! one thread, with a simulated clock, network and disks, all driven by one seed.
+//!
+//! The volume, the distributor with its rebalancer, the store with its files and the metadata's
+//! state machine are the real code. The clock (tokio's paused clock, which jumps to the next timer
+//! when nothing is left to do), the network ([`network`], [`connection`], [`peers`]), the disks
+//! (`SimDisk`), the daemons' threads ([`node`]) and the connection to the metadata ([`metadata`])
+//! are simulated.
+//!
+//! A run has two phases. In the first, [`workload`] uses the volumes while [`nemesis`] injects
+//! faults, and [`oracle`] checks what reads return. Then all faults are removed, and [`check`]
+//! requires that all volumes work and all copies are in place within a time limit. The same seed
+//! gives exactly the same run, which a hash of all events proves.
+//!
+//! Some seeds fill a small cluster instead ([`full`]).
+#![expect(clippy::expect_used, reason = "a test fails by panicking")]
+#![expect(clippy::print_stdout, reason = "a single run prints its events")]
+
+mod batch;
+mod check;
+mod cluster;
+mod connection;
+mod deletions;
+mod enumeration;
+mod full;
+mod groups;
+mod hosts;
+mod idle;
+mod metadata;
+mod mutation;
+mod nemesis;
+mod network;
+mod node;
+mod oracle;
+mod peers;
+mod restores;
+mod run;
+mod snapshots;
+mod swarm;
+mod trace;
+mod upkeep;
+mod workload;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use torus_distributor::Request;
+use torus_metadata::Command;
+
+pub use batch::{Batch, Limit, missing_events};
+pub use enumeration::{Enumerated, enumerate_crashes};
+pub use mutation::{Mutation, NoSuchMutation};
+pub use run::{Report, simulate};
+
+use swarm::Swarm;
+use trace::Trace;
+
+/// Block size in bytes, the smallest that the metadata allows.
+const BLOCK_SIZE: u32 = 64 << 10;
+
+/// Shared by all parts of a run.
+struct Context {
+    seed: u64,
+    swarm: Swarm,
+    mutation: Option<Mutation>,
+    trace: Trace,
+    faults_over: AtomicBool,
+}
+
+impl Context {
+    /// Whether the phase of faults is over.
+    fn are_faults_over(&self) -> bool {
+        self.faults_over.load(Ordering::Relaxed)
+    }
+
+    fn end_faults(&self) {
+        self.faults_over.store(true, Ordering::Relaxed);
+    }
+
+    fn planted(&self, mutation: Mutation) -> bool {
+        self.mutation == Some(mutation)
+    }
+}
+
+/// An error with its causes.
+fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    text
+}
+
+/// The number of a request in the trace.
+fn op_number(request: &Request) -> u64 {
+    match request {
+        Request::Append(_) => 1,
+        Request::Read { .. } => 2,
+        Request::Fetch { .. } => 3,
+        Request::Seal { .. } => 4,
+        Request::Fence { .. } => 5,
+        Request::Put { .. } => 6,
+        Request::State(_) => 7,
+        Request::Delete { .. } => 8,
+        Request::List { .. } => 9,
+        Request::Suspect { .. } => 10,
+        Request::Status => 11,
+        Request::FullStatus => 12,
+    }
+}
+
+/// The number of a command in the trace.
+fn command_number(command: &Command) -> u64 {
+    match command {
+        Command::OpenSession { .. } => 1,
+        Command::CloseSession(_) => 2,
+        Command::LockVolume { .. } => 3,
+        Command::RelockVolume { .. } => 4,
+        Command::UnlockVolume { .. } => 5,
+        Command::ReserveINodes { .. } => 6,
+        Command::CommitWindow { .. } => 7,
+        Command::CommitHead { .. } => 8,
+        _ => 9,
+    }
+}

@@ -1,0 +1,53 @@
+//! A short run of the deterministic simulation with a few hundred seeds, and a test that a seed
+//! determines its run.
+#![expect(clippy::print_stdout, reason = "tests print what they measured")]
+
+use std::path::Path;
+use std::time::Duration;
+
+use torus_simulate::{Batch, Limit, Mutation, missing_events, simulate};
+use torus_tests::run;
+
+/// Enough for all expected events. The number is fixed, so that the result is the same on every machine.
+const SEEDS: u64 = 400;
+
+#[test]
+fn no_seed_finds_a_violation() {
+    let batch = Batch::run(1, Limit::Seeds(SEEDS), None, false, |_| {});
+    println!("{} seeds, {:.1} simulated hours a minute", batch.runs, batch.rate());
+    let failed: Vec<_> = batch
+        .failures
+        .iter()
+        .map(|report| {
+            format!("seed {}: {}", report.seed, report.violation.as_deref().unwrap_or(""))
+        })
+        .collect();
+    assert!(failed.is_empty(), "repeat with simulate --seed SEED:\n{}", failed.join("\n"));
+    let missing = missing_events(&batch);
+    assert!(missing.is_empty(), "these never happened: {missing:?}");
+}
+
+#[test]
+fn a_seed_gives_the_same_run_in_every_process() {
+    let program = Path::new(env!("CARGO_BIN_EXE_simulate"));
+    for seed in 1..=6_u64 {
+        let here = format!("trace {:016x}", simulate(seed, None, false).hash);
+        let arguments = ["--seed".to_owned(), seed.to_string(), "--quiet".to_owned()];
+        let other = run(program, arguments, Duration::from_secs(60)).success();
+        assert!(
+            other.stdout.contains(&here),
+            "seed {seed}: {here}, and elsewhere {}",
+            other.stdout
+        );
+    }
+}
+
+#[test]
+fn injected_bugs_are_found() {
+    // Only those that are found quickly; `simulate --mutate all` injects all of them. The slowest takes 70 seeds on average,
+    // and other seeds after each change of what the volume does.
+    for mutation in [Mutation::FuaIgnored, Mutation::HeadNotDurable, Mutation::AnyCopy] {
+        let batch = Batch::run(1, Limit::Seeds(1000), Some(mutation), true, |_| {});
+        assert!(!batch.failures.is_empty(), "{} was not found", mutation.name());
+    }
+}
