@@ -49,9 +49,9 @@ CARGO_FLAGS := --release --locked --workspace
 	test-monitoring test-hosts bench-threads bench-peer bench-counters bench-limits bench-growth
 
 # With FROM=commit, a benchmark also measures that version: beside this one, or after it.
-WITH_OTHER = $(if $(filter command,$(origin FROM)),other=$$(tests/binaries-of $(FROM)) && $(1))
+WITH_OTHER = $(if $(filter command,$(origin FROM)),other=$$(bench/binaries-of $(FROM)) && $(1))
 BESIDE = $(call WITH_OTHER,BENCH_OTHER=$$other)
-AGAIN = $(call WITH_OTHER,echo "$(FROM):" && TORUS_BIN_DIR=$$other tests/$@)
+AGAIN = $(call WITH_OTHER,echo "$(FROM):" && TORUS_BIN_DIR=$$other bench/$(@:bench-%=%))
 
 build:
 	@tests/setup build
@@ -59,7 +59,7 @@ build:
 
 demo: build
 	@tests/setup demo
-	@tests/demo
+	@tests/scripts/demo
 
 # Some tests mount a file system or make a network, which neither an ordinary user nor a plain container may do.
 HAS_ROOT = $(shell unshare --mount --net mount -t tmpfs torus-test /mnt 2>/dev/null && echo yes)
@@ -67,19 +67,19 @@ HAS_ROOT = $(shell unshare --mount --net mount -t tmpfs torus-test /mnt 2>/dev/n
 test: build
 	@tests/setup test
 	cargo test $(CARGO_FLAGS) $(if $(HAS_ROOT),-- --include-ignored)
-	@$(if $(HAS_ROOT),tests/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
+	@$(if $(HAS_ROOT),tests/scripts/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
 
 test-hosts: build
 	@tests/setup test
-	@tests/hosts
+	@tests/scripts/hosts
 
 test-docs: package
 	@tests/setup test test-kernel
-	@tests/docs $(CARGO_TARGET_DIR)/package/torus_*.deb
+	@tests/scripts/docs $(CARGO_TARGET_DIR)/package/torus_*.deb
 
 test-fresh:
 	@tests/setup test-fresh
-	@tests/fresh $(SUITES)
+	@tests/scripts/fresh $(SUITES)
 
 test-kernel: build
 	@tests/setup test-kernel
@@ -93,12 +93,12 @@ test-kernel: build
 
 test-monitoring: build
 	@tests/setup test-monitoring
-	@tests/alerts
-	@tests/page
+	@tests/scripts/alerts
+	@tests/scripts/page
 
 test-stores: build
 	@tests/setup test-stores
-	@tests/stores
+	@tests/scripts/stores
 
 test-csi: build
 	@tests/setup test-csi
@@ -106,65 +106,65 @@ test-csi: build
 
 test-kubernetes: test-csi image
 	@tests/setup test-kernel test-kubernetes bench-disaster
-	@tests/migration
+	@tests/scripts/migration
 	@tests/kubernetes/sanity nbd
 	@tests/kubernetes/faults
 	@tests/kubernetes/daemons
 
 bench-backup: build
 	@tests/setup bench-backup
-	@tests/bench-backup "$(MEBIBYTES)" "$(COPIES)"
+	@bench/backup "$(MEBIBYTES)" "$(COPIES)"
 
 bench-disaster: build
 	@tests/setup test-kernel bench-disaster
-	@tests/kernel/run --timeout 600 -- tests/bench-disaster
+	@tests/kernel/run --timeout 600 -- bench/disaster
 
 bench: build
 	@tests/setup bench $(if $(filter 1,$(CEPH)),bench-ceph)
-	@$(BESIDE) $(if $(filter 1,$(CEPH)),BENCH_CEPH=1) $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv) tests/bench
+	@$(BESIDE) $(if $(filter 1,$(CEPH)),BENCH_CEPH=1) $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv) bench/compare
 
 bench-threads: build
 	@tests/setup bench
-	@$(BESIDE) tests/bench-threads
+	@$(BESIDE) bench/threads
 
 bench-counters: build
 	@tests/setup bench
-	@BENCH_OTHER_ENV=TORUS_NO_COUNTERS=1 tests/bench-threads
+	@BENCH_OTHER_ENV=TORUS_NO_COUNTERS=1 bench/threads
 
 bench-peer: build
 	@tests/setup bench
-	@tests/bench-peer
+	@bench/peer
 	@$(AGAIN)
 
 bench-growth: build
 	@tests/setup demo bench
-	@tests/bench-growth
+	@bench/growth
 	@$(AGAIN)
 
 bench-limits: build
 	@tests/setup bench
-	@tests/bench-limits
+	@bench/limits
 
 bench-sustained: build
 	@tests/setup bench
-	@tests/bench-sustained
+	@bench/sustained
 
 bench-rebuild: build
 	@tests/setup bench
-	@tests/bench-rebuild
+	@bench/rebuild
 
 bench-blocks: build
 	@tests/setup bench
-	@tests/bench-blocks
+	@bench/blocks
 
 bench-clients: build
 	cargo build --release --locked -p torus-metadata-load
-	@tests/bench-clients
+	@bench/clients
 
 bench-metadata: build
 	@tests/setup bench-metadata
 	cargo build --release --locked -p torus-metadata-load
-	@tests/bench-metadata
+	@bench/metadata
 
 soak-metadata: build
 	@tests/setup soak-metadata
@@ -205,11 +205,11 @@ image: build
 
 test-package: package
 	@tests/setup test-package
-	@tests/package $(CARGO_TARGET_DIR)/package/torus_*.deb
+	@tests/scripts/package $(CARGO_TARGET_DIR)/package/torus_*.deb
 
 lint:
 	@tests/setup build lint
-	shellcheck --shell bash tests/hosts tests/package-disks.bash
+	shellcheck --shell bash tests/scripts/hosts tests/scripts/package-disks.bash
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- --deny warnings
 	# Alone it is built without RocksDB, unlike in the workspace.

@@ -1,4 +1,4 @@
-//! Schedules, backups, restores, mirrors and live imports. `tests/stores` has the faults of S3 and SSH servers.
+//! Schedules, backups, restores, mirrors and live imports. `tests/scripts/stores` has the faults of S3 and SSH servers.
 
 mod backups;
 mod imports;

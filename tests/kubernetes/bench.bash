@@ -1,7 +1,7 @@
 # A real Kubernetes with the images of the chart, for the scripts that source this. They need root, Go and micromamba.
 # Nothing listens on the network of this host, and no image is downloaded: the sidecars are built from their Go modules.
 
-. "$(dirname "${BASH_SOURCE[0]}")/../processes.bash"
+. "$(dirname "${BASH_SOURCE[0]}")/../scripts/processes.bash"
 [ "$(id -u)" = 0 ] || fail "run it as root"
 for program in go micromamba; do command -v $program >/dev/null || fail "install $program"; done
 cache=${CARGO_TARGET_DIR:?make sets it}/kubernetes

@@ -1,5 +1,5 @@
-# The boots of tests/package that give its host more disks. They run in the guest, where /dev/ubdb to /dev/ubde are empty.
-# shellcheck disable=SC2016,SC2034 # tests/package puts these texts and names into the scripts of the guest.
+# The boots of tests/scripts/package that give its host more disks. They run in the guest, where /dev/ubdb to /dev/ubde are empty.
+# shellcheck disable=SC2016,SC2034 # tests/scripts/package puts these texts and names into the scripts of the guest.
 
 second=/var/disk2
 # systemd, TOML and the shell each give some of these characters a meaning.

@@ -1,4 +1,4 @@
-# Reads the rows of tests/bench and prints the median of all rounds for each job and system, in the order of the first
+# Reads the rows of bench/compare and prints the median of all rounds for each job and system, in the order of the first
 # round. Lines with # are kept. The first column, the round, is removed.
 
 BEGIN { FS = OFS = "\t" }

@@ -1,4 +1,4 @@
-# Draws the medians of tests/bench as a bar chart (SVG): the IOPS of every system in each job, divided by those of the
+# Draws the medians of bench/compare as a bar chart (SVG): the IOPS of every system in each job, divided by those of the
 # reference. The SVG needs no fonts or scripts and has colours for light and dark pages.
 
 BEGIN {

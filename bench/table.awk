@@ -1,4 +1,4 @@
-# Prints the medians of tests/bench as a table, with the systems of each job below each other and their ratios to the
+# Prints the medians of bench/compare as a table, with the systems of each job below each other and their ratios to the
 # reference. Columns: system, job, requests, IOPS, MiB/s, p50, p99, flush p50, flush p99, CPU, CPU of the client,
 # memory.
 

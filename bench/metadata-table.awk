@@ -1,4 +1,4 @@
-# Prints the medians of tests/bench-metadata as a table: etcd, torus, their ratio, and the target if there is one. A
+# Prints the medians of bench/metadata as a table: etcd, torus, their ratio, and the target if there is one. A
 # target is for the ratio (x) or for our own value.
 
 BEGIN {
