@@ -66,27 +66,3 @@ free_port() {
   while port=$((12000 + RANDOM % 20000)) && answers "127.0.0.1:$port"; do :; done
   echo "$port"
 }
-
-cpu_ms() { # user and system CPU time of all these processes so far
-  local hz pid total=0
-  hz=$(getconf CLK_TCK)
-  for pid in "${pids[@]}"; do
-    # User and system time are fields 12 and 13 after the process name, which may contain spaces.
-    total=$((total + $(sed 's/.*) //' "/proc/$pid/stat" | awk '{ print $12 + $13 }')))
-  done
-  echo $((total * 1000 / hz))
-}
-
-# The host of a virtual machine may allocate a page only on its first use, which takes about 20 us. The first system to
-# use free memory, for buffers or the page cache, would pay this for all others. dd touches its whole buffer.
-warm_memory() {
-  local gib most=${BENCH_WARM_GIB:-12}
-  [[ $most =~ ^[0-9]+$ ]] || fail "BENCH_WARM_GIB is a number, not $most"
-  # Leaves 4 GiB for running processes.
-  gib=$(awk '/^MemFree/ { print int($2 / 2^20) - 4 }' /proc/meminfo)
-  [ "$gib" -le "$most" ] || gib=$most
-  [ "$gib" -gt 0 ] || return 0
-  echo "touching $gib GiB of free memory once, which may take a minute (BENCH_WARM_GIB=0 disables this)"
-  dd if=/dev/zero of=/dev/null bs="${gib}G" count=1 iflag=fullblock status=none ||
-    fail "cannot touch $gib GiB of memory: is there a limit? BENCH_WARM_GIB=0 disables this"
-}
