@@ -86,7 +86,7 @@ impl Caller {
     }
 
     fn note(&self, what: &str) -> u64 {
-        self.world.trace.note(&format!("{}: {what}", self.name))
+        self.world.trace.note_text(&format!("{}: {what}", self.name))
     }
 
     /// A client for a read. Half of the time it only knows one random member.
@@ -287,7 +287,7 @@ impl Caller {
             _ => false,
         };
         if !is_expected {
-            self.world.trace.violation(&format!("{} got an unexpected error: {error}", self.name));
+            self.world.trace.violation(format!("{} got an unexpected error: {error}", self.name));
         }
     }
 }
@@ -303,12 +303,12 @@ pub(crate) async fn keep(
     loop {
         tokio::time::sleep(ttl / 3).await;
         let at = world.trace.now();
-        let number = world.trace.note(&format!("{session} is kept alive"));
+        let number = world.trace.note_text(&format!("{session} is kept alive"));
         match client.keep_alive(session).await {
             Ok(()) => world.record_contact(session, number, at, ttl),
             Err(Error::Refused(Refusal::NoSuchSession)) => {
                 if !has_ended.swap(true, Ordering::Relaxed) {
-                    world.trace.note(&format!("{session} has ended"));
+                    world.trace.note_text(&format!("{session} has ended"));
                     world.session_expired(session);
                 }
                 return;

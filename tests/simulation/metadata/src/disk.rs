@@ -182,7 +182,7 @@ impl Disk {
         let place = state.votes.iter().rposition(|vote| Some(vote) == kept.as_ref());
         let is_kept = place.map_or(0, |place| place + 1) >= state.votes_answered;
         if !is_kept && let Some(world) = self.world.upgrade() {
-            world.trace.violation(&format!("m{} has lost a vote that it had sent", self.member));
+            world.trace.violation(format!("m{} has lost a vote that it had sent", self.member));
         }
         state.votes_answered = usize::from(kept.is_some());
         state.votes = kept.into_iter().collect();
@@ -230,14 +230,14 @@ impl Disk {
             }
         }
         if std::mem::take(&mut state.fail_next) {
-            world.trace.note(&format!("m{}: a sync fails", self.member));
+            world.trace.note_text(&format!("m{}: a sync fails", self.member));
             world.trace.sometimes("a sync failed");
             return Err(io::Error::other("simulated disk error"));
         }
         let batch: Vec<OwnedChange> = batch.iter().map(OwnedChange::from).collect();
         state.live.apply(&batch);
         state.votes.append(&mut written);
-        world.trace.note(&format!("m{}: writes {}, sync {sync}", self.member, batch.len()));
+        world.trace.note_text(&format!("m{}: writes {}, sync {sync}", self.member, batch.len()));
         state.pending.push(batch);
         if sync && !(votes && world.mutation == Some(Mutation::UnsyncedVote)) {
             for batch in std::mem::take(&mut state.pending) {

@@ -31,6 +31,11 @@ pub(crate) fn set_clock(now: Duration) {
     NOW.store(nanoseconds + 1, Ordering::Relaxed);
 }
 
+/// The simulated time.
+pub(crate) fn now() -> Duration {
+    Duration::from_nanos(NOW.load(Ordering::Relaxed).saturating_sub(1))
+}
+
 fn draw() -> u64 {
     const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut z = RANDOM.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);

@@ -71,11 +71,11 @@ impl History {
                 Verdict::Linearizable => world.trace.sometimes("a history was checked"),
                 // It proves nothing, so the seed does not count as passed.
                 Verdict::Undecided => {
-                    world.trace.violation(&format!("the history of {what} is too long to check"));
+                    world.trace.violation(format!("the history of {what} is too long to check"));
                 }
                 Verdict::Violation(stuck) => world
                     .trace
-                    .violation(&format!("the history of {what} is not linearizable: {stuck}")),
+                    .violation(format!("the history of {what} is not linearizable: {stuck}")),
             }
         }
     }

@@ -52,7 +52,7 @@ fn tuning(world: &World, number: usize) -> Tuning {
 
 /// Runs until the process is killed.
 pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended {
-    world.trace.note(&format!("{} starts", name(number)));
+    world.trace.note_text(&format!("{} starts", name(number)));
     let options = MemberOptions {
         has_moved: false,
         dir,
@@ -68,7 +68,7 @@ pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended
     let member = match Member::start_with(options, tuning(&world, number)).await {
         Ok(member) => Arc::new(member),
         Err(error) => {
-            world.trace.violation(&format!("{} cannot start: {}", name(number), chain(&error)));
+            world.trace.violation(format!("{} cannot start: {}", name(number), chain(&error)));
             return Ok(());
         }
     };
@@ -84,7 +84,7 @@ pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended
     tokio::spawn(register(Arc::clone(&world), number, peer, member.state(), member.service()));
     let mut state = member.state();
     state.wait_for(|state| matches!(state, MemberState::Failed(_))).await?;
-    world.trace.note(&format!("{} has failed", name(number)));
+    world.trace.note_text(&format!("{} has failed", name(number)));
     world.member_failed(number);
     // The nemesis restarts the process, as a supervisor would.
     std::future::pending().await
@@ -106,7 +106,7 @@ async fn register(
     let describe = Command::DescribePeer { peer: id, site: Site { machine, ..Site::default() } };
     for command in [register, describe] {
         while service.execute(command.clone()).await.is_err() {
-            world.trace.note(&format!("{} is not registered yet", name(number)));
+            world.trace.note_text(&format!("{} is not registered yet", name(number)));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }

@@ -1,7 +1,7 @@
 //! Planted bugs, which show what kinds of bugs the simulation finds. The numbers continue those
 //! of the simulation of volumes.
 
-use std::str::FromStr;
+use torus_simulation::PlantedBug;
 
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +24,8 @@ pub(crate) enum Mutation {
     VotesByPeer,
 }
 
-impl Mutation {
-    pub(crate) const ALL: [Self; 8] = [
+impl PlantedBug for Mutation {
+    const ALL: &[Self] = &[
         Self::UnsyncedVote,
         Self::StaleRead,
         Self::TermAsEpoch,
@@ -36,7 +36,7 @@ impl Mutation {
         Self::VotesByPeer,
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::UnsyncedVote => "M10",
             Self::StaleRead => "M11",
@@ -49,11 +49,12 @@ impl Mutation {
         }
     }
 
-    /// Whether this build supports it. Most bugs need the feature `planted`.
-    pub(crate) fn is_available(self) -> bool {
+    fn is_available(self) -> bool {
         self == Self::UnsyncedVote || cfg!(feature = "planted")
     }
+}
 
+impl Mutation {
     /// Activates the bug in the members, unless it is simulated elsewhere.
     pub(crate) fn plant(self) {
         #[cfg(feature = "planted")]
@@ -71,14 +72,5 @@ impl Mutation {
                 Self::VotesByPeer => InjectedBug::VotesByPeer,
             });
         }
-    }
-}
-
-impl FromStr for Mutation {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|mutation| mutation.name() == name);
-        found.ok_or_else(|| format!("{name:?} is not a planted bug"))
     }
 }

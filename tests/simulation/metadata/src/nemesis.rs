@@ -91,11 +91,11 @@ impl Nemesis {
             Ok(Task::Restore(member)) => {
                 self.kill(sim, member, now + self.rng.millis(50..1500));
                 if let Err(error) = self.restorer.restore(&self.world, now) {
-                    self.world.trace.violation(&format!("cannot restore a disk: {error}"));
+                    self.world.trace.violation(format!("cannot restore a disk: {error}"));
                 }
                 return;
             }
-            Err(error) => self.world.trace.violation(&format!("cannot copy a disk: {error}")),
+            Err(error) => self.world.trace.violation(format!("cannot copy a disk: {error}")),
         }
         for member in voted {
             if self.rng.percent(self.world.swarm.dies_after_vote) {
@@ -261,7 +261,7 @@ impl Nemesis {
         if let Err(error) = std::fs::remove_dir_all(&folder)
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            self.world.trace.violation(&format!("cannot delete {}: {error}", folder.display()));
+            self.world.trace.violation(format!("cannot delete {}: {error}", folder.display()));
         }
     }
 
@@ -357,7 +357,7 @@ impl Nemesis {
     }
 
     fn note(&self, what: &str) {
-        self.world.trace.note(&format!("nemesis: {what}"));
+        self.world.trace.note_text(&format!("nemesis: {what}"));
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn run(world: Arc<World>) -> Ended {
             world.history.created(volume.id, volume.inode_index.0);
         }
     }
-    world.trace.note("the group is formed");
+    world.trace.note_text("the group is formed");
     world.set_formed();
     tokio::spawn(follow_leader(Arc::clone(&world)));
     tokio::spawn(watch(Arc::clone(&world), client.clone()));
@@ -98,7 +98,9 @@ async fn follow_leader(world: Arc<World>) {
                 world.trace.sometimes("the leader changed");
             }
             if last.is_none_or(|last| last < now) {
-                world.trace.note(&format!("node {} leads in term {}", leader.node, status.term));
+                world
+                    .trace
+                    .note_text(&format!("node {} leads in term {}", leader.node, status.term));
                 last = Some(now);
             }
         }
@@ -155,7 +157,7 @@ async fn watch(world: Arc<World>, client: Client) {
 
 fn check_complete(world: &World, seen: Revision, to: Revision) {
     if let Some(missed) = world.first_between(seen, to) {
-        world.trace.violation(&format!("a watch reached {to:?} without {missed:?}"));
+        world.trace.violation(format!("a watch reached {to:?} without {missed:?}"));
     }
 }
 

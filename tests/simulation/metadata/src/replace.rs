@@ -43,7 +43,7 @@ pub(crate) async fn run(world: Arc<World>) {
             continue;
         };
         let way = *rng.pick(&[Way::Planned, Way::Lost, Way::Wiped]);
-        world.trace.note(&format!("{} is replaced: {way:?}", name(member)));
+        world.trace.note_text(&format!("{} is replaced: {way:?}", name(member)));
         last = Some(old.node);
         if let Way::Lost | Way::Wiped = way {
             world.wipe(member);
@@ -88,6 +88,6 @@ async fn check_votes(world: &World, admin: &AdminClient) {
     let voters = status.members.iter().filter(|member| member.votes).count();
     if voters < 2 {
         let members = status.members.len();
-        world.trace.violation(&format!("{voters} of {members} members votes after a removal"));
+        world.trace.violation(format!("{voters} of {members} members votes after a removal"));
     }
 }

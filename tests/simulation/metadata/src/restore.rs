@@ -100,7 +100,7 @@ impl Restorer {
         let step = std::mem::replace(&mut self.step, Step::Used(now + CAUGHT_UP));
         let Step::Settle(copy, _) = step else { return Ok(()) };
         world.trace.sometimes("a disk was restored from an older copy");
-        world.trace.note(&format!("the disk of {} is restored", name(copy.member)));
+        world.trace.note_text(&format!("the disk of {} is restored", name(copy.member)));
         world.disks[copy.member].restore(copy.log);
         let folder = folder().join(name(copy.member));
         fs::remove_dir_all(&folder)?;
@@ -110,7 +110,7 @@ impl Restorer {
 
 impl OldDisk {
     fn of(world: &World, member: usize) -> io::Result<Self> {
-        world.trace.note(&format!("the disk of {} is copied", name(member)));
+        world.trace.note_text(&format!("the disk of {} is copied", name(member)));
         let from = folder().join(name(member));
         let to = from.with_extension("copy");
         copy_all(&from, &to)?;

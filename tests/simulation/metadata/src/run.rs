@@ -1,14 +1,13 @@
 //! One run of a seed: the group is formed, faults are injected, everything is repaired, and then
 //! the group must recover completely.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use torus_simulation::Report;
 use turmoil::Sim;
 
 use crate::mutation::Mutation;
@@ -26,33 +25,15 @@ const SINGLE_FAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// same state.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The result of a run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Report {
-    pub(crate) seed: u64,
-    /// A hash of all events in order, with their times.
-    pub(crate) hash: u64,
-    pub(crate) events: u64,
-    /// Simulated time.
-    pub(crate) simulated_ms: u64,
-    /// Counters of events.
-    pub(crate) counters: BTreeMap<String, u64>,
-    /// The first violation.
-    pub(crate) violation: Option<String>,
-}
-
-thread_local! {
-    /// The first panic in the tested code, because tokio catches panics of tasks.
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-}
-
 /// Runs a seed. Only once per process, because the randomness of all libraries depends on it.
 pub(crate) fn simulate(seed: u64, mutation: Option<Mutation>, is_verbose: bool) -> Report {
+    if is_verbose {
+        // Prints the members' own log between the events.
+        let log = tracing_subscriber::fmt().without_time().with_ansi(false);
+        log.with_max_level(tracing::Level::INFO).init();
+    }
     entropy::seed(seed);
     entropy::set_clock(Duration::ZERO);
-    panic::set_hook(Box::new(|info| {
-        PANIC.with_borrow_mut(|panic| panic.get_or_insert(info.to_string()).len());
-    }));
     if let Some(mutation) = mutation {
         mutation.plant();
     }
@@ -63,22 +44,12 @@ pub(crate) fn simulate(seed: u64, mutation: Option<Mutation>, is_verbose: bool) 
     let folder = folder();
     let run = AssertUnwindSafe(|| run(&world, &folder));
     if let Err(error) = panic::catch_unwind(run).unwrap_or(Ok(())) {
-        world.trace.violation(&error);
+        world.trace.violation(error);
     }
     if let Err(error) = fs::remove_dir_all(&folder) {
-        world.trace.violation(&format!("cannot remove {}: {error}", folder.display()));
+        world.trace.violation(format!("cannot remove {}: {error}", folder.display()));
     }
-    let simulated_ms = u64::try_from(world.trace.now().as_millis()).unwrap_or(u64::MAX);
-    let finished = world.trace.finish();
-    let panic = PANIC.take().map(|panic| format!("a panic: {panic}"));
-    Report {
-        seed,
-        hash: finished.hash,
-        events: finished.events,
-        simulated_ms,
-        counters: finished.counters.into_iter().map(|(k, v)| (k.to_owned(), v)).collect(),
-        violation: panic.or(finished.violation),
-    }
+    world.trace.finish(seed, world.trace.now_ms())
 }
 
 /// The folder for snapshots; in memory if possible.
@@ -93,7 +64,7 @@ fn run(world: &Arc<World>, folder: &Path) -> Result<(), String> {
     let mut nemesis = Nemesis::new(world);
     let mut until = |sim: &mut Sim<'_>, end: Duration, done: &mut dyn FnMut() -> bool| {
         loop {
-            if is_over(world) || done() {
+            if world.trace.has_failed() || done() {
                 return Ok::<_, String>(true);
             }
             if sim.elapsed() >= end {
@@ -101,7 +72,6 @@ fn run(world: &Arc<World>, folder: &Path) -> Result<(), String> {
             }
             sim.step().map_err(|error| format!("a host ended: {error}"))?;
             entropy::set_clock(sim.elapsed());
-            world.trace.set_now(sim.elapsed());
             nemesis.act(sim);
             if world.faults_are_over() {
                 nemesis.repair_all(sim);
@@ -113,7 +83,7 @@ fn run(world: &Arc<World>, folder: &Path) -> Result<(), String> {
     }
     let end = sim.elapsed() + world.swarm.fault_time;
     until(&mut sim, end, &mut || false)?;
-    world.trace.note("all faults are repaired");
+    world.trace.note_text("all faults are repaired");
     world.end_faults();
     let end = sim.elapsed() + RECOVERY_TIMEOUT;
     let verified = until(&mut sim, end, &mut || world.is_verified())?;
@@ -121,7 +91,7 @@ fn run(world: &Arc<World>, folder: &Path) -> Result<(), String> {
     let survived = verified && until(&mut sim, end, &mut || world.has_survived())?;
     let end = sim.elapsed() + RECOVERY_TIMEOUT;
     let equal = until(&mut sim, end, &mut || are_equal(world))?;
-    if is_over(world) {
+    if world.trace.has_failed() {
         return Ok(());
     }
     if !verified {
@@ -159,17 +129,13 @@ fn build<'a>(world: &'a Arc<World>, folder: &'a Path) -> Sim<'a> {
     sim
 }
 
-fn is_over(world: &World) -> bool {
-    world.trace.is_violated() || PANIC.with_borrow(Option::is_some)
-}
-
 /// Whether all members have the same state, byte by byte.
 fn are_equal(world: &World) -> bool {
     let image = |number| world.member(number).map(|member| member.image());
     let Some(first) = image(0) else { return false };
     let equal = (1..world.swarm.members).all(|number| image(number).is_some_and(|it| it == first));
     if equal {
-        world.trace.note(&format!("all members have the same state: {} bytes", first.len()));
+        world.trace.note_text(&format!("all members have the same state: {} bytes", first.len()));
     }
     equal
 }

@@ -50,7 +50,7 @@ pub(crate) async fn survive(world: &Arc<World>, fault: SingleFault) {
     let _keeping = AbortOnDropHandle::new(tokio::spawn(keeping));
 
     let leader = leader(world).await;
-    world.trace.note(&format!("a single fault: {fault:?} of {}", name(leader)));
+    world.trace.note_text(&format!("a single fault: {fault:?} of {}", name(leader)));
     let lost = world.swarm.layout.together(leader);
     let others = (0..world.swarm.members).filter(|it| !lost.contains(it)).map(name);
     let others: Vec<String> = others.chain(["operator".to_owned()]).collect();
@@ -69,12 +69,12 @@ pub(crate) async fn survive(world: &Arc<World>, fault: SingleFault) {
     while world.trace.now() < end {
         let answer = client.with_deadline(timeout).execute(open()).await;
         if let Err(error) = answer {
-            world.trace.violation(&format!("{fault:?} of the leader stops the service: {error}"));
+            world.trace.violation(format!("{fault:?} of the leader stops the service: {error}"));
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     if has_ended.load(Ordering::Relaxed) {
-        world.trace.violation(&format!("{fault:?} of the leader has ended a session"));
+        world.trace.violation(format!("{fault:?} of the leader has ended a session"));
     }
     match fault {
         SingleFault::CutLink => turmoil::repair("operator", name(leader)),

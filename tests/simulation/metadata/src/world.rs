@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata::{Member, Revision, SessionId};
-use torus_simulation::Chance;
+use torus_simulation::{Chance, Trace};
 
 use crate::disk::Disk;
+use crate::entropy;
 use crate::history::History;
 use crate::mutation::Mutation;
 use crate::swarm::Swarm;
-use crate::trace::Trace;
 
 pub(crate) struct World {
     pub(crate) seed: u64,
@@ -60,7 +60,7 @@ impl World {
                 .collect(),
             swarm,
             mutation,
-            trace: Trace::new(is_verbose),
+            trace: Trace::new(entropy::now, is_verbose),
             history: History::default(),
             members: Mutex::default(),
             failed: Mutex::default(),
@@ -205,7 +205,7 @@ impl World {
         let early = self.trace.now() + crate::run::STEP * 2 < contact.at + contact.ttl;
         if early {
             self.trace
-                .violation(&format!("{session} expired before its timeout, {:?}", contact.ttl));
+                .violation(format!("{session} expired before its timeout, {:?}", contact.ttl));
         }
     }
 

@@ -143,7 +143,7 @@ fn run(workload: &[Operation], crash: Crash) -> (Option<String>, bool) {
             Ok(has_crashed) => *lock(&noted) = has_crashed,
             Err(what) => context.trace.violation(what),
         }
-        context.trace.now()
+        context.trace.now_ms()
     });
     let has_crashed = *lock(&has_crashed);
     (report.violation, has_crashed)

@@ -45,7 +45,7 @@ pub(super) async fn run(context: Arc<Context>) -> u64 {
     if let Err(what) = done {
         context.trace.violation(what);
     }
-    context.trace.now()
+    context.trace.now_ms()
 }
 
 async fn fill_and_free(cluster: &Arc<Cluster>) -> Result<(), String> {
@@ -142,7 +142,7 @@ async fn fill(cluster: &Arc<Cluster>, tracked: &Tracked, chance: &Chance) -> Res
     let open = Open::new(cluster, tracked).await?;
     for number in 0..MAX_SNAPSHOTS {
         sleep(PAUSE).await;
-        let name = format!("s{}-{number}", trace.now());
+        let name = format!("s{}-{number}", trace.now_ms());
         let result = match open.write(chance).await {
             Ok(()) => open.snapshot(name).await,
             refused => refused,

@@ -16,12 +16,12 @@
 #![expect(clippy::expect_used, reason = "a test fails by panicking")]
 #![expect(clippy::print_stdout, reason = "a single run prints its events")]
 
-mod batch;
 mod check;
 mod cluster;
 mod connection;
 mod deletions;
 mod enumeration;
+mod events;
 mod full;
 mod groups;
 mod hosts;
@@ -37,22 +37,32 @@ mod restores;
 mod run;
 mod snapshots;
 mod swarm;
-mod trace;
 mod upkeep;
 mod workload;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use torus_distributor::Request;
 use torus_metadata::Command;
+use torus_simulation::{Isolation, Simulation, Trace};
 
-pub use batch::{Batch, Limit, missing_events};
 pub use enumeration::{Enumerated, enumerate_crashes};
-pub use mutation::{Mutation, NoSuchMutation};
-pub use run::{Report, simulate};
+pub use mutation::Mutation;
+pub use run::simulate;
 
 use swarm::Swarm;
-use trace::Trace;
+
+/// This simulation, for batches and the command line.
+pub const SIMULATION: Simulation<Mutation> = Simulation {
+    program: "simulate",
+    simulate,
+    isolation: Isolation::Thread,
+    expected_events: events::EXPECTED,
+    complete_seeds: 400,
+};
+
+/// More requests than any run needs that makes progress.
+const MAX_REQUESTS: u64 = 3_000_000;
 
 /// Block size in bytes, the smallest that the metadata allows.
 const BLOCK_SIZE: u32 = 64 << 10;
@@ -63,10 +73,17 @@ struct Context {
     swarm: Swarm,
     mutation: Option<Mutation>,
     trace: Trace,
+    requests: AtomicU64,
     faults_over: AtomicBool,
 }
 
 impl Context {
+    /// Counts a request, and panics if there are so many that the run makes no progress.
+    fn count_request(&self) {
+        let requests = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
+        assert!(requests < MAX_REQUESTS, "the run makes no progress");
+    }
+
     /// Whether the phase of faults is over.
     fn are_faults_over(&self) -> bool {
         self.faults_over.load(Ordering::Relaxed)

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -22,6 +21,7 @@ use torus_blockstore::{
 };
 use torus_distributor::Request;
 use torus_metadata::Command;
+use torus_simulation::PlantedBug;
 
 use super::Context;
 use super::node::lock;
@@ -72,7 +72,24 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    pub const ALL: &[Self] = &[
+    /// The bug inside the volume, if it is one.
+    #[cfg(feature = "planted")]
+    pub(crate) fn in_volume(self) -> Option<torus_volume::InjectedBug> {
+        match self {
+            Self::CrcUnchecked => Some(torus_volume::InjectedBug::PageCrc),
+            Self::IdentityUnchecked => Some(torus_volume::InjectedBug::RecordIdentity),
+            Self::DamagedEnd => Some(torus_volume::InjectedBug::LogEnd),
+            Self::EarlyRelease => Some(torus_volume::InjectedBug::JournalRelease),
+            Self::CacheUnchecked => Some(torus_volume::InjectedBug::CachedPage),
+            Self::CacheOutdated => Some(torus_volume::InjectedBug::CachedVersion),
+            Self::ReturnIgnored => Some(torus_volume::InjectedBug::ReturnedPeer),
+            _ => None,
+        }
+    }
+}
+
+impl PlantedBug for Mutation {
+    const ALL: &[Self] = &[
         Self::EarlyAnswer,
         Self::OneReplica,
         Self::FuaIgnored,
@@ -95,8 +112,7 @@ impl Mutation {
         Self::PeersAreComplete,
     ];
 
-    /// Its number in the list.
-    pub fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::EarlyAnswer => "M1",
             Self::OneReplica => "M2",
@@ -121,23 +137,7 @@ impl Mutation {
         }
     }
 
-    /// The bug inside the volume, if it is one.
-    #[cfg(feature = "planted")]
-    pub(crate) fn in_volume(self) -> Option<torus_volume::InjectedBug> {
-        match self {
-            Self::CrcUnchecked => Some(torus_volume::InjectedBug::PageCrc),
-            Self::IdentityUnchecked => Some(torus_volume::InjectedBug::RecordIdentity),
-            Self::DamagedEnd => Some(torus_volume::InjectedBug::LogEnd),
-            Self::EarlyRelease => Some(torus_volume::InjectedBug::JournalRelease),
-            Self::CacheUnchecked => Some(torus_volume::InjectedBug::CachedPage),
-            Self::CacheOutdated => Some(torus_volume::InjectedBug::CachedVersion),
-            Self::ReturnIgnored => Some(torus_volume::InjectedBug::ReturnedPeer),
-            _ => None,
-        }
-    }
-
-    /// Whether this build supports it: some need the feature `planted`.
-    pub fn is_available(self) -> bool {
+    fn is_available(self) -> bool {
         let is_in_volume = matches!(
             self,
             Self::CrcUnchecked
@@ -149,28 +149,6 @@ impl Mutation {
                 | Self::ReturnIgnored
         );
         !is_in_volume || cfg!(feature = "planted")
-    }
-}
-
-/// The name of an unknown bug.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoSuchMutation(String);
-
-impl std::error::Error for NoSuchMutation {}
-
-impl std::fmt::Display for NoSuchMutation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let names: Vec<_> = Mutation::ALL.iter().map(|mutation| mutation.name()).collect();
-        write!(f, "there is no mutation {:?}; there are {}", self.0, names.join(", "))
-    }
-}
-
-impl FromStr for Mutation {
-    type Err = NoSuchMutation;
-
-    fn from_str(name: &str) -> Result<Self, NoSuchMutation> {
-        let found = Self::ALL.iter().find(|mutation| mutation.name() == name);
-        found.copied().ok_or_else(|| NoSuchMutation(name.to_owned()))
     }
 }
 

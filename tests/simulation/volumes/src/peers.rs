@@ -112,7 +112,7 @@ impl Peers for SimPeers {
         if process.is_dead() {
             return std::future::pending().boxed();
         }
-        shared.context.trace.count_request();
+        shared.context.count_request();
         let durable = process.witness.sent(&request);
         let (reply, answer) = oneshot::channel();
         if let Some((_, node, incarnation)) = shared.local.as_ref().filter(|local| local.0 == peer)

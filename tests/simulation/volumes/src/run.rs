@@ -1,14 +1,13 @@
 //! One run, from its seed to its report.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use torus_simulation::{Report, Trace};
 
 use super::Context;
 use super::check;
@@ -23,42 +22,6 @@ use super::oracle::History;
 use super::restores;
 use super::snapshots;
 use super::swarm::Swarm;
-use super::trace::Trace;
-
-/// The result of a run.
-#[derive(Clone, Debug)]
-pub struct Report {
-    pub seed: u64,
-    /// Hash of all events in order, with their times.
-    pub hash: u64,
-    pub events: u64,
-    /// Simulated time.
-    pub simulated_ms: u64,
-    /// How often each event occurred.
-    pub counters: BTreeMap<&'static str, u64>,
-    /// The first violation.
-    pub violation: Option<String>,
-}
-
-thread_local! {
-    /// The first panic of the code under test, as tokio catches panics of tasks.
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-}
-
-/// Records panics of the simulated code.
-fn watch_for_panics() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let before = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            let is_simulated = tokio::runtime::Handle::try_current().is_ok();
-            PANIC.with_borrow_mut(|panic| panic.get_or_insert(info.to_string()).len());
-            if !is_simulated {
-                before(info);
-            }
-        }));
-    });
-}
 
 /// Runs a seed. With `is_verbose`, every event is printed.
 pub fn simulate(seed: u64, mutation: Option<Mutation>, is_verbose: bool) -> Report {
@@ -77,8 +40,6 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
     is_verbose: bool,
     run: impl FnOnce(Arc<Context>) -> F,
 ) -> Report {
-    watch_for_panics();
-    PANIC.take();
     #[cfg(feature = "planted")]
     torus_volume::plant(mutation.and_then(Mutation::in_volume));
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -87,11 +48,13 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
         .build()
         .expect("a runtime on this thread");
     let context = runtime.block_on(async {
+        let started = Instant::now();
         Arc::new(Context {
             seed,
             swarm,
             mutation,
-            trace: Trace::new(is_verbose),
+            trace: Trace::new(move || started.elapsed(), is_verbose),
+            requests: AtomicU64::new(0),
             faults_over: AtomicBool::new(false),
         })
     });
@@ -104,19 +67,7 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
     let run = AssertUnwindSafe(|| runtime.block_on(run(Arc::clone(&context))));
     let simulated_ms = panic::catch_unwind(run).unwrap_or_default();
     drop(runtime);
-    let finished = context.trace.finish();
-    let violation = match PANIC.take() {
-        Some(panic) => Some(format!("a panic: {panic}")),
-        None => finished.violation,
-    };
-    Report {
-        seed,
-        hash: finished.hash,
-        events: finished.events,
-        simulated_ms,
-        counters: finished.counters,
-        violation,
-    }
+    context.trace.finish(seed, simulated_ms)
 }
 
 /// Runs both phases. Returns the simulated time.
@@ -146,12 +97,12 @@ async fn run(context: Arc<Context>) -> u64 {
         tasks.push(AbortOnDropHandle::new(tokio::spawn(taking)));
     }
     let mut left = swarm.unsafe_ms;
-    while left > 0 && !is_over(context) {
+    while left > 0 && !context.trace.has_failed() {
         let part = left.min(500);
         sleep(Duration::from_millis(part)).await;
         left -= part;
     }
-    if !is_over(context) {
+    if !context.trace.has_failed() {
         context.end_faults();
         drop(tasks);
         cluster.kill_clients();
@@ -167,11 +118,7 @@ async fn run(context: Arc<Context>) -> u64 {
             context.trace.sometimes("a crash lost unflushed writes");
         }
     }
-    context.trace.now()
-}
-
-fn is_over(context: &Context) -> bool {
-    context.trace.is_violated() || PANIC.with_borrow(Option::is_some)
+    context.trace.now_ms()
 }
 
 /// The second phase: there are no faults any more, and everything must recover.

@@ -71,7 +71,7 @@ async fn use_until_dropped(cluster: Arc<Cluster>, volume: Tracked) {
 async fn rename(cluster: &Arc<Cluster>, volume: &Tracked) {
     let Some(present) = cluster.present(volume).await else { return };
     // The new name is unique, and the first name can be used when the volume is created again.
-    let to = format!("{}-{}", volume.name, cluster.context.trace.now());
+    let to = format!("{}-{}", volume.name, cluster.context.trace.now_ms());
     let client = cluster.client(volume.host);
     if client.execute(Command::RenameVolume { name: present.name, to }).await.is_ok() {
         cluster.context.trace.sometimes("a volume was renamed");
@@ -170,7 +170,7 @@ async fn clone(
         (snapshot.name.clone(), snapshot.content()?)
     };
     let (id, snapshot) = ids(cluster, volume, &snapshot).await?;
-    let name = format!("clone-{number}-{}", cluster.context.trace.now());
+    let name = format!("clone-{number}-{}", cluster.context.trace.now_ms());
     let client: Client = cluster.client(volume.host);
     let command = Command::CloneVolume { volume: id, snapshot, name: name.clone() };
     client.execute(command).await.ok()?;

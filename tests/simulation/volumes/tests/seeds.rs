@@ -5,7 +5,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use torus_simulate::{Batch, Limit, Mutation, missing_events, simulate};
+use torus_simulate::{Mutation, SIMULATION, simulate};
+use torus_simulation::{Limit, PlantedBug};
 use torus_tests::run;
 
 /// Enough for all expected events. The number is fixed, so that the result is the same on every machine.
@@ -13,8 +14,8 @@ const SEEDS: u64 = 400;
 
 #[test]
 fn no_seed_finds_a_violation() {
-    let batch = Batch::run(1, Limit::Seeds(SEEDS), None, false, |_| {});
-    println!("{} seeds, {:.1} simulated hours a minute", batch.runs, batch.rate());
+    let batch = SIMULATION.run_batch(1, Limit::Seeds(SEEDS), None, |_| {});
+    println!("{}", batch.summary());
     let failed: Vec<_> = batch
         .failures
         .iter()
@@ -23,7 +24,7 @@ fn no_seed_finds_a_violation() {
         })
         .collect();
     assert!(failed.is_empty(), "repeat with simulate --seed SEED:\n{}", failed.join("\n"));
-    let missing = missing_events(&batch);
+    let missing = SIMULATION.missing_events(&batch);
     assert!(missing.is_empty(), "these never happened: {missing:?}");
 }
 
@@ -47,7 +48,7 @@ fn injected_bugs_are_found() {
     // Only those that are found quickly; `simulate --mutate all` injects all of them. The slowest takes 70 seeds on average,
     // and other seeds after each change of what the volume does.
     for mutation in [Mutation::FuaIgnored, Mutation::HeadNotDurable, Mutation::AnyCopy] {
-        let batch = Batch::run(1, Limit::Seeds(1000), Some(mutation), true, |_| {});
+        let batch = SIMULATION.run_batch(1, Limit::Seeds(1000), Some(mutation), |_| {});
         assert!(!batch.failures.is_empty(), "{} was not found", mutation.name());
     }
 }
