@@ -104,26 +104,30 @@ bench-clients bench-metadata: metadata-load
 metadata-load: build
 	cargo build $(CARGO_FLAGS) --bin metadata-load
 
-soak-metadata: build
-	@tests/setup soak-metadata
-	cargo run --release --locked -p torus-soak -- --minutes $(or $(MINUTES),30) --from $(or $(SEED),1)
-
-simulate:
-	cargo run --release --locked -p torus-simulate -- --minutes 1000000
-
-simulate-selftest:
-	cargo run --release --locked -p torus-simulate --features planted -- --mutate all --seeds 10000
-
-SIMULATE_METADATA := cargo run --release --locked -p torus-simulate-metadata
+# $(call RUN,PROGRAM) builds with the features of the whole workspace, so that it shares all crates with `make test`.
+RUN = cargo build $(CARGO_FLAGS) --bin $(1) $(2) && $(TORUS_BIN_DIR)/$(1)
 SEEDS ?= 1000
 FROM ?= 1
 
-# Needs no C++: the log stands on a simulated disk in place of RocksDB.
+soak-metadata: build
+	@tests/setup soak-metadata
+	$(call RUN,soak-metadata) --minutes $(or $(MINUTES),30) --from $(or $(SEED),1)
+
+simulate:
+	@tests/setup build
+	$(call RUN,simulate) --minutes 1000000
+
+simulate-selftest:
+	@tests/setup build
+	$(call RUN,simulate,--features torus-simulate/planted) --mutate all --seeds 10000
+
 simulate-metadata:
-	$(SIMULATE_METADATA) -- $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --from $(FROM))
+	@tests/setup build
+	$(call RUN,simulate-metadata) $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --from $(FROM))
 
 simulate-metadata-selftest:
-	$(SIMULATE_METADATA) --features planted -- --mutate all
+	@tests/setup build
+	$(call RUN,simulate-metadata,--features torus-simulate-metadata/planted) --mutate all
 
 RUNS ?= 10000000
 
@@ -148,6 +152,7 @@ test-package: package
 lint:
 	@tests/setup build lint
 	shellcheck --shell bash tests/scripts/hosts tests/scripts/package-disks.bash
+	tests/scripts/same-features
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- --deny warnings
 	# Alone it is built without RocksDB, unlike in the workspace.
