@@ -151,7 +151,7 @@ test-package: package
 
 lint:
 	@tests/setup build lint
-	shellcheck --shell bash tests/scripts/hosts tests/scripts/package-disks.bash
+	tests/scripts/lint-scripts
 	tests/scripts/same-features
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- --deny warnings

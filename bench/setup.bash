@@ -1,5 +1,5 @@
 # What the benchmarks have in common, on top of cluster.bash. `bench` is the folder of the benchmarks.
-# shellcheck disable=SC2034 # The benchmarks use these variables.
+# shellcheck disable=SC2034,SC2154 # The benchmarks use its variables, and processes.bash sets `pids`.
 
 bench=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # s3.bash has sourced it already, in namespaces of its own.
