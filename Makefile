@@ -6,9 +6,9 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 # One profile and one set of flags everywhere: RocksDB is compiled once.
 CARGO_FLAGS := --release --locked --workspace
 
-.PHONY: build demo lint test test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-csi \
-	test-kubernetes test-package bench metadata-load soak-metadata simulate simulate-selftest simulate-metadata \
-	simulate-metadata-selftest fuzz package image
+.PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
+	test-csi test-kubernetes test-package bench metadata-load soak-metadata simulate simulate-selftest \
+	simulate-metadata simulate-metadata-selftest fuzz package image
 
 build:
 	@tests/setup build
@@ -25,6 +25,13 @@ test: build
 	@tests/setup test
 	cargo test $(CARGO_FLAGS) $(if $(HAS_ROOT),-- --include-ignored)
 	@$(if $(HAS_ROOT),tests/scripts/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
+
+check: lint
+	cargo test $(CARGO_FLAGS) --lib --bins
+
+test-quick: build
+	@tests/setup test
+	@tests/scripts/quick $(CARGO_FLAGS)
 
 test-hosts: build
 	@tests/setup test
