@@ -10,7 +10,7 @@
 //!
 //! The seed determines the faults and their targets. The effects depend on timing, so the same seed
 //! does not repeat a run exactly.
-#![expect(clippy::panic, clippy::expect_used, reason = "a test fails by panicking")]
+#![expect(clippy::expect_used, reason = "a test fails by panicking")]
 
 mod clients;
 mod group;
