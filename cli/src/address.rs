@@ -92,8 +92,9 @@ impl fmt::Display for Address {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check(text: &str, expected: Expect) {

@@ -6,20 +6,21 @@ mod memory;
 mod serve;
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
-use torus_nbd::ServerOptions;
+use torus_host::threads;
+use torus_host::{heap, helpers, logging, open_files};
+use torus_nbd::{Helpers, ServerOptions};
 
 use self::attach::background::{self, Process};
 use self::memory::Memory;
 use self::serve::Sockets;
 use crate::address::Address;
 use crate::credentials::SecurityArguments;
-use crate::daemon::threads;
 use crate::failure::Failure;
 use crate::name::Source;
 use crate::volume_key::KeyArguments;
-use crate::{heap, helpers, logging, open_files};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -158,7 +159,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Attach(_) => "warn",
         _ => "info,torus_distributor::peers=warn",
     };
-    logging::start(arguments.log.as_deref().unwrap_or(level), arguments.log_format)?;
+    crate::logging::start(arguments.log.as_deref().unwrap_or(level), arguments.log_format)?;
     open_files::raise_limit();
     arguments.key.apply();
     // Both must be done before the runtime starts threads.
@@ -198,7 +199,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
                     max_connections_per_address: places,
                     max_payload_bytes: memory::for_payloads(),
                     tls: sockets.tls().await?,
-                    helpers: helpers::for_clients(),
+                    helpers: client_threads(),
                     ..ServerOptions::default()
                 };
                 serve::run(cluster, names, sockets, memory, limits).await
@@ -213,4 +214,10 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     runtime.shutdown_background();
     logging::finish();
     result.map(|()| ExitCode::SUCCESS)
+}
+
+/// The helper threads, which all NBD servers of this process share.
+fn client_threads() -> Helpers {
+    static THREADS: LazyLock<Helpers> = LazyLock::new(|| Helpers::new(helpers::for_clients()));
+    THREADS.clone()
 }

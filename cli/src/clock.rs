@@ -3,7 +3,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::{format_duration, format_rfc3339_seconds};
-
 pub(crate) use torus_metadata::now_ms;
 
 /// A time in UTC, like 2026-11-22T18:42:05Z.

@@ -41,7 +41,7 @@ impl Connection {
     /// this process, if it has one. Must be called on a tokio runtime.
     pub fn over(view: View, global: GlobalMetadata, local: Option<PeerServer>) -> Self {
         let peers = TcpPeers::start_for(
-            Purpose::Volumes { helpers: crate::helpers::for_peers() },
+            Purpose::Volumes { helpers: torus_host::helpers::for_peers() },
             global.cluster,
             global.block_size,
             local,

@@ -26,6 +26,8 @@ use torus_csi::wire::controller_server::ControllerServer;
 use torus_csi::wire::group_controller_server::GroupControllerServer;
 use torus_csi::wire::identity_server::IdentityServer;
 use torus_csi::wire::node_server::NodeServer;
+use torus_host::threads;
+use torus_host::{interrupt, logging, open_files};
 
 use self::controller::Controller;
 use self::identity::Plugin;
@@ -34,9 +36,7 @@ use self::turns::Service;
 use crate::address::Address;
 use crate::credentials::SecurityArguments;
 use crate::ctl::cluster::Cluster;
-use crate::daemon::threads;
 use crate::failure::Failure;
-use crate::{interrupt, logging, open_files};
 
 /// Create and mount Torus volumes for Kubernetes, by the Container Storage Interface.
 #[derive(Debug, Parser)]
@@ -118,7 +118,7 @@ fn serve(
     common: &Common,
     routes: impl FnOnce(Cluster) -> Result<Routes, Failure>,
 ) -> Result<ExitCode, Failure> {
-    logging::start(&common.log, common.log_format)?;
+    crate::logging::start(&common.log, common.log_format)?;
     open_files::raise_limit();
     common.security.apply();
     common.security.clone().keep_renewing(common.cluster.clone())?;

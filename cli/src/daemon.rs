@@ -23,7 +23,7 @@ mod registration;
 mod site;
 mod size;
 mod storage;
-pub(crate) mod threads;
+mod threads;
 mod tickets;
 mod trash;
 
@@ -39,25 +39,25 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
+use torus_host::threads::runtime;
+use torus_host::{heap, interrupt, logging, open_files};
 use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
 use uuid::Uuid;
 
+use self::access::Access;
+use self::dev::Dev;
+use self::listen::Backends;
 use self::monitor::Monitor;
+use self::own_address::own_address;
 use self::registration::{CopiedData, PeerOptions};
+use self::storage::{Storage, StorageOptions};
+use self::threads::DataThreads;
 use crate::address::Address;
 use crate::credentials::token::JoinToken;
 use crate::failure::Failure;
 use crate::nbd_address::NbdAddress;
 use crate::nbd_security::NbdSecurity;
 use crate::size::StoreSize;
-use crate::{heap, interrupt, logging, open_files};
-
-use self::access::Access;
-use self::dev::Dev;
-use self::listen::Backends;
-use self::own_address::own_address;
-use self::storage::{Storage, StorageOptions};
-use self::threads::DataThreads;
 
 /// The part of the data directory that belongs to the member of the metadata group.
 const METADATA_DIR: &str = "metadata";
@@ -187,14 +187,14 @@ pub fn run(arguments: Arguments) -> Result<(), Failure> {
             "--moved-from needs the new address: add --peer-address HOST:PORT",
         ));
     }
-    logging::start(&arguments.log, arguments.log_format)?;
+    crate::logging::start(&arguments.log, arguments.log_format)?;
     privacy::begin();
     abort_on_panic();
     open_files::raise_limit();
     heap::keep_buffers();
     // The metadata group has its own thread, so that busy disks do not delay its answers.
-    let control = threads::runtime("control", 1)?;
-    let calls = threads::runtime("calls", 2)?;
+    let control = runtime("control", 1)?;
+    let calls = runtime("calls", 2)?;
     threads::abort_on_hang(control.handle().clone(), calls.handle());
     let data = Arc::new(DataThreads::start()?);
     let result = control.block_on(async {

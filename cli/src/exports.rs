@@ -15,12 +15,11 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+pub(crate) use export::VolumeExport;
 use tokio::time::{Instant, sleep};
 use torus_metadata::{Queries, Snapshot, Volume as Metadata};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
-
-pub(crate) use export::VolumeExport;
 
 use self::lasting::{Lasting, Opener};
 use crate::clock::utc;

@@ -9,8 +9,8 @@ use std::process::{ExitCode, Termination};
 use clap::Parser;
 use clap::error::ErrorKind;
 use serde_json::json;
-
-use crate::output;
+pub use torus_host::chain;
+use torus_host::output;
 
 /// The error that ends a program.
 #[derive(Debug)]
@@ -43,21 +43,6 @@ impl<E: Error + Send + Sync + 'static> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::Failed(Box::new(error))
     }
-}
-
-/// Formats an error and its causes in one line.
-pub fn chain(error: &dyn Error) -> String {
-    let mut line = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let text = cause.to_string();
-        // A transparent wrapper has the same text as its source.
-        if !line.ends_with(&text) {
-            line = format!("{line}: {text}");
-        }
-        source = cause.source();
-    }
-    line.replace('\n', " ")
 }
 
 /// Parses the arguments, runs the program, and turns the result into an exit code.

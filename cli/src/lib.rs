@@ -14,15 +14,13 @@ mod exports;
 pub mod failure;
 #[cfg(test)]
 mod fixtures;
-mod heap;
-mod helpers;
 pub mod interrupt;
 pub mod logging;
 pub mod name;
 mod nbd_address;
 mod nbd_security;
-mod open_files;
-pub mod output;
 pub mod size;
 pub mod stream;
 mod volume_key;
+
+pub use torus_host::output;

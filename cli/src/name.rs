@@ -134,8 +134,9 @@ pub(crate) fn id_in(text: &str) -> Option<torus_blockstore::VolumeId> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check(text: &str, expected: Expect) {

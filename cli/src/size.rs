@@ -98,8 +98,9 @@ impl fmt::Display for Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check(text: &str, expected: Expect) {

@@ -17,10 +17,9 @@ mod chunk;
 mod read;
 mod write;
 
-use serde::{Deserialize, Serialize};
-
 pub use chunk::{Chunk, MAX_DATA};
 pub use read::StreamReader;
+use serde::{Deserialize, Serialize};
 pub use write::StreamWriter;
 
 const MAGIC: [u8; 8] = *b"TORUSVOL";

@@ -11,9 +11,8 @@ mod usage;
 
 pub use handle::Handles;
 pub use size::{SIZE_MAX, Sizes, signed};
-pub use usage::{FileSystem, Sharing, Usage};
-
 use tonic::Status;
+pub use usage::{FileSystem, Sharing, Usage};
 
 /// The name of the driver in storage classes.
 pub const DRIVER: &str = "csi.torus";

@@ -20,6 +20,7 @@ use clap::{Args, ValueEnum};
 use sd_notify::NotifyState;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
+use torus_host::{interrupt, output};
 use torus_nbd::kernel::{self, Device, KernelError};
 
 use self::background::Ready;
@@ -32,7 +33,6 @@ use super::serve::{NotClosed, too_late};
 use crate::clock::duration;
 use crate::failure::Failure;
 use crate::name::Source;
-use crate::{interrupt, output};
 
 /// How often a device in use is checked while the host shuts down.
 const IN_USE_INTERVAL: Duration = Duration::from_millis(200);

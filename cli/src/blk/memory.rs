@@ -1,16 +1,14 @@
 //! The options of each open volume: the limits of its memory, and whether it is shared.
 
-mod available;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use tokio::time::interval;
+use torus_host::memory::MemoryProbe;
 use torus_volume::{Options, PageCache};
 use uuid::Uuid;
 
-use self::available::Watched;
 use super::journal;
 use crate::clock::now_ms;
 use crate::connection::owner;
@@ -102,24 +100,24 @@ fn page_cache(bytes: usize) -> Result<PageCache, Failure> {
         let size = Bytes(bytes as u64);
         Failure::failed(format!("cannot reserve {size} for the cache, set --cache: {error}"))
     })?;
-    let cache = cache.with_helper(crate::helpers::for_cache());
+    let cache = cache.with_helper(torus_host::helpers::for_cache());
     tokio::spawn(watch_memory(cache.clone()));
     Ok(cache)
 }
 
 /// Lets the kernel take back the cache while memory is short. Ends when nobody else has the cache.
 async fn watch_memory(cache: PageCache) {
-    let mut watched = Watched::new();
+    let mut probe = MemoryProbe::of_this_process();
     let mut ticker = interval(CHECK_INTERVAL);
     while cache.is_shared() {
         ticker.tick().await;
-        cache.set_memory_short(watched.is_short());
+        cache.set_memory_short(probe.is_short());
     }
 }
 
 /// An eighth of the memory that this process may use, in bytes.
 fn eighth_of_memory() -> Option<usize> {
-    usize::try_from(Watched::new().total() / 8).ok().filter(|bytes| *bytes > 0)
+    usize::try_from(MemoryProbe::of_this_process().total() / 8).ok().filter(|bytes| *bytes > 0)
 }
 
 /// Memory for the data of requests of NBD clients, in bytes.

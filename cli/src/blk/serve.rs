@@ -11,6 +11,7 @@ use clap::Args;
 use futures::{StreamExt, stream};
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
+use torus_host::{interrupt, output};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
 use torus_volume::{Error, OpenError};
 
@@ -18,9 +19,9 @@ use super::memory::Memory;
 use crate::connection::Connection;
 use crate::exports::{VolumeExport, VolumeExports};
 use crate::failure::Failure;
+use crate::nbd_address;
 use crate::nbd_address::NbdAddress;
 use crate::nbd_security::NbdSecurity;
-use crate::{interrupt, nbd_address, output};
 
 /// How many volumes are opened at the same time. Each waits for several commits of the metadata.
 const OPENING: usize = 32;

@@ -2,9 +2,10 @@
 
 use std::error::Error as StdError;
 
+use torus_host::chain;
 use torus_metadata::{AdminError, Error, Refusal};
 
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 pub(super) fn refused(refusal: &Refusal) -> Failure {
     let next = match refusal {

@@ -14,25 +14,18 @@ use std::convert::Infallible;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
-use clap_complete::Shell;
-use torus_blockstore::BlockSpec;
-
-use crate::address::Address;
-use crate::clock::duration;
-use crate::credentials::SecurityArguments;
-use crate::size::Bytes;
-use crate::volume_key::KeyArguments;
-
 pub(crate) use backups::{
     BackupCommand, Backups, Destination, Fill, MirrorCommand, NewStore, StoreAccess, StoreCommand,
 };
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap_complete::Shell;
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
 pub(crate) use peers::{MemberCommand, PeerCommand, PeerName};
 pub(crate) use tokens::TokenCommand;
+use torus_blockstore::BlockSpec;
 pub(crate) use users::{
     AuditArguments, AuthorityCommand, CredentialsCommand, Grant, NewCredentials, RoleName,
 };
@@ -40,6 +33,12 @@ pub(crate) use volumes::{
     Export, Format, Import, Layers, NewVolume, SnapshotCommand, SnapshotOrder, VolumeCommand,
     VolumeFilter, VolumeOrder,
 };
+
+use crate::address::Address;
+use crate::clock::duration;
+use crate::credentials::SecurityArguments;
+use crate::size::Bytes;
+use crate::volume_key::KeyArguments;
 
 /// Manage a Torus cluster.
 #[derive(Debug, Parser)]

@@ -92,8 +92,9 @@ fn initialised(block_size: u32, replication: u32) -> Result<State, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check(name: &str, size: &str, expected: Expect) {

@@ -196,8 +196,9 @@ fn rate(bytes: u64, elapsed: Duration) -> Size {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     /// A page each: `.` zero, else data.
     #[track_caller]

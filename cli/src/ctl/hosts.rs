@@ -188,9 +188,10 @@ pub(crate) fn name(machine: &Machine<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::{Expect, expect};
+
     use super::*;
     use crate::fixtures::cluster;
-    use expect_test::{Expect, expect};
 
     #[track_caller]
     fn check(copies: u32, peers: &str, expected: Expect) {

@@ -253,9 +253,10 @@ impl From<&Peer> for Daemon {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::{Expect, expect};
+
     use super::*;
     use crate::fixtures::metadata;
-    use expect_test::{Expect, expect};
 
     #[track_caller]
     fn check(metadata: &Metadata, name: &str, expected: Expect) {

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_backup::{Answer, Job, Order, StoreSettings, Tables};
+use torus_host::chain;
 use torus_metadata::{FeatureLevel, Feed, send_order};
 
 use super::advice::refused;
 use super::cluster::Cluster;
 use super::progress::Progress;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::size::Bytes;
 
 const POLL: Duration = Duration::from_millis(50);

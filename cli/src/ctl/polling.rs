@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use torus_host::{interrupt, output};
 use torus_metadata::Error;
 
 use super::advice::failed;
 use crate::failure::Failure;
-use crate::{interrupt, output};
 
 const PAUSE: Duration = Duration::from_secs(1);
 

@@ -13,15 +13,14 @@ mod hosts;
 mod logs;
 mod store;
 
-use serde::Serialize;
-
-use super::group::Group;
-use super::overview::{Overview, Store};
-
 pub(crate) use group::no_spare_voter;
 pub(crate) use hosts::of_placement;
 pub(crate) use logs::exposed;
+use serde::Serialize;
 pub(crate) use store::of_fill;
+
+use super::group::Group;
+use super::overview::{Overview, Store};
 
 /// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
 /// never change.

@@ -98,8 +98,9 @@ impl Safety {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check(blocks: [u64; 4], incomplete: u64, mib: u64, mib_per_second: u64, expected: Expect) {

@@ -7,9 +7,9 @@ use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
 use serde_json::Value;
+use torus_host::output;
 
 use crate::failure::Failure;
-use crate::output;
 
 /// The width of the terminal that tables must fit. Scripts get one line for each row.
 pub(crate) static COLUMNS: OnceLock<u16> = OnceLock::new();
@@ -122,8 +122,9 @@ pub(crate) fn percent(what: u64, whole: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::expect;
+
+    use super::*;
 
     #[test]
     fn tables_fit_the_terminal() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use torus_blockstore::{BlockLayer, BlockLayerKind, BlockSpec};
+use torus_host::chain;
 use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, Volume as Metadata};
 use torus_volume::{Error, KeyCost, OpenError, Options, Volume, new_key};
 
@@ -11,7 +12,7 @@ use super::arguments::Layers;
 use super::cluster::Cluster;
 use crate::clock::now_ms;
 use crate::connection::{Connection, owner};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::name::{SnapshotName, final_name};
 use crate::volume_key;
 
@@ -266,9 +267,10 @@ pub(crate) fn interrupted() -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::expect;
+
     use super::*;
     use crate::fixtures::{clone_of, with_snapshots};
-    use expect_test::expect;
 
     #[test]
     fn a_shared_snapshot_is_released_by_flattening_and_by_deleting_snapshots() {

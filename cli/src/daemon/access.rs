@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use torus_blockstore::PeerIdentity;
 use torus_dial::{Authority, Identity, Name, Role, Security, User, secure_process, small_file};
+use torus_host::output;
 use torus_metadata::{
     AuditEntry, Command, Error, IssuedCredentials, Member, MemberState, MetadataService, Queries,
     Refusal, Token, Users,
@@ -31,7 +32,6 @@ use crate::credentials::secret_file;
 use crate::credentials::token::{JoinToken, id_of};
 use crate::credentials::{self, VALID};
 use crate::failure::Failure;
-use crate::output;
 
 /// The token of the first daemon, in the data directory.
 const TOKEN_FILE: &str = "join-token";

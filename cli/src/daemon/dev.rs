@@ -11,6 +11,7 @@ use sd_notify::NotifyState;
 use tokio::runtime::Handle;
 use torus_blockstore::{BlockSpec, FenceTable, Geometry, PeerId, Temp};
 use torus_distributor::Identity;
+use torus_host::{interrupt, output};
 use torus_metadata::{
     Command, GlobalMetadata, MetadataService, Ring, RingKind, RingVersion, TempService,
 };
@@ -27,7 +28,6 @@ use crate::address::{Address, DEFAULT_PORT};
 use crate::failure::Failure;
 use crate::nbd_address::NbdAddress;
 use crate::size::{Bytes, StoreSize};
-use crate::{interrupt, output};
 
 const BLOCK_SIZE: u32 = 512 << 10;
 /// The volume that exists from the start.

@@ -14,6 +14,7 @@ use torus_distributor::{
     Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
     Status, TcpPeers, refuse,
 };
+use torus_host::chain;
 use torus_metadata::{
     ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View,
 };
@@ -21,7 +22,7 @@ use uuid::Uuid;
 
 use super::registration::{PeerOptions, RETRY, join_ring};
 use super::{packing, trash};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 /// Options for opening the store.
 pub(super) struct StorageOptions {

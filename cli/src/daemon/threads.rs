@@ -5,26 +5,15 @@
 //! whenever a thread finds work. Compared with that, one thread took 15 % less CPU time for a flushed
 //! write (`docs/performance.md`).
 
-use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 use tokio::time::timeout;
+use torus_host::threads::{ThreadError, processors, runtime};
 
 /// How long a runtime may run nothing. A write to the Raft log may take this long.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The operating system refused to start a thread.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot start a thread ({0}); raise the limits on processes and open files of this user")]
-pub(crate) struct ThreadError(io::Error);
-
-/// Starts a runtime with this number of threads.
-pub(crate) fn runtime(name: &str, threads: usize) -> Result<Runtime, ThreadError> {
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(threads).thread_name(name).enable_all().build().map_err(ThreadError)
-}
 
 /// Aborts the process if `watched` hangs, for example because of a failed disk. Otherwise others would
 /// keep waiting for it. The check runs on `watcher`.
@@ -56,7 +45,7 @@ pub(super) struct DataThreads {
 impl DataThreads {
     /// Starts one thread per CPU.
     pub(super) fn start() -> Result<Self, ThreadError> {
-        let count = std::thread::available_parallelism().map_err(ThreadError)?.get();
+        let count = processors()?;
         let runtimes = (0..count)
             .map(|index| runtime(&format!("data-{index}"), 1))
             .collect::<Result<_, _>>()?;

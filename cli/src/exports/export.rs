@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join3;
+use torus_host::heap;
 use torus_metadata::Operation;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
@@ -13,7 +14,6 @@ use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 use super::Slot;
 use super::lasting::Lasting;
 use super::zeroes::{ZEROES, zero_ends};
-use crate::heap;
 
 /// Writes of up to this many bytes are copied.
 const COPIED: usize = 32 << 10;
@@ -278,7 +278,7 @@ impl Export for VolumeExport {
     async fn close(&self) {
         for export in std::iter::once(self).chain(self.bases.values()) {
             if let Err(error) = export.release().await {
-                let error = crate::failure::chain(&error);
+                let error = torus_host::chain(&error);
                 tracing::error!(volume = export.name, error, "cannot close");
             }
         }

@@ -83,8 +83,9 @@ pub(super) fn find(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     fn attached() -> Vec<(Device, String)> {
         let device = |index| Device { index, path: format!("/dev/nbd{index}").into() };

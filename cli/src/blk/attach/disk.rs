@@ -115,7 +115,7 @@ impl Disk {
         let (siblings, progress) = (self.siblings.clone(), self.progress.clone());
         let limits = ServerOptions {
             max_payload_bytes: PAYLOADS,
-            helpers: crate::helpers::for_clients(),
+            helpers: crate::blk::client_threads(),
             ..ServerOptions::default()
         };
         self.serving.spawn(async move {

@@ -1,10 +1,10 @@
 //! `torusblk list`: the volumes that are disks of this host.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
 use serde::Serialize;
+use torus_host::mounts::{self, Mount};
 use torus_nbd::kernel::Device;
 
 use super::{choice, claim};
@@ -57,8 +57,7 @@ pub(crate) fn run(json: bool) -> Result<(), Failure> {
 
 /// Where a device and its partitions are mounted.
 pub(super) fn mounts(device: &Device) -> io::Result<Vec<String>> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    Ok(mounts_of(&mounts, &numbers(device)?, &device.path))
+    Ok(mounts_of(mounts::read()?, &numbers(device)?, &device.path))
 }
 
 /// The numbers of a device and its partitions, like `43:0`.
@@ -74,26 +73,11 @@ fn numbers(device: &Device) -> io::Result<Vec<String>> {
     Ok(numbers)
 }
 
-/// Where a device is mounted, according to `/proc/self/mountinfo`. Btrfs shows a number of its own, so the source
-/// counts as well.
-///
-/// Source: Linux, `Documentation/filesystems/proc.rst`, section 3.5.
-fn mounts_of(mountinfo: &str, numbers: &[String], device: &Path) -> Vec<String> {
-    let mount = |line: &str| {
-        let (before, after) = line.split_once(" - ")?;
-        let mut fields = before.split(' ').skip(2);
-        let (number, folder) = (fields.next()?, fields.nth(1)?);
-        let source = after.split(' ').nth(1)?;
-        let is_of_device = numbers.iter().any(|it| it == number) || Path::new(source) == device;
-        is_of_device.then(|| unescape(folder))
-    };
-    mountinfo.lines().filter_map(mount).collect()
-}
-
-/// Spaces, tabs, line breaks and backslashes are shown as `\` and three octal digits.
-pub(crate) fn unescape(field: &str) -> String {
-    let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
-    escapes.iter().fold(field.to_owned(), |text, (code, plain)| text.replace(code, plain))
+/// Btrfs shows a device number of its own, so the source counts as well.
+fn mounts_of(mounts: Vec<Mount>, numbers: &[String], device: &Path) -> Vec<String> {
+    let is_of_device =
+        |mount: &Mount| numbers.contains(&mount.device_number) || mount.source == device;
+    mounts.into_iter().filter(is_of_device).map(|mount| mount.point.display().to_string()).collect()
 }
 
 #[cfg(test)]
@@ -111,7 +95,7 @@ mod tests {
     fn mounts_belong_to_devices() {
         let mounts = |numbers: &[&str], device: &str| {
             let numbers: Vec<_> = numbers.iter().map(|it| (*it).to_owned()).collect();
-            mounts_of(MOUNTINFO, &numbers, Path::new(device))
+            mounts_of(mounts::parse(MOUNTINFO.as_bytes()), &numbers, Path::new(device))
         };
         assert_eq!(mounts(&["43:0", "43:1"], "/dev/nbd0"), ["/mnt", "/srv/my data", "/srv/b"]);
         assert_eq!(mounts(&["43:32"], "/dev/nbd1"), ["/other"]);

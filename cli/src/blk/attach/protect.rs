@@ -5,7 +5,7 @@
 
 use std::{fs, io};
 
-use crate::heap;
+use torus_host::heap;
 
 /// Makes the kernel kill other processes first. A mounted file system stops without this process.
 const OOM_SCORE: &str = "-900";

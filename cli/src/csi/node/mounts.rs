@@ -6,7 +6,6 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
-use crate::blk::attach::list::unescape;
 use crate::failure::Failure;
 
 /// Runs a program, and returns what it prints.
@@ -30,17 +29,10 @@ pub(super) async fn run(command: &mut Command) -> Result<String, Failure> {
 }
 
 /// Whether something is mounted at this very path. The path itself is not touched: its disk may hang.
-///
-/// Source: Linux, `Documentation/filesystems/proc.rst`, section 3.5.
 pub(super) fn is_mounted(path: &Path) -> Result<bool, Failure> {
     let real = path.parent().and_then(|it| it.canonicalize().ok()).zip(path.file_name());
     let Some(real) = real.map(|(folder, name)| folder.join(name)) else { return Ok(false) };
-    let all = fs::read("/proc/self/mountinfo")?;
-    let all = String::from_utf8_lossy(&all);
-    Ok(all
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .any(|it| Path::new(&unescape(it)) == real))
+    Ok(torus_host::mounts::read()?.iter().any(|mount| mount.point == real))
 }
 
 /// Shows a folder or a device at `path` too.

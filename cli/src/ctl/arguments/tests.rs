@@ -1,7 +1,8 @@
 //! Which arguments are accepted, and the errors for others.
 
-use super::*;
 use expect_test::{Expect, expect};
+
+use super::*;
 
 fn parse(line: &str) -> Result<Arguments, String> {
     let words = std::iter::once("torusctl").chain(line.split_whitespace());

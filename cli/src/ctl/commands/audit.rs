@@ -1,6 +1,7 @@
 //! `torusctl audit`: who has changed the cluster.
 
 use serde_json::{Value, json};
+use torus_host::output;
 use torus_metadata::{AuditEntry, Error, Queries};
 
 use crate::clock::{now_ms, utc};
@@ -10,7 +11,6 @@ use crate::ctl::cluster::Cluster;
 use crate::ctl::polling;
 use crate::ctl::report::{Report, table};
 use crate::failure::Failure;
-use crate::output;
 
 /// An entry with its number.
 type Numbered = (u64, AuditEntry);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use torus_dial::Authority;
+use torus_host::interrupt;
 use torus_metadata::AuthorityId;
 
 use super::users;
@@ -20,7 +21,6 @@ use crate::ctl::metadata::Metadata;
 use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
 use crate::failure::Failure;
-use crate::interrupt;
 
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_secs(2);

@@ -54,8 +54,9 @@ fn report(healing: Healing) -> Report {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::expect;
+
+    use super::*;
 
     #[test]
     fn settings_are_shown_with_their_effect() {

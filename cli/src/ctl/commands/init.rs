@@ -146,9 +146,10 @@ fn warnings(ring: &Ring, group: &Group) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::expect;
+
     use super::*;
     use crate::fixtures::{metadata, ring};
-    use expect_test::expect;
 
     #[test]
     fn people_are_warned_when_there_are_few_copies() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::sleep;
+use torus_host::{interrupt, output};
 
 use crate::clock::{duration, now_ms};
 use crate::ctl::arguments::IostatArguments;
@@ -14,7 +15,6 @@ use crate::ctl::report::table;
 use crate::ctl::several;
 use crate::failure::Failure;
 use crate::size::Bytes;
-use crate::{interrupt, output};
 
 pub(super) async fn run(
     cluster: &Cluster,

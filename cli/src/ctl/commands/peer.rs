@@ -7,6 +7,8 @@ pub(super) mod moving;
 mod stop;
 
 use serde_json::json;
+use torus_host::chain;
+use torus_host::logging;
 use torus_metadata::AdminClient;
 
 use self::leave::Force;
@@ -16,8 +18,7 @@ use crate::ctl::metadata::Metadata;
 use crate::ctl::overview::Overview;
 use crate::ctl::peers::Columns;
 use crate::ctl::report::Report;
-use crate::failure::{Failure, chain};
-use crate::logging;
+use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Report, Failure> {
     match command {

@@ -79,9 +79,10 @@ fn describe(metadata: &Metadata) -> String {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::expect;
+
     use super::*;
     use crate::fixtures::metadata;
-    use expect_test::expect;
 
     #[test]
     fn a_ring_is_shown_with_its_members() {

@@ -10,6 +10,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
+use torus_host::chain;
 use torus_metadata::{Peer, Volume};
 use torus_volume::{PAGE, stored_pages};
 
@@ -20,7 +21,7 @@ use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::peers::{data_path, statuses};
 use crate::ctl::progress::Progress;
 use crate::ctl::report::{Report, count};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::size::Bytes;
 
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request timeout.
@@ -294,10 +295,11 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fixtures::{metadata, volume};
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
+
+    use super::*;
+    use crate::fixtures::{metadata, volume};
 
     #[test]
     fn blocks_without_an_intact_copy_are_named() {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
+use torus_host::interrupt;
 use torus_metadata::{Command, Refusal, Snapshot, Task, Volume};
 
 use crate::clock::now_ms;
@@ -22,7 +23,6 @@ use crate::ctl::volumes::{
 };
 use crate::ctl::writers::perform;
 use crate::failure::Failure;
-use crate::interrupt;
 use crate::name::{SnapshotName, shown};
 
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
@@ -190,9 +190,9 @@ fn check(names: &[SnapshotName]) -> Result<&str, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check_of(names: &[&str], expected: Expect) {

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use torus_host::interrupt;
 use torus_metadata::{Command, Error, Outcome, Task, Volume};
 use torus_volume::change_secret;
 
@@ -25,7 +26,6 @@ use crate::ctl::several::{self, each};
 use crate::ctl::volumes::{creation, sharing_snapshots};
 use crate::ctl::writers::perform;
 use crate::failure::Failure;
-use crate::interrupt;
 use crate::size::Bytes;
 use crate::volume_key;
 

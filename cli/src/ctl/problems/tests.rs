@@ -1,10 +1,11 @@
 //! Each problem, with what to do about it.
 
+use expect_test::{Expect, expect};
+use torus_metadata::{Healing, Presence, SessionId};
+
 use super::*;
 use crate::ctl::peers::Peers;
 use crate::fixtures::{group as example, store, volume};
-use expect_test::{Expect, expect};
-use torus_metadata::{Healing, Presence, SessionId};
 
 /// Problems as `code: message`, one a line.
 fn lines(problems: &[Problem]) -> String {

@@ -1,10 +1,11 @@
 //! The answers of writers that were asked.
 
-use super::*;
-use crate::fixtures::volume;
 use expect_test::{Expect, expect};
 use torus_blockstore::Epoch;
 use torus_metadata::{WriterAnswer, WriterRequest};
+
+use super::*;
+use crate::fixtures::volume;
 
 const REQUEST: WriterRequestId = WriterRequestId(9);
 

@@ -155,9 +155,10 @@ fn choose(
 
 #[cfg(test)]
 mod tests {
+    use expect_test::{Expect, expect};
+
     use super::*;
     use crate::fixtures::{metadata, peer, ring, up};
-    use expect_test::{Expect, expect};
 
     /// Peers 1 to 3 are registered, and 1 and 2 answer.
     #[track_caller]

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 use torus_blockstore::{BlockKind, BlockRef, BlockState, PeerId};
 use torus_distributor::{Peers, Placer, Request, Response};
+use torus_host::chain;
 use torus_metadata::{Error, Volume};
 use uuid::Uuid;
 
@@ -15,7 +16,7 @@ use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::peers::data_path;
 use crate::ctl::report::{Report, cell, count, table};
 use crate::ctl::rings::copies_of;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 #[derive(Serialize)]
 struct Row {
@@ -133,10 +134,11 @@ fn report(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fixtures::{peer, ring};
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, INodeIndex, Seal, VolumeId};
+
+    use super::*;
+    use crate::fixtures::{peer, ring};
 
     fn example() -> Vec<(BlockRef, BlockState)> {
         let block = |kind, index| BlockRef {

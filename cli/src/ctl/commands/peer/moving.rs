@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use torus_blockstore::PeerId;
 use torus_distributor::Usage;
+use torus_host::{interrupt, output};
 use torus_metadata::{Domains, Peer, Queries, Ring, RingVersion};
 
 use super::names;
@@ -20,7 +21,6 @@ use crate::ctl::space::{shortage, usable};
 use crate::ctl::volumes::recover_left;
 use crate::failure::Failure;
 use crate::size::Bytes;
-use crate::{interrupt, output};
 
 /// How long a peer may be silent while its blocks move.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -189,10 +189,11 @@ pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fixtures::{metadata, peer, up};
     use expect_test::{Expect, expect};
     use torus_distributor::PeerError;
+
+    use super::*;
+    use crate::fixtures::{metadata, peer, up};
 
     #[track_caller]
     fn check_of(members: &[u16], names: &[&str], answer: &[u16], expected: Expect) {

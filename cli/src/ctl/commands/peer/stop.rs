@@ -78,9 +78,10 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::{Expect, expect};
+
     use super::*;
     use crate::fixtures::{cluster, group, store};
-    use expect_test::{Expect, expect};
 
     /// Peers 1 to 3 have two copies of each block, and 1 and 2 vote.
     #[track_caller]

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use torus_blockstore::PeerId;
+use torus_host::output;
 use torus_metadata::{Peer, Report as Reported, Scrub};
 
 use crate::clock::{now_ms, span, utc};
@@ -9,7 +10,6 @@ use crate::ctl::cluster::Cluster;
 use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::report::{Report, cell, table};
 use crate::failure::Failure;
-use crate::output;
 
 pub(super) async fn record_end(cluster: &Cluster, peer: PeerId) {
     let report = Reported::Scrub(peer, Scrub { left_ms: None, ended_ms: Some(now_ms()) });

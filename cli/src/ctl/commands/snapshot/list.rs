@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
 use torus_volume::snapshot_usage;
 
@@ -17,7 +18,6 @@ use crate::ctl::several::{is_pattern, matches, means};
 use crate::ctl::volumes::clones_of;
 use crate::failure::Failure;
 use crate::name::Source;
-use crate::output;
 use crate::size::Bytes;
 
 /// How long reading the checkpoints of one volume may take.
@@ -115,10 +115,11 @@ fn text(rows: &[Row<'_>], volumes: &[Volume]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fixtures::{clone_of, with_snapshots};
     use expect_test::expect;
     use torus_metadata::SessionId;
+
+    use super::*;
+    use crate::fixtures::{clone_of, with_snapshots};
 
     #[test]
     fn snapshots_are_listed_oldest_first() {

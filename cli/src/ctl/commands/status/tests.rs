@@ -1,8 +1,9 @@
 //! The screen of `torusctl status` in good and bad times.
 
+use expect_test::{Expect, expect};
+
 use super::*;
 use crate::fixtures::{group, store};
-use expect_test::{Expect, expect};
 
 /// What a majority says.
 fn overview(up: &[bool], store: Store) -> Overview {

@@ -3,6 +3,7 @@
 use std::slice;
 use std::time::Duration;
 
+use torus_host::interrupt;
 use torus_metadata::{Command, FeatureLevel, Provision, Refusal, Snapshot, Task, Volume};
 
 use super::execute;
@@ -14,7 +15,6 @@ use crate::ctl::volumes::find_snapshot;
 use crate::ctl::writers::perform;
 use crate::ctl::{checks, records};
 use crate::failure::Failure;
-use crate::interrupt;
 use crate::name::{SnapshotName, Source};
 use crate::size::Bytes;
 

@@ -6,9 +6,11 @@ use std::error::Error;
 use std::pin::pin;
 use std::time::Duration;
 
+use destination::Destination;
 use futures::TryStreamExt;
 use serde_json::json;
 use tokio::time::sleep;
+use torus_host::interrupt;
 use torus_metadata::Snapshot;
 use torus_volume::{OpenError, Volume};
 
@@ -22,11 +24,9 @@ use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
 use crate::ctl::volumes::{abandon, find_snapshot, interrupted, maintain, open_snapshot};
 use crate::failure::Failure;
-use crate::interrupt;
 use crate::name::{SnapshotName, Source, shown};
 use crate::size::Bytes;
 use crate::stream::{Header, Moment};
-use destination::Destination;
 
 /// How often to check that the volume is still ours.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,10 +13,16 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
+use convert::DiskImage;
 use futures::future::ready;
 use futures::{Stream, TryStreamExt, stream};
+use image::{Image, Incoming};
+use kind::{DiskFormat, Kind};
+use new::New;
+use old::Old;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use torus_host::interrupt;
 use torus_volume::{Error, Volume};
 
 use crate::ctl::arguments::{Import, Layers};
@@ -27,14 +33,8 @@ use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
 use crate::ctl::volumes::interrupted;
 use crate::failure::Failure;
-use crate::interrupt;
 use crate::size::Bytes;
 use crate::stream::{Chunk, Moment, StreamError};
-use convert::DiskImage;
-use image::{Image, Incoming};
-use kind::{DiskFormat, Kind};
-use new::New;
-use old::Old;
 
 /// The first size of a volume if that of the image is not known.
 const FIRST_SIZE: Bytes = Bytes(1 << 30);
@@ -219,8 +219,9 @@ async fn write_chunk(volume: &Volume, chunk: &Chunk) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+
+    use super::*;
 
     #[track_caller]
     fn check(image: Option<u64>, wanted: Option<u64>, expected: Expect) {

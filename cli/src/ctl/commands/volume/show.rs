@@ -5,6 +5,7 @@ mod space;
 use std::cmp::Reverse;
 
 use serde_json::{Value, json};
+use space::Space;
 use torus_metadata::{Snapshot, Volume};
 
 use super::trash;
@@ -19,7 +20,6 @@ use crate::ctl::several::means;
 use crate::ctl::volumes::{clones, is_leftover, parent};
 use crate::failure::Failure;
 use crate::size::Bytes;
-use space::Space;
 
 /// The number of copies of each block.
 fn replication(volume: &Volume, metadata: &Metadata) -> u32 {
@@ -168,11 +168,12 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fixtures::{clone_of, metadata, volume, with_snapshots};
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, Epoch, INodeIndex};
     use torus_metadata::{RingVersion, Window};
+
+    use super::*;
+    use crate::fixtures::{clone_of, metadata, volume, with_snapshots};
 
     fn with(volumes: Vec<Volume>) -> Metadata {
         Metadata { volumes, ..metadata(&[1, 2]) }

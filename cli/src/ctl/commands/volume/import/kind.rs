@@ -98,8 +98,9 @@ impl Kind {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io::Write;
+
+    use super::*;
 
     #[track_caller]
     fn check(content: &[u8], expected: Kind) {

@@ -163,10 +163,11 @@ fn has_head_of(volume: &Metadata, snapshot: &Snapshot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::fixtures::{volume, with_snapshots};
     use expect_test::{Expect, expect};
     use torus_blockstore::INodeIndex;
+
+    use super::*;
+    use crate::fixtures::{volume, with_snapshots};
 
     fn moment(snapshot: &Snapshot) -> Moment {
         let Snapshot { name, size, created_ms, .. } = snapshot.clone();

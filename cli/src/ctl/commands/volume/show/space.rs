@@ -91,9 +91,10 @@ impl Space {
 
 #[cfg(test)]
 mod tests {
+    use expect_test::expect;
+
     use super::*;
     use crate::fixtures::with_snapshots;
-    use expect_test::expect;
 
     #[test]
     fn space_is_shown_as_text_and_json() {

@@ -1,10 +1,11 @@
 //! Steps of a watch, and what is printed of them.
 
-use super::*;
-use crate::fixtures::volume;
 use expect_test::{Expect, expect};
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 use torus_metadata::{Group, GroupMember, Head, Lock, LogPosition, NodeId, SessionId};
+
+use super::*;
+use crate::fixtures::volume;
 
 #[track_caller]
 fn check(kinds: &[Kind], steps: Vec<Result<WatchItem, Error>>, expected: Expect) {

@@ -3,24 +3,26 @@
 //! The limit of each parent applies too. A container may see its own group as the topmost one.
 //!
 //! Sources: Linux, `Documentation/admin-guide/cgroup-v2.rst` ("Memory Interface Files"),
-//! `Documentation/admin-guide/cgroup-v1/memory.rst`, `Documentation/filesystems/proc.rst` (section 3.5).
+//! `Documentation/admin-guide/cgroup-v1/memory.rst`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use sysinfo::System;
 
+use crate::mounts::{self, Mount};
+
 /// Memory in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Memory {
-    pub(super) total: u64,
+struct Memory {
+    total: u64,
     /// Free, or used for files that can be read again.
-    pub(super) available: u64,
+    available: u64,
 }
 
 impl Memory {
     /// Whether the kernel will soon have to take memory from processes.
-    pub(super) fn is_short(self) -> bool {
+    fn is_short(self) -> bool {
         self.available < self.total / 8
     }
 }
@@ -47,16 +49,16 @@ const VERSION_2: Files = Files {
 };
 
 /// The host and the control groups of this process.
-pub(super) struct Watched {
+pub struct MemoryProbe {
     host: System,
     /// This process is in all of them.
     groups: Vec<(PathBuf, Files)>,
 }
 
-impl Watched {
-    pub(super) fn new() -> Self {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let groups = groups(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+impl MemoryProbe {
+    pub fn of_this_process() -> Self {
+        let cgroup = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let groups = groups(&cgroup, &mounts::read().unwrap_or_default());
         Self { host: System::new(), groups }
     }
 
@@ -70,18 +72,18 @@ impl Watched {
     }
 
     /// The most that this process may use, in bytes.
-    pub(super) fn total(&mut self) -> u64 {
+    pub fn total(&mut self) -> u64 {
         self.all().map(|memory| memory.total).min().unwrap_or(0)
     }
 
     /// Whether the host or a group is short of memory.
-    pub(super) fn is_short(&mut self) -> bool {
+    pub fn is_short(&mut self) -> bool {
         self.all().any(Memory::is_short)
     }
 }
 
-/// The control groups of a process, according to its files `cgroup` and `mountinfo` in `/proc`.
-fn groups(cgroup: &str, mountinfo: &str) -> Vec<(PathBuf, Files)> {
+/// The control groups of a process, according to its file `cgroup` in `/proc`.
+fn groups(cgroup: &str, mounts: &[Mount]) -> Vec<(PathBuf, Files)> {
     let mut groups = Vec::new();
     for line in cgroup.lines() {
         // The number of the hierarchy, its controllers, and the path of the group.
@@ -94,19 +96,12 @@ fn groups(cgroup: &str, mountinfo: &str) -> Vec<(PathBuf, Files)> {
         if !is_version_2 && !controllers.split(',').any(|it| it == "memory") {
             continue;
         }
-        let mount = mountinfo.lines().find_map(|line| {
-            let (before, after) = line.split_once(" - ")?;
-            let mut after = after.split(' ');
-            let is_it = match after.next()? {
-                "cgroup2" => is_version_2,
-                "cgroup" => !is_version_2 && after.nth(1)?.split(',').any(|it| it == "memory"),
-                _ => false,
-            };
-            let mut before = before.split(' ').skip(3);
-            is_it.then_some((before.next()?, before.next()?))
+        let mount = mounts.iter().find(|mount| match &*mount.kind {
+            "cgroup2" => is_version_2,
+            "cgroup" => !is_version_2 && mount.options.split(',').any(|option| option == "memory"),
+            _ => false,
         });
-        let Some((root, mount)) = mount else { continue };
-        let mount = Path::new(mount);
+        let Some(Mount { root, point: mount, .. }) = mount else { continue };
         // A container may see only the part of the hierarchy below `root`.
         let inside = Path::new(path).strip_prefix(root).unwrap_or(Path::new(""));
         let files = if is_version_2 { VERSION_2 } else { VERSION_1 };
@@ -144,7 +139,7 @@ mod tests {
 
     #[track_caller]
     fn check(cgroup: &str, mountinfo: &str, expected: &[&str]) {
-        let found = groups(cgroup, mountinfo);
+        let found = groups(cgroup, &mounts::parse(mountinfo.as_bytes()));
         let found: Vec<_> = found.iter().map(|(path, _)| path.as_path()).collect();
         assert_eq!(found, expected.iter().map(Path::new).collect::<Vec<_>>());
     }

@@ -4,7 +4,7 @@ use std::io;
 
 /// Raises the limit as far as this user may. The usual one of 1024 is for programs that call `select`, which
 /// cannot wait for more (`select(2)`, section BUGS).
-pub(crate) fn raise_limit() {
+pub fn raise_limit() {
     if let Err(error) = try_raise() {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }

@@ -1,7 +1,7 @@
 //! The allocator of the C library.
 
 /// Sets options of `mallopt`.
-pub(crate) fn configure(options: &[(libc::c_int, libc::c_int)]) {
+pub fn configure(options: &[(libc::c_int, libc::c_int)]) {
     for &(option, value) in options {
         // SAFETY: this changes only where memory comes from.
         if unsafe { libc::mallopt(option, value) } == 0 {
@@ -11,7 +11,7 @@ pub(crate) fn configure(options: &[(libc::c_int, libc::c_int)]) {
 }
 
 /// Returns free memory to the system.
-pub(crate) fn trim() {
+pub fn trim() {
     // SAFETY: this can be called at any time, from any thread.
     unsafe {
         libc::malloc_trim(0);
@@ -19,6 +19,6 @@ pub(crate) fn trim() {
 }
 
 /// Keeps some free memory. Otherwise each block that is sent or received takes new memory from the kernel.
-pub(crate) fn keep_buffers() {
+pub fn keep_buffers() {
     configure(&[(libc::M_MMAP_THRESHOLD, 4 << 20), (libc::M_TRIM_THRESHOLD, 8 << 20)]);
 }
