@@ -9,6 +9,11 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::credentials::SecurityArguments;
+use torus_client::name::Source;
+use torus_client::volume_key::KeyArguments;
 use torus_host::threads;
 use torus_host::{heap, helpers, logging, open_files};
 use torus_nbd::{Helpers, ServerOptions};
@@ -16,11 +21,6 @@ use torus_nbd::{Helpers, ServerOptions};
 use self::attach::background::{self, Process};
 use self::memory::Memory;
 use self::serve::Sockets;
-use crate::address::Address;
-use crate::credentials::SecurityArguments;
-use crate::failure::Failure;
-use crate::name::Source;
-use crate::volume_key::KeyArguments;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -62,7 +62,7 @@ pub struct Arguments {
         value_name = "HOST:PORT",
         value_delimiter = ',',
         env = "TORUS_CLUSTER",
-        default_values_t = crate::disks::local_addresses(),
+        default_values_t = torus_client::local_daemons::local_addresses(),
         global = true
     )]
     cluster: Vec<Address>,

@@ -18,9 +18,12 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::cluster::Cluster;
+use torus_client::credentials::SecurityArguments;
 use torus_csi::registration::registration_server::RegistrationServer;
 use torus_csi::wire::controller_server::ControllerServer;
 use torus_csi::wire::group_controller_server::GroupControllerServer;
@@ -33,10 +36,6 @@ use self::controller::Controller;
 use self::identity::Plugin;
 use self::node::Node;
 use self::turns::Service;
-use crate::address::Address;
-use crate::credentials::SecurityArguments;
-use crate::ctl::cluster::Cluster;
-use crate::failure::Failure;
 
 /// Create and mount Torus volumes for Kubernetes, by the Container Storage Interface.
 #[derive(Debug, Parser)]
@@ -153,11 +152,4 @@ fn listen(path: &Path) -> Result<UnixListener, Failure> {
     }
     UnixListener::bind(path)
         .map_err(|error| Failure::failed(format!("cannot listen on {}: {error}", path.display())))
-}
-
-/// With this code, Kubernetes knows that the call may have had an effect, and repeats it.
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
-        Self::unavailable(failure.line())
-    }
 }

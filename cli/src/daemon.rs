@@ -39,6 +39,10 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::credentials::token::JoinToken;
+use torus_client::size::StoreSize;
 use torus_host::threads::runtime;
 use torus_host::{heap, interrupt, logging, open_files};
 use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
@@ -52,12 +56,8 @@ use self::own_address::own_address;
 use self::registration::{CopiedData, PeerOptions};
 use self::storage::{Storage, StorageOptions};
 use self::threads::DataThreads;
-use crate::address::Address;
-use crate::credentials::token::JoinToken;
-use crate::failure::Failure;
 use crate::nbd_address::NbdAddress;
 use crate::nbd_security::NbdSecurity;
-use crate::size::StoreSize;
 
 /// The part of the data directory that belongs to the member of the metadata group.
 const METADATA_DIR: &str = "metadata";

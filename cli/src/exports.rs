@@ -17,14 +17,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 pub(crate) use export::VolumeExport;
 use tokio::time::{Instant, sleep};
+use torus_client::clock::utc;
+use torus_client::name::Source;
+use torus_client::size::Bytes;
 use torus_metadata::{Queries, Snapshot, Volume as Metadata};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
 use self::lasting::{Lasting, Opener};
-use crate::clock::utc;
-use crate::name::Source;
-use crate::size::Bytes;
 
 /// The metadata contexts of QEMU that say what has changed since an older snapshot of the volume.
 const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
@@ -241,8 +241,9 @@ impl Exports for VolumeExports {
 
 #[cfg(test)]
 mod tests {
+    use torus_client::fixtures::{volume, with_snapshots};
+
     use super::*;
-    use crate::fixtures::{volume, with_snapshots};
 
     #[test]
     fn volumes_are_listed_with_their_snapshots() {

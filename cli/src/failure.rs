@@ -2,48 +2,15 @@
 //! do. Exit codes: 0 success, 1 failure, 2 invalid usage. (`torusctl health` has its own.)
 
 use std::env;
-use std::error::Error;
 use std::ffi::OsString;
 use std::process::{ExitCode, Termination};
 
 use clap::Parser;
 use clap::error::ErrorKind;
 use serde_json::json;
+pub use torus_client::Failure;
 pub use torus_host::chain;
 use torus_host::output;
-
-/// The error that ends a program.
-#[derive(Debug)]
-pub enum Failure {
-    /// The arguments are invalid: exit code 2.
-    Usage(Box<dyn Error + Send + Sync>),
-    /// The command failed: exit code 1.
-    Failed(Box<dyn Error + Send + Sync>),
-}
-
-impl Failure {
-    /// An error because of invalid arguments.
-    pub fn usage(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self::Usage(error.into())
-    }
-
-    /// An error because the command failed.
-    pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self::Failed(error.into())
-    }
-
-    /// The error and its causes in one line.
-    pub fn line(&self) -> String {
-        let (Self::Usage(error) | Self::Failed(error)) = self;
-        chain(&**error)
-    }
-}
-
-impl<E: Error + Send + Sync + 'static> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self::Failed(Box::new(error))
-    }
-}
 
 /// Parses the arguments, runs the program, and turns the result into an exit code.
 pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>) -> ExitCode {
@@ -107,19 +74,4 @@ pub fn usage_line(error: &clap::Error) -> String {
         return "error: a command is missing; see --help".to_owned();
     }
     message.join(" ").replace(" For more information, try '--help'.", "")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Debug, thiserror::Error)]
-    #[error("cannot open the store")]
-    struct Outer(#[source] std::io::Error);
-
-    #[test]
-    fn causes_follow_the_error() {
-        let failure = Failure::from(Outer(std::io::Error::other("the disk\nis gone")));
-        assert_eq!(failure.line(), "cannot open the store: the disk is gone");
-    }
 }

@@ -1,8 +1,7 @@
 //! [`torus_host::logging`] with the error of the programs.
 
+use torus_client::Failure;
 pub use torus_host::logging::LogFormat;
-
-use crate::failure::Failure;
 
 /// Starts logging. `filter` is a level or a list like `info,torus_volume=debug`.
 pub fn start(filter: &str, format: LogFormat) -> Result<(), Failure> {

@@ -4,10 +4,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
+use torus_client::Failure;
+use torus_client::address::split;
 use torus_nbd::{ListenError, Listener};
-
-use crate::address::split;
-use crate::failure::Failure;
 
 /// The port that is assigned to NBD.
 const DEFAULT_PORT: u16 = 10809;

@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use torus_client::Failure;
 use torus_dial::small_file;
 use torus_nbd::Tls;
-
-use crate::failure::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NbdSecurity {

@@ -20,6 +20,9 @@ use clap::{Args, ValueEnum};
 use sd_notify::NotifyState;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
+use torus_client::Failure;
+use torus_client::clock::duration;
+use torus_client::name::Source;
 use torus_host::{interrupt, output};
 use torus_nbd::kernel::{self, Device, KernelError};
 
@@ -30,9 +33,6 @@ use self::open::{Opened, open};
 use self::shutdown::Shutdown;
 use super::memory::Memory;
 use super::serve::{NotClosed, too_late};
-use crate::clock::duration;
-use crate::failure::Failure;
-use crate::name::Source;
 
 /// How often a device in use is checked while the host shuts down.
 const IN_USE_INTERVAL: Duration = Duration::from_millis(200);

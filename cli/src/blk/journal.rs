@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use nix::unistd::Uid;
 use torus_blockstore::OsDisk;
+use torus_client::Failure;
 use torus_volume::JournalDirectory;
 use uuid::Uuid;
-
-use crate::failure::Failure;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot keep acknowledged writes in {}; choose another directory with --journal", .0.display())]

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::time::interval;
+use torus_client::Failure;
+use torus_client::clock::now_ms;
+use torus_client::connection::owner;
+use torus_client::size::{Bytes, SizeError};
+use torus_client::volume_key;
 use torus_host::memory::MemoryProbe;
 use torus_volume::{Options, PageCache};
 use uuid::Uuid;
 
 use super::journal;
-use crate::clock::now_ms;
-use crate::connection::owner;
-use crate::failure::Failure;
-use crate::size::{Bytes, SizeError};
-use crate::volume_key;
 
 /// Most bytes that the peers have, but not on their disks yet. The journal keeps these too.
 const NOT_ON_DISK: u64 = 16 << 20;

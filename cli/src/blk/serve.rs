@@ -11,14 +11,14 @@ use clap::Args;
 use futures::{StreamExt, stream};
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::connection::Connection;
 use torus_host::{interrupt, output};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
 use torus_volume::{Error, OpenError};
 
 use super::memory::Memory;
-use crate::connection::Connection;
 use crate::exports::{VolumeExport, VolumeExports};
-use crate::failure::Failure;
 use crate::nbd_address;
 use crate::nbd_address::NbdAddress;
 use crate::nbd_security::NbdSecurity;

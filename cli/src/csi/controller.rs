@@ -11,12 +11,12 @@ mod volumes;
 use tokio::sync::OnceCell;
 use tonic::Status;
 use torus_blockstore::VolumeId;
+use torus_client::cluster::Cluster;
 use torus_csi::wire::{self, controller_server, group_controller_server};
 use torus_csi::{Handles, features, required};
 use torus_metadata::{Applied, Command, FeatureLevel, Queries, Refusal, Volume};
 
 use super::turns::{Turns, serve_calls};
-use crate::ctl::cluster::Cluster;
 
 pub(super) struct Controller {
     cluster: Cluster,

@@ -26,14 +26,14 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
 use torus_csi::wire::{self, node_server};
 use torus_csi::{FileSystem, features};
 
 use self::disks::Processes;
 pub(super) use self::disks::serve_disk;
 use super::turns::{Turns, serve_calls};
-use crate::ctl::cluster::Cluster;
-use crate::failure::Failure;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {

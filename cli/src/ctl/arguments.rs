@@ -23,22 +23,22 @@ pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
-pub(crate) use peers::{MemberCommand, PeerCommand, PeerName};
+pub(crate) use peers::{MemberCommand, PeerCommand};
 pub(crate) use tokens::TokenCommand;
 use torus_blockstore::BlockSpec;
+use torus_client::address::Address;
+use torus_client::clock::duration;
+use torus_client::credentials::SecurityArguments;
+use torus_client::peer_name::PeerName;
+use torus_client::size::Bytes;
+use torus_client::volume_key::KeyArguments;
 pub(crate) use users::{
     AuditArguments, AuthorityCommand, CredentialsCommand, Grant, NewCredentials, RoleName,
 };
 pub(crate) use volumes::{
-    Export, Format, Import, Layers, NewVolume, SnapshotCommand, SnapshotOrder, VolumeCommand,
-    VolumeFilter, VolumeOrder,
+    Export, Format, Import, NewVolume, SnapshotCommand, SnapshotOrder, VolumeCommand, VolumeFilter,
+    VolumeOrder,
 };
-
-use crate::address::Address;
-use crate::clock::duration;
-use crate::credentials::SecurityArguments;
-use crate::size::Bytes;
-use crate::volume_key::KeyArguments;
 
 /// Manage a Torus cluster.
 #[derive(Debug, Parser)]
@@ -57,7 +57,7 @@ pub struct Arguments {
         value_name = "HOST:PORT",
         value_delimiter = ',',
         env = "TORUS_CLUSTER",
-        default_values_t = crate::disks::local_addresses()
+        default_values_t = torus_client::local_daemons::local_addresses()
     )]
     pub(crate) cluster: Vec<Address>,
     #[command(flatten)]

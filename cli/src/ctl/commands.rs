@@ -29,13 +29,13 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 use clap_complete::Shell;
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::credentials::RENEWAL;
 
 use super::arguments::{Arguments, Command, StatusArguments};
-use super::cluster::Cluster;
 use super::first_admin;
 use super::report::{COLUMNS, Report};
-use crate::credentials::RENEWAL;
-use crate::failure::Failure;
 
 /// Runs one command and prints its result.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {

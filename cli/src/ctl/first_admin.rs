@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{User, gethostname, getuid};
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::cluster::Cluster;
+use torus_client::credentials;
+use torus_client::credentials::request::{self, Answer, Request};
 
 use super::arguments::{Command, MetadataCommand};
-use super::cluster::Cluster;
 use super::report::Report;
-use crate::address::Address;
-use crate::credentials;
-use crate::credentials::request::{self, Answer, Request};
-use crate::failure::Failure;
 
 /// Whether a command creates a cluster on a daemon that has none.
 pub(super) fn is_needed_for(command: &Command) -> bool {

@@ -9,8 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempPath;
-
-use crate::failure::Failure;
+use torus_client::Failure;
 
 /// Why nothing was written.
 #[derive(Debug, thiserror::Error)]

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use torus_client::Failure;
+use torus_client::advice::failed;
 use torus_host::{interrupt, output};
 use torus_metadata::Error;
-
-use super::advice::failed;
-use crate::failure::Failure;
 
 const PAUSE: Duration = Duration::from_secs(1);
 

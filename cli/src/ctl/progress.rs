@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use torus_client::observer::Observer;
+use torus_host::output;
 
 /// How often the bar is redrawn.
 const TICK: Duration = Duration::from_millis(200);
@@ -19,16 +21,16 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Shows a spinner until the size is known.
-    #[expect(clippy::disallowed_methods, reason = "people are told how long it took")]
     pub(crate) fn begin(what: String) -> Self {
-        let bar = ProgressBar::no_length().with_message(what).with_style(style(SPINNER));
-        bar.enable_steady_tick(TICK);
-        Self { bar, began: Instant::now() }
+        let progress = Self::idle();
+        progress.step(what);
+        progress
     }
 
-    /// Replaces the text.
-    pub(crate) fn say(&self, what: String) {
-        self.bar.set_message(what);
+    /// Shows nothing until an operation reports a step.
+    pub(crate) fn idle() -> Self {
+        let bar = ProgressBar::no_length().with_style(style(SPINNER));
+        Self { bar, began: torus_client::cluster::now().into_std() }
     }
 
     /// The transfer has this many bytes; shows a bar.
@@ -54,6 +56,24 @@ impl Progress {
     /// Removes the bar; returns how long it took.
     pub(crate) fn end(self) -> Duration {
         self.elapsed()
+    }
+}
+
+impl Observer for Progress {
+    fn step(&self, description: String) {
+        self.bar.set_message(description);
+        self.bar.enable_steady_tick(TICK);
+    }
+
+    fn advance(&self, done: u64, total: u64) {
+        if total > self.bar.length().unwrap_or(0) {
+            self.expect(total);
+        }
+        self.reach(done);
+    }
+
+    fn warn(&self, warning: &str) {
+        self.bar.suspend(|| output::print_error(&format!("{warning}\n")));
     }
 }
 

@@ -7,9 +7,8 @@ use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
 use serde_json::Value;
+use torus_client::Failure;
 use torus_host::output;
-
-use crate::failure::Failure;
 
 /// The width of the terminal that tables must fit. Scripts get one line for each row.
 pub(crate) static COLUMNS: OnceLock<u16> = OnceLock::new();
@@ -33,13 +32,13 @@ impl Report {
         Self { text: text.into(), json, aside: false, exit_code: 0, failure: None }
     }
 
-    /// Adds a warning to the text and to the JSON object.
-    pub(crate) fn warn(&mut self, warning: String) {
-        self.text += &format!("Warning: {warning}\n");
-        match &mut self.json["warnings"] {
-            Value::Array(warnings) => warnings.push(warning.into()),
-            none => *none = [warning].into(),
+    /// Adds a warning, if there is one, to the text and to the JSON object.
+    pub(crate) fn with_warning(mut self, warning: Option<String>) -> Self {
+        if let Some(warning) = warning {
+            self.text += &format!("Warning: {warning}\n");
+            self.json["warnings"] = [warning].into();
         }
+        self
     }
 
     /// Lines that begin with "Next: " are hints, which only a terminal gets.
@@ -105,21 +104,6 @@ pub(crate) fn cell(value: Option<impl Display>, missing: &str) -> String {
     value.map_or_else(|| missing.to_owned(), |value| value.to_string())
 }
 
-/// `1 peer`, `2 peers`, `3 copies`.
-pub(crate) fn count(number: impl Display + PartialEq + From<u8>, noun: &str) -> String {
-    match noun.strip_suffix('y').filter(|stem| !stem.ends_with('a')) {
-        _ if number == 1.into() => format!("1 {noun}"),
-        Some(stem) => format!("{number} {stem}ies"),
-        None => format!("{number} {noun}s"),
-    }
-}
-
-/// `what of whole` in percent; 0 of nothing.
-#[expect(clippy::cast_precision_loss, reason = "a percentage for people")]
-pub(crate) fn percent(what: u64, whole: u64) -> f64 {
-    if whole == 0 { 0.0 } else { what as f64 / whole as f64 * 100.0 }
-}
-
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
@@ -148,11 +132,5 @@ mod tests {
             long name     5  x
         "#]]
         .assert_eq(&table(&["NAME", ">SIZE", "NOTE"], rows));
-    }
-
-    #[test]
-    fn nouns_are_counted() {
-        assert_eq!([1_u64, 2].map(|number| count(number, "copy")), ["1 copy", "2 copies"]);
-        assert_eq!((percent(1, 4), percent(0, 0)), (25.0, 0.0));
     }
 }

@@ -14,6 +14,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use torus_blockstore::PeerIdentity;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::clock::{now_ms, utc};
+use torus_client::credentials::request::{self, Answer, Request};
+use torus_client::credentials::secret_file;
+use torus_client::credentials::token::{JoinToken, id_of};
+use torus_client::credentials::{self, VALID};
 use torus_dial::{Authority, Identity, Name, Role, Security, User, secure_process, small_file};
 use torus_host::output;
 use torus_metadata::{
@@ -25,13 +32,6 @@ use uuid::Uuid;
 
 use super::authorities::{self, Authorities};
 use super::{Arguments, METADATA_DIR, login, privacy, tickets};
-use crate::address::Address;
-use crate::clock::{now_ms, utc};
-use crate::credentials::request::{self, Answer, Request};
-use crate::credentials::secret_file;
-use crate::credentials::token::{JoinToken, id_of};
-use crate::credentials::{self, VALID};
-use crate::failure::Failure;
 
 /// The token of the first daemon, in the data directory.
 const TOKEN_FILE: &str = "join-token";

@@ -4,10 +4,10 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 
 use torus_blockstore::Error as BlockError;
+use torus_client::Failure;
 use torus_raft::{Error as RaftError, Failure as RaftFailure};
 
 use super::SharedError;
-use crate::failure::Failure;
 
 /// Appends advice after a semicolon, unless the error already contains some.
 pub(super) fn with_advice(failure: Failure) -> Failure {

@@ -9,6 +9,9 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use torus_blockstore::PeerIdentity;
+use torus_client::Failure;
+use torus_client::credentials::request::Answer;
+use torus_client::credentials::secret_file;
 use torus_dial::{
     Authority, CredentialsError, Identity, Security, TlsServer, peer_tls, secure_process,
 };
@@ -16,9 +19,6 @@ use torus_metadata::AuthorityId;
 use uuid::Uuid;
 
 use super::outdated::Outdated;
-use crate::credentials::request::Answer;
-use crate::credentials::secret_file;
-use crate::failure::Failure;
 
 /// Their keys, in the data directory. The first one signs.
 const FILE: &str = "authority.pem";

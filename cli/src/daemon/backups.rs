@@ -15,6 +15,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use torus_backup::{Agent, Answer, Host, Order, Tables};
 use torus_blockstore::PeerId;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::connection::{Connection, owner};
+use torus_client::volumes::writers::perform;
 use torus_dial::{Caller, Role};
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
@@ -23,12 +29,6 @@ use torus_metadata::{
 use torus_volume::{Options, Services};
 
 use super::storage::{Storage, settings};
-use crate::address::Address;
-use crate::clock::now_ms;
-use crate::connection::{Connection, owner};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::writers::perform;
-use crate::failure::Failure;
 
 /// The name of its threads.
 pub(super) const THREAD: &str = "backups";

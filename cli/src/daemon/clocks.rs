@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use torus_client::clock::{contradiction, now_ms, utc};
 use torus_metadata::{AdminClient, MetadataService, Queries};
-
-use crate::clock::{contradiction, now_ms, utc};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 

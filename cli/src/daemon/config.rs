@@ -13,10 +13,11 @@ use std::path::Path;
 
 use clap::{Command, CommandFactory, FromArgMatches};
 use toml::de::{DeTable, DeValue};
+use torus_client::Failure;
 use torus_dial::small_file;
 
 use super::Arguments;
-use crate::failure::{Failure, usage_line};
+use crate::failure::usage_line;
 
 /// Read if it exists and --config is not given.
 const DEFAULT_FILE: &str = "/etc/torus/torusd.toml";

@@ -10,6 +10,9 @@ use clap::Args;
 use sd_notify::NotifyState;
 use tokio::runtime::Handle;
 use torus_blockstore::{BlockSpec, FenceTable, Geometry, PeerId, Temp};
+use torus_client::Failure;
+use torus_client::address::{Address, DEFAULT_PORT};
+use torus_client::size::{Bytes, StoreSize};
 use torus_distributor::Identity;
 use torus_host::{interrupt, output};
 use torus_metadata::{
@@ -24,10 +27,7 @@ use super::registration::PeerOptions;
 use super::storage::{Blocks, Storage};
 use super::threads::DataThreads;
 use super::{Arguments, access, backups, http, nbd, port, size};
-use crate::address::{Address, DEFAULT_PORT};
-use crate::failure::Failure;
 use crate::nbd_address::NbdAddress;
-use crate::size::{Bytes, StoreSize};
 
 const BLOCK_SIZE: u32 = 512 << 10;
 /// The volume that exists from the start.

@@ -17,14 +17,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::address::Address;
 use torus_dial::{Socket, WebTls};
 
 use self::routes::Visitor;
 use super::access::Access;
 use super::monitor::Monitor;
 use super::port;
-use crate::address::Address;
-use crate::failure::Failure;
 
 /// Below the range that the kernel uses for outgoing connections.
 const DEFAULT_PORT: u16 = 4080;

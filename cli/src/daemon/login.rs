@@ -1,11 +1,11 @@
 //! Passwords for the web page: `CREDENTIALS.END.TAG`. Each daemon can check them, and none stores them.
 
+use torus_client::clock::now_ms;
+use torus_client::credentials::request::Answer;
 use torus_dial::{Authority, Identity, Role};
 use uuid::Uuid;
 
 use super::authorities::Authorities;
-use crate::clock::now_ms;
-use crate::credentials::request::Answer;
 
 const VALID_MS: u64 = 12 * 3_600_000;
 

@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use torus_blockstore::PeerIdentity;
+use torus_client::Failure;
 use torus_raft::{RaftNode, RocksStorage};
 
 use super::METADATA_DIR;
-use crate::failure::Failure;
 
 /// Whether the daemon is a member of a group. Fails if the folder of the metadata is empty although the daemon
 /// was in a cluster: it would join as a new member, and the votes of the old one would be missing. Who has lost

@@ -18,13 +18,13 @@ use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::address::Address;
 use torus_host::logging;
 use torus_metadata::{Member, Observer};
 
 use self::look::Look;
 use super::storage::Storage;
-use crate::address::Address;
-use crate::failure::Failure;
 
 /// Requests within this time share a look.
 const FRESH: Duration = Duration::from_secs(1);

@@ -4,9 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use torus_client::Failure;
 use torus_host::mounts::{self, Mount};
-
-use crate::failure::Failure;
 
 #[derive(Debug, thiserror::Error)]
 #[error(

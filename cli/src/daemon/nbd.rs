@@ -8,16 +8,16 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::clock::now_ms;
+use torus_client::connection::{Connection, owner};
 use torus_metadata::{GlobalMetadata, MemberState};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
 use torus_volume::Options;
 
 use super::port;
 use super::storage::{Storage, settings};
-use crate::clock::now_ms;
-use crate::connection::{Connection, owner};
 use crate::exports::VolumeExports;
-use crate::failure::Failure;
 use crate::nbd_address::{self, NbdAddress};
 use crate::nbd_security::NbdSecurity;
 

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
-
-use crate::credentials::QUIET;
-use crate::credentials::request::Answer;
+use torus_client::credentials::QUIET;
+use torus_client::credentials::request::Answer;
 
 pub(super) struct Outdated {
     since: Instant,

@@ -4,9 +4,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+use torus_client::Failure;
+use torus_client::address::{Address, DEFAULT_PORT};
+
 use super::Arguments;
-use crate::address::{Address, DEFAULT_PORT};
-use crate::failure::Failure;
 
 /// The daemon's own address. With `is_member`, the daemon is already in a cluster, which knows its address.
 /// So a loopback address is accepted, and any will do if the names in --join cannot be resolved any more.

@@ -7,9 +7,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket};
-
-use crate::address::Address;
-use crate::failure::Failure;
+use torus_client::Failure;
+use torus_client::address::Address;
 
 /// Length of the accept queue.
 const BACKLOG: u32 = 1024;

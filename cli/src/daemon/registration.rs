@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use torus_blockstore::PeerId;
+use torus_client::Failure;
 use torus_metadata::{
     AdminClient, Command, Error as MetadataError, MetadataService, Peer, Queries, Refusal, Ring,
     RingMember, RingVersion, Site,
@@ -12,7 +13,6 @@ use torus_metadata::{
 use uuid::Uuid;
 
 use super::site;
-use crate::failure::Failure;
 
 /// Interval between attempts while the metadata service does not answer.
 pub(super) const RETRY: Duration = Duration::from_millis(200);

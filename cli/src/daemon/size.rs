@@ -10,11 +10,11 @@ use sd_notify::NotifyState;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use torus_blockstore::{Mfile, PeerIdentity};
+use torus_client::Failure;
+use torus_client::size::{Bytes, StoreSize};
 use torus_metadata::BLOCK_SIZE_MAX;
 
 use super::mounted;
-use crate::failure::Failure;
-use crate::size::{Bytes, StoreSize};
 
 /// Free bytes that the metadata needs to accept changes, in addition to the store.
 const METADATA_BYTES: u64 = 64 << 20;

@@ -10,6 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{
     BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
 };
+use torus_client::Failure;
 use torus_distributor::{
     Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
     Status, TcpPeers, refuse,
@@ -22,7 +23,6 @@ use uuid::Uuid;
 
 use super::registration::{PeerOptions, RETRY, join_ring};
 use super::{packing, trash};
-use crate::failure::Failure;
 
 /// Options for opening the store.
 pub(super) struct StorageOptions {

@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use torus_blockstore::VolumeId;
+use torus_client::clock::now_ms;
+use torus_client::credentials::request::Answer;
 use torus_dial::{Access, Duty, Name, Role, User, fingerprint_of};
 use torus_metadata::{
     Command, ConnectedUser, Error, IssuedCredentials, MetadataService, Queries, Tenancy,
 };
 use uuid::Uuid;
-
-use crate::clock::now_ms;
-use crate::credentials::request::Answer;
 
 /// The process of a disk renews its credentials, so only those of a dead node last this long.
 const VALID_MS: u64 = 7 * 24 * 3_600_000;

@@ -7,9 +7,8 @@ use std::process::ExitCode;
 
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork, setsid};
+use torus_client::Failure;
 use torus_host::output;
-
-use crate::failure::Failure;
 
 /// The process after [`start`].
 pub(crate) enum Process {

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use torus_client::name::Source;
 use torus_nbd::kernel::Device;
-
-use crate::name::Source;
 
 const PREFIX: &str = "torus/";
 

@@ -11,12 +11,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use torus_blockstore::VolumeId;
+use torus_client::Failure;
+use torus_client::name::{SnapshotName, Source};
 use torus_dial::small_file;
 use torus_metadata::Volume;
 use torus_volume::HolderId;
-
-use crate::failure::Failure;
-use crate::name::{SnapshotName, Source};
 
 const FOLDER: &str = "/run/torus";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

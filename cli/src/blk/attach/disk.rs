@@ -8,6 +8,8 @@ use nix::sys::socket::{Shutdown, shutdown};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::name::Source;
 use torus_nbd::kernel::{self, AttachOptions, Device, KernelError};
 use torus_nbd::{Export, Progress, Scratch, Server, ServerOptions, Siblings};
 
@@ -15,8 +17,6 @@ use super::choice::backend;
 use super::open::Outdated;
 use super::{Options, WhenFull};
 use crate::exports::VolumeExport;
-use crate::failure::Failure;
-use crate::name::Source;
 
 /// Limit for the payloads of requests in flight, in bytes.
 const PAYLOADS: u64 = 8 << 20;

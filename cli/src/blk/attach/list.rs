@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use serde::Serialize;
+use torus_client::Failure;
+use torus_client::size::Bytes;
 use torus_host::mounts::{self, Mount};
 use torus_nbd::kernel::Device;
 
 use super::{choice, claim};
 use crate::ctl::report::{Report, cell, table};
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 /// A volume or snapshot that is attached.
 #[derive(Debug, Serialize)]

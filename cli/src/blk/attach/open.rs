@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use torus_client::Failure;
+use torus_client::connection::Connection;
+use torus_client::name::Source;
 use torus_metadata::{Error as MetadataError, Queries};
 use torus_nbd::kernel::{self, Device, KernelError};
 use torus_volume::OpenError;
@@ -13,10 +16,7 @@ use super::choice::{existing, renamed};
 use super::claim::{self, Claim, Identity};
 use super::disk::Disk;
 use crate::blk::memory::Memory;
-use crate::connection::Connection;
 use crate::exports::VolumeExports;
-use crate::failure::Failure;
-use crate::name::Source;
 
 /// The pause between attempts to open the volume.
 const RETRY: Duration = Duration::from_millis(250);

@@ -4,15 +4,15 @@
 
 use tonic::Status;
 use torus_blockstore::VolumeId;
+use torus_client::metadata::Metadata;
+use torus_client::peers::probe::{Statuses, statuses};
+use torus_client::peers::space::free;
 use torus_csi::{Handles, SIZE_MAX, names, signed, wire};
 use torus_metadata::{Domains, Queries, Snapshot, Volume};
 
 use super::Controller;
 use super::parameters::Parameters;
 use super::snapshots::describe;
-use crate::ctl::metadata::Metadata;
-use crate::ctl::peers::{Statuses, statuses};
-use crate::ctl::space::free;
 
 /// The most entries of a page. gRPC clients accept 4 MiB.
 const PAGE_MAX: usize = 5000;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use tonic::Status;
+use torus_client::size::Bytes;
 use torus_csi::names;
 use torus_metadata::VolumeSetting;
-
-use crate::size::Bytes;
 
 /// The provisioner adds keys that begin like this, with `--extra-create-metadata`.
 const ADDED: &str = "csi.storage.k8s.io/";

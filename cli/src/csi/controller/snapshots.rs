@@ -5,13 +5,13 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use torus_blockstore::VolumeId;
+use torus_client::clock::now_ms;
+use torus_client::volumes::deletion::reclaim;
+use torus_client::volumes::writers::perform;
 use torus_csi::{Handles, names, required, signed, wire};
 use torus_metadata::{Command, Snapshot, SnapshotId, Task, Volume};
 
 use super::{Controller, deleted};
-use crate::clock::now_ms;
-use crate::ctl::deletion::reclaim;
-use crate::ctl::writers::perform;
 
 /// How long the node that has a volume in use may take.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(40);

@@ -5,15 +5,15 @@
 
 use tonic::Status;
 use torus_blockstore::VolumeId;
+use torus_client::clock::now_ms;
+use torus_client::volumes::deletion::close_log;
+use torus_client::volumes::spec_with_copies;
 use torus_csi::wire::source::Kind;
 use torus_csi::{Sizes, TICKET, Usage, missing, names, required, signed, wire};
 use torus_metadata::{Command, Outcome, Provision, Queries, Snapshot, Volume, VolumeSetting};
 
 use super::parameters::Parameters;
 use super::{Controller, deleted};
-use crate::clock::now_ms;
-use crate::ctl::deletion::close_log;
-use crate::ctl::volumes::spec_with_copies;
 
 /// The label with the digest of the request.
 const REQUEST: &str = "csi-request";

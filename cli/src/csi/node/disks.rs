@@ -18,14 +18,14 @@ use nix::sys::signal::Signal;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 use tonic::Status;
+use torus_client::Failure;
+use torus_client::cluster::wait_for;
+use torus_client::name::Source;
 use torus_csi::SIZE_MAX;
 
 use super::notes::{Disk, Ending, Folder};
 use super::{Attach, Node, loops};
 use crate::blk::{self, attach};
-use crate::ctl::cluster::wait_for;
-use crate::failure::Failure;
-use crate::name::Source;
 
 /// How often to look for disks without a process.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use tokio::process::Command;
+use torus_client::Failure;
+use torus_client::size::Bytes;
 use torus_csi::FileSystem;
 
 use super::mounts::run;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 /// Both leave out a last group of blocks that is too small to be useful. In bytes.
 const SLACK: u64 = 16 << 20;

@@ -7,10 +7,10 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
+use torus_client::Failure;
 
 use super::mounts::{self, run};
 use super::notes::{Folder, remove};
-use crate::failure::Failure;
 
 /// `struct loop_info64` of Linux, `include/uapi/linux/loop.h`, in words of eight bytes.
 type LoopInfo = [u64; 29];

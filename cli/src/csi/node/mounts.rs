@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use tokio::process::Command;
-
-use crate::failure::Failure;
+use torus_client::Failure;
 
 /// Runs a program, and returns what it prints.
 pub(super) async fn run(command: &mut Command) -> Result<String, Failure> {

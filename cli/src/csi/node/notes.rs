@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use torus_client::Failure;
+use torus_client::credentials::secret_file;
 use torus_csi::{Usage, names};
 use torus_dial::small_file;
 use uuid::Uuid;
 
 use super::Attach;
-use crate::credentials::secret_file;
-use crate::failure::Failure;
 
 /// The folder of one volume.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,14 +7,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use nix::sys::statvfs::statvfs;
 use tonic::Status;
+use torus_client::Failure;
+use torus_client::cluster::wait_for;
+use torus_client::size::Bytes;
 use torus_csi::{Sharing, Sizes, Usage, required, signed, wire};
 
 use super::file_systems::{device_size, grow};
 use super::notes::{Disk, Folder, Staged, remove};
 use super::{Attach, Node, loops, mounts, rights};
-use crate::ctl::cluster::wait_for;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 /// How long a device may take to follow the size of its volume.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);

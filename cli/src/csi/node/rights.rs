@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 
 use tonic::Status;
+use torus_client::Failure;
+use torus_client::credentials::request::Request;
+use torus_client::credentials::{client_in, secret_file};
 use torus_csi::{Handles, TICKET};
 use torus_dial::Dial;
 use torus_metadata::{Client, Command, MetadataService, Queries, Volume};
@@ -13,9 +16,6 @@ use uuid::Uuid;
 
 use super::Node;
 use super::notes::{Folder, Rights};
-use crate::credentials::request::Request;
-use crate::credentials::{client_in, secret_file};
-use crate::failure::Failure;
 
 /// The key of a node-stage secret.
 const SECRET: &str = "credentials.pem";

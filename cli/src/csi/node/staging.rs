@@ -7,6 +7,8 @@
 use std::path::Path;
 
 use tonic::Status;
+use torus_client::Failure;
+use torus_client::clock::now_ms;
 use torus_csi::{FileSystem, Sharing, Usage, names, required, wire};
 use torus_metadata::{
     Client, Command, Error, MetadataService, Queries, Refusal, Volume, VolumeSetting,
@@ -14,8 +16,6 @@ use torus_metadata::{
 
 use super::notes::{Disk, Folder, Rights, Staged};
 use super::{Node, file_systems, mounts, rights};
-use crate::clock::now_ms;
-use crate::failure::Failure;
 
 impl Node {
     pub(super) async fn stage(&self, request: wire::Staging) -> Result<wire::Nothing, Status> {

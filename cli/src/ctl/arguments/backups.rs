@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use torus_backup::{Schedule, ScheduleError};
+use torus_client::clock::duration;
 
 use super::monitoring::bytes_per_second;
-use crate::clock::duration;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:

@@ -3,9 +3,8 @@
 use std::str::FromStr;
 
 use clap::{Subcommand, ValueEnum};
-
-use crate::clock::duration;
-use crate::size::{Bytes, SizeError};
+use torus_client::clock::duration;
+use torus_client::size::{Bytes, SizeError};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {

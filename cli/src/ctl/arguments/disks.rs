@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
-use crate::size::StoreSize;
+use torus_client::size::StoreSize;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {

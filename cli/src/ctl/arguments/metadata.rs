@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
-use crate::address::Address;
+use torus_client::address::Address;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MetadataCommand {

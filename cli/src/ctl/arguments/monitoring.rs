@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use torus_client::clock::duration;
+use torus_client::size::Bytes;
 use torus_metadata::{Volume, VolumeSetting};
 
 use super::backups::{Destination, NewSchedule};
-use crate::clock::duration;
-use crate::size::Bytes;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("setting").required(true).multiple(true)))]

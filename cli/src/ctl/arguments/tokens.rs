@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use torus_client::clock::duration;
+use torus_client::credentials::token::{JoinToken, id_of};
 use uuid::Uuid;
-
-use crate::clock::duration;
-use crate::credentials::token::{JoinToken, id_of};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {

@@ -5,12 +5,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use torus_client::clock::duration;
+use torus_client::name::id_in;
+use torus_client::size::Bytes;
 use torus_dial::Access;
 use torus_metadata::Volume;
-
-use crate::clock::duration;
-use crate::name::id_in;
-use crate::size::Bytes;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewCredentials {

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use torus_blockstore::BlockSpec;
+use torus_client::clock::duration;
+use torus_client::name::{SnapshotName, Source};
+use torus_client::size::Bytes;
+use torus_client::volumes::Layers;
 
 use super::backups::Fill;
 use super::monitoring::{LabelFilter, VolumeSettings};
-use crate::clock::duration;
-use crate::name::{SnapshotName, Source};
-use crate::size::Bytes;
 
 const VOLUME_EXAMPLES: &str = "\
 Examples:
@@ -247,20 +247,6 @@ pub(crate) struct RequestLimit {
     /// How long to wait for the program that has the volume in use.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds)]
     pub(crate) timeout: Duration,
-}
-
-/// How a new volume is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-pub(crate) struct Layers {
-    /// Block layers, outermost first, like crc [default: those of the cluster]
-    #[arg(long, value_name = "SPEC")]
-    pub(crate) block_spec: Option<BlockSpec>,
-    /// How many peers store each block [default: as set for the cluster]
-    #[arg(long, value_name = "COPIES")]
-    pub(crate) replication: Option<u32>,
-    /// Encrypt the data on this side, with a key that peers never see.
-    #[arg(long)]
-    pub(crate) encrypt: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,16 +1,16 @@
 //! `torusctl audit`: who has changed the cluster.
 
 use serde_json::{Value, json};
+use torus_client::Failure;
+use torus_client::advice::failed;
+use torus_client::clock::{now_ms, utc};
+use torus_client::cluster::Cluster;
 use torus_host::output;
 use torus_metadata::{AuditEntry, Error, Queries};
 
-use crate::clock::{now_ms, utc};
-use crate::ctl::advice::failed;
 use crate::ctl::arguments::AuditArguments;
-use crate::ctl::cluster::Cluster;
 use crate::ctl::polling;
 use crate::ctl::report::{Report, table};
-use crate::failure::Failure;
 
 /// An entry with its number.
 type Numbered = (u64, AuditEntry);

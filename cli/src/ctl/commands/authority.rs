@@ -8,19 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::credentials::request::{self, Answer as Granted, Request};
+use torus_client::credentials::{QUIET, SecurityArguments};
+use torus_client::metadata::Metadata;
+use torus_client::observer::Observer;
 use torus_dial::Authority;
 use torus_host::interrupt;
 use torus_metadata::AuthorityId;
 
 use super::users;
-use crate::credentials::request::{self, Answer as Granted, Request};
-use crate::credentials::{QUIET, SecurityArguments};
 use crate::ctl::arguments::AuthorityCommand;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::metadata::Metadata;
 use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
 
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -140,7 +141,7 @@ async fn wait_for_renewals(
             }
             match obstacle {
                 None => return Ok(()),
-                Some(why) if progress.elapsed() < limit => progress.say(format!("waiting: {why}")),
+                Some(why) if progress.elapsed() < limit => progress.step(format!("waiting: {why}")),
                 Some(_) if force => return Ok(()),
                 Some(why) => {
                     return Err(Failure::failed(format!(

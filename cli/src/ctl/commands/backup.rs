@@ -6,17 +6,22 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use torus_backup::{Answer, Choice, Error, Job, Manifest, Order, Row, Schedule, Series, Work};
+use torus_client::Failure;
+use torus_client::checks;
+use torus_client::clock::utc;
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
+use torus_client::status::backups::BackupStatus;
+use torus_client::status::problems::of_backups;
+use torus_client::text::count;
+use torus_client::volumes::selection;
 use torus_metadata::{Queries, Volume};
 
-use crate::clock::utc;
 use crate::ctl::arguments::{BackupCommand, Backups, Destination, Fill};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::copies::Copies;
+use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::{Report, count, table};
-use crate::ctl::{checks, problems, several};
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::report::{Report, table};
+use crate::ctl::tables;
 
 pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Report, Failure> {
     match command {
@@ -56,21 +61,21 @@ async fn choice(
 ) -> Result<Choice, Failure> {
     let store = cluster.store_name(store.as_ref()).await?;
     let mut choice = Choice { store, names: Vec::new(), origin: origin.clone() };
-    let stored = match names.iter().any(|name| several::is_pattern(name)) {
+    let stored = match names.iter().any(|name| selection::is_pattern(name)) {
         true => cluster.order(Order::List(choice.clone())).await?.backups,
         false => Vec::new(),
     };
     for name in names {
         let (volume, backup) = name.split_at(name.find('@').unwrap_or(name.len()));
         let name = cluster.volume_name(volume).await? + backup;
-        if !several::is_pattern(&name) {
+        if !selection::is_pattern(&name) {
             choice.names.push(name);
             continue;
         }
         let known = stored
             .iter()
             .map(|it| if backup.is_empty() { it.volume.name.clone() } else { it.name() });
-        let found: BTreeSet<_> = known.filter(|known| several::matches(&name, known)).collect();
+        let found: BTreeSet<_> = known.filter(|known| selection::matches(&name, known)).collect();
         // A choice without names would mean all backups.
         if found.is_empty() {
             return Err(Error::NoSuchBackup { name }.into());
@@ -105,17 +110,19 @@ async fn create(
     is_full: bool,
     no_wait: bool,
 ) -> Result<Report, Failure> {
-    let (store, volumes) =
-        (cluster.store_name(target.store.as_ref()).await?, several::volumes(cluster, names).await?);
+    let (store, volumes) = (
+        cluster.store_name(target.store.as_ref()).await?,
+        selection::volumes(cluster, names).await?,
+    );
     let (before, mut jobs) = (cluster.query(Queries::volumes).await?.revision.0, Vec::new());
-    for volumes in several::groups(&volumes, target.together) {
+    for volumes in selection::groups(&volumes, target.together) {
         jobs.extend(
             cluster.order(Order::BackUp { volumes, store: store.clone(), is_full }).await?.jobs,
         );
     }
     for key in &jobs {
         cluster
-            .await_job(key, async |job| {
+            .await_job(key, &Progress::idle(), async |job| {
                 Ok(no_wait && matches!(job.work, Work::Backup { begun: Some(_), .. }))
             })
             .await?;
@@ -157,17 +164,18 @@ async fn create(
 async fn status(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
     // Fails for those who would only see an empty list.
     cluster.tables().await?.all::<Job>().await?;
-    let copies = Copies::read(cluster, &several::volumes_or_all(cluster, names).await?).await?;
+    let copies =
+        BackupStatus::read(cluster, &selection::volumes_or_all(cluster, names).await?).await?;
     let mut text = match copies.targets.is_empty() {
         true => "No volume has a schedule or a backup; see 'torusctl backup --help'.\n".to_owned(),
-        false => copies.table(&copies.targets),
+        false => tables::backups::list(&copies, &copies.targets),
     };
     if !copies.jobs.is_empty() {
-        text += &format!("\n{}", copies.jobs_table());
+        text += &format!("\n{}", tables::backups::jobs(&copies));
     }
-    let (mut json, problems) = (copies.json(), copies.problems());
+    let (mut json, problems) = (copies.json(), of_backups(&copies));
     json["problems"] = json!(problems);
-    Ok(Report::new(text + &problems::text(&problems), json))
+    Ok(Report::new(text + &tables::problems(&problems), json))
 }
 
 fn list(answer: &Answer) -> Report {
@@ -235,7 +243,7 @@ async fn restore(
         rate: fill.rate.unwrap_or(0),
     };
     let answer = cluster.order(order).await?;
-    cluster.await_fills(&answer.jobs, fill.wait).await?;
+    cluster.await_fills(&answer.jobs, fill.wait, &Progress::idle()).await?;
     let line = |it: &Manifest| {
         format!(
             "Volume {} has the content of {}, and can be used.\n",
@@ -272,7 +280,7 @@ fn deleted(verb: &str, answer: &Answer) -> Report {
 }
 
 async fn wait(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
-    let volumes = several::volumes_or_all(cluster, names).await?;
+    let volumes = selection::volumes_or_all(cluster, names).await?;
     let tables = cluster.tables().await?;
     let mut jobs = tables.all::<Job>().await?;
     jobs.retain(|job| {
@@ -280,7 +288,9 @@ async fn wait(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
             && volumes.iter().any(|it| job.value.volumes.contains(&it.id))
     });
     for job in &jobs {
-        cluster.await_job(&job.key, async |now| Ok(now.id != job.value.id)).await?;
+        cluster
+            .await_job(&job.key, &Progress::idle(), async |now| Ok(now.id != job.value.id))
+            .await?;
         if let (Work::Backup { begun, .. }, Some(store)) = (&job.value.work, &job.value.store) {
             let series = tables.get::<Series>(&Series::key(store, job.value.volumes[0])).await?;
             let least = begun.as_ref().map_or(job.revision.0, |it| it.number);
@@ -300,7 +310,7 @@ async fn wait(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
 
 /// Skips the volumes without a job, as their backups may have ended already.
 async fn cancel(cluster: &Cluster, names: &[String], force: bool) -> Result<Report, Failure> {
-    let mut volumes = several::volumes(cluster, names).await?;
+    let mut volumes = selection::volumes(cluster, names).await?;
     let mut jobs = cluster.tables().await?.all::<Job>().await?;
     jobs.retain(|job| matches!(job.value.work, Work::Backup { .. } | Work::Fill { .. }));
     // A backup of a group ends for all its volumes. Another order would fail, or cancel a restore instead.
@@ -326,5 +336,5 @@ async fn cancel(cluster: &Cluster, names: &[String], force: bool) -> Result<Repo
             json!({ "cancelled": name }),
         ))
     };
-    several::each(names, &volumes, job).await
+    each(names, &volumes, job).await
 }

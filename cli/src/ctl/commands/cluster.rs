@@ -1,15 +1,15 @@
 //! `torusctl cluster`: settings of the whole cluster.
 
+use torus_client::Failure;
+use torus_client::advice::refused;
+use torus_client::clock::span;
+use torus_client::cluster::Cluster;
+use torus_client::records;
+use torus_client::size::Bytes;
 use torus_metadata::{Command, Healing, Queries, Refusal};
 
-use crate::clock::span;
-use crate::ctl::advice::refused;
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::records;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
     let Some((_, healing)) = cluster.query(Queries::settings).await? else {

@@ -16,13 +16,13 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use nix::unistd::geteuid;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
 
 use self::access::Session;
 use self::host::Host;
 use crate::ctl::arguments::DiskCommand;
-use crate::ctl::cluster::Cluster;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
 
 /// The directory that is locked while the disks are changed.
 const LOCKED_DIR: &str = "/etc/torus";

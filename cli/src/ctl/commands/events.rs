@@ -1,16 +1,16 @@
 //! `torusctl events`: what has happened.
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::advice::failed;
+use torus_client::clock::{now_ms, utc};
+use torus_client::cluster::Cluster;
+use torus_client::status::events::{Event, Events};
 use torus_metadata::Error;
 
-use crate::clock::{now_ms, utc};
-use crate::ctl::advice::failed;
 use crate::ctl::arguments::EventsArguments;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::events::{Event, Events};
 use crate::ctl::polling;
 use crate::ctl::report::{Report, table};
-use crate::failure::Failure;
 
 pub(super) async fn run(
     cluster: &Cluster,

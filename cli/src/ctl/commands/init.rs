@@ -6,20 +6,21 @@ use futures::future::join_all;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::advice::failed;
+use torus_client::checks;
+use torus_client::cluster::{Cluster, STATUS_TIMEOUT, wait_for};
+use torus_client::metadata::Metadata;
+use torus_client::peers::rings::{change, copies, with_replication};
+use torus_client::peers::startup::gather;
+use torus_client::status::problems::{no_spare_voter, of_placement};
+use torus_client::text::count;
+use torus_client::volumes::copies_wanted;
 use torus_metadata::{Domains, Error, Group, InitOptions, Queries, Ring, RingKind, is_loopback};
 
-use crate::address::Address;
-use crate::ctl::advice::failed;
 use crate::ctl::arguments::InitArguments;
-use crate::ctl::checks;
-use crate::ctl::cluster::{Cluster, STATUS_TIMEOUT, wait_for};
-use crate::ctl::metadata::Metadata;
-use crate::ctl::problems::{no_spare_voter, of_placement};
-use crate::ctl::report::{Report, count};
-use crate::ctl::rings::{change, copies, with_replication};
-use crate::ctl::startup::gather;
-use crate::ctl::volumes::copies_wanted;
-use crate::failure::Failure;
+use crate::ctl::report::Report;
 
 /// The default number of copies.
 const COPIES: u32 = 3;
@@ -147,9 +148,9 @@ fn warnings(ring: &Ring, group: &Group) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use torus_client::fixtures::{metadata, ring};
 
     use super::*;
-    use crate::fixtures::{metadata, ring};
 
     #[test]
     fn people_are_warned_when_there_are_few_copies() {

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::sleep;
+use torus_client::Failure;
+use torus_client::clock::{duration, now_ms};
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
+use torus_client::status::load::{Load, milliseconds};
+use torus_client::volumes::selection;
 use torus_host::{interrupt, output};
 
-use crate::clock::{duration, now_ms};
 use crate::ctl::arguments::IostatArguments;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::load::{Load, milliseconds};
 use crate::ctl::report::table;
-use crate::ctl::several;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 pub(super) async fn run(
     cluster: &Cluster,
@@ -41,7 +41,7 @@ async fn repeat(cluster: &Cluster, options: &IostatArguments, json: bool) -> Res
             sleep(interval).await;
         }
         let volumes = match pattern {
-            Some(_) => several::volumes(cluster, pattern.as_slice()).await?,
+            Some(_) => selection::volumes(cluster, pattern.as_slice()).await?,
             None => cluster.volumes().await?,
         };
         let now = cluster.activity().await?;

@@ -1,27 +1,28 @@
 //! `torusctl member`: the Raft group alone. `torusctl peer` takes care of it as well.
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::status::group::Group;
+use torus_client::status::overview::Overview;
+use torus_client::status::problems::problems;
 use torus_metadata::Command;
 
 use crate::ctl::arguments::MemberCommand;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::group::Group;
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::overview::Overview;
-use crate::ctl::problems::{self, problems};
 use crate::ctl::report::Report;
-use crate::failure::Failure;
+use crate::ctl::tables;
 
 pub(super) async fn run(cluster: &Cluster, command: &MemberCommand) -> Result<Report, Failure> {
     match command {
         MemberCommand::List => {
             let group = Group::read(cluster).await?;
-            Ok(Report::new(group.table(), json!(group)))
+            Ok(Report::new(tables::members::list(&group), json!(group)))
         }
         MemberCommand::Status => {
             let overview = Overview::read(cluster).await?;
             let problems = problems(&overview);
-            let text = overview.group.text() + &problems::text(&problems);
+            let text = tables::members::describe(&overview.group) + &tables::problems(&problems);
             let mut json = json!(overview.group);
             json["problems"] = json!(problems);
             Ok(Report::new(text, json))

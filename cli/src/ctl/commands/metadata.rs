@@ -5,17 +5,18 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use torus_client::Failure;
+use torus_client::clock::{age, utc};
+use torus_client::cluster::Cluster;
+use torus_client::records;
+use torus_client::size::Bytes;
+use torus_client::text::count;
 use torus_dial::small_file;
 use torus_metadata::{Answer, Backup, BackupError, Command, Queries, Query};
 
-use crate::clock::{age, utc};
 use crate::ctl::arguments::MetadataCommand;
-use crate::ctl::cluster::Cluster;
 use crate::ctl::output_file::{OutputPath, is_standard};
-use crate::ctl::records;
-use crate::ctl::report::{Report, count};
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::report::Report;
 
 /// How much of a file is read to see whether it is a backup, in bytes.
 const START_SIZE: u64 = 512;

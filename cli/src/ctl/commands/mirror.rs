@@ -4,23 +4,28 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use torus_backup::{Mirror, Order, Role, Row};
+use torus_client::Failure;
+use torus_client::clock::{span, utc};
+use torus_client::cluster::Cluster;
+use torus_client::status::backups::BackupStatus;
+use torus_client::volumes::selection;
 
-use crate::clock::{span, utc};
 use crate::ctl::arguments::MirrorCommand;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::copies::Copies;
+use crate::ctl::progress::Progress;
 use crate::ctl::report::{Report, cell, table};
-use crate::ctl::several;
-use crate::failure::Failure;
+use crate::ctl::tables;
 
 pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, Failure> {
     let (name, text) = match command {
         MirrorCommand::List { names } => return list(cluster, names).await,
         MirrorCommand::Add { names, to, every, name } => {
             let (store, volumes) =
-                (cluster.store_name(to.as_ref()).await?, several::volumes(cluster, names).await?);
-            let first =
-                volumes.iter().filter(|it| several::means(&names[0], it)).map(|it| &it.name).min();
+                (cluster.store_name(to.as_ref()).await?, selection::volumes(cluster, names).await?);
+            let first = volumes
+                .iter()
+                .filter(|it| selection::means(&names[0], it))
+                .map(|it| &it.name)
+                .min();
             let name = name.as_ref().or(first).unwrap_or(&names[0]).clone();
             let (volumes, every_ms) = (
                 volumes.iter().rev().map(|it| it.id).collect(),
@@ -85,7 +90,7 @@ async fn mirror_name(cluster: &Cluster, names: &[String]) -> Result<String, Fail
         return Ok(name.clone());
     }
     let unknown = |name: &str| torus_backup::Error::NoSuchMirror { name: name.to_owned() };
-    let volumes = several::choose(&cluster.volumes().await?, names).map_err(unknown)?;
+    let volumes = selection::choose(&cluster.volumes().await?, names).map_err(unknown)?;
     let ids: BTreeSet<_> = volumes.iter().map(|volume| &volume.id).collect();
     let found = mirrors.iter().find(|it| ids == it.value.volumes.iter().collect());
     Ok(found.ok_or_else(|| unknown(&names.join(" ")))?.key.clone())
@@ -101,7 +106,9 @@ async fn demote(cluster: &Cluster, name: &str, discard: bool) -> Result<String, 
     let has_arrived =
         |it: Mirror| !matches!(&it.role, Role::Demoted(last) if it.common.as_ref() != Some(last));
     cluster
-        .await_job(&Mirror::job_key(name), async |_| find(cluster, name).await.map(has_arrived))
+        .await_job(&Mirror::job_key(name), &Progress::idle(), async |_| {
+            find(cluster, name).await.map(has_arrived)
+        })
         .await?;
     match find(cluster, name).await?.role {
         Role::Demoted(_) => Ok(format!(
@@ -119,10 +126,10 @@ async fn list(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
     let volumes = cluster.volumes().await?;
     let is_meant = |name: &str, mirror: &Row<Mirror>| {
         let mut own = volumes.iter().filter(|volume| mirror.value.volumes.contains(&volume.id));
-        several::matches(name, &mirror.key) || own.any(|volume| several::means(name, volume))
+        selection::matches(name, &mirror.key) || own.any(|volume| selection::means(name, volume))
     };
     mirrors.retain(|mirror| names.is_empty() || names.iter().any(|name| is_meant(name, mirror)));
-    let copies = Copies::read(cluster, &volumes).await?;
+    let copies = BackupStatus::read(cluster, &volumes).await?;
     let time = |it: &Mirror| it.common.as_ref().map(|point| point.at_ms);
     let row = |Row { key, value: it, .. }: &Row<Mirror>| {
         let (role, volumes) = (it.role.name().to_owned(), copies.names(&it.volumes).join(", "));
@@ -132,7 +139,7 @@ async fn list(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
             it.store.clone(),
             span(it.every_ms),
             cell(time(it).map(utc), "none yet"),
-            copies.age(time(it)),
+            tables::backups::age(&copies, time(it)),
             volumes,
         ]
     };

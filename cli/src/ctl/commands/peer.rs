@@ -7,18 +7,20 @@ pub(super) mod moving;
 mod stop;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::metadata::Metadata;
+use torus_client::peer_name::PeerName;
+use torus_client::status::overview::Overview;
 use torus_host::chain;
 use torus_host::logging;
 use torus_metadata::AdminClient;
 
 use self::leave::Force;
-use crate::ctl::arguments::{PeerCommand, PeerName};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::metadata::Metadata;
-use crate::ctl::overview::Overview;
-use crate::ctl::peers::Columns;
+use crate::ctl::arguments::PeerCommand;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
+use crate::ctl::tables;
+use crate::ctl::tables::peers::Columns;
 
 pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Report, Failure> {
     match command {
@@ -26,8 +28,11 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             let Some(store) = Overview::read(cluster).await?.store else {
                 return Err(Failure::failed("the metadata does not answer; see 'torusctl status'"));
             };
-            let text =
-                format!("{}\n{}\n", store.peers.table(Columns::WithDisks), store.peers.summary());
+            let text = format!(
+                "{}\n{}\n",
+                tables::peers::list(&store.peers, Columns::WithDisks),
+                store.peers.summary()
+            );
             Ok(Report::new(text, json!(store.peers)))
         }
         PeerCommand::Add { all_peers: true, .. } => add::all(cluster).await,
@@ -79,7 +84,7 @@ async fn set_log_filter(
 }
 
 /// The names of peers in a sentence.
-fn names<T: Into<crate::ctl::metadata::Daemon>>(peers: impl IntoIterator<Item = T>) -> String {
+fn names<T: Into<torus_client::metadata::Daemon>>(peers: impl IntoIterator<Item = T>) -> String {
     let names: Vec<String> = peers.into_iter().map(|peer| peer.into().to_string()).collect();
     names.join(", ")
 }

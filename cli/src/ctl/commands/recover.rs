@@ -13,13 +13,14 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde_json::json;
 use tempfile::TempDir;
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
+use torus_client::Failure;
+use torus_client::clock::{age, utc};
+use torus_client::text::count;
 use torus_metadata::OfflineMember;
 use uuid::Uuid;
 
-use crate::clock::{age, utc};
 use crate::ctl::arguments::RecoverArguments;
-use crate::ctl::report::{Report, count};
-use crate::failure::Failure;
+use crate::ctl::report::Report;
 
 /// Nothing was changed.
 #[derive(Debug, thiserror::Error)]

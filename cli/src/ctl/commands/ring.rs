@@ -3,18 +3,18 @@
 mod placement;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::checks;
+use torus_client::cluster::Cluster;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peers::rings::{summary, with_replication, with_weights};
+use torus_client::peers::space::shortage_warning;
+use torus_client::records;
+use torus_client::size::Bytes;
 use torus_metadata::RingMember;
 
 use crate::ctl::arguments::RingCommand;
-use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
-use crate::ctl::rings::{summary, with_replication, with_weights};
-use crate::ctl::space::warn_of_shortage;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Report, Failure> {
     match command {
@@ -27,7 +27,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             let before = cluster.ring().await?;
             let ring = cluster.change_ring(|ring| with_replication(ring, *replication)).await?;
             let report = Report::new(format!("{}\n", summary(&ring)), json!(records::ring(&ring)));
-            warn_of_shortage(cluster, &before, report).await
+            Ok(report.with_warning(shortage_warning(cluster, &before).await?))
         }
         RingCommand::SetWeight { weights } => {
             let mut metadata = Metadata::read(cluster).await?;
@@ -80,9 +80,9 @@ fn describe(metadata: &Metadata) -> String {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use torus_client::fixtures::metadata;
 
     use super::*;
-    use crate::fixtures::metadata;
 
     #[test]
     fn a_ring_is_shown_with_its_members() {

@@ -9,20 +9,21 @@ use futures::future::join_all;
 use serde_json::json;
 use tokio::time::timeout;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
+use torus_client::Failure;
+use torus_client::cluster::{Cluster, wait_for};
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::probe::{data_path, statuses};
+use torus_client::size::Bytes;
+use torus_client::text::count;
 use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
 use torus_host::chain;
 use torus_metadata::{Peer, Volume};
 use torus_volume::{PAGE, stored_pages};
 
 pub(super) use self::rounds::status;
-use crate::ctl::arguments::PeerName;
-use crate::ctl::cluster::{Cluster, wait_for};
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::{data_path, statuses};
 use crate::ctl::progress::Progress;
-use crate::ctl::report::{Report, count};
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::report::Report;
 
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request timeout.
 const AT_ONCE: usize = 16 << 20;
@@ -297,9 +298,9 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
 mod tests {
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
+    use torus_client::fixtures::{metadata, volume};
 
     use super::*;
-    use crate::fixtures::{metadata, volume};
 
     #[test]
     fn blocks_without_an_intact_copy_are_named() {

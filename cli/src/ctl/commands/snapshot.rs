@@ -7,23 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::advice::refused;
+use torus_client::checks;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::name::{SnapshotName, shown};
+use torus_client::volumes::deletion::reclaim;
+use torus_client::volumes::selection::{self};
+use torus_client::volumes::writers::perform;
+use torus_client::volumes::{
+    cannot_open, check_unprotected, clones_of, delete, interrupted, restore,
+};
 use torus_host::interrupt;
 use torus_metadata::{Command, Refusal, Snapshot, Task, Volume};
 
-use crate::clock::now_ms;
-use crate::ctl::advice::refused;
 use crate::ctl::arguments::SnapshotCommand;
-use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::deletion::reclaim;
+use crate::ctl::batch::each;
 use crate::ctl::report::Report;
-use crate::ctl::several::{self, each};
-use crate::ctl::volumes::{
-    cannot_open, check_unprotected, clones_of, delete, interrupted, restore,
-};
-use crate::ctl::writers::perform;
-use crate::failure::Failure;
-use crate::name::{SnapshotName, shown};
 
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
@@ -41,7 +42,7 @@ pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<
 
 async fn restore_all(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Failure> {
     let all = cluster.volumes().await?;
-    let chosen = several::snapshots(&all, names)?;
+    let chosen = selection::snapshots(&all, names)?;
     if let Some(pair) = chosen.windows(2).find(|pair| pair[0].0.id == pair[1].0.id) {
         let volume = &pair[0].0.name;
         return Err(Failure::usage(format!(
@@ -68,7 +69,7 @@ async fn delete_all(
     force: bool,
 ) -> Result<Report, Failure> {
     let (all, trash) = (cluster.volumes().await?, cluster.trash().await?);
-    let chosen = several::snapshots(&all, names)?;
+    let chosen = selection::snapshots(&all, names)?;
     let last: BTreeMap<_, _> = chosen.iter().map(|(volume, it)| (volume.id, it.id)).collect();
     let unreclaimed = Cell::new(None);
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
@@ -116,7 +117,7 @@ async fn retire(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Fai
         let json = json!({ "deleted": name, "kept_as": kept.map(|it| &it.name) });
         Ok(Report::new(format!("Deleted snapshot {name}. {sentence}\n"), json))
     };
-    each(names, &several::snapshots(&cluster.volumes().await?, names)?, job).await
+    each(names, &selection::snapshots(&cluster.volumes().await?, names)?, job).await
 }
 
 async fn protect(
@@ -139,7 +140,7 @@ async fn protect(
         );
         Ok(Report::new(text, json!({ "name": name, "protected": is_protected })))
     };
-    each(names, &several::snapshots(&cluster.volumes().await?, names)?, job).await
+    each(names, &selection::snapshots(&cluster.volumes().await?, names)?, job).await
 }
 
 async fn create(

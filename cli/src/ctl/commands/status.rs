@@ -1,16 +1,19 @@
 //! `torusctl status` and `health`: the whole cluster on one screen, and what to do about problems.
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::peers::rings::copies;
+use torus_client::size::Bytes;
+use torus_client::status::hosts::Hosts;
+use torus_client::status::overview::{Overview, Store};
+use torus_client::status::peers::share;
+use torus_client::status::problems::{Code, Severity, problems};
+use torus_client::text::count;
 
-use crate::ctl::cluster::Cluster;
-use crate::ctl::hosts::Hosts;
-use crate::ctl::overview::{Overview, Store};
-use crate::ctl::peers::{Columns, share};
-use crate::ctl::problems::{self, Code, Severity, problems};
-use crate::ctl::report::{Report, count};
-use crate::ctl::rings::copies;
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::report::Report;
+use crate::ctl::tables;
+use crate::ctl::tables::peers::Columns;
 
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     Ok(report(&Overview::read(cluster).await?))
@@ -49,10 +52,10 @@ fn report(overview: &Overview) -> Report {
             "{}{quorum}Hosts     {}\n\n{}",
             capacity(store),
             hosts.line(&overview.group, store),
-            store.peers.table(Columns::Overview)
+            tables::peers::list(&store.peers, Columns::Overview)
         ));
-        text.push_str(&store.copies.summary());
-        json["backups"] = store.copies.json();
+        text.push_str(&tables::backups::summary(&store.backups));
+        json["backups"] = store.backups.json();
         let (global, ring) = (&store.metadata.global, &store.metadata.ring);
         json["is_old"] = overview.is_old.into();
         json["block_size"] = global.block_size.into();
@@ -85,9 +88,9 @@ fn report(overview: &Overview) -> Report {
             "size": store.provisioned(),
         });
     } else {
-        text.push_str(&format!("{quorum}\n{}", overview.group.table()));
+        text.push_str(&format!("{quorum}\n{}", tables::members::list(&overview.group)));
     }
-    text.push_str(&problems::text(&problems));
+    text.push_str(&tables::problems(&problems));
     json["health"] = severity.health().into();
     json["problems"] = json!(problems);
     Report::new(text, json)

@@ -1,14 +1,14 @@
 //! `torusctl token`: tokens that let new peers join.
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::clock::{now_ms, span, utc};
+use torus_client::cluster::Cluster;
+use torus_client::credentials::token::{JoinToken, id_of};
 use torus_metadata::{Command, Queries, Token, TokenId};
 
-use crate::clock::{now_ms, span, utc};
-use crate::credentials::token::{JoinToken, id_of};
 use crate::ctl::arguments::TokenCommand;
-use crate::ctl::cluster::Cluster;
 use crate::ctl::report::{Report, table};
-use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, command: &TokenCommand) -> Result<Report, Failure> {
     match command {

@@ -11,13 +11,13 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use torus_client::Failure;
+use torus_client::cluster::{Cluster, STATUS_TIMEOUT};
+use torus_client::status::overview::Overview;
 use torus_host::interrupt;
 
 use self::screen::{Content, Screen};
 use crate::ctl::arguments::LabelFilter;
-use crate::ctl::cluster::{Cluster, STATUS_TIMEOUT};
-use crate::ctl::overview::Overview;
-use crate::failure::Failure;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

@@ -10,20 +10,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::advice::refused;
+use torus_client::clock::{now_ms, utc};
+use torus_client::cluster::{Cluster, wait_for};
+use torus_client::credentials::request::Request;
+use torus_client::name::shown;
+use torus_client::peers::startup::START_TIMEOUT;
+use torus_client::size::Bytes;
 use torus_dial::{Access, Duty, Name, Quota, Role, User};
 use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
 
-use crate::clock::{now_ms, utc};
-use crate::credentials::request::Request;
-use crate::ctl::advice::refused;
 use crate::ctl::arguments::{CredentialsCommand, Grant, NewCredentials, RoleName};
-use crate::ctl::cluster::{Cluster, wait_for};
 use crate::ctl::report::{Report, table};
-use crate::ctl::startup::START_TIMEOUT;
-use crate::failure::Failure;
-use crate::name::shown;
-use crate::size::Bytes;
 
 const NAME_RULE: &str =
     "use up to 63 of A-Z, a-z, 0-9, '-', '.', '_' and '@', with a letter or a digit at both ends";

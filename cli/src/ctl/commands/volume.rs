@@ -12,22 +12,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::checks;
+use torus_client::cluster::Cluster;
+use torus_client::records;
+use torus_client::size::Bytes;
+use torus_client::volume_key;
+use torus_client::volumes::selection::{self};
+use torus_client::volumes::writers::perform;
+use torus_client::volumes::{creation, sharing_snapshots};
 use torus_host::interrupt;
 use torus_metadata::{Command, Error, Outcome, Task, Volume};
 use torus_volume::change_secret;
 
 use crate::ctl::arguments::{NewVolume, VolumeCommand};
-use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
+use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
-use crate::ctl::records;
 use crate::ctl::report::Report;
-use crate::ctl::several::{self, each};
-use crate::ctl::volumes::{creation, sharing_snapshots};
-use crate::ctl::writers::perform;
-use crate::failure::Failure;
-use crate::size::Bytes;
-use crate::volume_key;
 
 pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Report, Failure> {
     match command {
@@ -36,11 +37,11 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Info { name } => show::info(cluster, name).await,
         VolumeCommand::Evict { name } => evict::run(cluster, name).await,
         VolumeCommand::Delete { names, when_unused: true, .. } => {
-            let volumes = several::volumes(cluster, names).await?;
+            let volumes = selection::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| trash::retire(cluster, volume).await).await
         }
         VolumeCommand::Delete { names, force, now, .. } => {
-            let volumes = several::volumes(cluster, names).await?;
+            let volumes = selection::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| trash::delete(cluster, volume, *force, *now).await)
                 .await
         }
@@ -64,14 +65,14 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             let job = async |volume: &Volume| {
                 resize(cluster, volume, size, *discard, limit.timeout).await
             };
-            each(names, &several::volumes(cluster, names).await?, job).await
+            each(names, &selection::volumes(cluster, names).await?, job).await
         }
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
         VolumeCommand::Clone { source, name } => clone::run(cluster, source, name).await,
         VolumeCommand::Flatten { names } => {
-            let volumes = several::volumes(cluster, names).await?;
+            let volumes = selection::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| flatten(cluster, &volume.name).await).await
         }
         VolumeCommand::Import(arguments) => import::run(cluster, arguments).await,
@@ -160,7 +161,7 @@ fn names_and_size(words: &[String]) -> Result<(&[String], u64), Failure> {
     let Some((size, names @ [_, ..])) = words.split_last() else {
         return Err(Failure::usage("name the volume and its new size, like 'disk 20GiB'"));
     };
-    several::check_names(names)?;
+    selection::check_names(names)?;
     Ok((names, checks::volume_size(size.parse().map_err(Failure::usage)?)?))
 }
 

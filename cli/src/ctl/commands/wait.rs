@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::sleep;
+use torus_client::Failure;
+use torus_client::cluster::{Cluster, wait_for};
+use torus_client::status::exposure::exposed;
+use torus_client::status::overview::Overview;
+use torus_client::status::problems::{Code, Severity, problems};
+use torus_client::volumes::recover_left;
 
 use crate::ctl::arguments::WaitArguments;
-use crate::ctl::cluster::{Cluster, wait_for};
-use crate::ctl::overview::Overview;
-use crate::ctl::problems::{Code, Severity, exposed, problems};
 use crate::ctl::report::Report;
-use crate::ctl::volumes::recover_left;
-use crate::failure::Failure;
 
 /// Peers of older versions do not say which revision their count is for, and learn of a change a little later than this
 /// program. So with those the cluster must still be healthy after this time.
@@ -104,8 +105,9 @@ fn obstacle(overview: &Overview) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use torus_client::fixtures::cluster;
+
     use super::*;
-    use crate::fixtures::cluster;
 
     #[test]
     fn counts_must_be_for_the_revision() {

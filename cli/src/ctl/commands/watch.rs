@@ -3,14 +3,14 @@
 mod view;
 
 use futures::StreamExt;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
 use torus_host::chain;
 use torus_host::{interrupt, output};
 use torus_metadata::{Error, EventKind, Revision, follow};
 use view::View;
 
 use crate::ctl::arguments::WatchArguments;
-use crate::ctl::cluster::Cluster;
-use crate::failure::Failure;
 
 /// Prints until it is interrupted, or nobody reads any more.
 pub(super) async fn run(

@@ -1,10 +1,10 @@
 //! Tests of the configuration file, and of the one that the package ships.
 
 use expect_test::{Expect, expect};
+use torus_client::address::Address;
+use torus_client::size::StoreSize;
 
 use super::*;
-use crate::address::Address;
-use crate::size::StoreSize;
 
 const SHIPPED: &str = include_str!("../../../../packaging/torusd.toml");
 

@@ -11,10 +11,10 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use torus_client::address::Address;
+use torus_client::clock::now_ms;
 use torus_metadata::Observer;
 
-use crate::address::Address;
-use crate::clock::now_ms;
 use crate::daemon::access::Access;
 use crate::daemon::login::credentials_of;
 use crate::daemon::monitor::Monitor;

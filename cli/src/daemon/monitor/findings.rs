@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use torus_client::clock::utc;
+use torus_client::status::group::Group;
+use torus_client::status::overview::Store;
+use torus_client::status::problems::{Code, of_fill};
+use torus_client::text::count;
 use torus_metadata::{Incident, IssuedCredentials, Presence};
-
-use crate::clock::utc;
-use crate::ctl::group::Group;
-use crate::ctl::overview::Store;
-use crate::ctl::problems::{Code, of_fill};
-use crate::ctl::report::count;
 
 /// These kinds are events only after another kind.
 const NORMAL: [&str; 5] =
@@ -124,7 +123,7 @@ impl Findings<'_> {
     }
 
     pub(super) fn of_schedules(&mut self, store: &Store) {
-        for target in store.copies.targets.iter().filter(|it| it.schedule.is_some()) {
+        for target in store.backups.targets.iter().filter(|it| it.schedule.is_some()) {
             match target.is_overdue {
                 true => self.add(target.subject(), "backup-overdue", target.overdue_text()),
                 false => self.add(
@@ -148,8 +147,9 @@ impl Findings<'_> {
 
 #[cfg(test)]
 mod tests {
+    use torus_client::fixtures::store;
+
     use super::*;
-    use crate::fixtures::store;
 
     #[test]
     fn each_change_is_one_event() {

@@ -5,16 +5,15 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use torus_client::address::Address;
+use torus_client::clock::now_ms;
+use torus_client::cluster::{Cluster, STATUS_TIMEOUT};
+use torus_client::status::events::{Event, Events};
+use torus_client::status::group::Group;
+use torus_client::status::hosts::Hosts;
+use torus_client::status::overview::{Overview, Store};
+use torus_client::status::problems::{Code, Problem, problems};
 use torus_metadata::{Activity, IssuedCredentials, Queries};
-
-use crate::address::Address;
-use crate::clock::now_ms;
-use crate::ctl::cluster::{Cluster, STATUS_TIMEOUT};
-use crate::ctl::events::{Event, Events};
-use crate::ctl::group::Group;
-use crate::ctl::hosts::Hosts;
-use crate::ctl::overview::{Overview, Store};
-use crate::ctl::problems::{Code, Problem, problems};
 
 /// Events on the page.
 const EVENTS: usize = 12;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use torus_client::status::load::Load;
+use torus_client::status::overview::Store;
+use torus_client::status::problems::Severity;
 use torus_metadata::{Activity, Volume};
 
 use super::look::Look;
-use crate::ctl::load::Load;
-use crate::ctl::overview::Store;
-use crate::ctl::problems::Severity;
 
 pub(super) fn json(look: &Look) -> Bytes {
     let activity = look.activity.clone().unwrap_or_default();

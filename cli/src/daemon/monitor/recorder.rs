@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use torus_client::clock::now_ms;
+use torus_client::text::count;
 use torus_metadata::{
     Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, Queries,
 };
 
 use super::Monitor;
 use super::findings::Findings;
-use crate::clock::now_ms;
-use crate::ctl::report::count;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Ticks between two looks of the leader, and between two copies of its counters.

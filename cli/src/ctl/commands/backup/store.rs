@@ -5,13 +5,13 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use torus_backup::{Order, Row, Secret, StoreSettings};
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
 use torus_dial::small_file;
 
 use crate::ctl::arguments::{NewStore, StoreAccess, StoreCommand};
-use crate::ctl::cluster::Cluster;
 use crate::ctl::report::{Report, cell, table};
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 /// The largest file with a secret.
 const FILE_MAX: u64 = 64 << 10;
@@ -56,7 +56,7 @@ async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
             "a store at ssh://USER@HOST/PATH needs --ssh-key and --known-hosts, and no other takes them",
         ));
     }
-    if crate::volume_key::check_unused().is_err() {
+    if torus_client::volume_key::check_unused().is_err() {
         return Err(Failure::usage(
             "keys of volumes do not encrypt a store; use --passphrase-file",
         ));

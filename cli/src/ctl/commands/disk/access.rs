@@ -7,6 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::cluster::Cluster;
+use torus_client::credentials::request::{self, Answer, Request};
+use torus_client::credentials::secret_file;
+use torus_client::credentials::token::JoinToken;
+use torus_client::metadata::Metadata;
 use torus_dial::{
     Authority, Credentials, Identity, Name, Role, Security, TlsClient, User, is_plain,
     secure_process,
@@ -15,14 +22,7 @@ use uuid::Uuid;
 
 use super::cannot;
 use super::host::Host;
-use crate::address::Address;
-use crate::credentials::request::{self, Answer, Request};
-use crate::credentials::secret_file;
-use crate::credentials::token::JoinToken;
-use crate::ctl::cluster::Cluster;
 use crate::ctl::first_admin::user_name;
-use crate::ctl::metadata::Metadata;
-use crate::failure::Failure;
 
 /// The credentials exist only in this process. Moving the blocks of a large disk can take days.
 const VALID: Duration = Duration::from_secs(30 * 24 * 3600);

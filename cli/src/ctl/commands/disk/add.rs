@@ -6,6 +6,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::cluster::wait_for;
+use torus_client::metadata::Metadata;
+use torus_client::peer_name::PeerName;
+use torus_client::peers::probe::statuses;
+use torus_client::size::StoreSize;
+
 use super::access::Session;
 use super::config::Settings;
 use super::directory::{self, Content, Mount};
@@ -13,15 +21,9 @@ use super::host::{Disk, Host, is_member};
 use super::ports::{self, Ports};
 use super::service::Service;
 use super::{cannot, list};
-use crate::address::Address;
-use crate::ctl::arguments::{NewDisk, PeerCommand, PeerName};
-use crate::ctl::cluster::wait_for;
+use crate::ctl::arguments::{NewDisk, PeerCommand};
 use crate::ctl::commands::peer;
-use crate::ctl::metadata::Metadata;
-use crate::ctl::peers::statuses;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
-use crate::size::StoreSize;
 
 const DEFAULT_SIZE: StoreSize = StoreSize::Percent(80);
 /// Time for a new daemon to get the metadata and to create its store.

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use toml::de::{DeTable, DeValue};
+use torus_client::address::{Address, AddressError, DEFAULT_PORT};
+use torus_client::size::StoreSize;
 
 use super::ports::{HTTP_PORT, Ports};
-use crate::address::{Address, AddressError, DEFAULT_PORT};
-use crate::size::StoreSize;
 
 /// Settings of one daemon, which no other inherits.
 const OWN: [&str; 11] = [

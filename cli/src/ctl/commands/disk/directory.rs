@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 use serde::Deserialize;
+use torus_client::Failure;
+use torus_client::credentials::secret_file;
 use torus_dial::small_file;
 
 use super::{cannot, service};
-use crate::credentials::secret_file;
-use crate::failure::Failure;
 
 /// The user of the services.
 const USER: &str = "torus";

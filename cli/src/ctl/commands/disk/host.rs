@@ -7,17 +7,17 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::local_daemons;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
 use torus_dial::{is_own_socket, small_file};
 
 use super::cannot;
 use super::config::Config;
 use super::directory::{self, Mount};
 use super::service::Service;
-use crate::address::Address;
-use crate::ctl::arguments::PeerName;
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::disks;
-use crate::failure::Failure;
 
 /// A failed disk may never answer.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,7 +43,8 @@ pub(super) struct Disk {
 
 impl Host {
     pub(super) async fn read() -> Result<Self, Failure> {
-        let added = disks::ports().map_err(cannot("read", Path::new(disks::CONFIG_DIR)))?;
+        let added =
+            local_daemons::ports().map_err(cannot("read", Path::new(local_daemons::CONFIG_DIR)))?;
         let services = [Service::First].into_iter().chain(added.into_iter().map(Service::Added));
         let disks = try_join_all(services.map(Disk::read)).await?;
         Ok(Self { config: disks[0].config.clone(), disks })
@@ -172,8 +173,9 @@ fn is_local(address: &Address) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use torus_client::fixtures::metadata;
+
     use super::*;
-    use crate::fixtures::metadata;
 
     /// Peers 1 to 3 have these addresses, and only 3 is in the Raft group. The addresses 10.0.0.* are local.
     #[track_caller]

@@ -3,6 +3,10 @@
 use std::path::Path;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::probe::statuses;
 use torus_metadata::NodeId;
 
 use super::access::Session;
@@ -10,12 +14,9 @@ use super::add::Plan;
 use super::host::{Disk, Host};
 use super::list;
 use super::service::Service;
-use crate::ctl::arguments::{Loss, NewDisk, PeerCommand, PeerName};
+use crate::ctl::arguments::{Loss, NewDisk, PeerCommand};
 use crate::ctl::commands::peer;
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::statuses;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
 
 pub(super) async fn remove(
     host: &Host,

@@ -1,16 +1,16 @@
 //! `torusctl disk list`: the disks of this host, also while the cluster does not answer.
 
 use serde_json::{Value, json};
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
+use torus_client::status::overview::Overview;
+use torus_client::status::peers::{Peers, share};
 
 use super::access;
 use super::host::{Disk, Host};
-use crate::address::Address;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::overview::Overview;
-use crate::ctl::peers::{Peers, share};
 use crate::ctl::report::{Report, cell, table};
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 const HEADING: [&str; 10] = [
     "DIRECTORY",

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::RangeInclusive;
 
-use crate::address::DEFAULT_PORT;
+use torus_client::address::DEFAULT_PORT;
 
 /// The default of `torusd --http-address`.
 pub(super) const HTTP_PORT: u16 = 4080;

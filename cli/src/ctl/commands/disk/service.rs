@@ -8,9 +8,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use torus_client::Failure;
+use torus_client::local_daemons;
+
 use super::cannot;
-use crate::disks;
-use crate::failure::Failure;
 
 /// Where systemd finds the units of packages (systemd.unit(5), "Unit File Load Path").
 const UNIT_DIRS: [&str; 4] = [
@@ -48,7 +49,7 @@ impl Service {
     pub(super) fn config_file(self) -> PathBuf {
         match self {
             Self::First => PathBuf::from("/etc/torus/torusd.toml"),
-            Self::Added(port) => disks::config_file(port),
+            Self::Added(port) => local_daemons::config_file(port),
         }
     }
 

@@ -1,21 +1,23 @@
 //! `torusctl peer add`: waits for the peers to answer, then changes the ring.
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::{Cluster, wait_for};
+use torus_client::cluster::{resolves, unresolved};
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::probe::{Statuses, statuses};
+use torus_client::peers::rings::{change, missing, summary};
+use torus_client::peers::space::shortage_warning;
+use torus_client::peers::startup::{START_TIMEOUT, gather};
+use torus_client::records;
+use torus_client::status::group::{MemberProbe, probe};
+use torus_client::text::count;
 use torus_distributor::PeerError;
 use torus_metadata::{AdminClient, AdminError, Peer, Ring, host_of};
 
 use super::names;
-use crate::ctl::arguments::PeerName;
-use crate::ctl::cluster::{Cluster, wait_for};
-use crate::ctl::group::{Standing, resolves, standing, unresolved};
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::{Statuses, statuses};
-use crate::ctl::records;
-use crate::ctl::report::{Report, count};
-use crate::ctl::rings::{change, missing, summary};
-use crate::ctl::space::warn_of_shortage;
-use crate::ctl::startup::{START_TIMEOUT, gather};
-use crate::failure::Failure;
+use crate::ctl::report::Report;
 
 pub(super) async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Report, Failure> {
     let (_, peers) = find(cluster, names).await?;
@@ -37,7 +39,8 @@ pub(super) async fn all(cluster: &Cluster) -> Result<Report, Failure> {
 async fn add(cluster: &Cluster, peers: &[Peer], silent: &[Peer]) -> Result<Report, Failure> {
     let before = cluster.ring().await?;
     let ring = cluster.change_ring(|ring| change(ring, peers, &[])).await?;
-    warn_of_shortage(cluster, &before, report(&ring, &missing(&before, peers), silent)).await
+    Ok(report(&ring, &missing(&before, peers), silent)
+        .with_warning(shortage_warning(cluster, &before).await?))
 }
 
 fn report(ring: &Ring, added: &[Peer], silent: &[Peer]) -> Report {
@@ -92,15 +95,15 @@ pub(super) async fn find(
 /// Lets a daemon join that waits for a cluster.
 async fn invite(cluster: &Cluster, metadata: &Metadata, address: &str) -> Result<(), Failure> {
     let own = metadata.global.cluster;
-    match standing(AdminClient::own_status(address)).await {
-        Standing::Waits => {}
-        Standing::Member(status) if status.cluster != own => {
+    match probe(AdminClient::own_status(address)).await {
+        MemberProbe::Waits => {}
+        MemberProbe::Member(status) if status.cluster != own => {
             return Err(Failure::failed(format!(
                 "the daemon at {address} belongs to another cluster, {}",
                 status.cluster
             )));
         }
-        Standing::Silent
+        MemberProbe::Silent
             if !resolves(address).await
                 && !metadata.daemons().iter().any(|it| it.host() == Some(host_of(address))) =>
         {
@@ -156,9 +159,9 @@ fn choose(
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
+    use torus_client::fixtures::{metadata, peer, ring, up};
 
     use super::*;
-    use crate::fixtures::{metadata, peer, ring, up};
 
     /// Peers 1 to 3 are registered, and 1 and 2 answer.
     #[track_caller]

@@ -5,18 +5,19 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::json;
 use torus_blockstore::{BlockKind, BlockRef, BlockState, PeerId};
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::probe::data_path;
+use torus_client::peers::rings::copies_of;
+use torus_client::text::count;
 use torus_distributor::{Peers, Placer, Request, Response};
 use torus_host::chain;
 use torus_metadata::{Error, Volume};
 use uuid::Uuid;
 
-use crate::ctl::arguments::PeerName;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::data_path;
-use crate::ctl::report::{Report, cell, count, table};
-use crate::ctl::rings::copies_of;
-use crate::failure::Failure;
+use crate::ctl::report::{Report, cell, table};
 
 #[derive(Serialize)]
 struct Row {
@@ -136,9 +137,9 @@ fn report(
 mod tests {
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, INodeIndex, Seal, VolumeId};
+    use torus_client::fixtures::{peer, ring};
 
     use super::*;
-    use crate::fixtures::{peer, ring};
 
     fn example() -> Vec<(BlockRef, BlockState)> {
         let block = |kind, index| BlockRef {

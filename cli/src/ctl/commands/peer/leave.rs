@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use serde_json::json;
 use torus_blockstore::PeerId;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::advice::refused;
+use torus_client::cluster::{Cluster, wait_for};
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::last_copies::{self, only_on};
+use torus_client::peers::probe::statuses;
+use torus_client::peers::rings::{change, summary, too_small};
+use torus_client::peers::space::shortage_warning;
+use torus_client::records;
 use torus_metadata::{Command, Peer, Refusal, Ring};
 
 use super::moving::{check, ids, remaining, settle_volumes, wait_until_empty};
 use super::{add, names};
-use crate::address::Address;
-use crate::ctl::advice::refused;
-use crate::ctl::arguments::PeerName;
-use crate::ctl::cluster::{Cluster, wait_for};
-use crate::ctl::last_copies::{self, only_on};
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::statuses;
-use crate::ctl::records;
 use crate::ctl::report::Report;
-use crate::ctl::rings::{change, summary, too_small};
-use crate::ctl::space::warn_of_shortage;
-use crate::failure::Failure;
 
 /// Time for the writers of volumes to end the windows that contain the peer.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(20);
@@ -184,7 +184,7 @@ async fn exchange(
     if must_change_address {
         text.push_str(&format!("To do: use another peer, as in torusctl -C {}\n", staying[0]));
     }
-    warn_of_shortage(&others, &metadata.ring, Report::new(text, json)).await
+    Ok(Report::new(text, json).with_warning(shortage_warning(&others, &metadata.ring).await?))
 }
 
 /// Refuses to give up the last copy of anything.

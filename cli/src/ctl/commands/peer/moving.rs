@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::PeerId;
+use torus_client::Failure;
+use torus_client::cluster::{Cluster, now};
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peers::probe::{Statuses, statuses};
+use torus_client::peers::rings::change;
+use torus_client::peers::space::{shortage, usable};
+use torus_client::size::Bytes;
+use torus_client::text::count;
+use torus_client::volumes::recover_left;
 use torus_distributor::Usage;
 use torus_host::{interrupt, output};
 use torus_metadata::{Domains, Peer, Queries, Ring, RingVersion};
 
 use super::names;
-use crate::ctl::cluster::{Cluster, now};
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::{Statuses, statuses};
 use crate::ctl::progress::Progress;
-use crate::ctl::report::count;
-use crate::ctl::rings::change;
-use crate::ctl::space::{shortage, usable};
-use crate::ctl::volumes::recover_left;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 /// How long a peer may be silent while its blocks move.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -190,10 +190,10 @@ pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Resu
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
+    use torus_client::fixtures::{metadata, peer, up};
     use torus_distributor::PeerError;
 
     use super::*;
-    use crate::fixtures::{metadata, peer, up};
 
     #[track_caller]
     fn check_of(members: &[u16], names: &[&str], answer: &[u16], expected: Expect) {
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn hosts_must_be_left_for_all_copies_with_room_for_them() {
         let check = |peers: &str, name: &str| {
-            let metadata = crate::fixtures::cluster(3, peers).store.unwrap().metadata;
+            let metadata = torus_client::fixtures::cluster(3, peers).store.unwrap().metadata;
             let mut statuses = up(&[1, 2, 3, 4, 5]);
             statuses.values_mut().flatten().for_each(|status| status.used_blocks = 24_000);
             let leaving = metadata.find_all(&[name.parse().unwrap()]).unwrap();

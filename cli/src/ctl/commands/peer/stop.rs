@@ -2,17 +2,18 @@
 
 use serde_json::json;
 use torus_blockstore::PeerId;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::last_copies::{self, only_on};
+use torus_client::status::group::{Group, is_running};
+use torus_client::status::overview::{Overview, Store};
+use torus_client::text::count;
 use torus_metadata::Domains;
 
 use super::names;
-use crate::ctl::arguments::PeerName;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::group::{Group, is_running};
-use crate::ctl::last_copies::{self, only_on};
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::overview::{Overview, Store};
-use crate::ctl::report::{Report, count};
-use crate::failure::Failure;
+use crate::ctl::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, peers: &[PeerName]) -> Result<Report, Failure> {
     let Overview { group, store: Some(store), is_silent: false, .. } =
@@ -79,9 +80,9 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
+    use torus_client::fixtures::{cluster, group, store};
 
     use super::*;
-    use crate::fixtures::{cluster, group, store};
 
     /// Peers 1 to 3 have two copies of each block, and 1 and 2 vote.
     #[track_caller]

@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, VolumeId};
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::metadata::{Daemon, Metadata};
+use torus_client::peer_name::PeerName;
+use torus_client::peers::probe::{data_path, statuses};
+use torus_client::peers::rings::{change, copies_of, with_weights};
+use torus_client::size::Bytes;
+use torus_client::text::count;
 use torus_distributor::{Peers as _, Placer, Request, Response, StateQuery};
 use torus_metadata::{Peer, Ring, RingKind};
 use torus_volume::{PAGE, stored_pages};
 
-use crate::ctl::arguments::{PeerName, Weight};
-use crate::ctl::cluster::Cluster;
+use crate::ctl::arguments::Weight;
 use crate::ctl::commands::peer::moving;
-use crate::ctl::metadata::{Daemon, Metadata};
-use crate::ctl::peers::{data_path, statuses};
-use crate::ctl::report::{Report, count, table};
-use crate::ctl::rings::{change, copies_of, with_weights};
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::report::{Report, table};
 
 /// Number of made-up blocks that are placed to estimate the shares of the peers.
 const SAMPLES: u64 = 100_000;
@@ -40,14 +42,14 @@ pub(super) async fn plan(
     after = with_weights(&after, &in_blocks(&metadata, &after, weights)?).unwrap_or(after);
     let statuses = statuses(&metadata).await;
     let used: u64 = statuses.values().flatten().map(|it| it.used_blocks).sum();
-    let mut report = report(&metadata, &after, used * u64::from(metadata.global.block_size));
+    let report = report(&metadata, &after, used * u64::from(metadata.global.block_size));
     let leaving: Vec<Daemon> = leaving.iter().map(Daemon::from).collect();
-    if !leaving.is_empty()
-        && let Err(refusal) = moving::check(&metadata, &leaving, &joining, &statuses)
-    {
-        report.warn(format!("this change would be refused, because {}", refusal.line()));
-    }
-    Ok(report)
+    let refusal = moving::check(&metadata, &leaving, &joining, &statuses)
+        .err()
+        .filter(|_| !leaving.is_empty());
+    Ok(report.with_warning(
+        refusal.map(|it| format!("this change would be refused, because {}", it.line())),
+    ))
 }
 
 /// The weights of members of a ring, in blocks.

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 use torus_blockstore::PeerId;
+use torus_client::Failure;
+use torus_client::clock::{now_ms, span, utc};
+use torus_client::cluster::Cluster;
+use torus_client::metadata::{Daemon, Metadata};
 use torus_host::output;
 use torus_metadata::{Peer, Report as Reported, Scrub};
 
-use crate::clock::{now_ms, span, utc};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::metadata::{Daemon, Metadata};
 use crate::ctl::report::{Report, cell, table};
-use crate::failure::Failure;
 
 pub(super) async fn record_end(cluster: &Cluster, peer: PeerId) {
     let report = Reported::Scrub(peer, Scrub { left_ms: None, ended_ms: Some(now_ms()) });

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use torus_client::Failure;
+use torus_client::clock::utc;
+use torus_client::cluster::Cluster;
+use torus_client::name::Source;
+use torus_client::records;
+use torus_client::size::Bytes;
+use torus_client::volumes::clones_of;
+use torus_client::volumes::selection::{is_pattern, matches, means};
 use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
 use torus_volume::snapshot_usage;
 
-use crate::clock::utc;
 use crate::ctl::arguments::{LabelFilter, SnapshotOrder};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
-use crate::ctl::several::{is_pattern, matches, means};
-use crate::ctl::volumes::clones_of;
-use crate::failure::Failure;
-use crate::name::Source;
-use crate::size::Bytes;
 
 /// How long reading the checkpoints of one volume may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -116,10 +116,10 @@ fn text(rows: &[Row<'_>], volumes: &[Volume]) -> String {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use torus_client::fixtures::{clone_of, with_snapshots};
     use torus_metadata::SessionId;
 
     use super::*;
-    use crate::fixtures::{clone_of, with_snapshots};
 
     #[test]
     fn snapshots_are_listed_oldest_first() {

@@ -1,9 +1,9 @@
 //! The screen of `torusctl status` in good and bad times.
 
 use expect_test::{Expect, expect};
+use torus_client::fixtures::{group, store};
 
 use super::*;
-use crate::fixtures::{group, store};
 
 /// What a majority says.
 fn overview(up: &[bool], store: Store) -> Overview {
@@ -138,7 +138,7 @@ fn programs_get_the_same() {
 #[test]
 fn disks_are_grouped_by_host() {
     check(
-        &crate::fixtures::cluster(3, "a* b* c*! a* b* c!"),
+        &torus_client::fixtures::cluster(3, "a* b* c*! a* b* c!"),
         expect![[r#"
         The cluster is degraded: it works, but needs attention.
 

@@ -9,15 +9,16 @@ use ratatui::layout::Layout;
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Table, Wrap};
+use torus_client::Failure;
+use torus_client::size::Bytes;
+use torus_client::status::load::{Load, milliseconds};
+use torus_client::status::overview::Overview;
+use torus_client::status::peers::Row as Peer;
+use torus_client::status::problems::{Severity, problems};
+use torus_client::text::percent;
 use torus_metadata::{Activity, Volume};
 
-use crate::ctl::load::{Load, milliseconds};
-use crate::ctl::overview::Overview;
-use crate::ctl::peers::Row as Peer;
-use crate::ctl::problems::{Severity, problems};
-use crate::ctl::report::{cell, percent};
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::report::cell;
 
 const KEYS: &str = "Sort: i IOPS  t throughput  l latency  n name  f fill  s sync   Arrows  q quit";
 
@@ -197,12 +198,13 @@ fn table(
 
 #[cfg(test)]
 mod tests {
+    use torus_client::metadata::handles;
+
     use super::*;
-    use crate::ctl::metadata::handles;
 
     #[test]
     fn a_host_is_named_once() {
-        let store = crate::fixtures::cluster(2, "a* a b*").store.unwrap();
+        let store = torus_client::fixtures::cluster(2, "a* a b*").store.unwrap();
         let peers: Vec<_> = store.peers.peers.iter().collect();
         assert_eq!(names(&peers), ["a   1", "    2", "b   3"]);
     }
@@ -210,7 +212,7 @@ mod tests {
     #[test]
     fn failed_peers_are_never_hidden_and_hosts_stay_together() {
         let shown = |peers: &str, lines| {
-            let store = crate::fixtures::cluster(3, peers).store.unwrap();
+            let store = torus_client::fixtures::cluster(3, peers).store.unwrap();
             let (shown, _) = Screen::default().visible(store.peers.peers.iter().collect(), lines);
             handles(shown.iter().map(|peer| &peer.daemon))
         };

@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use nix::unistd::{initgroups, setgid, setuid};
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::credentials::{self, VALID, secret_file};
 use torus_dial::{
     Authority, Credentials, Identity, Name, Role, Security, TlsClient, User, secure_process,
 };
 use torus_metadata::{AuthorityId, IssuedCredentials};
 use uuid::Uuid;
 
-use crate::clock::now_ms;
-use crate::credentials::{self, VALID, secret_file};
-use crate::ctl::cluster::Cluster;
 use crate::ctl::first_admin::user_name;
 use crate::ctl::report::Report;
-use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Failure> {
     let authority = authority(data_dir)?;

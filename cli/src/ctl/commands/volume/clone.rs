@@ -3,20 +3,20 @@
 use std::slice;
 use std::time::Duration;
 
+use torus_client::Failure;
+use torus_client::advice::refused;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::name::{SnapshotName, Source};
+use torus_client::size::Bytes;
+use torus_client::volumes::find_snapshot;
+use torus_client::volumes::writers::perform;
+use torus_client::{checks, records};
 use torus_host::interrupt;
 use torus_metadata::{Command, FeatureLevel, Provision, Refusal, Snapshot, Task, Volume};
 
 use super::execute;
-use crate::clock::now_ms;
-use crate::ctl::advice::refused;
-use crate::ctl::cluster::Cluster;
 use crate::ctl::report::Report;
-use crate::ctl::volumes::find_snapshot;
-use crate::ctl::writers::perform;
-use crate::ctl::{checks, records};
-use crate::failure::Failure;
-use crate::name::{SnapshotName, Source};
-use crate::size::Bytes;
 
 /// How long the program that has the volume in use may take for its snapshot.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);

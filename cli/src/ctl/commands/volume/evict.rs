@@ -1,12 +1,12 @@
 //! `torusctl volume evict`.
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::volumes::recover_left;
 use torus_metadata::Command;
 
-use crate::ctl::cluster::Cluster;
 use crate::ctl::report::Report;
-use crate::ctl::volumes::recover_left;
-use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;

@@ -10,23 +10,23 @@ use destination::Destination;
 use futures::TryStreamExt;
 use serde_json::json;
 use tokio::time::sleep;
+use torus_client::Failure;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::connection::Connection;
+use torus_client::name::{SnapshotName, Source, shown};
+use torus_client::size::Bytes;
+use torus_client::stream::{Header, Moment};
+use torus_client::volumes::content::{self, Tally};
+use torus_client::volumes::{abandon, find_snapshot, interrupted, maintain, open_snapshot};
 use torus_host::interrupt;
 use torus_metadata::Snapshot;
 use torus_volume::{OpenError, Volume};
 
-use crate::clock::now_ms;
-use crate::connection::Connection;
 use crate::ctl::arguments::{Export, Format};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::content::{self, Tally};
 use crate::ctl::output_file::{NewFile, OutputPath, is_standard};
 use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
-use crate::ctl::volumes::{abandon, find_snapshot, interrupted, maintain, open_snapshot};
-use crate::failure::Failure;
-use crate::name::{SnapshotName, Source, shown};
-use crate::size::Bytes;
-use crate::stream::{Header, Moment};
 
 /// How often to check that the volume is still ours.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -22,19 +22,20 @@ use new::New;
 use old::Old;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::checks;
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
+use torus_client::stream::{Chunk, Moment, StreamError};
+use torus_client::volumes::Layers;
+use torus_client::volumes::content::{IN_FLIGHT, Tally};
+use torus_client::volumes::interrupted;
 use torus_host::interrupt;
 use torus_volume::{Error, Volume};
 
-use crate::ctl::arguments::{Import, Layers};
-use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::content::{IN_FLIGHT, Tally};
+use crate::ctl::arguments::Import;
 use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
-use crate::ctl::volumes::interrupted;
-use crate::failure::Failure;
-use crate::size::Bytes;
-use crate::stream::{Chunk, Moment, StreamError};
 
 /// The first size of a volume if that of the image is not known.
 const FIRST_SIZE: Bytes = Bytes(1 << 30);

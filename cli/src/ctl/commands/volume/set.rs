@@ -2,14 +2,16 @@
 
 use serde_json::json;
 use torus_backup::{Order, Schedule};
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::records;
+use torus_client::volumes::selection;
 use torus_metadata::{Command, Volume};
 
 use super::execute;
 use crate::ctl::arguments::VolumeSettings;
-use crate::ctl::cluster::Cluster;
+use crate::ctl::batch::each;
 use crate::ctl::report::{Report, cell};
-use crate::ctl::{records, several};
-use crate::failure::Failure;
 
 pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<Report, Failure> {
     let VolumeSettings { names, snapshots, backups, target, .. } = settings;
@@ -18,7 +20,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
             "--store needs --backups, and --together needs that or --snapshots",
         ));
     }
-    let volumes = several::volumes(cluster, names).await?;
+    let volumes = selection::volumes(cluster, names).await?;
     let mut schedules = Vec::new();
     if let Some(new) = backups {
         schedules.push(("Backups", Some(cluster.store_name(target.store.as_ref()).await?), &new.0));
@@ -39,7 +41,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         // A group gets its schedules with the first of its volumes.
         let group = if target.together { &volumes[..] } else { std::slice::from_ref(&volume) };
         for (what, store, schedule) in &schedules {
-            for volumes in several::groups(group, true).filter(|_| group[0].id == volume.id) {
+            for volumes in selection::groups(group, true).filter(|_| group[0].id == volume.id) {
                 cluster
                     .order(Order::SetSchedule {
                         volumes,
@@ -53,5 +55,5 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         }
         Ok(Report::new(text + "\n", json))
     };
-    several::each(names, &volumes, job).await
+    each(names, &volumes, job).await
 }

@@ -6,20 +6,21 @@ use std::cmp::Reverse;
 
 use serde_json::{Value, json};
 use space::Space;
+use torus_client::Failure;
+use torus_client::clock::{span, utc};
+use torus_client::cluster::Cluster;
+use torus_client::metadata::Metadata;
+use torus_client::records;
+use torus_client::size::Bytes;
+use torus_client::status::backups::BackupStatus;
+use torus_client::volumes::selection::means;
+use torus_client::volumes::{clones, is_leftover, parent};
 use torus_metadata::{Snapshot, Volume};
 
 use super::trash;
-use crate::clock::{span, utc};
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
-use crate::ctl::cluster::Cluster;
-use crate::ctl::copies::Copies;
-use crate::ctl::metadata::Metadata;
-use crate::ctl::records;
 use crate::ctl::report::{Report, cell, table};
-use crate::ctl::several::means;
-use crate::ctl::volumes::{clones, is_leftover, parent};
-use crate::failure::Failure;
-use crate::size::Bytes;
+use crate::ctl::tables;
 
 /// The number of copies of each block.
 fn replication(volume: &Volume, metadata: &Metadata) -> u32 {
@@ -85,9 +86,9 @@ pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failur
     let mut json = record(&volume, &metadata);
     json["space"] = space.as_ref().map_or(Value::Null, |space| space.json(&volume));
     let mut text = info_text(&volume, &metadata, &space);
-    let copies = Copies::read(cluster, std::slice::from_ref(&volume)).await?;
+    let copies = BackupStatus::read(cluster, std::slice::from_ref(&volume)).await?;
     if !copies.targets.is_empty() {
-        text += &format!("\n{}", copies.table(&copies.targets));
+        text += &format!("\n{}", tables::backups::list(&copies, &copies.targets));
     }
     json["backups"] = copies.json();
     Ok(Report::new(text, json))
@@ -170,10 +171,10 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
 mod tests {
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, Epoch, INodeIndex};
+    use torus_client::fixtures::{clone_of, metadata, volume, with_snapshots};
     use torus_metadata::{RingVersion, Window};
 
     use super::*;
-    use crate::fixtures::{clone_of, metadata, volume, with_snapshots};
 
     fn with(volumes: Vec<Volume>) -> Metadata {
         Metadata { volumes, ..metadata(&[1, 2]) }

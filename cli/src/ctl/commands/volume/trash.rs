@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use torus_client::Failure;
+use torus_client::advice::refused;
+use torus_client::checks;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::name::shown;
+use torus_client::volumes::deletion::close_log;
+use torus_client::volumes::selection::{check_names, choose, means};
+use torus_client::volumes::{self, check_deleted, check_unprotected, is_leftover};
 use torus_metadata::{Command, Queries, Refusal, Volume};
 
-use crate::clock::now_ms;
-use crate::ctl::advice::refused;
-use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::deletion::close_log;
+use crate::ctl::batch::each;
 use crate::ctl::report::Report;
-use crate::ctl::several::{check_names, choose, each, means};
-use crate::ctl::volumes::{self, check_deleted, check_unprotected, is_leftover};
-use crate::failure::Failure;
-use crate::name::shown;
 
 pub(super) async fn delete(
     cluster: &Cluster,
@@ -161,8 +162,9 @@ fn missing(name: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use torus_client::fixtures::volume;
+
     use super::*;
-    use crate::fixtures::volume;
 
     #[test]
     fn a_name_stands_for_the_volume_that_was_deleted_last() {

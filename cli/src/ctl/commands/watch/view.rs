@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use torus_blockstore::VolumeId;
+use torus_client::clock::span;
+use torus_client::metadata::Daemon;
+use torus_client::records;
+use torus_client::size::Bytes;
+use torus_client::text::count;
 use torus_metadata::{Answer, Error, Event, EventKind, Peer, Revision, Session, Volume, WatchItem};
 
-use crate::clock::span;
 use crate::ctl::arguments::WatchKind as Kind;
-use crate::ctl::metadata::Daemon;
-use crate::ctl::records;
-use crate::ctl::report::count;
-use crate::size::Bytes;
 
 /// The events that report changes of this kind.
 pub(super) fn events(kind: Kind) -> EventKind {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use torus_client::status::problems::Severity;
 
 use super::{Look, Metrics, Value};
-use crate::ctl::problems::Severity;
 
 pub(super) fn add(metrics: &mut Metrics, look: Option<&Look>) {
     let (store, group) =

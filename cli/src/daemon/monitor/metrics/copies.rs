@@ -5,7 +5,7 @@ use torus_backup::Role;
 use super::{Look, Metrics};
 
 pub(super) fn add(metrics: &mut Metrics, look: Option<&Look>) {
-    let copies = look.and_then(Look::store).map(|it| &it.copies);
+    let copies = look.and_then(Look::store).map(|it| &it.backups);
     let targets = copies.iter().flat_map(|it| &it.targets);
     metrics
         .each(

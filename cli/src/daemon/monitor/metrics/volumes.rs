@@ -1,9 +1,9 @@
 //! Metrics of all volumes.
 
+use torus_client::status::load::sum;
 use torus_metadata::{Operation, Reading, Volume};
 
 use super::{Look, Metrics, Value};
-use crate::ctl::load::sum;
 
 pub(super) fn add(metrics: &mut Metrics, look: Option<&Look>) {
     let metadata = look.and_then(Look::store).map(|it| &it.metadata);

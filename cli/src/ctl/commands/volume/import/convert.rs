@@ -10,14 +10,14 @@ use std::sync::Arc;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::cluster::Cluster;
+use torus_client::volumes::content::Tally;
+use torus_client::volumes::options;
 use torus_nbd::{Listener, Server, ServerOptions};
 
 use super::kind::DiskFormat;
-use crate::ctl::cluster::Cluster;
-use crate::ctl::content::Tally;
-use crate::ctl::volumes::options;
 use crate::exports::VolumeExports;
-use crate::failure::Failure;
 
 /// Exit codes of `qemu-img check` for images that can be read: no errors, only unused space that is
 /// marked as used, and formats that it cannot check.

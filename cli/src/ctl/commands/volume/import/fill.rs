@@ -1,11 +1,10 @@
 //! Writes an import to an open volume.
 
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::stream::Moment;
+use torus_client::volumes::{abandon, interrupted};
 use torus_volume::Volume;
-
-use crate::ctl::volumes::{abandon, interrupted};
-use crate::failure::Failure;
-use crate::stream::Moment;
 
 /// Runs `work`, takes the snapshot if one is wanted, and closes the volume.
 pub(super) async fn fill<T>(

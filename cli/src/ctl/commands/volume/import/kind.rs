@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use crate::stream::has_magic;
+use torus_client::stream::has_magic;
 
 /// The magic bytes stand within so many bytes from the beginning.
 pub(super) const HEAD: u64 = 512;

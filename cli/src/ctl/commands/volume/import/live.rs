@@ -4,17 +4,18 @@ use std::path::Path;
 
 use serde_json::json;
 use torus_backup::Order;
+use torus_client::Failure;
+use torus_client::checks;
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
+use torus_client::volume_key;
+use torus_client::volumes::block_spec;
 
 use super::kind::Kind;
 use super::size_of;
 use crate::ctl::arguments::{Format, Import};
-use crate::ctl::checks;
-use crate::ctl::cluster::Cluster;
+use crate::ctl::progress::Progress;
 use crate::ctl::report::Report;
-use crate::ctl::volumes::block_spec;
-use crate::failure::Failure;
-use crate::size::Bytes;
-use crate::volume_key;
 
 /// The argument as an address, unless it names a file.
 pub(super) fn address(file: &Path) -> Option<&str> {
@@ -59,7 +60,7 @@ pub(super) async fn run(
         spec,
         rate: fill.rate.unwrap_or(0),
     };
-    cluster.await_fills(&cluster.order(order).await?.jobs, fill.wait).await?;
+    cluster.await_fills(&cluster.order(order).await?.jobs, fill.wait, &Progress::idle()).await?;
     let mut text = format!("Volume {name} of {} can be used.\n", Bytes(size));
     if !fill.wait {
         text += &format!(

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::VolumeId;
+use torus_client::Failure;
+use torus_client::advice::refused;
+use torus_client::cluster::{Cluster, wait_for};
+use torus_client::name::temporary_name;
+use torus_client::stream::Moment;
+use torus_client::volumes::Layers;
+use torus_client::volumes::{creation, interrupted, open};
 use torus_metadata::{Command, Error, Outcome, Queries, Refusal};
 use torus_volume::Volume;
 
 use super::fill::fill;
-use crate::ctl::advice::refused;
-use crate::ctl::arguments::Layers;
-use crate::ctl::cluster::{Cluster, wait_for};
-use crate::ctl::volumes::{creation, interrupted, open};
-use crate::failure::Failure;
-use crate::name::temporary_name;
-use crate::stream::Moment;
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);

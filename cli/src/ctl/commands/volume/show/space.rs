@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use torus_client::Failure;
+use torus_client::clock::age;
+use torus_client::cluster::Cluster;
+use torus_client::size::Bytes;
 use torus_metadata::{SnapshotId, Volume};
 use torus_volume::{SnapshotUsage, VolumeUsage, snapshot_usage, volume_usage};
-
-use crate::clock::age;
-use crate::ctl::cluster::Cluster;
-use crate::failure::Failure;
-use crate::size::Bytes;
 
 /// How long reading the checkpoints may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -92,9 +91,9 @@ impl Space {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use torus_client::fixtures::with_snapshots;
 
     use super::*;
-    use crate::fixtures::with_snapshots;
 
     #[test]
     fn space_is_shown_as_text_and_json() {

@@ -2,10 +2,10 @@
 
 use expect_test::{Expect, expect};
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
+use torus_client::fixtures::volume;
 use torus_metadata::{Group, GroupMember, Head, Lock, LogPosition, NodeId, SessionId};
 
 use super::*;
-use crate::fixtures::volume;
 
 #[track_caller]
 fn check(kinds: &[Kind], steps: Vec<Result<WatchItem, Error>>, expected: Expect) {

@@ -1,0 +1,106 @@
+//! The table of the peers, host by host.
+
+use torus_client::metadata::Daemon;
+use torus_client::size::Bytes;
+use torus_client::status::peers::{Peers, Row, share};
+
+use crate::ctl::report::{COLUMNS, cell, table};
+
+/// A narrower terminal has no room for the disks beside the other columns.
+const WIDE: u16 = 110;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Columns {
+    /// A line for each peer, with its disk.
+    WithDisks,
+    /// The disks only if they fit. Hosts with several peers get a line of their own.
+    Overview,
+}
+
+/// The table, without columns that are empty.
+pub(crate) fn list(peers: &Peers, columns: Columns) -> String {
+    let has_zones = peers.peers.iter().any(|row| !row.zone.is_empty());
+    let has_disks = peers.peers.iter().any(|row| row.disk().is_some())
+        && (columns == Columns::WithDisks || COLUMNS.get().is_none_or(|width| *width >= WIDE));
+    let mut heading = vec![">ID", "ADDRESS", "STATE", "VOTE"];
+    heading.extend(has_zones.then_some("ZONE"));
+    heading.extend([">SIZE", ">USED", ">TO MOVE", "VERSION"]);
+    heading.extend(has_disks.then_some("DISK"));
+    let hosts = peers.by_host();
+    let has_sums = columns == Columns::Overview && (2..peers.peers.len()).contains(&hosts.len());
+    let mut rows = Vec::new();
+    for host in &hosts {
+        rows.extend(has_sums.then(|| sums(host, has_zones)));
+        for row in host {
+            let mut cells = cells(row, has_zones);
+            if has_sums {
+                cells[1].insert_str(0, "  ");
+            }
+            cells.extend(has_disks.then(|| cell(row.disk(), "?")));
+            rows.push(cells);
+        }
+    }
+    table(&heading, rows)
+}
+
+fn cells(row: &Row, has_zones: bool) -> Vec<String> {
+    let Daemon { id, address, uuid } = &row.daemon;
+    let mut cells = vec![
+        cell(*id, "-"),
+        address.clone().unwrap_or_else(|| cell(*uuid, "")),
+        row.state_text().to_owned(),
+        cell(row.vote, "-"),
+    ];
+    cells.extend(has_zones.then(|| row.zone.clone()));
+    if row.stores_blocks() {
+        let used = row.used.zip(row.size).map(|(used, size)| share(used, size));
+        cells.extend([cell(row.size.map(Bytes), "?"), cell(used, "?")]);
+        cells.push(cell(row.blocks_to_move(), "?"));
+    } else {
+        cells.extend(["-"; 3].map(str::to_owned));
+    }
+    cells.push(cell(row.version.as_ref(), "?"));
+    cells
+}
+
+/// The line of a host.
+fn sums(host: &[&Row], has_zones: bool) -> Vec<String> {
+    let up = host.iter().filter(|row| row.is_up()).count();
+    let mut cells =
+        vec![String::new(), cell(host[0].host.as_ref(), "?"), format!("{up}/{} up", host.len())];
+    cells.resize(4 + usize::from(has_zones), String::new());
+    let storing = || host.iter().filter(|row| row.member);
+    let size: u64 = storing().filter_map(|row| row.size).sum();
+    let used: Option<u64> = storing().map(|row| row.used).sum();
+    if size > 0 {
+        cells.extend([Bytes(size).to_string(), cell(used.map(|used| share(used, size)), "?")]);
+    }
+    cells
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+    use torus_client::fixtures::{group, metadata, peer, up};
+
+    use super::*;
+
+    #[test]
+    fn peers_are_listed_with_their_state() {
+        let mut statuses = up(&[1, 3]);
+        let moving = statuses.get_mut(&peer(3).id).unwrap().as_mut().unwrap();
+        (moving.blocks_to_move, moving.bytes_per_second) = (12, 3 << 20);
+        let mut metadata = metadata(&[1, 2, 9]);
+        metadata.peers[0].zone = "west".to_owned();
+        let peers = Peers::new(&metadata, &group(&[true, false, true]), &statuses);
+        expect![[r#"
+            ID  ADDRESS                               STATE     VOTE     ZONE      SIZE           USED  TO MOVE  VERSION
+             1  127.0.0.1:40001                       up        leader   west  20.0 GiB  5.0 GiB (25%)        0  0.1.0
+             2  127.0.0.1:40002                       down      voter          20.0 GiB              ?        ?  ?
+             3  127.0.0.1:40003                       draining  learner        20.0 GiB  5.0 GiB (25%)       12  0.1.0
+             -  00000000-0000-0000-0000-000000000009  missing   -                     ?              ?        ?  ?
+        "#]].assert_eq(&list(&peers, Columns::WithDisks));
+        expect!["2 of 4 up, 5.0 GiB (25%) of 20.0 GiB used, 12 blocks to move at 3.0 MiB/s"]
+            .assert_eq(&peers.summary());
+    }
+}

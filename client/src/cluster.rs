@@ -1,0 +1,324 @@
+//! The connection to the cluster that a command is for.
+
+use std::future::Future;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::net::lookup_host;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep, timeout};
+use torus_blockstore::VolumeId;
+use torus_dial::Dial;
+use torus_metadata::{
+    Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
+    MetadataService, Queries, Refusal, Ring, Volume, host_of,
+};
+use uuid::Uuid;
+
+use crate::Failure;
+use crate::address::Address;
+use crate::advice::{denied, failed, refused};
+use crate::connection::Connection;
+use crate::credentials::check_plain;
+use crate::credentials::request::{self, Answer, Request};
+use crate::name::id_in;
+
+/// Time for a member to answer with what it knows.
+const STALE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for a daemon to accept a connection, or to report its status. All are asked at the same time, so
+/// dead ones delay a command by this time in total.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a change is tried again if others change the same thing.
+const RACES: usize = 16;
+/// The pause between two attempts of [`wait_for`].
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How to reach the cluster.
+pub struct Cluster {
+    pub addresses: Vec<Address>,
+    /// Set once a daemon has accepted a connection.
+    reached: OnceCell<()>,
+    client: Client,
+    /// The feature level of the cluster is at least this.
+    level: Arc<AtomicU32>,
+    pub admin: AdminClient,
+    /// Any member may answer with what it knows, however old that is.
+    pub is_stale: bool,
+}
+
+impl Cluster {
+    /// Does not connect yet.
+    pub fn new(addresses: &[Address]) -> Self {
+        let list = || addresses.iter().map(Address::to_string);
+        Self {
+            addresses: addresses.to_vec(),
+            reached: OnceCell::new(),
+            level: Arc::default(),
+            client: Client::new(list()),
+            admin: AdminClient::new(list()),
+            is_stale: false,
+        }
+    }
+
+    /// Has a daemon sign credentials.
+    pub async fn obtain(&self, request: &Request) -> Result<String, Failure> {
+        let mut last = String::new();
+        for address in &self.addresses {
+            match request::ask_as_user(address.as_str(), request).await {
+                Ok(Answer::Granted(pem)) => return Ok(pem),
+                Ok(Answer::Refused(why)) => return Err(Failure::failed(why)),
+                Ok(Answer::Later(why)) => last = why,
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    return Err(Failure::failed("an insecure cluster has no credentials"));
+                }
+                Err(error) => last = error.to_string(),
+            }
+        }
+        Err(Failure::failed(format!("no daemon has issued the credentials: {last}")))
+    }
+
+    /// The same cluster, with a time limit for each call.
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        Self {
+            addresses: self.addresses.clone(),
+            reached: self.reached.clone(),
+            level: Arc::clone(&self.level),
+            client: self.client.with_deadline(deadline),
+            admin: self.admin.clone(),
+            is_stale: self.is_stale,
+        }
+    }
+
+    /// The same cluster, where any member may answer with what it knows.
+    pub fn stale(&self) -> Self {
+        let client = self.client.stale();
+        Self { client, is_stale: true, ..self.with_deadline(STALE_TIMEOUT) }
+    }
+
+    /// Finds a daemon that answers, which is then asked first. Fails early if no daemon listens at all:
+    /// otherwise a call would wait as long as for a group without a leader.
+    pub async fn reach(&self) -> Result<(), Failure> {
+        self.reached.get_or_try_init(|| self.connect_to_any()).await.copied()
+    }
+
+    async fn connect_to_any(&self) -> Result<(), Failure> {
+        // Not just any that answers: a daemon of another cluster may listen at one of the addresses.
+        if let Ok((address, _)) = self.admin.first_status().await {
+            self.client.prefer(&address);
+            return Ok(());
+        }
+        check_plain(self.addresses.iter().map(Address::as_str)).await?;
+        // One that listens may only be slow, or wait for a cluster.
+        let attempt = async |address: &Address| {
+            timeout(STATUS_TIMEOUT, Dial::default().connect(address.as_str())).await??;
+            Ok::<_, std::io::Error>(())
+        };
+        let mut attempts: FuturesUnordered<_> = self.addresses.iter().map(attempt).collect();
+        let mut reason = String::new();
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(()) => return Ok(()),
+                // Starting a daemon would not help: this user needs other credentials.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Err(Failure::failed(error));
+                }
+                Err(error) => reason = format!(" ({error})"),
+            }
+        }
+        let addresses: Vec<_> = self.addresses.iter().map(Address::as_str).collect();
+        if !join_all(addresses.iter().map(|address| resolves(address))).await.contains(&true) {
+            let names: Vec<_> = addresses.into_iter().map(unresolved).collect();
+            return Err(Failure::failed(format!("no daemon answers: {}", names.join("; "))));
+        }
+        Err(Failure::failed(format!(
+            "no daemon answers at {}{reason}; start one with 'torusd --data-dir DIR \
+             --peer-address HOST:PORT', or name one with -C HOST:PORT",
+            addresses.join(", "),
+        )))
+    }
+
+    /// The fingerprint of the authority that signs the certificates of the cluster.
+    pub async fn authority(&self) -> Result<Uuid, Failure> {
+        self.reach().await?;
+        let mut failure = None;
+        for address in &self.addresses {
+            match torus_dial::authority_at(address.as_str()).await {
+                Ok(Some(authority)) => return Ok(authority),
+                Ok(None) => {
+                    let text =
+                        "daemons join an insecure cluster without a token: use 'torusd --insecure'";
+                    return Err(Failure::failed(text));
+                }
+                Err(error) => failure = Some(format!("cannot connect to {address}: {error}")),
+            }
+        }
+        Err(Failure::failed(failure.unwrap_or_default()))
+    }
+
+    /// Makes one of the [`Queries`].
+    pub async fn query<T>(
+        &self,
+        query: impl FnOnce(&Client) -> BoxFuture<'_, Result<T, Error>>,
+    ) -> Result<T, Failure> {
+        self.reach().await?;
+        query(&self.client).await.map_err(|error| failed(&error))
+    }
+
+    /// The current ring.
+    pub async fn ring(&self) -> Result<Ring, Failure> {
+        self.query(|meta| meta.ring(None)).await?.ok_or_else(|| refused(&Refusal::NotInitialised))
+    }
+
+    pub async fn volumes(&self) -> Result<Vec<Volume>, Failure> {
+        Ok(self.query(Queries::volumes).await?.into_live().collect())
+    }
+
+    /// The deleted volumes that can be brought back, in the order of their deletion.
+    pub async fn trash(&self) -> Result<Vec<Volume>, Failure> {
+        Ok(self.query(Queries::volumes).await?.trash().cloned().collect())
+    }
+
+    /// The volume with this name, or with an ID like `id:42`.
+    pub async fn volume(&self, name: &str) -> Result<Volume, Failure> {
+        let volume = match id_in(name) {
+            Some(id) => self.find_volume(id).await?,
+            None => self.query(|meta| meta.volume_by_name(name)).await?,
+        };
+        volume.ok_or_else(|| refused(&Refusal::NoSuchVolume { name: name.to_owned() }))
+    }
+
+    /// The name of the volume that an ID like `id:42` stands for. Any other text is a name already.
+    pub async fn volume_name(&self, name: &str) -> Result<String, Failure> {
+        Ok(if id_in(name).is_some() { self.volume(name).await?.name } else { name.to_owned() })
+    }
+
+    /// The volume with this ID, if it still exists.
+    pub async fn find_volume(&self, id: VolumeId) -> Result<Option<Volume>, Failure> {
+        Ok(self.query(|meta| meta.volume_by_id(id)).await?.map(|(_, volume)| volume))
+    }
+
+    /// Executes a command.
+    pub async fn execute(&self, command: Command) -> Result<Applied, Failure> {
+        self.attempt(command).await?.map_err(|refusal| refused(&refusal))
+    }
+
+    /// Executes a command whose refusal the caller handles.
+    pub async fn attempt(&self, command: Command) -> Result<Result<Applied, Refusal>, Failure> {
+        self.reach().await?;
+        // An old daemon cannot even decode a new command, so it gives no useful refusal.
+        let needed = command.level();
+        if needed >= FeatureLevel(5)
+            && let Err(refusal) = self.check_level(needed).await?
+        {
+            return Ok(Err(refusal));
+        }
+        match self.client.execute(command).await {
+            Ok(applied) => Ok(Ok(applied)),
+            Err(Error::Refused(refusal)) => Ok(Err(refusal)),
+            Err(error) => Err(failed(&error)),
+        }
+    }
+
+    pub(crate) async fn check_level(
+        &self,
+        needed: FeatureLevel,
+    ) -> Result<Result<(), Refusal>, Failure> {
+        // The level never falls.
+        if self.level.load(Ordering::Relaxed) < needed.0 {
+            self.level.store(self.query(Queries::level).await?.0, Ordering::Relaxed);
+        }
+        let present = FeatureLevel(self.level.load(Ordering::Relaxed));
+        Ok(if present < needed { Err(Refusal::Level { needed, present }) } else { Ok(()) })
+    }
+
+    /// Fails while some peers are too old for events and counters.
+    pub async fn check_monitoring(&self) -> Result<(), Failure> {
+        self.require(FeatureLevel::MONITORING).await
+    }
+
+    /// Fails while some peers are too old for this level.
+    pub async fn require(&self, level: FeatureLevel) -> Result<(), Failure> {
+        self.check_level(level).await?.map_err(|refusal| refused(&refusal))
+    }
+
+    pub async fn activity(&self) -> Result<Activity, Failure> {
+        self.check_monitoring().await?;
+        self.query(|client| Box::pin(client.activity())).await
+    }
+
+    /// The metadata service.
+    pub fn meta(&self) -> Arc<dyn MetadataService> {
+        Arc::new(self.client.clone())
+    }
+
+    /// The services that volumes are opened with.
+    pub async fn connect_for_blocks(&self) -> Result<Connection, Failure> {
+        self.reach().await?;
+        Connection::open(self.addresses.iter().map(Address::to_string).collect()).await
+    }
+
+    /// Replaces the ring by the result of `change`, and tries again if another change came first. `None`
+    /// changes nothing. Returns the ring that is in place then.
+    pub async fn change_ring(
+        &self,
+        change: impl Fn(&Ring) -> Option<Ring>,
+    ) -> Result<Ring, Failure> {
+        for _ in 0..RACES {
+            let current = self.ring().await?;
+            let Some(ring) = change(&current) else { return Ok(current) };
+            match self.attempt(Command::SetRing(ring.clone())).await? {
+                Ok(_) => return Ok(ring),
+                Err(Refusal::RingVersion { .. }) => {}
+                Err(refusal) => return Err(refused(&refusal)),
+            }
+        }
+        Err(Failure::failed("the ring keeps changing; see 'torusctl ring get', and try again"))
+    }
+
+    /// Calls the administration of the daemons.
+    pub async fn administer<T>(
+        &self,
+        call: impl Future<Output = Result<T, AdminError>>,
+    ) -> Result<T, Failure> {
+        self.reach().await?;
+        call.await.map_err(|error| denied(&error))
+    }
+}
+
+/// Whether this host finds an address for `HOST:PORT`.
+pub async fn resolves(address: &str) -> bool {
+    matches!(timeout(STATUS_TIMEOUT, lookup_host(address)).await, Ok(Ok(_)))
+}
+
+/// The words for a name that does not resolve.
+pub fn unresolved(address: &str) -> String {
+    format!(
+        "the name {} does not resolve: correct it, or check DNS or /etc/hosts",
+        host_of(address)
+    )
+}
+
+/// Calls `attempt` until it returns a value or `limit` is over.
+pub async fn wait_for<T>(
+    limit: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<Option<T>, Failure>,
+) -> Result<Option<T>, Failure> {
+    let begin = now();
+    loop {
+        let result = attempt().await?;
+        if result.is_some() || begin.elapsed() >= limit {
+            return Ok(result);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+pub fn now() -> Instant {
+    Instant::now()
+}

@@ -1,0 +1,60 @@
+//! A client's connection to the metadata and the blocks of a cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use torus_distributor::{Distributor, PeerServer, Purpose, TcpPeers};
+use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, Queries, Scope, View};
+use torus_volume::{Groups, Services};
+
+use crate::Failure;
+use crate::credentials::check_plain;
+
+/// Timeout of the first query.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The services of a cluster that are needed to open volumes.
+pub struct Connection {
+    pub services: Services,
+    /// The global metadata that `torusctl init` wrote.
+    pub global: GlobalMetadata,
+}
+
+impl Connection {
+    /// Connects to the cluster of the daemons at `addresses`. One that answers is enough.
+    pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
+        let client = Client::new(addresses.clone());
+        let global = match client.with_deadline(CONNECT_TIMEOUT).settings().await {
+            Ok(Some((global, _))) => global,
+            Ok(None) => {
+                return Err(MetadataError::NotInitialised { address: addresses.join(",") }.into());
+            }
+            Err(error) => {
+                check_plain(addresses.iter().map(String::as_str)).await?;
+                return Err(error.into());
+            }
+        };
+        Ok(Self::over(View::new(Arc::new(client), Scope::InUse), global, None))
+    }
+
+    /// Like [`open`](Self::open), but with the view of a daemon. `local` is the block server of
+    /// this process, if it has one. Must be called on a tokio runtime.
+    pub fn over(view: View, global: GlobalMetadata, local: Option<PeerServer>) -> Self {
+        let peers = TcpPeers::start_for(
+            Purpose::Volumes { helpers: torus_host::helpers::for_peers() },
+            global.cluster,
+            global.block_size,
+            local,
+            view.peers(),
+        );
+        let pool = Arc::new(Distributor::new(global.block_size, Arc::new(peers), view.clone()));
+        let meta = Arc::clone(view.service());
+        Self { services: Services { pool, meta, groups: Groups::default(), view }, global }
+    }
+}
+
+/// Describes this process to other clients that find a volume in use.
+pub fn owner(program: &str) -> String {
+    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
+    format!("{program} on {}, process {}", host.as_deref().unwrap_or("?"), std::process::id())
+}

@@ -1,0 +1,48 @@
+//! Files with secrets, which only their owner may read.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use torus_dial::small_file;
+
+/// Reads a file. Fails if other users can read it too.
+pub fn read(path: &Path) -> io::Result<String> {
+    let file = File::open(path)?;
+    // First, so that nobody is told to change the mode of a device or a disk image.
+    let text = small_file::text_from(&file)?;
+    if file.metadata()?.permissions().mode() & 0o077 != 0 {
+        let text = "it is secret, but other users have access to it; run 'chmod 600' on it";
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+    }
+    Ok(text)
+}
+
+/// Writes a file durably, in place of an existing one, and creates its folder.
+pub fn write(path: &Path, text: &str) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(Path::new("."));
+    fs::create_dir_all(dir)?;
+    // Only its owner has access to a temporary file.
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_that_others_can_read_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a/secret");
+        write(&path, "one").unwrap();
+        write(&path, "two").unwrap();
+        assert_eq!(read(&path).unwrap(), "two");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        assert!(read(&path).unwrap_err().to_string().contains("chmod 600"));
+    }
+}

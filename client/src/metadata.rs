@@ -1,0 +1,323 @@
+//! The metadata of the cluster, and the daemons that it knows.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::Serialize;
+use torus_blockstore::PeerId;
+use torus_metadata::{
+    GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal, Ring, Volume, host_of,
+};
+use uuid::Uuid;
+
+use crate::Failure;
+use crate::address::Address;
+use crate::advice::refused;
+use crate::cluster::Cluster;
+use crate::peer_name::PeerName;
+
+/// What the metadata service stores.
+#[derive(Clone, Debug)]
+pub struct Metadata {
+    pub global: GlobalMetadata,
+    pub healing: Healing,
+    pub ring: Ring,
+    /// Former rings that have placed the end of a volume's log.
+    pub former_rings: Vec<Ring>,
+    /// The registered peers, each with its ID in the Raft group.
+    pub peers: Vec<Peer>,
+    pub group: Group,
+    pub volumes: Vec<Volume>,
+}
+
+/// A daemon: a registered peer, a member of the Raft group, or both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Daemon {
+    /// Its number in the Raft group. It keeps it after leaving the group.
+    pub id: Option<u64>,
+    /// `None`: the ring contains it, but it is not registered.
+    pub address: Option<String>,
+    /// `None`: it has not registered its store yet.
+    pub uuid: Option<Uuid>,
+}
+
+impl Metadata {
+    pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
+        let mut all = Self::without_volumes(cluster).await?;
+        all.volumes = cluster.volumes().await?;
+        let windows = all.volumes.iter().flat_map(|volume| &volume.windows);
+        let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
+        versions.remove(&all.ring.version);
+        for version in versions {
+            all.former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
+        }
+        Ok(all)
+    }
+
+    pub async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
+        let missing = || refused(&Refusal::NotInitialised);
+        let (global, healing) = cluster.query(Queries::settings).await?.ok_or_else(missing)?;
+        let mut peers = cluster.query(Queries::peers).await?;
+        let mut group = cluster.query(Queries::group).await?;
+        // Version 0.1 listed no members after 'torusctl recover' until the first one joined.
+        if group.members.is_empty() {
+            group.members = cluster.administer(cluster.admin.status()).await?.members;
+        }
+        // The group gave no ID to the daemon that founded it, so that one is found by its address.
+        let with_id: Vec<_> = peers.iter().filter_map(|peer| peer.node).collect();
+        for peer in peers.iter_mut().filter(|peer| peer.node.is_none()) {
+            let mut others = group.members.iter().filter(|member| !with_id.contains(&member.node));
+            let member = others.find(|member| member.address == peer.address);
+            peer.node = member.map(|member| member.node);
+        }
+        let (ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
+        Ok(Self { global, healing, ring, former_rings, peers, group, volumes })
+    }
+
+    /// All daemons by ID, then those without one.
+    pub fn daemons(&self) -> Vec<Daemon> {
+        let mut daemons: Vec<Daemon> = self.peers.iter().map(Daemon::from).collect();
+        for member in &self.group.members {
+            if !self.peers.iter().any(|peer| peer.node == Some(member.node)) {
+                let (id, address) = (Some(member.node.0), Some(member.address.clone()));
+                daemons.push(Daemon { id, address, uuid: None });
+            }
+        }
+        for member in &self.ring.members {
+            if !self.peers.iter().any(|peer| peer.id == member.peer) {
+                daemons.push(Daemon { uuid: Some(member.peer.0), ..Daemon::default() });
+            }
+        }
+        daemons.sort_by_key(|daemon| (daemon.id.is_none(), daemon.clone()));
+        daemons
+    }
+
+    /// The daemons with this name: one, or those of a host.
+    fn named(&self, name: &PeerName) -> Result<Vec<Daemon>, Failure> {
+        let mut found = self.daemons();
+        found.retain(|daemon| daemon.is(name));
+        match (name, &found[..]) {
+            (_, []) => Err(Failure::failed(format!(
+                "there is no peer {name}; 'torusctl peer list' shows the peers"
+            ))),
+            (PeerName::Address(_), [_, _, ..]) => Err(Failure::failed(format!(
+                "several peers had the address {name}; name one by its ID: {}",
+                handles(&found)
+            ))),
+            _ => Ok(found),
+        }
+    }
+
+    /// The one daemon with this name. Of several on a host, that is the one at the default port.
+    pub fn find(&self, name: &PeerName) -> Result<Daemon, Failure> {
+        match (name, &self.named(name)?[..]) {
+            (_, [one]) => Ok(one.clone()),
+            (PeerName::Host(address), several) if several.iter().any(|it| it.is_at(address)) => {
+                self.find(&PeerName::Address(address.clone()))
+            }
+            (_, several) => Err(Failure::failed(format!(
+                "{name} has several peers; name one by its ID: {}",
+                handles(several)
+            ))),
+        }
+    }
+
+    /// The daemons with these names, each once.
+    pub fn find_all(&self, names: &[PeerName]) -> Result<Vec<Daemon>, Failure> {
+        let found = names.iter().map(|name| self.named(name)).collect::<Result<Vec<_>, _>>()?;
+        let found: BTreeSet<Daemon> = found.into_iter().flatten().collect();
+        Ok(found.into_iter().collect())
+    }
+
+    /// As [`find_all`](Self::find_all), for a command that moves or gives up their data.
+    pub fn find_to_change(&self, names: &[PeerName]) -> Result<Vec<Daemon>, Failure> {
+        names.iter().try_for_each(|name| self.check_unambiguous(name))?;
+        self.find_all(names)
+    }
+
+    /// Refuses the bare name of a host unless it has one peer, at the default port. Scripts use the name for that one, also
+    /// when it is gone.
+    pub fn check_unambiguous(&self, name: &PeerName) -> Result<(), Failure> {
+        let PeerName::Host(address) = name else { return Ok(()) };
+        let mut found = self.daemons();
+        found.retain(|daemon| daemon.is(name));
+        let Some(other) = found.iter().find(|daemon| !daemon.is_at(address)) else { return Ok(()) };
+        let one = found.iter().find(|daemon| daemon.is_at(address)).unwrap_or(other);
+        Err(Failure::failed(format!(
+            "{name} is a host: write {name}:all for all its peers ({}), or an address like {} for one",
+            handles(&found),
+            one.address.as_deref().unwrap_or_default()
+        )))
+    }
+
+    /// The ID of the daemon with this name in the Raft group.
+    pub fn member(&self, name: &PeerName) -> Result<NodeId, Failure> {
+        self.find(name)?.member()
+    }
+
+    /// Whether a peer serves its blocks, according to its session.
+    pub fn presence(&self, id: PeerId) -> Presence {
+        let peer = self.peers.iter().find(|peer| peer.id == id);
+        peer.map_or(Presence::Unknown, |peer| peer.presence)
+    }
+
+    /// Bytes of data that the volume stores: as of the last checkpoint, plus the log since then. The metadata
+    /// knows the log by windows, so up to one window is missing.
+    pub fn used(&self, volume: &Volume) -> u64 {
+        let head = volume.head.as_ref();
+        let data = head.filter(|head| head.volume == volume.id).map_or(0, |head| head.used_bytes);
+        let log = volume.windows.last().map_or(0, |last| {
+            let position = head.map(|head| head.position).filter(|at| at.inode == last.inode);
+            last.first.0.saturating_sub(position.map_or(0, |at| at.block.0))
+        });
+        (data + log * u64::from(self.global.block_size)).min(volume.size)
+    }
+
+    /// The numbers of copies of the volumes, and of new ones.
+    pub fn copies(&self) -> impl Iterator<Item = u32> {
+        let volumes = self.volumes.iter().filter_map(|volume| volume.block_spec.copies());
+        volumes.chain([self.ring.replication])
+    }
+
+    /// The largest number of copies of a block.
+    pub fn copies_max(&self) -> u32 {
+        self.copies().max().unwrap_or(1)
+    }
+
+    pub fn is_in_ring(&self, peer: PeerId) -> bool {
+        self.ring.members.iter().any(|member| member.peer == peer)
+    }
+}
+
+impl Daemon {
+    /// Its shortest name on the command line: the ID, unless it has none.
+    pub fn handle(&self) -> String {
+        let id = self.id.map(|id| id.to_string()).or_else(|| self.uuid.map(|id| id.to_string()));
+        id.or_else(|| self.address.clone()).unwrap_or_default()
+    }
+
+    pub fn is(&self, name: &PeerName) -> bool {
+        match name {
+            PeerName::Id(NodeId(id)) => self.id == Some(*id),
+            PeerName::Uuid(PeerId(uuid)) => self.uuid == Some(*uuid),
+            PeerName::Address(address) => self.is_at(address),
+            PeerName::Host(address) | PeerName::WholeHost(address) => {
+                self.host().is_some_and(|host| host.eq_ignore_ascii_case(address.host()))
+            }
+        }
+    }
+
+    pub fn is_at(&self, address: &Address) -> bool {
+        self.address.as_deref() == Some(address.as_str())
+    }
+
+    /// The host in its address.
+    pub fn host(&self) -> Option<&str> {
+        self.address.as_deref().map(host_of)
+    }
+
+    /// Its ID in the Raft group.
+    pub fn member(&self) -> Result<NodeId, Failure> {
+        let missing = || Failure::failed(format!("peer {self} is not in the Raft group"));
+        self.id.map(NodeId).ok_or_else(missing)
+    }
+
+    /// Its identity as a peer.
+    pub fn peer(&self) -> Option<PeerId> {
+        self.uuid.map(PeerId)
+    }
+}
+
+/// `3, 6, 9`
+pub fn handles<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> String {
+    daemons.into_iter().map(Daemon::handle).collect::<Vec<_>>().join(", ")
+}
+
+/// `3 (127.0.0.1:40002)`
+impl fmt::Display for Daemon {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.handle())?;
+        match &self.address {
+            Some(address) => write!(f, " ({address})"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl From<&Peer> for Daemon {
+    fn from(peer: &Peer) -> Self {
+        let id = peer.node.map(|node| node.0);
+        Self { id, address: Some(peer.address.clone()), uuid: Some(peer.id.0) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::{Expect, expect};
+
+    use super::*;
+    use crate::fixtures::metadata;
+
+    #[track_caller]
+    fn check(metadata: &Metadata, name: &str, expected: Expect) {
+        let found = metadata.find(&name.parse().unwrap());
+        expected
+            .assert_eq(&found.map_or_else(|failure| failure.line(), |daemon| daemon.to_string()));
+    }
+
+    #[test]
+    fn a_name_is_an_id_an_address_or_a_uuid() {
+        let metadata = metadata(&[1, 2]);
+        check(&metadata, "2", expect!["2 (127.0.0.1:40002)"]);
+        check(&metadata, "http://127.0.0.1:40002", expect!["2 (127.0.0.1:40002)"]);
+        check(&metadata, "00000000-0000-0000-0000-000000000002", expect!["2 (127.0.0.1:40002)"]);
+        check(&metadata, "9", expect!["there is no peer 9; 'torusctl peer list' shows the peers"]);
+    }
+
+    #[test]
+    fn daemons_that_only_the_ring_or_the_group_contains_are_found() {
+        let mut metadata = metadata(&[1, 9]);
+        metadata.peers.pop();
+        check(&metadata, "3", expect!["3 (127.0.0.1:40003)"]);
+        let ninth = "00000000-0000-0000-0000-000000000009";
+        check(&metadata, ninth, expect!["00000000-0000-0000-0000-000000000009"]);
+    }
+
+    #[test]
+    fn a_host_means_all_its_peers_unless_a_script_may_mean_one() {
+        let mut metadata = metadata(&[1, 2, 3]);
+        let found = |metadata: &Metadata, name: &str| {
+            let names = [name.parse().unwrap()];
+            let one = metadata.find(&names[0]).map(|daemon| vec![daemon]);
+            let all = [metadata.find_all(&names), metadata.find_to_change(&names), one];
+            all.map(|found| found.map_or_else(|it| it.line(), |it| handles(&it))).join("\n")
+        };
+        for (peer, address) in metadata.peers.iter_mut().zip(["a:40000", "b:40001", "b:40002"]) {
+            peer.address = address.to_owned();
+        }
+        assert_eq!(found(&metadata, "a"), "1\n1\n1");
+        expect![[r#"
+            2, 3
+            b is a host: write b:all for all its peers (2, 3), or an address like b:40001 for one
+            b has several peers; name one by its ID: 2, 3"#]]
+        .assert_eq(&found(&metadata, "b"));
+        metadata.peers[2].address = "b:40000".to_owned();
+        expect![[r#"
+            2, 3
+            b is a host: write b:all for all its peers (2, 3), or an address like b:40000 for one
+            3"#]]
+        .assert_eq(&found(&metadata, "b"));
+        assert!(found(&metadata, "B:all").starts_with("2, 3\n2, 3\n"));
+    }
+
+    #[test]
+    fn an_address_that_two_peers_had_means_neither() {
+        let mut metadata = metadata(&[1, 2]);
+        metadata.peers[2].address = metadata.peers[1].address.clone();
+        check(
+            &metadata,
+            "127.0.0.1:40002",
+            expect!["several peers had the address 127.0.0.1:40002; name one by its ID: 2, 3"],
+        );
+    }
+}

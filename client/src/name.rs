@@ -1,0 +1,221 @@
+//! Names of volumes and snapshots on the command line: `disk`, `disk@monday`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use uuid::Uuid;
+
+/// Length at which error messages truncate a name, in characters.
+const MAX_SHOWN: usize = 64;
+/// Follows the name of a volume while it is imported; eight random digits follow it.
+const IMPORTING: &str = ".importing-";
+const DIGITS: usize = 8;
+/// The longest name of a volume.
+const NAME_MAX: usize = 255;
+
+/// The text is not the name of a volume or a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NameError {
+    #[error("{text} is not a snapshot; write VOLUME@SNAPSHOT")]
+    NoSnapshot { text: String },
+    #[error("{text} has no volume name; write VOLUME@SNAPSHOT")]
+    NoVolume { text: String },
+    #[error("{text} has more than one @; write VOLUME@SNAPSHOT")]
+    TwoSnapshots { text: String },
+}
+
+/// A snapshot: `VOLUME@SNAPSHOT`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SnapshotName {
+    pub volume: String,
+    pub snapshot: String,
+}
+
+/// A volume or a snapshot of one: `VOLUME[@SNAPSHOT]`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Volume(String),
+    Snapshot(SnapshotName),
+}
+
+impl Source {
+    /// The volume's name.
+    pub fn volume(&self) -> &str {
+        match self {
+            Self::Volume(volume) => volume,
+            Self::Snapshot(name) => &name.volume,
+        }
+    }
+}
+
+impl FromStr for SnapshotName {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        match text.parse()? {
+            Source::Snapshot(name) => Ok(name),
+            Source::Volume(_) => Err(NameError::NoSnapshot { text: shown(text) }),
+        }
+    }
+}
+
+impl FromStr for Source {
+    type Err = NameError;
+
+    /// The metadata service checks the names themselves.
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let shown = || shown(text);
+        let (volume, snapshot) = match text.split_once('@') {
+            None => (text, None),
+            Some((volume, snapshot)) => (volume, Some(snapshot)),
+        };
+        match (volume, snapshot) {
+            (_, Some(snapshot)) if snapshot.contains('@') => {
+                Err(NameError::TwoSnapshots { text: shown() })
+            }
+            ("", _) => Err(NameError::NoVolume { text: shown() }),
+            (_, Some("")) => Err(NameError::NoSnapshot { text: shown() }),
+            (_, Some(snapshot)) => {
+                let (volume, snapshot) = (volume.to_owned(), snapshot.to_owned());
+                Ok(Self::Snapshot(SnapshotName { volume, snapshot }))
+            }
+            (_, None) => Ok(Self::Volume(volume.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.volume, self.snapshot)
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(volume) => f.write_str(volume),
+            Self::Snapshot(name) => name.fmt(f),
+        }
+    }
+}
+
+/// Formats a name for an error message: quoted, and truncated if it is very long.
+pub fn shown(name: &str) -> String {
+    let length = name.chars().count();
+    match length {
+        0 => "\"\" (empty)".to_owned(),
+        1..=MAX_SHOWN => format!("{name:?}"),
+        _ => {
+            let start: String = name.chars().take(MAX_SHOWN).collect();
+            format!("{start:?}… ({length} characters)")
+        }
+    }
+}
+
+/// A name for a volume while it is imported; a long name is shortened.
+pub fn temporary_name(name: &str) -> String {
+    let id = Uuid::new_v4().simple().to_string();
+    let kept = name.get(..NAME_MAX - IMPORTING.len() - DIGITS).unwrap_or(name);
+    format!("{kept}{IMPORTING}{}", &id[..DIGITS])
+}
+
+/// The name that the volume will have after its import. `None` if it is not being imported.
+pub(crate) fn final_name(name: &str) -> Option<&str> {
+    let (name, digits) = name.rsplit_once(IMPORTING)?;
+    let is_temporary = digits.len() == DIGITS && digits.bytes().all(|c| c.is_ascii_hexdigit());
+    is_temporary.then_some(name)
+}
+
+/// The volume that a text like `id:42` stands for. No name has a colon.
+pub fn id_in(text: &str) -> Option<torus_blockstore::VolumeId> {
+    torus_blockstore::VolumeId::new(text.strip_prefix("id:")?.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::{Expect, expect};
+
+    use super::*;
+
+    #[track_caller]
+    fn check(text: &str, expected: Expect) {
+        let source = text.parse::<Source>().map_or_else(|e| e.to_string(), |it| format!("{it:?}"));
+        let name = text.parse::<SnapshotName>().map_or_else(|e| e.to_string(), |it| it.to_string());
+        expected.assert_eq(&format!("{source}\n{name}"));
+    }
+
+    #[test]
+    fn an_incomplete_volume_has_a_name_that_says_so() {
+        let name = temporary_name("disk");
+        assert_eq!(final_name(&name), Some("disk"), "{name}");
+        let long = temporary_name(&"x".repeat(255));
+        assert!(final_name(&long).is_some() && long.len() == 255, "{long}");
+        for name in ["disk", "disk.importing-", "disk.importing-1234567", "disk.importing-1234567z"]
+        {
+            assert_eq!(final_name(name), None);
+        }
+    }
+
+    #[test]
+    fn volume_and_snapshot_names_are_parsed() {
+        check(
+            "disk",
+            expect![[r#"
+                Volume("disk")
+                "disk" is not a snapshot; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            "disk@monday",
+            expect![[r#"
+            Snapshot(SnapshotName { volume: "disk", snapshot: "monday" })
+            disk@monday"#]],
+        );
+    }
+
+    #[test]
+    fn errors_say_what_is_missing() {
+        check(
+            "",
+            expect![[r#"
+                "" (empty) has no volume name; write VOLUME@SNAPSHOT
+                "" (empty) has no volume name; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            "disk@",
+            expect![[r#"
+                "disk@" is not a snapshot; write VOLUME@SNAPSHOT
+                "disk@" is not a snapshot; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            "@monday",
+            expect![[r#"
+                "@monday" has no volume name; write VOLUME@SNAPSHOT
+                "@monday" has no volume name; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            "@",
+            expect![[r#"
+                "@" has no volume name; write VOLUME@SNAPSHOT
+                "@" has no volume name; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            "disk@a@b",
+            expect![[r#"
+            "disk@a@b" has more than one @; write VOLUME@SNAPSHOT
+            "disk@a@b" has more than one @; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            "disk@@",
+            expect![[r#"
+            "disk@@" has more than one @; write VOLUME@SNAPSHOT
+            "disk@@" has more than one @; write VOLUME@SNAPSHOT"#]],
+        );
+        check(
+            &"x".repeat(300),
+            expect![[r#"
+                Volume("xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx")
+                "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"… (300 characters) is not a snapshot; write VOLUME@SNAPSHOT"#]],
+        );
+    }
+}

@@ -1,0 +1,7 @@
+//! Operations on peers and on the ring.
+
+pub mod last_copies;
+pub mod probe;
+pub mod rings;
+pub mod space;
+pub mod startup;

@@ -1,0 +1,111 @@
+//! How rings change, and how many copies of blocks they give.
+
+use std::collections::BTreeMap;
+
+use torus_blockstore::{PeerId, VolumeId};
+use torus_metadata::{Domains, Peer, Ring, RingKind, RingMember, RingVersion, Volume};
+
+use crate::text::count;
+
+/// The ring with the peers `joining` and without those of `leaving`, in one step. `None` if it is like this
+/// already. Peers that stay keep their weight.
+pub fn change(ring: &Ring, joining: &[Peer], leaving: &[PeerId]) -> Option<Ring> {
+    let mut members = ring.members.clone();
+    members.retain(|member| !leaving.contains(&member.peer));
+    let new = missing(ring, joining).into_iter();
+    members
+        .extend(new.map(|peer| RingMember::new(peer.id, peer.size_blocks, peer.failure_domain())));
+    next(ring, Ring { kind: RingKind::Ketama, members, ..ring.clone() })
+}
+
+/// The ring with this number of copies; `None` if it has them already.
+pub fn with_replication(ring: &Ring, replication: u32) -> Option<Ring> {
+    next(ring, Ring { replication, ..ring.clone() })
+}
+
+/// The ring with these weights; `None` if it has them already.
+pub fn with_weights(ring: &Ring, weights: &BTreeMap<PeerId, u64>) -> Option<Ring> {
+    let mut new = ring.clone();
+    for member in &mut new.members {
+        member.weight = weights.get(&member.peer).copied().unwrap_or(member.weight);
+    }
+    next(ring, new)
+}
+
+fn next(ring: &Ring, new: Ring) -> Option<Ring> {
+    let is_same = (ring.replication, &ring.members) == (new.replication, &new.members);
+    (!is_same).then(|| Ring { version: RingVersion(ring.version.0 + 1), ..new })
+}
+
+/// Those of the peers that are not in the ring.
+pub fn missing(ring: &Ring, peers: &[Peer]) -> Vec<Peer> {
+    let is_missing = |peer: &&Peer| ring.members.iter().all(|member| member.peer != peer.id);
+    peers.iter().filter(is_missing).cloned().collect()
+}
+
+/// How many copies of each block there are.
+pub fn copies(ring: &Ring) -> u64 {
+    (ring.members.len() as u64).min(ring.replication.into()).max(1)
+}
+
+/// How many peers store the blocks of a volume, if it has a setting of its own.
+pub fn copies_of(volumes: &[Volume], id: VolumeId) -> Option<u32> {
+    volumes.iter().find(|volume| volume.id == id)?.block_spec.copies()
+}
+
+/// What to do if the ring has too few members to write with its number of copies.
+pub fn too_small(ring: &Ring) -> Option<String> {
+    let (members, copies) = (ring.members.len(), ring.replication);
+    let needed = Domains::of(ring).needed(copies as usize).copies;
+    (members < needed).then(|| format!(
+        "volumes need {needed} peers for {copies} copies, and only {} can store blocks: add a peer, or run \
+         'torusctl ring set-replication {members}'",
+        count(members, "peer")
+    ))
+}
+
+/// A sentence about the ring.
+pub fn summary(ring: &Ring) -> String {
+    let peers = count(ring.members.len(), "peer");
+    format!("Blocks are stored on {peers}, {} of each.", count(copies(ring), "copy"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{peer, ring};
+
+    #[test]
+    fn one_peer_takes_the_place_of_another_in_one_step() {
+        let [one, two, three] = [1, 2, 3].map(peer);
+        let before = ring(&[1, 2]);
+        let found = change(&before, std::slice::from_ref(&three), &[one.id]).unwrap();
+        assert_eq!(
+            (found.version.0, found.present()),
+            (before.version.0 + 1, vec![two.id, three.id])
+        );
+        assert_eq!(change(&found, &[three], &[one.id]), None, "it is done");
+    }
+
+    #[test]
+    fn the_first_peers_make_a_ketama_ring() {
+        let empty = Ring { kind: RingKind::Empty, members: vec![], ..ring(&[1]) };
+        let found = change(&empty, &[peer(1)], &[]).unwrap();
+        assert_eq!((found.kind, found.present()), (RingKind::Ketama, vec![peer(1).id]));
+        assert_eq!(change(&empty, &[], &[peer(1).id]), None);
+    }
+
+    #[test]
+    fn the_same_replication_is_no_change() {
+        let ring = ring(&[1]);
+        assert_eq!(with_replication(&ring, 2), None);
+        assert_eq!(with_replication(&ring, 3).map(|ring| ring.replication), Some(3));
+    }
+
+    #[test]
+    fn peers_that_stay_keep_their_weight() {
+        let larger = Peer { size_blocks: 81920, ..peer(1) };
+        let found = change(&ring(&[1]), &[larger, peer(2)], &[]).unwrap();
+        assert!(found.members.iter().all(|member| member.weight == 40960));
+    }
+}

@@ -1,0 +1,118 @@
+//! How much volumes can store, with the copies of each block on different hosts and in different zones.
+
+use torus_blockstore::{Geometry, PeerId};
+use torus_distributor::Usage;
+use torus_metadata::{Domains, Peer, Ring};
+
+use super::probe::{Statuses, statuses};
+use super::rings::copies;
+use crate::Failure;
+use crate::cluster::Cluster;
+use crate::metadata::Metadata;
+use crate::size::Bytes;
+use crate::text::count;
+
+/// What can still be written.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Free {
+    pub bytes: u64,
+    /// At the rate of the last day. `None` if the volumes do not grow, or no peer knows the rate yet.
+    pub days_left: Option<f64>,
+}
+
+impl Free {
+    pub fn of(metadata: &Metadata, statuses: &Statuses) -> Self {
+        let bytes = free(metadata, statuses, metadata.ring.replication);
+        let growth = statuses.values().flatten().filter_map(|status| status.growth_per_day);
+        let per_day = growth.map(|bytes| bytes as f64).sum::<f64>() / copies(&metadata.ring) as f64;
+        Self { bytes, days_left: (per_day > 0.0).then(|| bytes as f64 / per_day) }
+    }
+
+    /// One line of a status.
+    pub fn line(&self) -> String {
+        let time = match self.days_left.filter(|_| self.bytes > 0) {
+            None => return Bytes(self.bytes).to_string(),
+            Some(..1.0) => "less than a day".to_owned(),
+            Some(1000.0..) => "years".to_owned(),
+            Some(days) => count(days.floor(), "day"),
+        };
+        format!("{}, enough for {time} at the recent rate", Bytes(self.bytes))
+    }
+}
+
+/// Bytes that volumes can store on the peers of a ring, including those that are down.
+pub fn usable(metadata: &Metadata, ring: &Ring) -> u64 {
+    let empty = |peer: &Peer| {
+        let block_size = metadata.global.block_size;
+        let geometry = Geometry { block_size, capacity_blocks: peer.size_blocks };
+        (peer.id, Usage { used_blocks: 0, geometry }.room())
+    };
+    fitting(ring, metadata.peers.iter().map(empty).collect(), ring.replication)
+}
+
+/// What to do if the hosts of the ring `after` are too small for what the volumes store in the ring `before`.
+pub fn shortage(
+    metadata: &Metadata,
+    before: &Ring,
+    after: &Ring,
+    statuses: &Statuses,
+) -> Option<String> {
+    // Stores do not say which of their blocks have another number of copies.
+    if metadata.volumes.iter().any(|volume| volume.copies(after) != after.replication) {
+        return None;
+    }
+    let used: u64 = statuses.values().flatten().map(|status| status.used_blocks).sum();
+    let used = used.saturating_mul(metadata.global.block_size.into());
+    // In place of what the peers that are down have.
+    let missing = statuses.values().flatten().map(|status| status.redundancy.missing_bytes);
+    let missing: u64 = if before.replication == after.replication { missing.sum() } else { 0 };
+    let stored = used.saturating_add(missing) / copies(before);
+    let room = usable(metadata, after);
+    (room < stored).then(|| format!(
+        "volumes store {}, and the hosts would have room for {}: add a disk to the smallest host",
+        Bytes(stored),
+        Bytes(room)
+    ))
+}
+
+/// A warning of the [`shortage`] of the present ring, after it has replaced the ring `before`. It is no refusal: the disks of
+/// a new host are added one by one.
+pub async fn shortage_warning(cluster: &Cluster, before: &Ring) -> Result<Option<String>, Failure> {
+    let metadata = Metadata::read(cluster).await?;
+    let shortage = shortage(&metadata, before, &metadata.ring, &statuses(&metadata).await);
+    Ok(shortage.map(|shortage| format!("{shortage} now, as writes are refused when it is full")))
+}
+
+/// Bytes that can be written with `copies` copies to the peers that answer.
+pub fn free(metadata: &Metadata, statuses: &Statuses, copies: u32) -> u64 {
+    let room = |(peer, status): (&_, &Result<_, _>)| {
+        Some((*peer, Usage::of(status.as_ref().ok()?, metadata.global.block_size).room()))
+    };
+    fitting(&metadata.ring, statuses.iter().filter_map(room).collect(), copies)
+}
+
+fn fitting(ring: &Ring, mut rooms: Vec<(PeerId, u64)>, copies: u32) -> u64 {
+    let members = ring.present();
+    rooms.retain(|(peer, _)| members.contains(peer));
+    if rooms.is_empty() { 0 } else { Domains::of(ring).usable(&rooms, copies as usize) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{cluster, up};
+
+    #[test]
+    fn the_smallest_host_decides() {
+        let metadata = cluster(3, "a* b* c* c c").store.unwrap().metadata;
+        assert_eq!(usable(&metadata, &metadata.ring), 19 << 30);
+        let line = |per_day: Option<i64>| {
+            let mut statuses = up(&[1, 2, 3, 4, 5]);
+            statuses.values_mut().flatten().take(3).for_each(|it| it.growth_per_day = per_day);
+            Free::of(&metadata, &statuses).line()
+        };
+        assert_eq!([line(None), line(Some(-5))], ["14.0 GiB"; 2]);
+        assert_eq!(line(Some(1 << 30)), "14.0 GiB, enough for 14 days at the recent rate");
+        assert_eq!(line(Some(1 << 40)), "14.0 GiB, enough for less than a day at the recent rate");
+    }
+}

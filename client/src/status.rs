@@ -1,0 +1,13 @@
+//! The state of a cluster, and what is wrong with it. [`overview::Overview::read`] collects the facts, and
+//! [`problems::problems`] judges them.
+
+pub mod backups;
+pub mod events;
+pub mod exposure;
+pub mod group;
+pub mod hosts;
+pub mod load;
+pub mod overview;
+pub mod peers;
+pub mod problems;
+pub mod redundancy;

@@ -1,0 +1,212 @@
+//! The schedules, backups, jobs and mirrors of the cluster. It needs no store.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use torus_backup::{Error, Job, LastBackup, Mirror, Plan, Row, Schedule, Series, Tables};
+use torus_blockstore::VolumeId;
+use torus_metadata::{Error as MetadataError, FeatureLevel, Volume};
+
+use crate::Failure;
+use crate::clock::{now_ms, utc};
+use crate::cluster::Cluster;
+
+#[derive(Default)]
+pub struct BackupStatus {
+    at_ms: u64,
+    names: BTreeMap<VolumeId, String>,
+    pub targets: Vec<Target>,
+    pub jobs: Vec<Row<Job>>,
+    pub mirrors: Vec<Row<Mirror>>,
+}
+
+/// The backups of a volume in a store, or its scheduled snapshots.
+#[derive(Default)]
+pub struct Target {
+    pub volume: String,
+    pub store: Option<String>,
+    pub schedule: Option<Schedule>,
+    pub last: Option<LastBackup>,
+    /// The moment that the last good copy shows.
+    pub last_ms: Option<u64>,
+    pub is_overdue: bool,
+    pub problem: Option<String>,
+}
+
+impl BackupStatus {
+    /// Only those of `volumes`. There are none in an old cluster, and clients see none.
+    pub async fn read(cluster: &Cluster, volumes: &[Volume]) -> Result<Self, Failure> {
+        if cluster.check_level(FeatureLevel::BACKUPS).await?.is_err() {
+            return Ok(Self::default());
+        }
+        let tables = Tables(cluster.meta());
+        let (plans, series, mut jobs, mirrors) =
+            match tokio::try_join!(tables.all(), tables.all(), tables.all::<Job>(), tables.all()) {
+                Err(Error::Metadata(MetadataError::Forbidden { .. })) => return Ok(Self::default()),
+                read => read?,
+            };
+        let (at_ms, names): (_, BTreeMap<_, _>) =
+            (now_ms(), volumes.iter().map(|it| (it.id, it.name.clone())).collect());
+        jobs.retain(|it| it.value.volumes.iter().any(|id| names.contains_key(id)));
+        Ok(Self { at_ms, names, targets: targets(volumes, &plans, series, at_ms), jobs, mirrors })
+    }
+
+    pub fn names(&self, ids: &[VolumeId]) -> Vec<&str> {
+        ids.iter().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
+    }
+
+    /// The time since `ms`, as of when the records were read.
+    pub fn age_ms(&self, ms: u64) -> u64 {
+        self.at_ms.saturating_sub(ms)
+    }
+
+    pub fn json(&self) -> Value {
+        let target = |it: &Target| {
+            json!({
+                "volume": it.volume,
+                "store": it.store,
+                "schedule": it.schedule.as_ref().map(Schedule::to_string),
+                "last": it.last.as_ref().map(|last| &last.point.name),
+                "last_ms": it.last_ms,
+                "overdue": it.is_overdue,
+            })
+        };
+        let job = |Row { value: job, .. }: &Row<Job>| {
+            json!({
+                "kind": job.kind(),
+                "volumes": self.names(&job.volumes),
+                "store": job.store,
+                "bytes": job.bytes(),
+                "peers": peers(job),
+                "error": job.failure.as_ref().map(|it| &it.1),
+            })
+        };
+        json!({ "volumes": self.targets.iter().map(target).collect::<Value>(), "jobs": self.jobs.iter().map(job).collect::<Value>() })
+    }
+}
+
+/// The number of peers that work on a job.
+pub fn peers(job: &Job) -> usize {
+    job.parts.iter().filter_map(|part| part.worker).count()
+}
+
+fn targets(
+    volumes: &[Volume],
+    plans: &[Row<Plan>],
+    series: Vec<Row<Series>>,
+    now_ms: u64,
+) -> Vec<Target> {
+    let volumes: BTreeMap<_, _> = volumes.iter().map(|it| (it.id, it)).collect();
+    let mut targets = BTreeMap::new();
+    for Series { store, volume, last, problem, .. } in series.into_iter().map(|row| row.value) {
+        let target = Target {
+            last_ms: last.as_ref().map(|it| it.point.at_ms),
+            last,
+            problem,
+            ..Target::default()
+        };
+        targets.extend(volumes.get(&volume).map(|it| ((it.name.clone(), Some(store)), target)));
+    }
+    for Row { value: plan, .. } in plans {
+        for volume in plan.volumes.iter().filter_map(|id| volumes.get(id)) {
+            let target: &mut Target =
+                targets.entry((volume.name.clone(), plan.store.clone())).or_default();
+            if plan.store.is_none() && ![0, plan.created_ms].contains(&plan.last_ms) {
+                target.last_ms = Some(plan.last_ms);
+            }
+            // A time in the future is from a wrong clock, and must not hide that copies are missing.
+            let times = target.last_ms.into_iter().chain([plan.created_ms]);
+            let since_ms =
+                times.filter(|ms| !plan.schedule.is_overdue(now_ms, *ms)).max().unwrap_or(0);
+            target.is_overdue =
+                Plan::applies_to(volume) && plan.schedule.is_overdue(since_ms, now_ms);
+            target.schedule = Some(plan.schedule.clone());
+        }
+    }
+    targets
+        .into_iter()
+        .map(|((volume, store), target)| Target { volume, store, ..target })
+        .collect()
+}
+
+impl Target {
+    pub fn subject(&self) -> String {
+        match &self.store {
+            Some(store) => format!("backups of {} to {store}", self.volume),
+            None => format!("snapshots of {}", self.volume),
+        }
+    }
+
+    pub fn overdue_text(&self) -> String {
+        let last = self.last_ms.map_or("there is none yet".to_owned(), |ms| {
+            format!("the last good one is of {}", utc(ms))
+        });
+        format!("the {} are overdue, {last}: see 'torusctl backup status'", self.subject())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_backup::Point;
+    use torus_blockstore::BlockSpec;
+    use torus_metadata::{Feed, Revision};
+
+    use super::*;
+    use crate::status::problems::Code;
+
+    fn row<T>(value: T) -> Vec<Row<T>> {
+        vec![Row { key: String::new(), revision: Revision(1), value }]
+    }
+
+    /// Daily backups were set up in hour 100, and the last attempt is always recent.
+    #[track_caller]
+    fn check(last_hour: Option<u64>, hour: u64, feed: Option<Feed>, expected: &[Code]) {
+        let (volume, store, ms) =
+            (VolumeId::new(1).unwrap(), "s3".to_owned(), |hour| hour * 3_600_000);
+        let schedule = "daily:7".parse().unwrap();
+        let plan = Plan {
+            volumes: vec![volume],
+            schedule,
+            store: Some(store.clone()),
+            created_ms: ms(100),
+            last_ms: ms(hour),
+        };
+        let last = last_hour.map(|it| LastBackup {
+            point: Point { name: String::new(), at_ms: ms(it) },
+            number: 1,
+            sent_bytes: 0,
+        });
+        let series = Series {
+            store,
+            volume,
+            folder: String::new(),
+            job: Default::default(),
+            last,
+            problem: None,
+            trusted_from: 0,
+        };
+        let volume =
+            Volume { feed, ..Volume::new(volume, "db".to_owned(), 1, BlockSpec::default()) };
+        let copies = BackupStatus {
+            targets: targets(&[volume], &row(plan), row(series), ms(hour)),
+            ..BackupStatus::default()
+        };
+        assert_eq!(
+            crate::status::problems::of_backups(&copies)
+                .iter()
+                .map(|it| it.code)
+                .collect::<Vec<_>>(),
+            expected
+        );
+    }
+
+    #[test]
+    fn a_backup_is_overdue_half_a_period_after_its_time() {
+        check(None, 136, None, &[]);
+        check(None, 137, None, &[Code::BackupOverdue]);
+        check(Some(200), 236, None, &[]);
+        check(Some(200), 237, None, &[Code::BackupOverdue]);
+        check(Some(9000), 237, None, &[Code::BackupOverdue]);
+        check(Some(200), 237, Some(Feed::Standby), &[]);
+    }
+}

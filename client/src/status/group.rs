@@ -1,0 +1,245 @@
+//! The Raft group, as its members describe it.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+
+use futures::future::{join_all, join3};
+use serde::Serialize;
+use tokio::time::timeout;
+use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus, host_of, spare_domains};
+
+use crate::Failure;
+use crate::clock::now_ms;
+use crate::cluster::{Cluster, STATUS_TIMEOUT, resolves};
+use crate::text::count;
+use crate::text::may_fail;
+
+/// Milliseconds for which a healthy leader may have no answer from a majority.
+const SILENCE_MAX_MS: u64 = 3000;
+
+#[derive(Debug, Serialize)]
+pub struct Group {
+    pub cluster: String,
+    /// Counts the groups that have continued with the metadata of the cluster.
+    pub generation: u64,
+    pub feature_level: u32,
+    pub term: u64,
+    /// The address of the leader, if it answers.
+    pub leader: Option<String>,
+    /// The end of the log that is committed, and applied, according to the leader. Without one: to the
+    /// member that has applied most.
+    pub committed: u64,
+    pub applied: u64,
+    pub revision: u64,
+    pub sessions: u64,
+    /// Milliseconds since a majority last answered the leader.
+    pub quorum_acked_ms: Option<u64>,
+    pub voters_max: u32,
+    /// A change of the voters is in progress.
+    pub joint: bool,
+    pub members: Vec<Member>,
+    /// The clock of this host when they answered.
+    #[serde(skip)]
+    pub clock_ms: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Member {
+    pub id: u64,
+    pub address: String,
+    /// `leader`, `voter` or `learner`.
+    pub role: &'static str,
+    /// `up`, `unreachable` (only from this host), `down`, `unresolved` (its name),
+    /// or what listens at its address instead: `other
+    /// cluster`, `other member`, `no member` (a daemon that waits for a cluster).
+    pub state: &'static str,
+    /// Whether this host finds an address for its name.
+    #[serde(skip)]
+    pub resolves: bool,
+    /// Log entries that it is behind, according to the leader.
+    pub lag: Option<u64>,
+    pub applied: Option<u64>,
+    /// Milliseconds since it wrote its snapshot, if it has one.
+    pub snapshot_age_ms: Option<u64>,
+    /// Log entries after that snapshot.
+    pub unsaved: Option<u64>,
+    /// Its disk has no room for commands.
+    pub is_full: bool,
+    pub feature_level: Option<u32>,
+    pub version: Option<String>,
+    /// The clock of its host.
+    #[serde(skip)]
+    pub clock_ms: Option<u64>,
+}
+
+/// The answer of a daemon that was asked for its place in a group.
+#[derive(Clone, Debug)]
+pub enum MemberProbe {
+    Member(GroupStatus),
+    /// It answers another daemon, but not this program.
+    Unreachable {
+        status: GroupStatus,
+        resolves: bool,
+    },
+    /// It waits to be initialised or to join.
+    Waits,
+    Silent,
+    /// This host finds no address for its name.
+    Unresolved,
+}
+
+pub async fn probe(status: impl Future<Output = Result<GroupStatus, AdminError>>) -> MemberProbe {
+    match timeout(STATUS_TIMEOUT, status).await {
+        Ok(Ok(status)) => MemberProbe::Member(status),
+        Ok(Err(AdminError::NotInitialised { .. })) => MemberProbe::Waits,
+        Ok(Err(_)) | Err(_) => MemberProbe::Silent,
+    }
+}
+
+impl Group {
+    /// Asks all members, directly and through the one that answered first.
+    pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
+        let (through, mut status) = cluster.administer(cluster.admin.first_status()).await?;
+        loop {
+            let ask = async |member: &GroupMember| {
+                let own = probe(AdminClient::own_status(&member.address));
+                let other = probe(AdminClient::status_through(&through, &member.address));
+                match join3(own, other, resolves(&member.address)).await {
+                    (MemberProbe::Silent, MemberProbe::Member(status), resolves) => {
+                        MemberProbe::Unreachable { status, resolves }
+                    }
+                    (MemberProbe::Silent, _, false) => MemberProbe::Unresolved,
+                    (own, ..) => own,
+                }
+            };
+            let answers = join_all(status.members.iter().map(ask)).await;
+            let own = answers.iter().filter_map(|answer| match answer {
+                MemberProbe::Member(own) if own.cluster == status.cluster => Some(own.clone()),
+                _ => None,
+            });
+            // Only the leader knows how far the others are, and which members are the newest.
+            let leads = |own: &GroupStatus| own.leader().is_some_and(|it| it.node == own.node);
+            let best = own.chain([status.clone()]);
+            let best = best.max_by_key(|own| (leads(own).then_some(own.term), own.applied));
+            let best = best.unwrap_or_else(|| status.clone());
+            let addresses = |status: &GroupStatus| -> Vec<String> {
+                status.members.iter().map(|member| member.address.clone()).collect()
+            };
+            if addresses(&best) == addresses(&status) {
+                return Ok(Self { clock_ms: Some(now_ms()), ..Self::new(&best, &answers) });
+            }
+            status = best;
+        }
+    }
+
+    /// The group according to `status`, and to the answer of each member.
+    pub fn new(status: &GroupStatus, answers: &[MemberProbe]) -> Self {
+        let members = status.members.iter().zip(answers);
+        let members: Vec<_> = members.map(|(it, answer)| Member::new(status, it, answer)).collect();
+        let leader = members.iter().find(|member| member.role == "leader");
+        let leader = leader.map(|member| member.address.clone());
+        Self {
+            cluster: status.cluster.to_string(),
+            generation: status.generation,
+            feature_level: status.level.0,
+            term: status.term,
+            committed: status.committed,
+            applied: status.applied,
+            revision: status.revision.0,
+            sessions: status.sessions,
+            quorum_acked_ms: status.quorum_acked_ms.filter(|_| leader.is_some()),
+            leader,
+            voters_max: status.voters_max,
+            joint: status.joint,
+            members,
+            clock_ms: None,
+        }
+    }
+
+    /// The number of voters, of those that are running, and of those that a majority needs.
+    pub fn votes(&self) -> (usize, usize, usize) {
+        let voters = self.members.iter().filter(|member| member.role != "learner");
+        let running = voters.clone().filter(|member| is_running(member.state)).count();
+        let voters = voters.count();
+        (voters, running, torus_metadata::majority(voters))
+    }
+
+    /// Whether a leader reaches a majority. One that has lost it may go on calling itself the leader.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.leader.is_some() && self.quorum_acked_ms.is_none_or(|ms| ms <= SILENCE_MAX_MS)
+    }
+
+    /// How many voters may fail, or how many hosts if there are several, as a line of text.
+    pub fn quorum(&self) -> String {
+        let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
+        for member in &self.members {
+            let votes = member.role != "learner" && is_running(member.state);
+            *hosts.entry(host_of(&member.address)).or_default() += usize::from(votes);
+        }
+        self.quorum_of(hosts.into_values().collect())
+    }
+
+    /// The same if the hosts have these numbers of running voters.
+    pub(crate) fn quorum_of(&self, hosts: Vec<usize>) -> String {
+        let (voters, running, needed) = self.votes();
+        let health = match running.checked_sub(needed) {
+            None => format!("{running} up: no majority"),
+            Some(spare) if hosts.len() == 1 => may_fail(spare, None),
+            Some(_) => may_fail(spare_domains(hosts, needed), Some("host")),
+        };
+        format!("Metadata  {}, {health}\n", count(voters, "voter"))
+    }
+}
+
+impl Member {
+    fn new(status: &GroupStatus, member: &GroupMember, answer: &MemberProbe) -> Self {
+        let (state, own) = match answer {
+            MemberProbe::Silent => ("down", None),
+            MemberProbe::Unresolved => ("unresolved", None),
+            MemberProbe::Waits => ("no member", None),
+            MemberProbe::Member(own) | MemberProbe::Unreachable { status: own, .. }
+                if own.cluster != status.cluster =>
+            {
+                ("other cluster", None)
+            }
+            MemberProbe::Member(own) | MemberProbe::Unreachable { status: own, .. }
+                if own.node != member.node =>
+            {
+                ("other member", None)
+            }
+            MemberProbe::Member(own) => ("up", Some(own)),
+            MemberProbe::Unreachable { status: own, .. } => ("unreachable", Some(own)),
+        };
+        Self {
+            id: member.node.0,
+            address: member.address.clone(),
+            role: match member.votes {
+                // A member that does not answer is no leader, whatever the others have heard.
+                true if status.leader == Some(member.node) && own.is_some() => "leader",
+                true => "voter",
+                false => "learner",
+            },
+            state,
+            resolves: !matches!(
+                answer,
+                MemberProbe::Unresolved | MemberProbe::Unreachable { resolves: false, .. }
+            ),
+            lag: status.matched.get(&member.node).map(|it| status.last_log.saturating_sub(*it)),
+            applied: own.map(|own| own.applied),
+            snapshot_age_ms: own.and_then(|own| own.snapshot_age_ms),
+            unsaved: own.map(|own| own.applied.saturating_sub(own.snapshot)),
+            is_full: own.is_some_and(|own| own.is_full),
+            feature_level: own.map(|own| own.known_level.0),
+            version: own.map(|own| own.version.clone()).filter(|version| !version.is_empty()),
+            clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
+        }
+    }
+}
+
+/// Whether a daemon in this state works for the others.
+pub fn is_running(state: &str) -> bool {
+    matches!(state, "up" | "unreachable" | "silent")
+}
+
+#[cfg(test)]
+mod tests;

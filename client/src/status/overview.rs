@@ -1,0 +1,93 @@
+//! The whole cluster, as `status`, `health` and `peer list` show it.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+
+use super::backups::BackupStatus;
+use super::group::Group;
+use super::peers::Peers;
+use crate::Failure;
+use crate::cluster::{Cluster, STATUS_TIMEOUT};
+use crate::metadata::Metadata;
+use crate::peers::probe::{Statuses, statuses};
+use crate::peers::space::usable;
+
+/// How long to wait for a group without a leader: long enough for an election.
+const ELECTION: Duration = Duration::from_secs(4);
+
+pub struct Overview {
+    pub group: Group,
+    /// `None`: not even one member could say it.
+    pub store: Option<Store>,
+    /// One member knew `store` last, and no majority confirms it.
+    pub is_old: bool,
+    /// A majority was asked, and did not answer in time.
+    pub is_silent: bool,
+}
+
+/// The metadata, and the peers that store blocks.
+pub struct Store {
+    pub metadata: Metadata,
+    pub peers: Peers,
+    pub backups: BackupStatus,
+}
+
+impl Overview {
+    pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
+        cluster.reach().await?;
+        let patient = cluster.with_deadline(ELECTION);
+        // Both wait for daemons that do not answer, so they do it at the same time.
+        let (group, mut read) = match select(pin!(Group::read(cluster)), pin!(read(&patient))).await
+        {
+            Either::Right((read, group)) => (group.await?, read.ok()),
+            Either::Left((group, read)) => {
+                let group = group?;
+                let (_, running, needed) = group.votes();
+                // Without a majority nobody would answer.
+                let read = if running < needed { None } else { read.await.ok() };
+                (group, read)
+            }
+        };
+        // The daemon that was asked may have been removed from the group, and lead nowhere.
+        let leader = group.leader.as_ref().filter(|_| read.is_none() && group.has_quorum());
+        if let Some(leader) = leader.and_then(|leader| leader.parse().ok()) {
+            read = self::read(&Cluster::new(&[leader]).with_deadline(STATUS_TIMEOUT)).await.ok();
+        }
+        let is_silent = read.is_none();
+        if is_silent && !cluster.is_stale {
+            read = self::read(&cluster.stale()).await.ok();
+        }
+        let is_old = cluster.is_stale || is_silent;
+        let store = read.map(|(metadata, statuses, backups)| {
+            let peers = Peers::new(&metadata, &group, &statuses);
+            Store { metadata, peers, backups }
+        });
+        Ok(Self { group, store, is_old, is_silent })
+    }
+}
+
+async fn read(cluster: &Cluster) -> Result<(Metadata, Statuses, BackupStatus), Failure> {
+    let metadata = Metadata::read(cluster).await?;
+    let (statuses, backups) =
+        tokio::join!(statuses(&metadata), BackupStatus::read(cluster, &metadata.volumes));
+    Ok((metadata, statuses, backups?))
+}
+
+impl Store {
+    /// Bytes that the volumes can grow to.
+    pub fn provisioned(&self) -> u64 {
+        self.metadata.volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size))
+    }
+
+    /// Bytes that volumes can store on the peers of the ring, including those that are down.
+    pub fn usable(&self) -> u64 {
+        usable(&self.metadata, &self.metadata.ring)
+    }
+
+    /// The number of volumes that are open.
+    pub fn in_use(&self) -> usize {
+        self.metadata.volumes.iter().filter(|volume| volume.lock.is_some()).count()
+    }
+}

@@ -1,0 +1,283 @@
+//! The peers, according to the metadata, the Raft group and themselves.
+
+use serde::Serialize;
+use torus_blockstore::{Geometry, PeerId};
+use torus_distributor::{PeerError, Refusal, Status, reserve_blocks};
+use torus_metadata::{Peer, Presence, Site};
+
+use super::group::{Group, Member, is_running};
+use super::redundancy::Safety;
+use crate::metadata::{Daemon, Metadata};
+use crate::peers::probe::Statuses;
+use crate::peers::space::Free;
+use crate::size::Bytes;
+use crate::text::{count, percent};
+
+/// All peers.
+#[derive(Debug, Serialize)]
+pub struct Peers {
+    pub peers: Vec<Row>,
+    /// The version of the ring.
+    ring: u64,
+    /// Every member of the ring answers, every peer that answers uses this ring, and none has a block left
+    /// to check or to move.
+    pub balanced: bool,
+    /// In bytes, of the members of the ring that answer.
+    pub size: u64,
+    pub used: u64,
+    /// Of all that answer.
+    pub blocks_to_move: u64,
+    #[serde(skip)]
+    pub safety: Safety,
+    #[serde(skip)]
+    pub free: Free,
+}
+
+/// One peer.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    #[serde(flatten)]
+    pub daemon: Daemon,
+    pub host: Option<String>,
+    pub zone: String,
+    /// As the peer has reported them.
+    machine: Option<String>,
+    pub data_dir: Option<String>,
+    pub device: Option<String>,
+    /// Whether it is in the ring.
+    pub member: bool,
+    /// As that of a [`Member`], or `silent` (no answer, but it had a session a few seconds ago), `isolated`
+    /// (it answers, but has no session), `slow`, `failed` (its store), `starting`, `missing` (not
+    /// registered), `other peer` (at its address), or the error that it returns.
+    pub state: String,
+    /// Whether it has a session: `present`, `absent`, or `unknown` if it never had one.
+    presence: String,
+    /// `leader`, `voter` or `learner`; `None`: not in the Raft group.
+    pub vote: Option<&'static str>,
+    pub version: Option<String>,
+    /// Bytes; 0: it only votes.
+    pub size: Option<u64>,
+    /// The part of its size that is kept for checkpoints and garbage collection.
+    pub reserve: Option<u64>,
+    pub used: Option<u64>,
+    #[serde(flatten)]
+    pub work: Option<Work>,
+}
+
+/// What a peer reports about its blocks.
+#[derive(Debug, Serialize)]
+pub struct Work {
+    /// The version of the ring that it uses.
+    ring: u64,
+    /// The revision of the metadata that its count of the copies is for. Older versions do not say it.
+    pub counted_revision: Option<u64>,
+    unchecked_blocks: u64,
+    blocks_to_move: u64,
+    blocks_moved: u64,
+    bytes_moved: u64,
+    bytes_per_second: u64,
+    /// How long a sync of its disk takes.
+    pub sync_micros: u64,
+    /// Blocks without an intact copy, and the volume of the first.
+    pub damaged_blocks: u64,
+    pub damaged_volume: Option<u64>,
+}
+
+impl Row {
+    fn new(metadata: &Metadata, group: &Group, statuses: &Statuses, daemon: Daemon) -> Self {
+        let member = group.members.iter().find(|member| Some(member.id) == daemon.id);
+        let peer = metadata.peers.iter().find(|peer| Some(peer.id) == daemon.peer());
+        let status = peer.and_then(|peer| statuses.get(&peer.id));
+        let up = status.and_then(|status| status.as_ref().ok());
+        let block_size = metadata.global.block_size;
+        let bytes = |blocks: u64| blocks.saturating_mul(block_size.into());
+        let capacity_blocks =
+            up.map(|status| status.capacity_blocks).or_else(|| peer.map(|peer| peer.size_blocks));
+        let reserve = |capacity_blocks| reserve_blocks(Geometry { block_size, capacity_blocks });
+        let reported = |text: fn(&Site) -> &String| {
+            Some(text(peer?.site.as_ref()?).clone()).filter(|text| !text.is_empty())
+        };
+        Self {
+            host: daemon.host().map(str::to_owned),
+            machine: reported(|site| &site.machine),
+            data_dir: reported(|site| &site.data_dir),
+            device: reported(|site| &site.device),
+            zone: peer.map(|peer| peer.zone.clone()).unwrap_or_default(),
+            member: daemon.peer().is_some_and(|id| metadata.is_in_ring(id)),
+            state: state(member, peer, status, group.has_quorum()),
+            presence: peer.map(|peer| peer.presence).unwrap_or_default().to_string(),
+            vote: member.map(|member| member.role),
+            version: member.and_then(|member| member.version.clone()),
+            size: capacity_blocks.map(bytes),
+            reserve: capacity_blocks.map(|capacity| bytes(reserve(capacity))),
+            used: up.map(|status| bytes(status.used_blocks)),
+            work: up.map(Work::from),
+            daemon,
+        }
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.state == "up"
+    }
+
+    /// Whether its store takes no new data, as `torus_distributor::Usage` defines it.
+    pub fn is_full(&self) -> bool {
+        let fill = self.size.zip(self.used).zip(self.reserve);
+        fill.is_some_and(|((size, used), reserve)| size > 0 && size.saturating_sub(used) <= reserve)
+    }
+
+    /// `false`: it only votes.
+    pub fn stores_blocks(&self) -> bool {
+        self.size != Some(0)
+    }
+
+    /// `/srv/disk2 on /dev/sdb1`
+    pub fn disk(&self) -> Option<String> {
+        let device = self.device.as_ref().map(|device| format!(" on {device}"));
+        Some(format!("{}{}", self.data_dir.as_ref()?, device.unwrap_or_default()))
+    }
+
+    /// Whether only its registration is left: it is neither in the ring nor in the Raft group.
+    pub(crate) fn has_left(&self) -> bool {
+        !self.member && self.vote.is_none()
+    }
+
+    pub fn blocks_to_move(&self) -> Option<u64> {
+        self.work.as_ref().map(|work| work.blocks_to_move)
+    }
+
+    /// Its state for people.
+    pub fn state_text(&self) -> &str {
+        match (self.is_up(), self.member, self.used) {
+            (true, false, _) if !self.stores_blocks() => "only votes",
+            (true, false, Some(1..)) => "draining",
+            (true, false, _) => "not in the ring",
+            _ => &self.state,
+        }
+    }
+}
+
+/// The Raft group knows best what listens at an address, the peer itself how its store is. Whether the peer
+/// is there at all is not for this host to decide: with a majority, the metadata knows its session.
+fn state(
+    member: Option<&Member>,
+    peer: Option<&Peer>,
+    status: Option<&Result<Status, PeerError>>,
+    has_quorum: bool,
+) -> String {
+    let presence = peer.map(|peer| peer.presence).filter(|_| has_quorum);
+    let is_present = matches!(presence, Some(Presence::Present(_)));
+    let state = match (member, peer, status) {
+        (Some(Member { state: "down", .. }), ..) if is_present => "silent",
+        (Some(member), ..) if member.state != "up" => member.state,
+        // It was counted at least once, so the peer is not just starting.
+        (_, _, Some(Ok(_))) if matches!(presence, Some(Presence::Absent { ms: 1.. })) => "isolated",
+        (_, _, Some(Err(PeerError::NoReply))) if is_present => "silent",
+        (_, _, Some(Ok(_))) => "up",
+        (_, _, Some(Err(PeerError::NoReply))) => "down",
+        (_, _, Some(Err(PeerError::TooSlow))) => "slow",
+        (_, _, Some(Err(PeerError::Refused(Refusal::WrongCluster)))) => "other cluster",
+        (_, _, Some(Err(PeerError::Refused(Refusal::WrongPeer)))) => "other peer",
+        (_, _, Some(Err(PeerError::StoreDown | PeerError::Refused(Refusal::Disk)))) => "failed",
+        (_, _, Some(Err(PeerError::Refused(refusal)))) => return refusal.to_string(),
+        // It only votes.
+        (Some(_), Some(_), None) => "up",
+        (None, Some(_), None) => "down",
+        (Some(_), None, _) => "starting",
+        (None, None, _) => "missing",
+    };
+    state.to_owned()
+}
+
+impl From<&Status> for Work {
+    fn from(status: &Status) -> Self {
+        Self {
+            ring: status.ring,
+            counted_revision: status.counted_revision.map(|revision| revision.0),
+            unchecked_blocks: status.unchecked_blocks,
+            blocks_to_move: status.blocks_to_move,
+            blocks_moved: status.blocks_moved,
+            bytes_moved: status.bytes_moved,
+            bytes_per_second: status.bytes_per_second,
+            damaged_blocks: status.damaged_blocks,
+            sync_micros: status.sync_micros,
+            damaged_volume: (status.damaged_volume > 0).then_some(status.damaged_volume),
+        }
+    }
+}
+
+impl Peers {
+    pub fn new(metadata: &Metadata, group: &Group, statuses: &Statuses) -> Self {
+        let daemons = metadata.daemons().into_iter();
+        let peers: Vec<_> =
+            daemons.map(|daemon| Row::new(metadata, group, statuses, daemon)).collect();
+        let ring = metadata.ring.version.0;
+        let is_settled = |row: &Row| {
+            let work = row.work.as_ref();
+            work.is_some_and(|it| (it.ring, it.unchecked_blocks, it.blocks_to_move) == (ring, 0, 0))
+        };
+        let matters = |row: &&Row| row.stores_blocks() && (row.member || row.work.is_some());
+        let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
+        Self {
+            ring,
+            balanced: peers.iter().filter(matters).all(is_settled),
+            size: storing().filter_map(|row| row.size).sum(),
+            used: storing().filter_map(|row| row.used).sum(),
+            blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
+            safety: Safety::of(statuses, &metadata.ring),
+            free: Free::of(metadata, statuses),
+            peers,
+        }
+    }
+
+    /// The members of the ring that work for the others.
+    pub fn running(&self) -> Vec<PeerId> {
+        let rows = self.peers.iter().filter(|row| row.member && is_running(&row.state));
+        rows.filter_map(|row| row.daemon.peer()).collect()
+    }
+
+    /// Those of them that can be relied on. One that is silent may have died just now.
+    pub fn reliable(&self) -> Vec<PeerId> {
+        let rows = self
+            .peers
+            .iter()
+            .filter(|row| row.member && row.state != "silent" && is_running(&row.state));
+        rows.filter_map(|row| row.daemon.peer()).collect()
+    }
+
+    /// The peers of each host, in the order of their first IDs.
+    pub fn by_host(&self) -> Vec<Vec<&Row>> {
+        let mut hosts: Vec<Vec<&Row>> = Vec::new();
+        for row in &self.peers {
+            match hosts.iter_mut().find(|host| row.host.is_some() && host[0].host == row.host) {
+                Some(host) => host.push(row),
+                None => hosts.push(vec![row]),
+            }
+        }
+        hosts
+    }
+
+    /// One line about all of them.
+    pub fn summary(&self) -> String {
+        let up = self.peers.iter().filter(|row| row.is_up()).count();
+        let moving = match (self.balanced, self.blocks_to_move) {
+            (true, _) => "balanced".to_owned(),
+            (false, 0) => "checking the places of blocks".to_owned(),
+            (false, blocks) => {
+                let work = self.peers.iter().filter_map(|row| row.work.as_ref());
+                let rate = work.map(|work| work.bytes_per_second).sum();
+                format!("{} to move at {}/s", count(blocks, "block"), Bytes(rate))
+            }
+        };
+        let used = share(self.used, self.size);
+        format!("{up} of {} up, {used} of {} used, {moving}", self.peers.len(), Bytes(self.size))
+    }
+}
+
+/// `5.0 GiB (25%)`
+pub fn share(used: u64, size: u64) -> String {
+    format!("{} ({:.0}%)", Bytes(used), percent(used, size))
+}
+
+#[cfg(test)]
+mod tests;

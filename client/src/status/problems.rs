@@ -1,0 +1,180 @@
+//! What is wrong with the cluster, and what to do about it: for `torusctl status`, `health` and
+//! `member status`. Pure.
+//!
+//! | severity   | the cluster is | exit code of `torusctl health` |
+//! |------------|----------------|-------------------------------:|
+//! | `notice`   | healthy        |                              0 |
+//! | `warning`  | degraded       |                              1 |
+//! | `critical` | unavailable    |                              2 |
+
+mod absent;
+mod backups;
+mod group;
+mod hosts;
+mod logs;
+mod store;
+
+pub use backups::of_backups;
+pub use group::no_spare_voter;
+pub use hosts::of_placement;
+use serde::Serialize;
+pub use store::of_fill;
+
+use super::group::Group;
+use super::overview::{Overview, Store};
+
+/// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
+/// never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Code {
+    /// No peer can be reached, or there is no cluster yet. Only `health` reports it.
+    Unreachable,
+    /// The metadata has no leader: nothing can be changed.
+    NoLeader,
+    /// The leader does not reach a majority of the voters.
+    NoQuorum,
+    /// The metadata does not answer in time, although it has a leader.
+    MetadataSilent,
+    /// No peer stores blocks.
+    NoStorage,
+    /// So few peers or hosts that store blocks are up that volumes cannot be written.
+    PeersLost,
+    /// A peer or a whole host is down, or answers too slowly.
+    PeerDown,
+    /// The disk of a peer failed, or its files were deleted.
+    StoreFailed,
+    /// Another daemon listens at the address of a peer.
+    AddressTaken,
+    /// There are fewer peers than copies of each block should be.
+    TooFewPeers,
+    /// Some blocks have all their copies on one host.
+    BlocksOnOneHost,
+    /// The ring puts two copies of a block on one host or machine, though there are several.
+    CopiesShareHost,
+    /// The metadata does not survive the loss of one host, though there are three or more.
+    VotesOnOneHost,
+    /// The last writes to a volume have fewer copies than there are peers for.
+    WritesExposed,
+    /// A store is full.
+    PeerFull,
+    /// A store is nearly full.
+    PeerNearlyFull,
+    /// A volume has blocks without an intact copy.
+    DataDamaged,
+    /// The disk of a peer is much slower than those of others.
+    DiskSlow,
+    /// The disk with the metadata of a peer is full.
+    MetadataDiskFull,
+    /// A peer writes no snapshots of its metadata.
+    SnapshotOverdue,
+    /// A peer is far behind with the metadata.
+    PeerBehind,
+    /// A scheduled snapshot, a backup, a restore, an import or a mirror fails, and is tried again.
+    JobFailing,
+    /// A backup is damaged or was given up, or old ones cannot be deleted.
+    BackupFailed,
+    /// A schedule of backups or snapshots is late.
+    BackupOverdue,
+    /// The copy of a mirror is too old.
+    MirrorBehind,
+    /// The other side of a mirror was promoted by force.
+    MirrorSuperseded,
+    /// The blocks of absent peers are not copied during maintenance.
+    Maintenance,
+    /// A change of the voters was interrupted.
+    VotersChanging,
+    /// A peer has an older version than others.
+    OldVersion,
+    /// A peer works for the others, but cannot be reached from here.
+    PeerUnreachable,
+    /// The clock of a host differs from most others.
+    ClockWrong,
+    /// The metadata does not survive the loss of one daemon or host, as there are only two, or only one may vote.
+    NoSpareVoter,
+    /// All hosts are one machine.
+    OneMachine,
+    /// A peer is opening its store.
+    PeerStarting,
+    /// The blocks of a peer are being moved to others.
+    PeerDraining,
+    /// A peer stores no blocks.
+    PeerUnused,
+    /// The volumes can grow larger than the peers have space for.
+    Overprovisioned,
+    /// An import that was killed left a volume.
+    ImportLeft,
+    /// A mirror has no complete copy yet.
+    MirrorStarting,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    Notice,
+    Warning,
+    Critical,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    pub code: Code,
+    pub severity: Severity,
+    /// What is wrong and what to do, in one line.
+    pub message: String,
+}
+
+impl Code {
+    pub fn problem(self, message: impl Into<String>) -> Problem {
+        let severity = match self {
+            code if code <= Self::PeersLost => Severity::Critical,
+            code if code <= Self::VotersChanging => Severity::Warning,
+            _ => Severity::Notice,
+        };
+        Problem { code: self, severity, message: message.into() }
+    }
+}
+
+impl Severity {
+    /// The health of a cluster with these problems.
+    pub fn of(problems: &[Problem]) -> Self {
+        problems.iter().map(|problem| problem.severity).max().unwrap_or(Self::Notice)
+    }
+
+    pub fn health(self) -> &'static str {
+        match self {
+            Self::Notice => "healthy",
+            Self::Warning => "degraded",
+            Self::Critical => "unavailable",
+        }
+    }
+}
+
+/// All problems, the most severe first.
+pub fn problems(overview: &Overview) -> Vec<Problem> {
+    let mut problems = find(&overview.group, overview.store.as_ref());
+    // Without a leader it cannot answer.
+    if overview.is_silent && Severity::of(&problems) != Severity::Critical {
+        problems.insert(0, Code::MetadataSilent.problem(
+            "the metadata does not answer in time, though it has a leader: try again in some seconds",
+        ));
+    }
+    problems
+}
+
+fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
+    let mut problems = group::of_group(group);
+    match store {
+        Some(store) => {
+            problems.extend(store::of_store(group, store));
+            problems.extend(hosts::of_hosts(group, store));
+        }
+        None => problems.extend(absent::of_members(group)),
+    }
+    problems.extend(store.iter().flat_map(|store| of_backups(&store.backups)));
+    problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+    problems
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,217 @@
+//! Daemons that do not work. If that holds for all of a host or a machine, it is one problem.
+
+use torus_metadata::{Healing, Obstacle, Presence, heal};
+
+use super::group::daemon;
+use super::{Code, Problem};
+use crate::clock::span;
+use crate::metadata::{Daemon, Metadata, handles};
+use crate::status::group::Group;
+use crate::status::hosts::{self, Hosts, Machine};
+use crate::status::overview::Store;
+
+/// What the daemons of a host have in common when the host is the cause. The first that one of them has counts.
+const OF_HOSTS: [&str; 4] = ["unresolved", "down", "silent", "unreachable"];
+
+/// A daemon and how it is.
+struct Seen<'a> {
+    daemon: Daemon,
+    state: &'a str,
+    disk: Option<String>,
+    has_left: bool,
+}
+
+/// Members that do not answer, if nothing else is known about them.
+pub(super) fn of_members(group: &Group) -> Vec<Problem> {
+    let seen = group.members.iter().map(|it| Seen {
+        daemon: daemon(it),
+        state: it.state,
+        disk: None,
+        has_left: false,
+    });
+    of_all(group, None, &seen.collect::<Vec<_>>())
+}
+
+pub(super) fn of_peers(group: &Group, store: &Store) -> Vec<Problem> {
+    let seen = store.peers.peers.iter().map(|row| Seen {
+        daemon: row.daemon.clone(),
+        state: &row.state,
+        disk: row.disk(),
+        has_left: row.has_left(),
+    });
+    of_all(group, Some(store), &seen.collect::<Vec<_>>())
+}
+
+fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let hosts = store.map(|store| Hosts::of(&store.metadata));
+    for seen in all {
+        let is_on = |machine: &Machine<'_>, seen: &Seen<'_>| {
+            seen.daemon.host().is_some_and(|host| machine.contains(host))
+        };
+        let has_failed = |machine: &Machine<'_>| {
+            all.iter().filter(|it| is_on(machine, it)).all(|it| OF_HOSTS.contains(&it.state))
+        };
+        let host = seen.daemon.host();
+        let machine = hosts.as_ref().zip(host).map(|(hosts, host)| hosts.machine(host));
+        let machine = machine.filter(has_failed).unwrap_or_else(|| host.into_iter().collect());
+        let together: Vec<_> = all.iter().filter(|it| is_on(&machine, it)).collect();
+        let common =
+            OF_HOSTS.into_iter().find(|state| together.iter().any(|it| it.state == *state));
+        let is_host = together.len() > 1 && has_failed(&machine);
+        let (name, handle, state, has_left) = match common.filter(|_| is_host) {
+            Some(_) if together[0].daemon != seen.daemon => continue,
+            Some(state) => {
+                let peers = handles(together.iter().map(|it| &it.daemon));
+                let has_left = together.iter().all(|it| it.has_left);
+                let handle: Vec<_> = machine.iter().map(|host| format!("{host}:all")).collect();
+                let name = format!("{} (peers {peers})", hosts::name(&machine));
+                (name, handle.join(" "), state, has_left)
+            }
+            None => (name_of(seen), seen.daemon.handle(), seen.state, seen.has_left),
+        };
+        let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
+        let resolves = group.members.iter().all(|it| it.resolves || !is_own(&it.address));
+        let problem = match store {
+            Some(store) if has_left && state == "down" => Some(of_left(store, &name, &handle)),
+            _ if state == "unreachable" && !resolves => Some(Code::PeerUnreachable.problem(format!(
+                "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
+            ))),
+            _ => of_absent(group, &name, &handle, &seen.daemon, state),
+        };
+        problems.extend(problem.map(|mut problem| {
+            problem.message.extend(store.and_then(|store| outlook(&store.metadata, &seen.daemon)));
+            problem
+        }));
+    }
+    problems
+}
+
+/// With its disk, if that has to be checked.
+fn name_of(seen: &Seen<'_>) -> String {
+    match seen.disk.as_ref().filter(|_| matches!(seen.state, "failed" | "slow")) {
+        Some(disk) => format!("peer {} with {disk}", seen.daemon),
+        None => format!("peer {}", seen.daemon),
+    }
+}
+
+/// Peers that were removed, and are still registered because the log of a volume may end on them.
+fn of_left(store: &Store, name: &str, handle: &str) -> Problem {
+    let task = match super::store::of_writes(store) {
+        Some(_) => "it can be forgotten when volumes can be written again".to_owned(),
+        None => format!(
+            "run 'torusctl peer remove {handle} --force' again to forget it; if it stays, a volume may have its last \
+             writes only there, and --lose-data gives them up"
+        ),
+    };
+    Code::PeerDown.problem(format!("{name} has left the cluster, but is still listed: {task}"))
+}
+
+/// The problem of a daemon or a host in this state. `handle` is its name in commands.
+fn of_absent(
+    group: &Group,
+    name: &str,
+    handle: &str,
+    daemon: &Daemon,
+    state: &str,
+) -> Option<Problem> {
+    // Without a majority no peer can be removed or replaced.
+    let or = |text: String| if group.has_quorum() { text } else { String::new() };
+    let remove =
+        or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
+    let (code, message) = match state {
+        "up" => return None,
+        "down" => (Code::PeerDown, format!("{name} is down: start it{remove}")),
+        "unresolved" => (
+            Code::PeerDown,
+            format!(
+                "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be running"
+            ),
+        ),
+        "failed" => (
+            Code::StoreFailed,
+            format!(
+                "the store of {name} failed, so the peer counts as down: check its disk and its log, then \
+                 restart its daemon{remove}"
+            ),
+        ),
+        "unreachable" => (
+            Code::PeerUnreachable,
+            format!(
+                "{name} is up, but cannot be reached from this host: check the network between them"
+            ),
+        ),
+        // No advice to restart or remove it, because it may be fine.
+        "silent" => (
+            Code::PeerDown,
+            format!(
+                "{name} does not answer this host, but the cluster heard from it just now: try again in some \
+                 seconds; if this stays, check the network between this host and the peer"
+            ),
+        ),
+        "isolated" => (
+            Code::PeerDown,
+            format!(
+                "{name} answers, but does not reach the metadata, so the others do without it: see its log, \
+                 and check the network between it and the other peers"
+            ),
+        ),
+        "slow" => {
+            (Code::PeerDown, format!("{name} answers too slowly: check its disk and its network"))
+        }
+        "starting" => (Code::PeerStarting, format!("{name} is opening its store")),
+        "missing" => (Code::PeerDown, format!("{name} is not known: start it{remove}")),
+        "other cluster" => (
+            Code::AddressTaken,
+            format!(
+                "a daemon of another cluster has the address of {name}: start the right one{remove}"
+            ),
+        ),
+        "other member" | "other peer" => (
+            Code::AddressTaken,
+            format!("another peer has the address of {name}: give each its own address{remove}"),
+        ),
+        "no member" => {
+            let address = daemon.address.as_deref().unwrap_or_default();
+            let replace = or(format!(
+                ", or if that is lost, run 'torusctl peer replace {handle} {address} --force'"
+            ));
+            let message = "has no metadata: start it with the peer's data directory";
+            (Code::AddressTaken, format!("the daemon at the address of {name} {message}{replace}"))
+        }
+        refusal => (Code::PeerDown, format!("{name} refuses requests: {refusal}")),
+    };
+    Some(code.problem(message))
+}
+
+/// What happens to the blocks of an absent peer.
+fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
+    let peer = daemon.peer()?;
+    let member = metadata.ring.members.iter().find(|member| member.peer == peer)?;
+    let Presence::Absent { ms } = metadata.presence(peer) else { return None };
+    let Healing { after_ms: Some(after_ms), is_in_maintenance: false, .. } = metadata.healing
+    else {
+        return None;
+    };
+    // As it will be when the time is over.
+    let presence = |peer| match metadata.presence(peer) {
+        Presence::Absent { ms } => Presence::Absent { ms: ms.max(after_ms) },
+        present => present,
+    };
+    let outlook = match heal(&metadata.ring, presence, metadata.copies_max(), metadata.healing) {
+        _ if member.is_away => "its blocks have other places until it returns".to_owned(),
+        Ok(_) if ms < after_ms => {
+            format!("otherwise its blocks are copied to other peers in {}", span(after_ms - ms))
+        }
+        Ok(_) => "its blocks are being copied to other peers".to_owned(),
+        Err(Obstacle::ManyAbsent { absent, members }) => format!(
+            "its blocks are not copied to others, because {absent} of {members} peers are absent"
+        ),
+        Err(Obstacle::TooFewPlaces { left, needed }) => format!(
+            "its blocks cannot be copied, because {needed} copies need as many peers, hosts or zones, and {left} \
+             {} left",
+            if left == 1 { "is" } else { "are" }
+        ),
+    };
+    Some(format!("; {outlook}"))
+}

@@ -1,0 +1,42 @@
+//! Jobs that fail, and backups and mirrors that are late.
+
+use torus_backup::{Role, Row};
+
+use super::{Code, Problem};
+use crate::clock::span;
+use crate::status::backups::BackupStatus;
+
+/// A mirror is behind when its copy is twice as old as it should be, and this much more.
+const MIRROR_SLACK_MS: u64 = 15_000;
+
+pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for Row { value: job, .. } in &backups.jobs {
+        let what = format!("the {} of {}", job.kind(), backups.names(&job.volumes).join(", "));
+        problems.extend(job.failure.iter().map(|(_, error)| {
+            Code::JobFailing.problem(format!("{what} fails, and is tried again: {error}"))
+        }));
+    }
+    for target in &backups.targets {
+        let problem = target.problem.iter().map(|it| format!("{}: {it}", target.subject()));
+        problems.extend(problem.map(|it| Code::BackupFailed.problem(it)));
+        problems
+            .extend(target.is_overdue.then(|| Code::BackupOverdue.problem(target.overdue_text())));
+    }
+    for Row { key: name, value: mirror, .. } in &backups.mirrors {
+        problems.extend(match (&mirror.role, &mirror.common) {
+            (Role::Superseded, _) => Some(Code::MirrorSuperseded.problem(format!(
+                "the other side of mirror {name} was promoted by force: 'torusctl mirror demote {name} --discard' follows it \
+                 and drops the newer writes of this side, 'torusctl mirror remove {name}' keeps them"
+            ))),
+            (_, None) => Some(Code::MirrorStarting.problem(format!(
+                "mirror {name} has no complete copy yet; it begins with 'torusctl mirror follow {name}' on the second cluster"
+            ))),
+            (_, Some(point)) => (backups.age_ms(point.at_ms).saturating_sub(MIRROR_SLACK_MS) / 2 > mirror.every_ms).then(|| {
+                let age = span(backups.age_ms(point.at_ms));
+                Code::MirrorBehind.problem(format!("the copy of mirror {name} is {age} old: see 'torusctl mirror list' on both clusters"))
+            }),
+        });
+    }
+    problems
+}

@@ -1,0 +1,119 @@
+//! Problems of the Raft group and its members.
+
+use super::{Code, Problem};
+use crate::clock::{contradiction, utc};
+use crate::metadata::Daemon;
+use crate::status::group::{Group, Member};
+
+/// Log entries that a healthy member may be behind.
+const LAG_MAX: u64 = 1000;
+/// Log entries after the snapshot: four times as many as there should be.
+const UNSAVED_MAX: u64 = 200_000;
+
+/// All except members that do not answer.
+pub(super) fn of_group(group: &Group) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut add = |code: Code, message: String| problems.push(code.problem(message));
+    let (voters, running, needed) = group.votes();
+    let task = |otherwise: &str| {
+        if group.members.iter().any(|member| member.state == "unresolved") {
+            "make the names of the peers resolve on all hosts".to_owned()
+        } else if running < needed {
+            format!(
+                "start peers until {needed} of {voters} voters are up; if they are gone for good, see \
+                 'torusctl recover --help'"
+            )
+        } else {
+            otherwise.to_owned()
+        }
+    };
+    if group.leader.is_none() {
+        let task = task("one is being elected; try again in some seconds");
+        add(
+            Code::NoLeader,
+            format!("the metadata has no leader, so nothing can be changed: {task}"),
+        );
+    }
+    if let Some(ms) = group.quorum_acked_ms.filter(|_| !group.has_quorum()) {
+        let task = task("check the network and the other peers");
+        add(
+            Code::NoQuorum,
+            format!("the leader has reached no majority for {} s: {task}", ms / 1000),
+        );
+    }
+    if group.joint {
+        let message = "a change of the voters is not finished: wait some seconds, or repeat the command \
+                       that began it";
+        add(Code::VotersChanging, message.to_owned());
+    }
+    let members = group.members.iter().map(|member| (&*member.address, member.role != "learner"));
+    if let Some(message) = no_spare_voter(members) {
+        add(Code::NoSpareVoter, message);
+    }
+    let newest = group.members.iter().filter_map(|member| member.feature_level).max();
+    for member in &group.members {
+        let name = format!("peer {}", daemon(member));
+        if member.is_full {
+            let task = "free some space there";
+            add(
+                Code::MetadataDiskFull,
+                format!("the metadata disk of {name} is full, and it takes no changes: {task}"),
+            );
+        } else if let Some(unsaved) = member.unsaved.filter(|unsaved| *unsaved > UNSAVED_MAX) {
+            add(
+                Code::SnapshotOverdue,
+                format!(
+                    "{name} has written no snapshot of the metadata for {unsaved} log entries: check its \
+                     disk and its log"
+                ),
+            );
+        }
+        if let Some(lag) = member.lag.filter(|lag| member.state == "up" && *lag > LAG_MAX) {
+            let task = "check its disk and its network";
+            add(Code::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
+        }
+        if member.feature_level.is_some() && member.feature_level < newest {
+            let task = "upgrade it, as new features need all peers";
+            add(Code::OldVersion, format!("{name} has an older version than others: {task}"));
+        }
+    }
+    problems.extend(of_clocks(group));
+    problems
+}
+
+/// Clocks that differ from most others.
+fn of_clocks(group: &Group) -> Vec<Problem> {
+    let clock = |member: &Member| Some((format!("peer {}", daemon(member)), member.clock_ms?));
+    let mut clocks: Vec<_> = group.members.iter().filter_map(clock).collect();
+    clocks.extend(group.clock_ms.map(|ms| ("this host".to_owned(), ms)));
+    let all: Vec<_> = clocks.iter().map(|(_, ms)| *ms).collect();
+    let problem = |(name, ms): (String, u64)| {
+        let usual = contradiction(ms, all.clone())?;
+        Some(Code::ClockWrong.problem(format!(
+            "the clock of {name} says {}, and others {}: correct the wrong one, as tokens and credentials end \
+             too early or too late until then",
+            utc(ms),
+            utc(usual)
+        )))
+    };
+    clocks.into_iter().filter_map(problem).collect()
+}
+
+/// The problem of groups of two daemons. `members`: the address of each, and whether it votes.
+pub fn no_spare_voter<'a>(members: impl Iterator<Item = (&'a str, bool)>) -> Option<String> {
+    let members: Vec<_> = members.collect();
+    let needed = match members[..] {
+        [(first, true), (_, false)] | [(_, false), (first, true)] => format!("the one at {first}"),
+        [_, _] => "one of them".to_owned(),
+        _ => return None,
+    };
+    Some(format!(
+        "with two daemons, no volume can be opened while {needed} is down: add a third daemon; if it is \
+         only to vote, start it with 'torusd --no-storage --join {} --token TOKEN'",
+        members[0].0
+    ))
+}
+
+pub(super) fn daemon(member: &Member) -> Daemon {
+    Daemon { id: Some(member.id), address: Some(member.address.clone()), uuid: None }
+}

@@ -1,0 +1,187 @@
+//! Problems of the peers as stores of blocks, of the ring and of the volumes.
+
+use std::collections::BTreeMap;
+
+use torus_metadata::Domains;
+
+use super::logs::of_logs;
+use super::{Code, Problem, absent};
+use crate::metadata::Metadata;
+use crate::peers::rings::too_small;
+use crate::size::Bytes;
+use crate::status::group::Group;
+use crate::status::hosts::Hosts;
+use crate::status::overview::Store;
+use crate::status::peers::Row;
+use crate::text::{count, percent};
+use crate::volumes::is_leftover;
+
+/// A disk is slow if a flush takes this many times as long as on others, and at least this long.
+const SLOW_FACTOR: u64 = 5;
+const SLOW_MICROS: u64 = 20_000;
+
+pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = of_ring(store).into_iter().collect();
+    problems.extend(absent::of_peers(group, store));
+    problems.extend(
+        store.peers.peers.iter().filter(|row| row.is_up()).filter_map(|row| of_peer(store, row)),
+    );
+    if store.metadata.healing.is_in_maintenance {
+        problems.push(Code::Maintenance.problem(
+            "during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance \
+             off' when it is over",
+        ));
+    }
+    problems.extend(of_logs(store));
+    problems.extend(of_damage(store));
+    problems.extend(of_slow_disks(&store.peers.peers));
+    let (usable, provisioned) = (store.usable(), store.provisioned());
+    if 0 < usable && usable < provisioned {
+        problems.push(Code::Overprovisioned.problem(format!(
+            "the volumes can grow to {}, and the peers have room for {}: add disks before they are full",
+            Bytes(provisioned),
+            Bytes(usable)
+        )));
+    }
+    let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
+    problems.extend(leftovers.map(|volume| {
+        let name = &volume.name;
+        Code::ImportLeft.problem(format!(
+            "volume {name} was left by an import that was killed: if no import is running, run \
+             'torusctl volume delete {name}'"
+        ))
+    }));
+    problems
+}
+
+fn of_ring(store: &Store) -> Option<Problem> {
+    let ring = &store.metadata.ring;
+    let (members, wanted) = (ring.members.len() as u64, u64::from(ring.replication));
+    if members == 0 {
+        let task = "run 'torusctl peer add --all-peers'";
+        return Some(Code::NoStorage.problem(format!("no peer stores blocks: {task}")));
+    }
+    let more = if Hosts::of(&store.metadata).storing().len() > 1 { "hosts" } else { "peers" };
+    of_writes(store).or_else(|| {
+        (members < wanted).then(|| Code::TooFewPeers.problem(format!(
+            "{wanted} copies of each block need {wanted} peers, but {} can store them: add {more}, or \
+             run 'torusctl ring set-replication {members}'",
+            count(members, "peer")
+        )))
+    })
+}
+
+/// Why volumes cannot be opened or written. They need two copies of three, and one of two.
+pub(super) fn of_writes(store: &Store) -> Option<Problem> {
+    let Metadata { ring, volumes, .. } = &store.metadata;
+    let (domains, running) = (Domains::of(ring), store.peers.running());
+    let waits = |copies: &u32| !domains.suffice(&running, *copies as usize);
+    let copies = [ring.replication, store.metadata.copies_max()].into_iter().find(waits)?;
+    let subject = if copies == ring.replication {
+        "volumes".to_owned()
+    } else {
+        let waiting = volumes.iter().filter(|volume| waits(&volume.copies(ring)));
+        let names: Vec<_> = waiting.map(|volume| &*volume.name).collect();
+        format!("volumes with more copies ({})", names.join(", "))
+    };
+    let (needed, members) = (domains.needed(copies as usize), ring.members.len());
+    let peers = count(members, "peer");
+    Some(Code::PeersLost.problem(if members < needed.copies {
+        let own =
+            || format!("{subject} need {} peers, and there are fewer: add a peer", needed.copies);
+        too_small(ring).unwrap_or_else(own)
+    } else if running.len() < needed.copies {
+        format!(
+            "{} of {peers} that store blocks are up, and {subject} need {}: start the others",
+            running.len(),
+            needed.copies
+        )
+    } else {
+        format!(
+            "the peers that are up are on {}, and {subject} need {}: start another host",
+            count(domains.hosts(&running), "host"),
+            needed.hosts
+        )
+    }))
+}
+
+/// The problem of a peer that is up.
+fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
+    let name = format!("peer {}", row.daemon);
+    if row.member {
+        return of_fill(row, &name);
+    }
+    match row.used {
+        // If the ring is empty, that is one problem for all of them.
+        _ if !row.stores_blocks() || store.metadata.ring.members.is_empty() => None,
+        Some(used @ 1..) => Some(Code::PeerDraining.problem(format!(
+            "{name} is being drained: keep it running until its last {} have moved",
+            Bytes(used)
+        ))),
+        _ => Some(Code::PeerUnused.problem(format!(
+            "{name} stores no blocks: run 'torusctl peer add {}' to use it",
+            row.daemon.handle()
+        ))),
+    }
+}
+
+/// Disks that take much longer than most others.
+fn of_slow_disks(peers: &[Row]) -> Vec<Problem> {
+    let time = |row: &Row| row.work.as_ref().map_or(0, |work| work.sync_micros);
+    let mut times: Vec<u64> = peers.iter().map(time).filter(|time| *time > 0).collect();
+    times.sort_unstable();
+    let usual = times.get((times.len().saturating_sub(1)) / 2).copied().unwrap_or_default();
+    let is_slow = |row: &&Row| time(row) >= SLOW_MICROS.max(SLOW_FACTOR * usual);
+    let problem = |row: &Row| {
+        Code::DiskSlow.problem(format!(
+            "the disk of peer {} takes {} ms for a flush, and others {} ms: check it, and replace it if it is \
+             failing",
+            row.daemon,
+            time(row) / 1000,
+            usual.div_ceil(1000)
+        ))
+    };
+    let slow = peers.iter().filter(|_| times.len() > 1).filter(is_slow);
+    slow.map(problem).collect()
+}
+
+/// A store that is full or nearly full.
+pub fn of_fill(row: &Row, name: &str) -> Option<Problem> {
+    let (used, size, reserve) = (row.used?, row.size?, row.reserve?);
+    let (free, share) = (size.saturating_sub(used), percent(used, size));
+    let more =
+        "add a disk to its host, start it with a larger --size, or delete volumes and snapshots";
+    if row.is_full() {
+        Some(Code::PeerFull.problem(format!(
+            "the store of {name} is full ({share:.0}%), and volumes that need it refuse writes: {more}"
+        )))
+    } else if size > 0 && free <= 2 * reserve {
+        Some(Code::PeerNearlyFull.problem(format!(
+            "the store of {name} is nearly full ({share:.0}%), and writes will soon be refused: {more}"
+        )))
+    } else {
+        None
+    }
+}
+
+/// Volumes that have lost data. Each peer names one of them.
+fn of_damage(store: &Store) -> impl Iterator<Item = Problem> {
+    let mut blocks = BTreeMap::new();
+    for work in store.peers.peers.iter().filter_map(|row| row.work.as_ref()) {
+        if let Some(volume) = work.damaged_volume {
+            let most = blocks.entry(volume).or_insert(0);
+            *most = work.damaged_blocks.max(*most);
+        }
+    }
+    blocks.into_iter().map(|(volume, damaged)| {
+        let known = store.metadata.volumes.iter().find(|known| known.id.get() == volume);
+        let name = known.map_or_else(|| format!("number {volume}"), |known| known.name.clone());
+        let which = known.map(|_| format!("; 'torusctl scrub --volume {name}' says which bytes"));
+        Code::DataDamaged.problem(format!(
+            "{} of volume {name} cannot be read, as no peer that is up has an intact copy: start peers \
+             that are down, or restore the data from a backup{}",
+            count(damaged, "block"),
+            which.unwrap_or_default()
+        ))
+    })
+}

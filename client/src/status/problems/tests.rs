@@ -1,0 +1,390 @@
+//! Each problem, with what to do about it.
+
+use expect_test::{Expect, expect};
+use torus_metadata::{Healing, Presence, SessionId};
+
+use super::*;
+use crate::fixtures::{group as example, store, volume};
+use crate::status::peers::Peers;
+
+/// Problems as `code: message`, one a line.
+fn lines(problems: &[Problem]) -> String {
+    let line = |problem: &Problem| {
+        let code = serde_json::json!(problem.code);
+        format!("{}: {}", code.as_str().unwrap(), problem.message)
+    };
+    problems.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn the_worst_problem_says_how_the_cluster_is() {
+    let health = |codes: &[Code]| {
+        Severity::of(&codes.iter().map(|code| code.problem("")).collect::<Vec<_>>()) as u8
+    };
+    assert_eq!(health(&[]), 0);
+    assert_eq!(health(&[Code::PeerUnused]), 0);
+    assert_eq!(health(&[Code::PeerDown, Code::PeerUnused]), 1);
+    assert_eq!(health(&[Code::PeerDown, Code::NoLeader]), 2);
+}
+
+#[test]
+fn an_empty_ring_stores_nothing() {
+    let mut store = store(&[1], &[1, 2, 3]);
+    store.metadata.volumes.clear();
+    store.metadata.ring.members.clear();
+    store.peers.peers[0].member = false;
+    let found = find(&example(&[true, true, true]), Some(&store));
+    expect!["no-storage: no peer stores blocks: run 'torusctl peer add --all-peers'"]
+        .assert_eq(&lines(&found));
+}
+
+#[test]
+fn a_ring_with_too_few_peers_has_too_few_copies() {
+    let mut store = store(&[1], &[1]);
+    store.metadata.volumes.clear();
+    let found = find(&example(&[true, false, false]), Some(&store));
+    expect![[r#"
+        too-few-peers: 2 copies of each block need 2 peers, but 1 peer can store them: add peers, or run 'torusctl ring set-replication 1'
+        peer-down: peer 2 (127.0.0.1:40002) is down: start it, or if it is gone for good, run 'torusctl peer remove 2 --force'
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'"#]].assert_eq(&lines(&found));
+}
+
+#[test]
+fn volumes_cannot_be_written_when_most_peers_are_down() {
+    let mut store = store(&[1, 2, 3], &[1]);
+    store.metadata.ring.replication = 3;
+    let found = find(&example(&[true, true, true]), Some(&store));
+    assert_eq!((found[0].code, found[0].severity), (Code::PeersLost, Severity::Critical));
+}
+
+#[test]
+fn peers_that_leave_are_no_reason_to_worry() {
+    let mut store = store(&[1, 2], &[1, 2, 3]);
+    let group = example(&[true, true, true]);
+    let mut found = find(&group, Some(&store));
+    store.peers.peers[2].used = Some(0);
+    found.extend(find(&group, Some(&store)));
+    assert_eq!(Severity::of(&found), Severity::Notice);
+    expect![[r#"
+        peer-draining: peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved
+        overprovisioned: the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full
+        peer-unused: peer 3 (127.0.0.1:40003) stores no blocks: run 'torusctl peer add 3' to use it
+        overprovisioned: the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full"#]].assert_eq(&lines(&found));
+}
+
+#[test]
+fn clocks_that_differ_are_told() {
+    let mut group = example(&[true, true, true]);
+    let store = store(&[1, 2, 3], &[1, 2, 3]);
+    let mut check = |minutes: [u64; 4], expected: Expect| {
+        let clocks = minutes.map(|minutes| Some(1_800_000_000_000 + minutes * 60_000));
+        group.clock_ms = clocks[3];
+        for (member, clock_ms) in group.members.iter_mut().zip(clocks) {
+            member.clock_ms = clock_ms;
+        }
+        let mut found = find(&group, Some(&store));
+        found.retain(|problem| problem.code == Code::ClockWrong);
+        assert_eq!(Severity::of(&found), Severity::Notice);
+        expected.assert_eq(&lines(&found));
+    };
+    check([0, 1, 0, 1], expect![""]);
+    check(
+        [0, 14400, 0, 0],
+        expect![
+            "clock-wrong: the clock of peer 2 (127.0.0.1:40002) says 2027-01-25T08:00:00Z, and others 2027-01-15T08:00:00Z: correct the wrong one, as tokens and credentials end too early or too late until then"
+        ],
+    );
+    check(
+        [5, 5, 5, 0],
+        expect![
+            "clock-wrong: the clock of this host says 2027-01-15T08:00:00Z, and others 2027-01-15T08:05:00Z: correct the wrong one, as tokens and credentials end too early or too late until then"
+        ],
+    );
+}
+
+#[test]
+fn stores_that_fill_up_are_told() {
+    let mut store = store(&[1, 2, 3], &[1, 2, 3]);
+    let group = example(&[true, true, true]);
+    let (size, name) = (20_u64 << 30, "left.importing-0a1b2c3d");
+    let shares = [80, 89, 91, 96].map(|share| {
+        store.peers.peers[0].used = Some(size / 100 * share);
+        lines(&find(&group, Some(&store)))
+    });
+    expect![[r#"
+
+        ---
+
+        ---
+        peer-nearly-full: the store of peer 1 (127.0.0.1:40001) is nearly full (91%), and writes will soon be refused: add a disk to its host, start it with a larger --size, or delete volumes and snapshots
+        ---
+        peer-full: the store of peer 1 (127.0.0.1:40001) is full (96%), and volumes that need it refuse writes: add a disk to its host, start it with a larger --size, or delete volumes and snapshots"#]].assert_eq(&shares.join("\n---\n"));
+    store.peers.peers[0].used = Some(0);
+    store.metadata.volumes =
+        vec![volume(1, name, None), volume(2, name, Some("torusctl on host-1"))];
+    expect!["import-left: volume left.importing-0a1b2c3d was left by an import that was killed: if no import is running, run 'torusctl volume delete left.importing-0a1b2c3d'"].assert_eq(&lines(&find(&group, Some(&store))));
+}
+
+#[test]
+fn volumes_that_lost_data_are_named() {
+    let mut store = store(&[1, 2, 3], &[1, 2, 3]);
+    store.metadata.volumes = vec![volume(1, "disk", None)];
+    for (row, volume, blocks) in [(0, 1, 2), (1, 1, 3), (2, 9, 1)] {
+        let work = store.peers.peers[row].work.as_mut().unwrap();
+        (work.damaged_volume, work.damaged_blocks) = (Some(volume), blocks);
+    }
+    expect![[r#"
+        data-damaged: 3 blocks of volume disk cannot be read, as no peer that is up has an intact copy: start peers that are down, or restore the data from a backup; 'torusctl scrub --volume disk' says which bytes
+        data-damaged: 1 block of volume number 9 cannot be read, as no peer that is up has an intact copy: start peers that are down, or restore the data from a backup"#]].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
+}
+
+#[test]
+fn two_daemons_need_a_third_vote() {
+    let mut group = example(&[true, true, true]);
+    group.members.pop();
+    let two_voters = lines(&find(&group, None));
+    group.members[1].role = "learner";
+    expect![[r#"
+        no-spare-voter: with two daemons, no volume can be opened while one of them is down: add a third daemon; if it is only to vote, start it with 'torusd --no-storage --join 127.0.0.1:40001 --token TOKEN'
+        no-spare-voter: with two daemons, no volume can be opened while the one at 127.0.0.1:40001 is down: add a third daemon; if it is only to vote, start it with 'torusd --no-storage --join 127.0.0.1:40001 --token TOKEN'"#]].assert_eq(&format!("{two_voters}\n{}", lines(&find(&group, None))));
+}
+
+#[test]
+fn volumes_that_can_outgrow_the_peers_are_told() {
+    let mut store = store(&[1, 2, 3], &[1, 2, 3]);
+    store.metadata.volumes[0].size = 1 << 40;
+    expect!["overprovisioned: the volumes can grow to 1.0 TiB, and the peers have room for 28.5 GiB: add disks before they are full"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
+}
+
+#[test]
+fn each_thing_that_is_wrong_with_the_group_has_a_line() {
+    let mut group = example(&[true, true, true]);
+    assert_eq!(find(&group, None), []);
+    group.joint = true;
+    group.quorum_acked_ms = Some(7500);
+    group.members[0].is_full = true;
+    group.members[1].unsaved = Some(250_000);
+    group.members[1].lag = Some(5000);
+    group.members[1].feature_level = Some(1);
+    group.members[2].state = "other cluster";
+    let mut found = find(&group, None);
+    group.quorum_acked_ms = Some(40);
+    for state in ["other member", "no member", "down", "unresolved", "failed", "unreachable"] {
+        group.members[2].state = state;
+        let third = |problem: &Problem| problem.message.contains("peer 3");
+        found.extend(find(&group, None).into_iter().filter(third));
+    }
+    expect![[r#"
+        no-quorum: the leader has reached no majority for 7 s: check the network and the other peers
+        voters-changing: a change of the voters is not finished: wait some seconds, or repeat the command that began it
+        metadata-disk-full: the metadata disk of peer 1 (127.0.0.1:40001) is full, and it takes no changes: free some space there
+        snapshot-overdue: peer 2 (127.0.0.1:40002) has written no snapshot of the metadata for 250000 log entries: check its disk and its log
+        peer-behind: peer 2 (127.0.0.1:40002) is 5000 log entries behind: check its disk and its network
+        address-taken: a daemon of another cluster has the address of peer 3 (127.0.0.1:40003): start the right one
+        old-version: peer 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features need all peers
+        address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory, or if that is lost, run 'torusctl peer replace 3 127.0.0.1:40003 --force'
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        peer-down: the name of peer 3 (127.0.0.1:40003) does not resolve: check DNS or /etc/hosts; the peer may be running
+        store-failed: the store of peer 3 (127.0.0.1:40003) failed, so the peer counts as down: check its disk and its log, then restart its daemon, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        peer-unreachable: peer 3 (127.0.0.1:40003) is up, but cannot be reached from this host: check the network between them"#]].assert_eq(&lines(&found));
+}
+
+/// Of three peers in the ring, the last is down. The others have sessions.
+#[track_caller]
+fn check_absence(presence: Presence, healing: Healing, replication: u32, expected: Expect) {
+    let up = [true, true, false];
+    let mut store = store(&[1, 2, 3], &[1, 2]);
+    store.metadata.volumes.clear();
+    (store.metadata.ring.replication, store.metadata.healing) = (replication, healing);
+    for peer in &mut store.metadata.peers {
+        peer.presence = Presence::Present(SessionId(1));
+    }
+    store.metadata.peers[2].presence = presence;
+    let statuses = crate::fixtures::up(&[1, 2]);
+    store.peers = Peers::new(&store.metadata, &example(&up), &statuses);
+    expected.assert_eq(&lines(&find(&example(&up), Some(&store))));
+}
+
+#[test]
+fn the_metadata_decides_whether_a_peer_is_down() {
+    check_absence(
+        Presence::Present(SessionId(1)),
+        Healing::default(),
+        2,
+        expect![
+            "peer-down: peer 3 (127.0.0.1:40003) does not answer this host, but the cluster heard from it just now: try again in some seconds; if this stays, check the network between this host and the peer"
+        ],
+    );
+}
+
+#[test]
+fn a_dead_peer_has_an_outlook() {
+    let absent = |minutes: u64| Presence::Absent { ms: minutes * 60_000 };
+    let healing = Healing::default();
+    check_absence(
+        absent(4),
+        healing,
+        2,
+        expect![
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'; otherwise its blocks are copied to other peers in 6m"
+        ],
+    );
+    check_absence(
+        absent(10),
+        healing,
+        2,
+        expect![
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'; its blocks are being copied to other peers"
+        ],
+    );
+    check_absence(
+        absent(10),
+        healing,
+        3,
+        expect![
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'; its blocks cannot be copied, because 3 copies need as many peers, hosts or zones, and 2 are left"
+        ],
+    );
+    let maintenance = Healing { is_in_maintenance: true, ..healing };
+    check_absence(
+        absent(4),
+        maintenance,
+        2,
+        expect![[r#"
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        maintenance: during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance off' when it is over"#]],
+    );
+}
+
+#[track_caller]
+fn check_hosts(copies: u32, peers: &str, expected: Expect) {
+    expected.assert_eq(&lines(&problems(&crate::fixtures::cluster(copies, peers))));
+}
+
+#[test]
+fn a_dead_host_is_one_problem() {
+    check_hosts(
+        3,
+        "a* a b* b c*! c!",
+        expect![
+            "peer-down: host c (peers 5, 6) is down: start it, or if it is gone for good, run 'torusctl peer remove c:all --force'"
+        ],
+    );
+    check_hosts(
+        2,
+        "a* b* m/c@m*! m/d@m!",
+        expect![
+            "peer-down: the machine of c and d (peers 3, 4) is down: start it, or if it is gone for good, run 'torusctl peer remove c:all d:all --force'"
+        ],
+    );
+    check_hosts(
+        3,
+        "a* a b* b c* c!",
+        expect![
+            "peer-down: peer 6 (c:40006) is down: start it, or if it is gone for good, run 'torusctl peer remove 6 --force'"
+        ],
+    );
+    check_hosts(
+        3,
+        "a* a b! c! d*0 e*0",
+        expect![[r#"
+        peers-lost: the peers that are up are on 1 host, and volumes need 2: start another host
+        peer-down: peer 3 (b:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        peer-down: peer 4 (c:40004) is down: start it, or if it is gone for good, run 'torusctl peer remove 4 --force'"#]],
+    );
+}
+
+#[test]
+fn copies_that_share_a_host_are_a_problem() {
+    check_hosts(3, "a* a* a*", expect![[""]]);
+    check_hosts(
+        3,
+        "a* a b* b c*0",
+        expect![
+            "copies-share-host: 3 copies of each block share 2 hosts or machines, so one has several: add a host, or run 'torusctl ring set-replication 2'"
+        ],
+    );
+    check_hosts(
+        3,
+        "a@m* b@m c@n* d@o*",
+        expect![
+            "copies-share-host: two copies of a block can be on the machine of a and b: restart its daemons with a --zone that only they have"
+        ],
+    );
+    check_hosts(
+        3,
+        "a@m* b@m* c@m*",
+        expect![
+            "one-machine: all hosts are one machine, so all copies and votes are lost with it: put daemons on other machines"
+        ],
+    );
+    let mut overview = crate::fixtures::cluster(3, "a* b* c*");
+    overview.store.as_mut().unwrap().peers.safety.on_one_host = 7;
+    expect!["blocks-on-one-host: 7 blocks would not survive the loss of one host: the peers copy them to other hosts; if this stays, add a disk to the hosts that are full"].assert_eq(&lines(&problems(&overview)));
+}
+
+#[test]
+fn votes_that_share_a_host_are_a_problem() {
+    check_hosts(
+        2,
+        "r/a* r/b s/c* s/d*",
+        expect![
+            "no-spare-voter: zone s has 2 of 3 votes, so no volume can be opened while it is down: add a third zone; if it is only to vote, start it with 'torusd --no-storage'"
+        ],
+    );
+    check_hosts(
+        3,
+        "a* a* a* b* c*",
+        expect![
+            "votes-on-one-host: host a has 3 of 5 votes, so no volume can be opened while it is down: votes move to other hosts within seconds once their peers are up and upgraded"
+        ],
+    );
+    check_hosts(
+        2,
+        "a* a* b*",
+        expect![
+            "no-spare-voter: host a has 2 of 3 votes, so no volume can be opened while it is down: add a third host; if it is only to vote, start it with 'torusd --no-storage'"
+        ],
+    );
+}
+
+#[test]
+fn a_leader_without_a_majority_does_not_know_who_is_there() {
+    let Overview { mut group, store: Some(mut store), .. } =
+        crate::fixtures::cluster(3, "a* b*! c*!")
+    else {
+        panic!()
+    };
+    group.quorum_acked_ms = Some(51_000);
+    store
+        .metadata
+        .peers
+        .iter_mut()
+        .for_each(|peer| peer.presence = Presence::Present(SessionId(1)));
+    store.peers = Peers::new(&store.metadata, &group, &crate::fixtures::up(&[1]));
+    expect![[r#"
+        no-quorum: the leader has reached no majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
+        peers-lost: 1 of 3 peers that store blocks are up, and volumes need 2: start the others
+        peer-down: peer 2 (b:40002) is down: start it
+        peer-down: peer 3 (c:40003) is down: start it"#]].assert_eq(&lines(&find(&group, Some(&store))));
+    assert_eq!(store.peers.safety.line(), "not known while peers are down");
+}
+
+#[test]
+fn the_last_peer_names_the_way_out() {
+    let Overview { mut group, store: Some(mut store), .. } = crate::fixtures::cluster(3, "a* b!")
+    else {
+        panic!()
+    };
+    group.members.truncate(1);
+    store.metadata.ring.members.truncate(1);
+    let mut statuses = crate::fixtures::up(&[1]);
+    statuses.insert(store.metadata.peers[1].id, Err(torus_distributor::PeerError::NoReply));
+    store.peers = Peers::new(&store.metadata, &group, &statuses);
+    expect![[r#"
+        peers-lost: volumes need 2 peers for 3 copies, and only 1 peer can store blocks: add a peer, or run 'torusctl ring set-replication 1'
+        peer-down: peer 2 (b:40002) has left the cluster, but is still listed: it can be forgotten when volumes can be written again"#]].assert_eq(&lines(&find(&group, Some(&store))));
+    store.metadata.ring.replication = 1;
+    expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove 2 --force' again to forget it; if it stays, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
+}

@@ -1,0 +1,148 @@
+//! How many copies blocks have, for `torusctl status`.
+
+use serde_json::{Value, json};
+use torus_distributor::Redundancy;
+use torus_metadata::Ring;
+
+use crate::clock::span;
+use crate::peers::probe::Statuses;
+use crate::size::Bytes;
+use crate::text::count;
+
+/// What all peers that answer have counted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Safety {
+    pub redundancy: Redundancy,
+    /// Including copies that are still being written.
+    used_blocks: u64,
+    /// Speed at which copies are being made, of all peers together.
+    pub bytes_per_second: u64,
+    /// Blocks that would not survive the loss of a host, though they should.
+    pub on_one_host: u64,
+    /// Whether a peer does not answer that the ring puts blocks on. The others may not have counted without it yet.
+    is_partial: bool,
+}
+
+impl Safety {
+    pub fn of(statuses: &Statuses, ring: &Ring) -> Self {
+        let is_partial =
+            ring.present().iter().any(|peer| !matches!(statuses.get(peer), Some(Ok(_))));
+        statuses.values().flatten().fold(Self { is_partial, ..Self::default() }, |sum, status| {
+            Self {
+                redundancy: sum.redundancy.plus(&status.redundancy),
+                used_blocks: sum.used_blocks.saturating_add(status.used_blocks),
+                bytes_per_second: sum.bytes_per_second.saturating_add(status.bytes_per_second),
+                on_one_host: sum.on_one_host.saturating_add(status.blocks_on_one_host),
+                is_partial,
+            }
+        })
+    }
+
+    /// The most hosts that the least safe block can be on.
+    pub(crate) fn fewest_hosts(&self) -> usize {
+        let fewest = self.redundancy.blocks[..3].iter().position(|blocks| *blocks > 0);
+        if self.on_one_host > 0 { 1 } else { fewest.map_or(usize::MAX, |column| column + 1) }
+    }
+
+    /// Time until all copies are made at the present speed; `None` if none are being made.
+    fn seconds_left(&self) -> Option<u64> {
+        self.redundancy.missing_bytes.checked_div(self.bytes_per_second)
+    }
+
+    /// One line of a status.
+    pub fn line(&self) -> String {
+        let Redundancy { blocks, incomplete, missing_bytes } = self.redundancy;
+        let all = blocks.iter().sum::<u64>();
+        let mut line = match incomplete {
+            0 if self.is_partial => "not known while peers are down".to_owned(),
+            0 if self.used_blocks == 0 => "no blocks are stored".to_owned(),
+            0 if all == 0 => "not counted yet".to_owned(),
+            0 if self.on_one_host > 0 => count(all, "block"),
+            0 => format!("{} with all copies", count(all, "block")),
+            _ => {
+                let columns = (1_u64..).zip(blocks).filter(|(_, blocks)| *blocks > 0);
+                let columns = columns.map(|(copies, blocks)| {
+                    let more = if copies == 4 { " or more" } else { "" };
+                    format!("{blocks} with {copies}{more}")
+                });
+                let columns = columns.collect::<Vec<_>>().join(", ");
+                format!("{incomplete} of {} lack copies: {columns}", count(all, "block"))
+            }
+        };
+        if self.on_one_host > 0 {
+            line.push_str(&format!("; {} on one host only", self.on_one_host));
+        }
+        if missing_bytes > 0 {
+            line.push_str(&format!("; {} to copy", Bytes(missing_bytes)));
+            if let Some(seconds) = self.seconds_left() {
+                let (rate, left) = (Bytes(self.bytes_per_second), span(seconds.max(1) * 1000));
+                line.push_str(&format!(" at {rate}/s, {left} left"));
+            }
+        }
+        line
+    }
+
+    pub fn json(&self) -> Value {
+        let Redundancy { blocks, incomplete, missing_bytes } = self.redundancy;
+        let [one, two, three, more] = blocks;
+        json!({
+            "blocks": { "1": one, "2": two, "3": three, "4_or_more": more },
+            "incomplete_blocks": incomplete,
+            "blocks_on_one_host": self.on_one_host,
+            "missing_bytes": missing_bytes,
+            "bytes_per_second": self.bytes_per_second,
+            "seconds_left": self.seconds_left(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::{Expect, expect};
+
+    use super::*;
+
+    #[track_caller]
+    fn check(blocks: [u64; 4], incomplete: u64, mib: u64, mib_per_second: u64, expected: Expect) {
+        let redundancy = Redundancy { blocks, incomplete, missing_bytes: mib << 20 };
+        let used_blocks = blocks.iter().sum();
+        let safety = Safety {
+            redundancy,
+            used_blocks,
+            bytes_per_second: mib_per_second << 20,
+            ..Safety::default()
+        };
+        expected.assert_eq(&safety.line());
+    }
+
+    #[test]
+    fn one_line_says_how_safe_the_data_is() {
+        check([0; 4], 0, 0, 0, expect!["no blocks are stored"]);
+        check([0, 0, 1200, 0], 0, 0, 0, expect!["1200 blocks with all copies"]);
+        check(
+            [4, 20, 1180, 1],
+            24,
+            14,
+            0,
+            expect![
+                "24 of 1205 blocks lack copies: 4 with 1, 20 with 2, 1180 with 3, 1 with 4 or more; 14.0 MiB to copy"
+            ],
+        );
+        check(
+            [0, 20, 0, 0],
+            20,
+            10,
+            5,
+            expect![
+                "20 of 20 blocks lack copies: 20 with 2; 10.0 MiB to copy at 5.0 MiB/s, 2s left"
+            ],
+        );
+        check(
+            [0, 0, 9, 0],
+            0,
+            1,
+            9,
+            expect!["9 blocks with all copies; 1.0 MiB to copy at 9.0 MiB/s, 1s left"],
+        );
+    }
+}

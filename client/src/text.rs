@@ -1,0 +1,39 @@
+//! Numbers in sentences.
+
+use std::fmt::Display;
+
+/// `1 peer`, `2 peers`, `3 copies`.
+pub fn count(number: impl Display + PartialEq + From<u8>, noun: &str) -> String {
+    match noun.strip_suffix('y').filter(|stem| !stem.ends_with('a')) {
+        _ if number == 1.into() => format!("1 {noun}"),
+        Some(stem) => format!("{number} {stem}ies"),
+        None => format!("{number} {noun}s"),
+    }
+}
+
+/// `what of whole` in percent; 0 of nothing.
+#[expect(clippy::cast_precision_loss, reason = "a percentage for people")]
+pub fn percent(what: u64, whole: u64) -> f64 {
+    if whole == 0 { 0.0 } else { what as f64 / whole as f64 * 100.0 }
+}
+
+/// `none may fail`, `2 may fail`, `1 host may fail`
+pub fn may_fail(spare: usize, noun: Option<&str>) -> String {
+    match (spare, noun) {
+        (0, None) => "none may fail".to_owned(),
+        (0, Some(noun)) => format!("no {noun} may fail"),
+        (_, None) => format!("{spare} may fail"),
+        (_, Some(noun)) => format!("{} may fail", count(spare, noun)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nouns_are_counted() {
+        assert_eq!([1_u64, 2].map(|number| count(number, "copy")), ["1 copy", "2 copies"]);
+        assert_eq!((percent(1, 4), percent(0, 0)), (25.0, 0.0));
+    }
+}

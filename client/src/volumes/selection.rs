@@ -1,0 +1,97 @@
+//! Selects volumes and snapshots by names, IDs and patterns. In a pattern, `*` stands for any text and `?` for one character.
+//!
+//! All names are looked up first, so a command with a wrong one changes nothing.
+
+use std::collections::BTreeMap;
+
+use torus_blockstore::VolumeId;
+use torus_metadata::{Refusal, Snapshot, Volume};
+use wildmatch::WildMatch;
+
+use super::no_snapshot;
+use crate::Failure;
+use crate::advice::refused;
+use crate::checks;
+use crate::cluster::Cluster;
+use crate::name::{SnapshotName, id_in, shown};
+
+pub fn is_pattern(name: &str) -> bool {
+    name.contains(['*', '?'])
+}
+
+pub fn matches(pattern: &str, name: &str) -> bool {
+    WildMatch::new(pattern).matches(name)
+}
+
+/// Whether a name, a pattern or an ID like `id:42` stands for this volume.
+pub fn means(name: &str, volume: &Volume) -> bool {
+    id_in(name) == Some(volume.id) || matches(name, &volume.name)
+}
+
+/// Fails if one of these is no pattern, no ID and no valid name.
+pub fn check_names(names: &[String]) -> Result<(), Failure> {
+    let mut plain = names.iter().filter(|name| !is_pattern(name) && id_in(name).is_none());
+    plain.try_for_each(|name| checks::volume_name(name))
+}
+
+/// The volumes with these names, or all if there is no name.
+pub async fn volumes_or_all(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>, Failure> {
+    if names.is_empty() { cluster.volumes().await } else { volumes(cluster, names).await }
+}
+
+/// The volumes with these names, each once. Clones come before their parents.
+pub async fn volumes(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>, Failure> {
+    if let [name] = names
+        && !is_pattern(name)
+    {
+        return Ok(vec![cluster.volume(name).await?]);
+    }
+    let chosen = choose(&cluster.volumes().await?, names);
+    chosen.map_err(|name| refused(&Refusal::NoSuchVolume { name: name.to_owned() }))
+}
+
+/// The same from a list. The error is a name that matches nothing.
+pub fn choose<'a>(all: &[Volume], names: &'a [String]) -> Result<Vec<Volume>, &'a str> {
+    let mut chosen = BTreeMap::new();
+    for name in names {
+        let mut found = all.iter().filter(|volume| means(name, volume)).peekable();
+        found.peek().ok_or(name.as_str())?;
+        chosen.extend(found.map(|volume| (volume.id, volume)));
+    }
+    Ok(chosen.into_values().rev().cloned().collect())
+}
+
+/// One group of all volumes, or a group for each.
+pub fn groups(volumes: &[Volume], together: bool) -> impl Iterator<Item = Vec<VolumeId>> {
+    volumes.chunk_by(move |_, _| together).map(|group| group.iter().rev().map(|it| it.id).collect())
+}
+
+/// The snapshots that match a name, with their volumes.
+fn matching<'a>(all: &'a [Volume], name: &SnapshotName) -> Vec<(&'a Volume, &'a Snapshot)> {
+    let volumes = all.iter().filter(|volume| means(&name.volume, volume));
+    let snapshots = volumes.flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)));
+    snapshots.filter(|(_, snapshot)| matches(&name.snapshot, &snapshot.name)).collect()
+}
+
+/// The snapshots with these names, each once. Those of a volume follow each other.
+pub fn snapshots<'a>(
+    all: &'a [Volume],
+    names: &[SnapshotName],
+) -> Result<Vec<(&'a Volume, &'a Snapshot)>, Failure> {
+    let mut chosen = BTreeMap::new();
+    for name in names {
+        let (found, text) = (matching(all, name), name.to_string());
+        if found.is_empty() {
+            return Err(match all.iter().any(|volume| means(&name.volume, volume)) {
+                _ if is_pattern(&text) => Failure::failed(format!(
+                    "no snapshot matches {}; see 'torusctl snapshot list'",
+                    shown(&text)
+                )),
+                true => no_snapshot(name),
+                false => refused(&Refusal::NoSuchVolume { name: name.volume.clone() }),
+            });
+        }
+        chosen.extend(found.into_iter().map(|it| ((it.0.id, &it.1.name), it)));
+    }
+    Ok(chosen.into_values().rev().collect())
+}
