@@ -1,26 +1,22 @@
 //! `torusblk`: serves volumes to clients.
 
-pub(crate) mod attach;
-mod journal;
-mod memory;
-mod serve;
-
 use std::process::ExitCode;
-use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
 use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::credentials::SecurityArguments;
 use torus_client::name::Source;
+use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
+use torus_frontend::attach::background::{self, Process};
+use torus_frontend::memory::Memory;
+use torus_frontend::serve::Sockets;
+use torus_frontend::{attach, serve};
 use torus_host::threads;
 use torus_host::{heap, helpers, logging, open_files};
-use torus_nbd::{Helpers, ServerOptions};
 
-use self::attach::background::{self, Process};
-use self::memory::Memory;
-use self::serve::Sockets;
+use crate::report::{Report, cell, table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -193,22 +189,13 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
         match arguments.command {
             Command::Nbdserve { volumes, sockets, max_connections } => {
                 let names = volumes.iter().map(Source::to_string).collect();
-                let places = usize::from(max_connections);
-                let limits = ServerOptions {
-                    max_connections: 8 * places,
-                    max_connections_per_address: places,
-                    max_payload_bytes: memory::for_payloads(),
-                    tls: sockets.tls().await?,
-                    helpers: client_threads(),
-                    ..ServerOptions::default()
-                };
-                serve::run(cluster, names, sockets, memory, limits).await
+                serve::run(cluster, names, sockets, memory, max_connections.into()).await
             }
             Command::Attach(options) | Command::Nbd(options) => {
                 attach::run(cluster, options, memory, background).await
             }
             Command::Detach { disk, force } => attach::detach(&disk, force).await,
-            Command::List { json } => attach::list::run(json),
+            Command::List { json } => list(json),
         }
     });
     runtime.shutdown_background();
@@ -216,8 +203,22 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// The helper threads, which all NBD servers of this process share.
-fn client_threads() -> Helpers {
-    static THREADS: LazyLock<Helpers> = LazyLock::new(|| Helpers::new(helpers::for_clients()));
-    THREADS.clone()
+/// Prints the disks of this host.
+fn list(json: bool) -> Result<(), Failure> {
+    let rows = attach::list::attached()?;
+    let cells = rows.iter().map(|row| {
+        vec![
+            row.volume.clone(),
+            row.device.clone(),
+            Bytes(row.size).to_string(),
+            cell(row.process, "none: I/O waits"),
+            row.mounts.join(" "),
+        ]
+    });
+    let text = match rows.is_empty() {
+        true => "No volume is attached to this host.\n".to_owned(),
+        false => table(&["VOLUME", "DEVICE", ">SIZE", "PROCESS", "MOUNTED ON"], cells),
+    };
+    Report::new(text, serde_json::to_value(&rows)?).print(json)?;
+    Ok(())
 }

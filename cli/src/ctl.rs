@@ -11,7 +11,6 @@ mod first_admin;
 mod output_file;
 mod polling;
 mod progress;
-pub(crate) mod report;
 mod tables;
 
 pub use arguments::Arguments;

@@ -43,6 +43,8 @@ use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::credentials::token::JoinToken;
 use torus_client::size::StoreSize;
+use torus_frontend::nbd_address::NbdAddress;
+use torus_frontend::nbd_security::NbdSecurity;
 use torus_host::threads::runtime;
 use torus_host::{heap, interrupt, logging, open_files};
 use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
@@ -56,8 +58,6 @@ use self::own_address::own_address;
 use self::registration::{CopiedData, PeerOptions};
 use self::storage::{Storage, StorageOptions};
 use self::threads::DataThreads;
-use crate::nbd_address::NbdAddress;
-use crate::nbd_security::NbdSecurity;
 
 /// The part of the data directory that belongs to the member of the metadata group.
 const METADATA_DIR: &str = "metadata";

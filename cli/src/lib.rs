@@ -5,12 +5,10 @@ pub mod blk;
 pub mod csi;
 pub mod ctl;
 pub mod daemon;
-mod exports;
 pub mod failure;
 pub mod interrupt;
 pub mod logging;
-mod nbd_address;
-mod nbd_security;
+mod report;
 
 pub use torus_client::{address, connection, name, size, stream};
 pub use torus_host::output;

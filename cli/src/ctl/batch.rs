@@ -6,7 +6,7 @@ use serde_json::json;
 use torus_client::Failure;
 use torus_client::volumes::selection::is_pattern;
 
-use super::report::Report;
+use crate::report::Report;
 
 /// Runs `job` for what `names` have chosen, up to the first failure. The JSON for one plain name is that of the job.
 pub(crate) async fn each<T>(

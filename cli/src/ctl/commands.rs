@@ -35,7 +35,7 @@ use torus_client::credentials::RENEWAL;
 
 use super::arguments::{Arguments, Command, StatusArguments};
 use super::first_admin;
-use super::report::{COLUMNS, Report};
+use crate::report::{COLUMNS, Report};
 
 /// Runs one command and prints its result.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {

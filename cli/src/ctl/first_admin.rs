@@ -10,7 +10,7 @@ use torus_client::credentials;
 use torus_client::credentials::request::{self, Answer, Request};
 
 use super::arguments::{Command, MetadataCommand};
-use super::report::Report;
+use crate::report::Report;
 
 /// Whether a command creates a cluster on a daemon that has none.
 pub(super) fn is_needed_for(command: &Command) -> bool {

@@ -14,6 +14,7 @@ use torus_client::Failure;
 use torus_client::address::{Address, DEFAULT_PORT};
 use torus_client::size::{Bytes, StoreSize};
 use torus_distributor::Identity;
+use torus_frontend::nbd_address::NbdAddress;
 use torus_host::{interrupt, output};
 use torus_metadata::{
     Command, GlobalMetadata, MetadataService, Ring, RingKind, RingVersion, TempService,
@@ -27,7 +28,6 @@ use super::registration::PeerOptions;
 use super::storage::{Blocks, Storage};
 use super::threads::DataThreads;
 use super::{Arguments, access, backups, http, nbd, port, size};
-use crate::nbd_address::NbdAddress;
 
 const BLOCK_SIZE: u32 = 512 << 10;
 /// The volume that exists from the start.

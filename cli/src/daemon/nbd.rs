@@ -11,15 +11,15 @@ use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::clock::now_ms;
 use torus_client::connection::{Connection, owner};
+use torus_frontend::exports::VolumeExports;
+use torus_frontend::nbd_address::{self, NbdAddress};
+use torus_frontend::nbd_security::NbdSecurity;
 use torus_metadata::{GlobalMetadata, MemberState};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
 use torus_volume::Options;
 
 use super::port;
 use super::storage::{Storage, settings};
-use crate::exports::VolumeExports;
-use crate::nbd_address::{self, NbdAddress};
-use crate::nbd_security::NbdSecurity;
 
 /// Where clients connect. They wait until [`serve`] or [`serve_member`] accepts them.
 pub(super) struct Port {

@@ -22,10 +22,11 @@ use torus_client::Failure;
 use torus_client::cluster::wait_for;
 use torus_client::name::Source;
 use torus_csi::SIZE_MAX;
+use torus_frontend::attach;
 
 use super::notes::{Disk, Ending, Folder};
 use super::{Attach, Node, loops};
-use crate::blk::{self, attach};
+use crate::blk::{self};
 
 /// How often to look for disks without a process.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

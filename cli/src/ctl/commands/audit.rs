@@ -10,7 +10,7 @@ use torus_metadata::{AuditEntry, Error, Queries};
 
 use crate::ctl::arguments::AuditArguments;
 use crate::ctl::polling;
-use crate::ctl::report::{Report, table};
+use crate::report::{Report, table};
 
 /// An entry with its number.
 type Numbered = (u64, AuditEntry);

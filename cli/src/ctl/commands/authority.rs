@@ -21,7 +21,7 @@ use torus_metadata::AuthorityId;
 use super::users;
 use crate::ctl::arguments::AuthorityCommand;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_secs(2);

@@ -20,8 +20,8 @@ use torus_metadata::{Queries, Volume};
 use crate::ctl::arguments::{BackupCommand, Backups, Destination, Fill};
 use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::{Report, table};
 use crate::ctl::tables;
+use crate::report::{Report, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Report, Failure> {
     match command {

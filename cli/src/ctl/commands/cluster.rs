@@ -9,7 +9,7 @@ use torus_client::size::Bytes;
 use torus_metadata::{Command, Healing, Queries, Refusal};
 
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
     let Some((_, healing)) = cluster.query(Queries::settings).await? else {

@@ -22,7 +22,7 @@ use torus_client::cluster::Cluster;
 use self::access::Session;
 use self::host::Host;
 use crate::ctl::arguments::DiskCommand;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// The directory that is locked while the disks are changed.
 const LOCKED_DIR: &str = "/etc/torus";

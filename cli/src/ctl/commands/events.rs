@@ -10,7 +10,7 @@ use torus_metadata::Error;
 
 use crate::ctl::arguments::EventsArguments;
 use crate::ctl::polling;
-use crate::ctl::report::{Report, table};
+use crate::report::{Report, table};
 
 pub(super) async fn run(
     cluster: &Cluster,

@@ -20,7 +20,7 @@ use torus_client::volumes::copies_wanted;
 use torus_metadata::{Domains, Error, Group, InitOptions, Queries, Ring, RingKind, is_loopback};
 
 use crate::ctl::arguments::InitArguments;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// The default number of copies.
 const COPIES: u32 = 3;

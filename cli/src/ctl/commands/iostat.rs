@@ -14,7 +14,7 @@ use torus_client::volumes::selection;
 use torus_host::{interrupt, output};
 
 use crate::ctl::arguments::IostatArguments;
-use crate::ctl::report::table;
+use crate::report::table;
 
 pub(super) async fn run(
     cluster: &Cluster,

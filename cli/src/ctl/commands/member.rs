@@ -10,8 +10,8 @@ use torus_client::status::problems::problems;
 use torus_metadata::Command;
 
 use crate::ctl::arguments::MemberCommand;
-use crate::ctl::report::Report;
 use crate::ctl::tables;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &MemberCommand) -> Result<Report, Failure> {
     match command {

@@ -16,7 +16,7 @@ use torus_metadata::{Answer, Backup, BackupError, Command, Queries, Query};
 
 use crate::ctl::arguments::MetadataCommand;
 use crate::ctl::output_file::{OutputPath, is_standard};
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// How much of a file is read to see whether it is a backup, in bytes.
 const START_SIZE: u64 = 512;

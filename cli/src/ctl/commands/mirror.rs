@@ -12,8 +12,8 @@ use torus_client::volumes::selection;
 
 use crate::ctl::arguments::MirrorCommand;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::{Report, cell, table};
 use crate::ctl::tables;
+use crate::report::{Report, cell, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, Failure> {
     let (name, text) = match command {

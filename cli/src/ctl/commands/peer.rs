@@ -18,9 +18,9 @@ use torus_metadata::AdminClient;
 
 use self::leave::Force;
 use crate::ctl::arguments::PeerCommand;
-use crate::ctl::report::Report;
 use crate::ctl::tables;
 use crate::ctl::tables::peers::Columns;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Report, Failure> {
     match command {

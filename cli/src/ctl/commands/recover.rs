@@ -20,7 +20,7 @@ use torus_metadata::OfflineMember;
 use uuid::Uuid;
 
 use crate::ctl::arguments::RecoverArguments;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// Nothing was changed.
 #[derive(Debug, thiserror::Error)]

@@ -14,7 +14,7 @@ use torus_client::size::Bytes;
 use torus_metadata::RingMember;
 
 use crate::ctl::arguments::RingCommand;
-use crate::ctl::report::{Report, cell, table};
+use crate::report::{Report, cell, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Report, Failure> {
     match command {

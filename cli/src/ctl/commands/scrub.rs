@@ -23,7 +23,7 @@ use torus_volume::{PAGE, stored_pages};
 
 pub(super) use self::rounds::status;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request timeout.
 const AT_ONCE: usize = 16 << 20;

@@ -24,7 +24,7 @@ use torus_metadata::{Command, Refusal, Snapshot, Task, Volume};
 
 use crate::ctl::arguments::SnapshotCommand;
 use crate::ctl::batch::each;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {

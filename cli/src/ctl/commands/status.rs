@@ -11,9 +11,9 @@ use torus_client::status::peers::share;
 use torus_client::status::problems::{Code, Severity, problems};
 use torus_client::text::count;
 
-use crate::ctl::report::Report;
 use crate::ctl::tables;
 use crate::ctl::tables::peers::Columns;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     Ok(report(&Overview::read(cluster).await?))

@@ -8,7 +8,7 @@ use torus_client::credentials::token::{JoinToken, id_of};
 use torus_metadata::{Command, Queries, Token, TokenId};
 
 use crate::ctl::arguments::TokenCommand;
-use crate::ctl::report::{Report, table};
+use crate::report::{Report, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &TokenCommand) -> Result<Report, Failure> {
     match command {

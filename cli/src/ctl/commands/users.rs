@@ -23,7 +23,7 @@ use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
 
 use crate::ctl::arguments::{CredentialsCommand, Grant, NewCredentials, RoleName};
-use crate::ctl::report::{Report, table};
+use crate::report::{Report, table};
 
 const NAME_RULE: &str =
     "use up to 63 of A-Z, a-z, 0-9, '-', '.', '_' and '@', with a letter or a digit at both ends";

@@ -28,7 +28,7 @@ use torus_volume::change_secret;
 use crate::ctl::arguments::{NewVolume, VolumeCommand};
 use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Report, Failure> {
     match command {

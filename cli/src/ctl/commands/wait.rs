@@ -12,7 +12,7 @@ use torus_client::status::problems::{Code, Severity, problems};
 use torus_client::volumes::recover_left;
 
 use crate::ctl::arguments::WaitArguments;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// Peers of older versions do not say which revision their count is for, and learn of a change a little later than this
 /// program. So with those the cluster must still be healthy after this time.

@@ -6,7 +6,7 @@ use torus_client::size::Bytes;
 use torus_client::status::backups::{BackupStatus, Target, peers};
 use torus_client::text::count;
 
-use crate::ctl::report::{cell, table};
+use crate::report::{cell, table};
 
 /// Rows of backups that `torusctl status` prints.
 const STATUS_ROWS: usize = 10;

@@ -3,7 +3,7 @@
 use torus_client::clock::span;
 use torus_client::status::group::{Group, Member};
 
-use crate::ctl::report::{cell, table};
+use crate::report::{cell, table};
 
 /// The lines of `member status`.
 pub(crate) fn describe(group: &Group) -> String {

@@ -4,7 +4,7 @@ use torus_client::metadata::Daemon;
 use torus_client::size::Bytes;
 use torus_client::status::peers::{Peers, Row, share};
 
-use crate::ctl::report::{COLUMNS, cell, table};
+use crate::report::{COLUMNS, cell, table};
 
 /// A narrower terminal has no room for the disks beside the other columns.
 const WIDE: u16 = 110;

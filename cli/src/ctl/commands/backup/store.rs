@@ -11,7 +11,7 @@ use torus_client::size::Bytes;
 use torus_dial::small_file;
 
 use crate::ctl::arguments::{NewStore, StoreAccess, StoreCommand};
-use crate::ctl::report::{Report, cell, table};
+use crate::report::{Report, cell, table};
 
 /// The largest file with a secret.
 const FILE_MAX: u64 = 64 << 10;

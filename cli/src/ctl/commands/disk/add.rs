@@ -23,7 +23,7 @@ use super::service::Service;
 use super::{cannot, list};
 use crate::ctl::arguments::{NewDisk, PeerCommand};
 use crate::ctl::commands::peer;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 const DEFAULT_SIZE: StoreSize = StoreSize::Percent(80);
 /// Time for a new daemon to get the metadata and to create its store.

@@ -16,7 +16,7 @@ use super::list;
 use super::service::Service;
 use crate::ctl::arguments::{Loss, NewDisk, PeerCommand};
 use crate::ctl::commands::peer;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn remove(
     host: &Host,

@@ -10,7 +10,7 @@ use torus_client::status::peers::{Peers, share};
 
 use super::access;
 use super::host::{Disk, Host};
-use crate::ctl::report::{Report, cell, table};
+use crate::report::{Report, cell, table};
 
 const HEADING: [&str; 10] = [
     "DIRECTORY",

@@ -17,7 +17,7 @@ use torus_distributor::PeerError;
 use torus_metadata::{AdminClient, AdminError, Peer, Ring, host_of};
 
 use super::names;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Report, Failure> {
     let (_, peers) = find(cluster, names).await?;

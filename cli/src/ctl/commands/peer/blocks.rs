@@ -17,7 +17,7 @@ use torus_host::chain;
 use torus_metadata::{Error, Volume};
 use uuid::Uuid;
 
-use crate::ctl::report::{Report, cell, table};
+use crate::report::{Report, cell, table};
 
 #[derive(Serialize)]
 struct Row {

@@ -23,7 +23,7 @@ use torus_metadata::{Command, Peer, Refusal, Ring};
 
 use super::moving::{check, ids, remaining, settle_volumes, wait_until_empty};
 use super::{add, names};
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// Time for the writers of volumes to end the windows that contain the peer.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(20);

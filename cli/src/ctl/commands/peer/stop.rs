@@ -13,7 +13,7 @@ use torus_client::text::count;
 use torus_metadata::Domains;
 
 use super::names;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, peers: &[PeerName]) -> Result<Report, Failure> {
     let Overview { group, store: Some(store), is_silent: false, .. } =

@@ -18,7 +18,7 @@ use torus_volume::{PAGE, stored_pages};
 
 use crate::ctl::arguments::Weight;
 use crate::ctl::commands::peer::moving;
-use crate::ctl::report::{Report, table};
+use crate::report::{Report, table};
 
 /// Number of made-up blocks that are placed to estimate the shares of the peers.
 const SAMPLES: u64 = 100_000;

@@ -9,7 +9,7 @@ use torus_client::metadata::{Daemon, Metadata};
 use torus_host::output;
 use torus_metadata::{Peer, Report as Reported, Scrub};
 
-use crate::ctl::report::{Report, cell, table};
+use crate::report::{Report, cell, table};
 
 pub(super) async fn record_end(cluster: &Cluster, peer: PeerId) {
     let report = Reported::Scrub(peer, Scrub { left_ms: None, ended_ms: Some(now_ms()) });

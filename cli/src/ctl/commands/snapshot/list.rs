@@ -18,7 +18,7 @@ use torus_metadata::{Snapshot, Volume};
 use torus_volume::snapshot_usage;
 
 use crate::ctl::arguments::{LabelFilter, SnapshotOrder};
-use crate::ctl::report::{Report, cell, table};
+use crate::report::{Report, cell, table};
 
 /// How long reading the checkpoints of one volume may take.
 const TIMEOUT: Duration = Duration::from_secs(20);

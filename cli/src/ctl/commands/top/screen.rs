@@ -18,7 +18,7 @@ use torus_client::status::problems::{Severity, problems};
 use torus_client::text::percent;
 use torus_metadata::{Activity, Volume};
 
-use crate::ctl::report::cell;
+use crate::report::cell;
 
 const KEYS: &str = "Sort: i IOPS  t throughput  l latency  n name  f fill  s sync   Arrows  q quit";
 

@@ -19,7 +19,7 @@ use torus_metadata::{AuthorityId, IssuedCredentials};
 use uuid::Uuid;
 
 use crate::ctl::first_admin::user_name;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Failure> {
     let authority = authority(data_dir)?;

@@ -16,7 +16,7 @@ use torus_host::interrupt;
 use torus_metadata::{Command, FeatureLevel, Provision, Refusal, Snapshot, Task, Volume};
 
 use super::execute;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// How long the program that has the volume in use may take for its snapshot.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);

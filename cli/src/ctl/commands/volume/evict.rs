@@ -6,7 +6,7 @@ use torus_client::cluster::Cluster;
 use torus_client::volumes::recover_left;
 use torus_metadata::Command;
 
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;

@@ -26,7 +26,7 @@ use torus_volume::{OpenError, Volume};
 use crate::ctl::arguments::{Export, Format};
 use crate::ctl::output_file::{NewFile, OutputPath, is_standard};
 use crate::ctl::progress::Progress;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// How often to check that the volume is still ours.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -35,7 +35,7 @@ use torus_volume::{Error, Volume};
 
 use crate::ctl::arguments::Import;
 use crate::ctl::progress::Progress;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// The first size of a volume if that of the image is not known.
 const FIRST_SIZE: Bytes = Bytes(1 << 30);

@@ -11,7 +11,7 @@ use torus_metadata::{Command, Volume};
 use super::execute;
 use crate::ctl::arguments::VolumeSettings;
 use crate::ctl::batch::each;
-use crate::ctl::report::{Report, cell};
+use crate::report::{Report, cell};
 
 pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<Report, Failure> {
     let VolumeSettings { names, snapshots, backups, target, .. } = settings;

@@ -19,8 +19,8 @@ use torus_metadata::{Snapshot, Volume};
 
 use super::trash;
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
-use crate::ctl::report::{Report, cell, table};
 use crate::ctl::tables;
+use crate::report::{Report, cell, table};
 
 /// The number of copies of each block.
 fn replication(volume: &Volume, metadata: &Metadata) -> u32 {

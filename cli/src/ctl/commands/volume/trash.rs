@@ -15,7 +15,7 @@ use torus_client::volumes::{self, check_deleted, check_unprotected, is_leftover}
 use torus_metadata::{Command, Queries, Refusal, Volume};
 
 use crate::ctl::batch::each;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 pub(super) async fn delete(
     cluster: &Cluster,

@@ -14,10 +14,10 @@ use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::volumes::content::Tally;
 use torus_client::volumes::options;
+use torus_frontend::exports::VolumeExports;
 use torus_nbd::{Listener, Server, ServerOptions};
 
 use super::kind::DiskFormat;
-use crate::exports::VolumeExports;
 
 /// Exit codes of `qemu-img check` for images that can be read: no errors, only unused space that is
 /// marked as used, and formats that it cannot check.
@@ -84,7 +84,7 @@ impl DiskImage {
         let connection = cluster.connect_for_blocks().await?;
         let exports = VolumeExports::new(connection.services.clone(), &[], options());
         let exports = Arc::new(exports);
-        let export = exports.take(volume).await?;
+        let device = exports.devices.open(volume).await?;
         let folder = tempfile::tempdir()?;
         // The name of the folder may be too long for a socket (108 bytes, unix(7)), or invalid in a URL.
         let opened = File::open(folder.path())?;
@@ -101,7 +101,7 @@ impl DiskImage {
         };
         let ((), converted) = tokio::join!(serving, converting);
         // Closing makes a checkpoint, so that all data is durable.
-        let closed = export.release().await;
+        let closed = device.release().await;
         let output = converted?;
         if !output.status.success() {
             return Err(failed(&output.stderr).into());

@@ -15,7 +15,7 @@ use super::kind::Kind;
 use super::size_of;
 use crate::ctl::arguments::{Format, Import};
 use crate::ctl::progress::Progress;
-use crate::ctl::report::Report;
+use crate::report::Report;
 
 /// The argument as an address, unless it names a file.
 pub(super) fn address(file: &Path) -> Option<&str> {

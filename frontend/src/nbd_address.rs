@@ -13,23 +13,23 @@ const DEFAULT_PORT: u16 = 10809;
 
 /// `HOST:PORT` of this machine. Port 0 is any free one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NbdAddress(String);
+pub struct NbdAddress(String);
 
 /// The text is not an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address; write HOST:PORT, like 127.0.0.1:{DEFAULT_PORT}")]
-pub(crate) struct NbdAddressError {
+pub struct NbdAddressError {
     text: String,
 }
 
 impl NbdAddress {
     /// The address for clients on this machine.
-    pub(crate) fn local() -> Self {
+    pub fn local() -> Self {
         Self(format!("127.0.0.1:{DEFAULT_PORT}"))
     }
 
     /// All addresses of the host. There is at least one.
-    pub(crate) async fn resolve(&self) -> Result<Vec<SocketAddr>, Failure> {
+    pub async fn resolve(&self) -> Result<Vec<SocketAddr>, Failure> {
         let failed = |error| Failure::failed(format!("cannot find the address of {self}: {error}"));
         let mut found: Vec<_> = tokio::net::lookup_host(&self.0).await.map_err(failed)?.collect();
         // `localhost` often has two, and most clients use 127.0.0.1.
@@ -42,7 +42,7 @@ impl NbdAddress {
 }
 
 /// Listens on the first of these addresses that can be used.
-pub(crate) async fn listen(addresses: &[SocketAddr]) -> Result<Listener, ListenError> {
+pub async fn listen(addresses: &[SocketAddr]) -> Result<Listener, ListenError> {
     let (last, others) = addresses.split_last().unwrap_or_else(|| unreachable!("no address"));
     for address in others {
         if let Ok(listener) = Listener::tcp(*address).await {

@@ -18,7 +18,7 @@ const HEAP: usize = 50 << 20;
 const CHUNK: usize = 64 << 10;
 
 /// Must be called before the process starts threads, which inherit one of the settings.
-pub(crate) fn protect() {
+pub fn protect() {
     warn("be spared when memory is short", fs::write("/proc/self/oom_score_adj", OOM_SCORE));
     // SAFETY: this changes only how the kernel allocates memory for this thread.
     let flusher = unsafe { libc::prctl(SET_IO_FLUSHER, 1_u64, 0_u64, 0_u64, 0_u64) };

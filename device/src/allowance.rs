@@ -10,11 +10,11 @@ use torus_metadata::Limits;
 const SLACK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
-pub(super) struct Allowance([f64; 2]);
+pub(crate) struct Allowance([f64; 2]);
 
 impl Allowance {
     /// Adds what was earned in `elapsed`, and pays for a request. The error is how long it must wait.
-    pub(super) fn take(
+    pub(crate) fn take(
         &mut self,
         limits: Limits,
         elapsed: Duration,

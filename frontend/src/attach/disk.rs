@@ -1,5 +1,6 @@
 //! The connections between a device of the kernel and its volume.
 
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,12 +12,13 @@ use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::name::Source;
 use torus_nbd::kernel::{self, AttachOptions, Device, KernelError};
-use torus_nbd::{Export, Progress, Scratch, Server, ServerOptions, Siblings};
+use torus_nbd::{Export, ExportInfo, Progress, Scratch, Server, ServerOptions, Siblings};
 
 use super::choice::backend;
 use super::open::Outdated;
 use super::{Options, WhenFull};
-use crate::exports::VolumeExport;
+use crate::export::VolumeExport;
+use crate::exports::info_of;
 
 /// Limit for the payloads of requests in flight, in bytes.
 const PAYLOADS: u64 = 8 << 20;
@@ -36,7 +38,7 @@ pub(super) struct Disk {
     backend: String,
     options: Options,
     /// Keeps the volume open when all connections are lost.
-    volume: VolumeExport,
+    volume: torus_device::Device,
     scratch: Option<Scratch>,
     /// The servers of the connections. Each returns whether the kernel has disconnected.
     serving: JoinSet<bool>,
@@ -50,7 +52,11 @@ pub(super) struct Disk {
 
 impl Disk {
     /// `attached_as` is the name that the volume had when its device was attached.
-    pub(super) fn new(options: Options, attached_as: &Source, volume: VolumeExport) -> Self {
+    pub(super) fn new(
+        options: Options,
+        attached_as: &Source,
+        volume: torus_device::Device,
+    ) -> Self {
         let backend = backend(attached_as);
         Self {
             scratch: options.scratch.then(|| Scratch::new(SCRATCH)),
@@ -66,7 +72,11 @@ impl Disk {
     }
 
     pub(super) fn is_read_only(&self) -> bool {
-        (self.volume.info.read_only && !self.options.scratch) || self.options.read_only
+        (self.volume.taken_ms().is_some() && !self.options.scratch) || self.options.read_only
+    }
+
+    fn info(&self) -> ExportInfo {
+        ExportInfo { read_only: self.is_read_only(), ..info_of(&self.volume) }
     }
 
     /// Attaches a new device.
@@ -83,8 +93,7 @@ impl Disk {
             // A udev rule makes /dev/torus/NAME of it.
             backend: Some(self.backend.clone()),
         };
-        let mut info = self.volume.info.clone();
-        info.read_only = self.is_read_only();
+        let info = self.info();
         Ok(kernel::attach(options, &info, sockets).await?)
     }
 
@@ -98,12 +107,13 @@ impl Disk {
 
     /// Starts a server and returns the other end of its connection.
     async fn connect(&mut self) -> Result<OwnedFd, Failure> {
-        let mut export = self.volume.share().await;
-        export.info.read_only = self.is_read_only();
-        export.waits_when_full = self.options.when_full == WhenFull::Wait;
+        let mut device = self.volume.share().await;
+        device.count_as_connection();
+        device.waits_when_full = self.options.when_full == WhenFull::Wait;
         // The size may change while the device is attached. The kernel checks requests against the size of the
         // device, and the volume checks them against its own.
-        export.info.size = u64::MAX;
+        let info = ExportInfo { size: u64::MAX, ..self.info() };
+        let export = VolumeExport { device, info, bases: BTreeMap::new() };
         let export: Arc<dyn Export> = match &self.scratch {
             Some(scratch) => Arc::new(scratch.over(export)),
             None => Arc::new(export),
@@ -115,7 +125,7 @@ impl Disk {
         let (siblings, progress) = (self.siblings.clone(), self.progress.clone());
         let limits = ServerOptions {
             max_payload_bytes: PAYLOADS,
-            helpers: crate::blk::client_threads(),
+            helpers: crate::threads::for_clients(),
             ..ServerOptions::default()
         };
         self.serving.spawn(async move {

@@ -11,11 +11,11 @@ const FULL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether the writes to a volume wait. Only changes are logged.
 #[derive(Default)]
-pub(super) struct SpaceWait(AtomicBool);
+pub(crate) struct SpaceWait(AtomicBool);
 
 impl SpaceWait {
     /// Repeats a write until there is space for it.
-    pub(super) async fn wait<F>(&self, volume: &str, write: impl Fn() -> F) -> Result<(), Error>
+    pub(crate) async fn wait<F>(&self, volume: &str, write: impl Fn() -> F) -> Result<(), Error>
     where
         F: Future<Output = Result<(), Error>>,
     {

@@ -11,7 +11,7 @@ use torus_client::Failure;
 use torus_host::output;
 
 /// The process after [`start`].
-pub(crate) enum Process {
+pub enum Process {
     /// The command, which is done.
     Command(ExitCode),
     /// The background process.
@@ -19,11 +19,11 @@ pub(crate) enum Process {
 }
 
 /// Tells the command that the device is attached.
-pub(crate) struct Ready(PipeWriter);
+pub struct Ready(PipeWriter);
 
 /// Starts the background process. The command waits for it, and prints the device. Until then, both
 /// print errors to the same terminal, and Ctrl-C stops both.
-pub(crate) fn start() -> Result<Process, Failure> {
+pub fn start() -> Result<Process, Failure> {
     let (mut reader, writer) = io::pipe()?;
     // SAFETY: the process has a single thread until the runtime is started, so the child may do anything.
     match unsafe { fork() }? {
@@ -48,7 +48,7 @@ pub(crate) fn start() -> Result<Process, Failure> {
 
 impl Ready {
     /// Leaves the terminal. From now on the process logs to the kernel's log, which never waits for a disk.
-    pub(super) fn announce(mut self, device: &Path) -> Result<(), Failure> {
+    pub fn announce(mut self, device: &Path) -> Result<(), Failure> {
         setsid()?;
         std::env::set_current_dir("/")?;
         let log = File::options().write(true).open("/dev/kmsg")?;

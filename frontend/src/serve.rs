@@ -13,22 +13,24 @@ use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::connection::Connection;
+use torus_device::{Device, Devices};
 use torus_host::{interrupt, output};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
 use torus_volume::{Error, OpenError};
 
-use super::memory::Memory;
-use crate::exports::{VolumeExport, VolumeExports};
+use crate::exports::VolumeExports;
+use crate::memory::{self, Memory};
 use crate::nbd_address;
 use crate::nbd_address::NbdAddress;
 use crate::nbd_security::NbdSecurity;
+use crate::threads;
 
 /// How many volumes are opened at the same time. Each waits for several commits of the metadata.
 const OPENING: usize = 32;
 
 /// Where clients connect. Sockets that systemd or a client passes to the process take precedence.
 #[derive(Debug, Args)]
-pub(super) struct Sockets {
+pub struct Sockets {
     /// Listen on this TCP address [default: 127.0.0.1:10809, unless --unix is given]
     #[arg(short, long, value_name = "HOST:PORT")]
     listen: Option<NbdAddress>,
@@ -46,7 +48,7 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    pub(super) async fn tls(&self) -> Result<Option<Tls>, Failure> {
+    async fn tls(&self) -> Result<Option<Tls>, Failure> {
         let addresses = match &self.listen {
             Some(address) => address.resolve().await?,
             None => Vec::new(),
@@ -56,13 +58,21 @@ impl Sockets {
 }
 
 /// Serves until the process is stopped. Volumes that are named stay open, and so locked, all the time.
-pub(super) async fn run(
+pub async fn run(
     addresses: Vec<String>,
     volumes: Vec<String>,
     sockets: Sockets,
     memory: Memory,
-    limits: ServerOptions,
+    connections_per_address: usize,
 ) -> Result<(), Failure> {
+    let limits = ServerOptions {
+        max_connections: 8 * connections_per_address,
+        max_connections_per_address: connections_per_address,
+        max_payload_bytes: memory::for_payloads(),
+        tls: sockets.tls().await?,
+        helpers: threads::for_clients(),
+        ..ServerOptions::default()
+    };
     let stop = interrupt::token()?;
     let mut servers = passed_sockets(sockets.stdio)?;
     // Standard output may belong to the client.
@@ -80,7 +90,7 @@ pub(super) async fn run(
     let mut exports = VolumeExports::new(connection.services.clone(), &volumes, options);
     exports.announced_size = sockets.announce_size;
     let exports = Arc::new(exports);
-    let held = open_all(&exports, &volumes).await?;
+    let held = open_all(&exports.devices, &volumes).await?;
     let socket = match sockets.unix {
         Some(path) if !is_quiet => Some((Listener::unix(&path).await?, path)),
         _ => None,
@@ -135,16 +145,13 @@ fn passed_sockets(stdio: bool) -> Result<Vec<Listener>, Failure> {
 /// Opens all of these volumes or none. A volume that was left open would be locked until its
 /// session expires, so two processes that are started again and again could block each other for
 /// ever.
-async fn open_all(
-    exports: &VolumeExports,
-    volumes: &[String],
-) -> Result<Vec<VolumeExport>, OpenError> {
-    let opening = stream::iter(volumes).map(|name| exports.take(name));
+async fn open_all(devices: &Devices, volumes: &[String]) -> Result<Vec<Device>, OpenError> {
+    let opening = stream::iter(volumes).map(|name| devices.open(name));
     let opened: Vec<_> = opening.buffer_unordered(OPENING).collect().await;
     let (mut held, mut failed) = (Vec::new(), None);
     for result in opened {
         match result {
-            Ok(export) => held.push(export),
+            Ok(device) => held.push(device),
             Err(error) => failed = failed.or(Some(error)),
         }
     }
@@ -158,8 +165,8 @@ async fn open_all(
     }
 }
 
-async fn close_all(held: &[VolumeExport]) -> Result<(), Error> {
-    let closing = stream::iter(held).map(VolumeExport::release);
+async fn close_all(held: &[Device]) -> Result<(), Error> {
+    let closing = stream::iter(held).map(Device::release);
     closing.buffer_unordered(OPENING).collect::<Vec<_>>().await.into_iter().collect()
 }
 
@@ -192,9 +199,9 @@ const CLOSE: Duration = Duration::from_secs(60);
     "cannot close all volumes: the cluster does not answer. Writes that were not flushed may be lost; the \
      volumes can be opened again in a few seconds"
 )]
-pub(super) struct NotClosed;
+pub(crate) struct NotClosed;
 
-pub(super) async fn too_late(stop: &CancellationToken) {
+pub(crate) async fn too_late(stop: &CancellationToken) {
     stop.cancelled().await;
     tokio::time::sleep(CLOSE).await;
 }

@@ -10,19 +10,19 @@ use torus_blockstore::VolumeId;
 use torus_metadata::{Limits, Meter, Operation, View};
 use torus_volume::Volume;
 
-use super::allowance::Allowance;
+use crate::allowance::Allowance;
 
 /// A request that waits sees new limits after this time.
 const RECHECK: Duration = Duration::from_millis(100);
 /// How long the last report may delay the end of a process.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) struct Gate {
+pub(crate) struct Gate {
     volume: VolumeId,
     /// Snapshots have no limits: a backup must not slow down with its volume.
     is_snapshot: bool,
     view: View,
-    pub(super) meter: Option<Arc<Meter>>,
+    pub(crate) meter: Option<Arc<Meter>>,
     /// Stays set, so that no request overtakes one that still waits.
     was_limited: AtomicBool,
     /// With the time of its last use. Tokio's mutex is fair (see its documentation), so requests keep their order.
@@ -30,7 +30,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(volume: &Volume, view: View, meter: Option<Arc<Meter>>) -> Self {
+    pub(crate) fn new(volume: &Volume, view: View, meter: Option<Arc<Meter>>) -> Self {
         Self {
             volume: volume.id(),
             is_snapshot: volume.is_snapshot(),
@@ -42,7 +42,7 @@ impl Gate {
     }
 
     /// Performs a request. Flushes never wait, and trims need no bandwidth.
-    pub(super) async fn pass<T, E, F>(
+    pub(crate) async fn pass<T, E, F>(
         &self,
         operation: Operation,
         bytes: u64,
@@ -86,7 +86,7 @@ impl Gate {
     }
 
     /// Reports what was counted since the last renewal of the session.
-    pub(super) async fn close(&self) {
+    pub(crate) async fn close(&self) {
         let Some(meter) = &self.meter else { return };
         meter.lock().is_closed = true;
         let report = self.view.service().renew(None, Some(meter.report(self.volume)));

@@ -1,7 +1,7 @@
 //! Clients that share a volume hand its lock to each other, as the two hosts of a virtual machine that migrates.
 //!
 //! There is still one writer at a time, which closes the volume before the next one opens it. So each client sees all that
-//! the others have acknowledged. Who has a request and no lock marks the lock as wanted in the metadata.
+//! the others have acknowledged. A client with a request and no lock marks the lock as wanted in the metadata.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const LEAST_TURN: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Ends when another client waits for the lock that this one has just taken.
-pub(super) async fn wanted(view: &View, id: VolumeId) {
+pub(crate) async fn wanted(view: &View, id: VolumeId) {
     sleep(LEAST_TURN).await;
     loop {
         // The view alone might still show the lock of the former holder.
@@ -32,7 +32,7 @@ pub(super) async fn wanted(view: &View, id: VolumeId) {
 }
 
 /// Waits until the lock that was given up has its next holder. Otherwise a busy client would take it back at once.
-pub(super) async fn step_back(view: &View, id: VolumeId) {
+pub(crate) async fn step_back(view: &View, id: VolumeId) {
     let taken = async {
         let Ok(mut followed) = view.follow(id).await else { return };
         until(&mut followed, |it| it.lock.is_some()).await;
@@ -41,7 +41,7 @@ pub(super) async fn step_back(view: &View, id: VolumeId) {
 }
 
 /// Asks the holder for the lock, and waits a while for it.
-pub(super) async fn ask(view: &View, id: VolumeId) -> Result<(), Error> {
+pub(crate) async fn ask(view: &View, id: VolumeId) -> Result<(), Error> {
     view.service().execute(Command::WantLock(id)).await?;
     let mut followed = view.follow(id).await?;
     let is_over = |it: &Volume| it.lock.as_ref().is_none_or(|lock| !lock.is_wanted);

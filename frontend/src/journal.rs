@@ -18,7 +18,7 @@ struct Unusable(PathBuf, #[source] io::Error);
 
 /// The directory for journals of this cluster's volumes. `chosen` is the directory for all clusters, by
 /// default one in memory for this user.
-pub(super) fn directory(chosen: Option<&Path>, cluster: Uuid) -> Result<JournalDirectory, Failure> {
+pub(crate) fn directory(chosen: Option<&Path>, cluster: Uuid) -> Result<JournalDirectory, Failure> {
     let user = Uid::effective();
     let all = chosen.map_or_else(|| format!("/dev/shm/torus-{user}").into(), Path::to_owned);
     private(&all, user).map_err(|error| Unusable(all.clone(), error))?;

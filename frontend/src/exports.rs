@@ -2,29 +2,21 @@
 //! volume, which no other process can open. Snapshots, named `VOLUME@SNAPSHOT`, are read-only, and any
 //! number of processes can open them.
 
-mod allowance;
-mod export;
-mod gate;
-mod handover;
-mod lasting;
-mod space;
-mod zeroes;
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-pub(crate) use export::VolumeExport;
 use tokio::time::{Instant, sleep};
 use torus_client::clock::utc;
 use torus_client::name::Source;
 use torus_client::size::Bytes;
-use torus_metadata::{Queries, Snapshot, Volume as Metadata};
+use torus_device::{Device, Devices};
+use torus_metadata::{Queries, Snapshot, Volume};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
-use self::lasting::{Lasting, Opener};
+use crate::export::VolumeExport;
 
 /// The metadata contexts of QEMU that say what has changed since an older snapshot of the volume.
 const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
@@ -33,105 +25,31 @@ const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
 const RETRY: Duration = Duration::from_millis(250);
 
 /// All volumes and snapshots of the cluster, or only the named ones.
-pub(crate) struct VolumeExports {
-    opener: Opener,
+pub struct VolumeExports {
+    pub devices: Devices,
     /// `None`: all.
     named: Option<BTreeSet<String>>,
-    slots: Slots,
     /// What clients are told in place of the size. The volume checks their requests against its own.
     pub(crate) announced_size: Option<u64>,
 }
 
-/// The slots in use by name. Clients can ask for any number of names, so the rest is forgotten.
-#[derive(Default)]
-struct Slots(Mutex<BTreeMap<String, Weak<Slot>>>);
-
-impl Slots {
-    fn get(&self, name: &str) -> Arc<Slot> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.retain(|_, slot| slot.strong_count() > 0);
-        let found = slots.get(name).and_then(Weak::upgrade);
-        found.unwrap_or_else(|| {
-            let slot = Arc::default();
-            slots.insert(name.to_owned(), Arc::downgrade(&slot));
-            slot
-        })
-    }
-}
-
-/// A volume or snapshot that has users.
-#[derive(Default)]
-struct Slot {
-    /// Is locked while it is opened or closed.
-    held: tokio::sync::Mutex<Held>,
-    space: space::SpaceWait,
-}
-
-#[derive(Default)]
-struct Held {
-    volume: Option<Arc<Lasting>>,
-    /// Some may still have a former volume, which could not be opened again after it had failed.
-    users: usize,
-}
-
 impl VolumeExports {
-    pub(crate) fn new(services: Services, named: &[String], options: Options) -> Self {
+    pub fn new(services: Services, named: &[String], options: Options) -> Self {
         let named = (!named.is_empty()).then(|| named.iter().cloned().collect());
-        Self {
-            opener: Opener { services, options },
-            named,
-            slots: Slots::default(),
-            announced_size: None,
-        }
+        Self { devices: Devices::new(services, options), named, announced_size: None }
     }
 
-    /// Opens a volume or a snapshot for this process, or shares the one that is open.
-    pub(crate) async fn take(&self, name: &str) -> Result<VolumeExport, VolumeError> {
-        let slot = self.slots.get(name);
-        let mut held = slot.held.lock().await;
-        let shared = match &held.volume {
-            Some(lasting) => lasting.current().await.map(|volume| (lasting, volume)),
-            None => None,
-        };
-        let (lasting, volume) = match shared {
-            Some((lasting, volume)) => (Arc::clone(lasting), volume),
-            None => {
-                let (lasting, volume) = self.opener.open(name).await?;
-                let lasting = Arc::new(lasting);
-                held.volume = Some(Arc::clone(&lasting));
-                tracing::info!(volume = name, "opened");
-                (lasting, volume)
-            }
-        };
-        held.users += 1;
-        drop(held);
+    /// Opens an export for a client that uses these metadata contexts. Their snapshots stay open as long.
+    async fn export(&self, name: &str, contexts: &[String]) -> Result<VolumeExport, VolumeError> {
+        let device = self.devices.open(name).await?;
         // A client keeps the size that it was told when it connected.
-        let mut info = info(name, volume.size(), volume.taken_ms());
+        let mut info = info_of(&device);
         info.size = self.announced_size.unwrap_or(info.size);
-        let (name, bases, waits_when_full) = (name.to_owned(), BTreeMap::new(), false);
-        Ok(VolumeExport {
-            name,
-            info,
-            volume: lasting,
-            slot,
-            bases,
-            waits_when_full,
-            is_connection: false,
-        })
-    }
-
-    /// Like [`take`](Self::take), for a client that uses these metadata contexts. Their snapshots
-    /// stay open as long.
-    async fn take_with(
-        &self,
-        name: &str,
-        contexts: &[String],
-    ) -> Result<VolumeExport, VolumeError> {
-        let mut export = self.take(name).await?;
+        let mut export = VolumeExport { device, info, bases: BTreeMap::new() };
         let volume = name.split('@').next().unwrap_or(name);
         for context in contexts {
             let Some(snapshot) = context.strip_prefix(DIRTY_BITMAP) else { continue };
-            match self.take(&format!("{volume}@{snapshot}")).await {
+            match self.devices.open(&format!("{volume}@{snapshot}")).await {
                 Ok(base) => _ = export.bases.insert(context.clone(), base),
                 Err(error) => {
                     export.close().await;
@@ -139,6 +57,7 @@ impl VolumeExports {
                 }
             }
         }
+        export.device.count_as_connection();
         Ok(export)
     }
 
@@ -147,7 +66,7 @@ impl VolumeExports {
     }
 }
 
-fn describe(volume: &Metadata, source: &Source) -> Option<ExportInfo> {
+fn describe(volume: &Volume, source: &Source) -> Option<ExportInfo> {
     // The snapshots are in the order in which they were taken.
     let (info, older) = match source {
         Source::Volume(name) => (info(name, volume.size, None), &volume.snapshots[..]),
@@ -162,11 +81,16 @@ fn describe(volume: &Metadata, source: &Source) -> Option<ExportInfo> {
 }
 
 /// The names of all volumes and snapshots.
-fn names<'a>(volumes: impl IntoIterator<Item = &'a Metadata>) -> impl Iterator<Item = String> {
+fn names<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> impl Iterator<Item = String> {
     volumes.into_iter().flat_map(|volume| {
         let snapshot = |snapshot: &Snapshot| format!("{}@{}", volume.name, snapshot.name);
         std::iter::once(volume.name.clone()).chain(volume.snapshots.iter().map(snapshot))
     })
+}
+
+/// Describes a device as it is now.
+pub fn info_of(device: &Device) -> ExportInfo {
+    info(device.name(), device.size(), device.taken_ms())
 }
 
 /// Describes a volume, or a snapshot that was taken then.
@@ -183,7 +107,7 @@ fn info(name: &str, size: u64, taken_ms: Option<u64>) -> ExportInfo {
 #[async_trait]
 impl Exports for VolumeExports {
     async fn list(&self) -> Result<Vec<String>, ExportError> {
-        let list = self.opener.services.meta.volumes().await;
+        let list = self.devices.services().meta.volumes().await;
         let list = list.map_err(|error| ExportError::new(Errno::Io, error))?;
         Ok(names(list.into_live().collect::<Vec<_>>().iter())
             .filter(|name| self.serves(name))
@@ -201,13 +125,13 @@ impl Exports for VolumeExports {
         }
         let source: Source = name.parse().map_err(|_| OpenError::Unknown)?;
         if let Source::Snapshot(_) = source
-            && let Some(last) = memo.as_ref().and_then(|it| it.downcast_ref::<Metadata>())
+            && let Some(last) = memo.as_ref().and_then(|it| it.downcast_ref::<Volume>())
             && last.name == source.volume()
             && let Some(info) = describe(last, &source)
         {
             return Ok(info);
         }
-        let found = self.opener.services.meta.volume_by_name(source.volume()).await;
+        let found = self.devices.services().meta.volume_by_name(source.volume()).await;
         let found = found.map_err(|error| OpenError::Failed(Box::new(error)))?;
         let volume = found.ok_or(OpenError::Unknown)?;
         let info = describe(&volume, &source);
@@ -221,15 +145,15 @@ impl Exports for VolumeExports {
         }
         // If another server had the volume open and has died, its session ends soon. Its clients may be
         // the ones that connect here.
-        let deadline = Instant::now() + 2 * self.opener.options.session_ttl;
+        let deadline = Instant::now() + 2 * self.devices.options().session_ttl;
         let taken = loop {
-            match self.take_with(name, contexts).await {
+            match self.export(name, contexts).await {
                 Err(VolumeError::InUse { .. }) if Instant::now() < deadline => sleep(RETRY).await,
                 taken => break taken,
             }
         };
         match taken {
-            Ok(export) => Ok(Arc::new(export.connected())),
+            Ok(export) => Ok(Arc::new(export)),
             Err(VolumeError::NoSuchVolume { .. } | VolumeError::NoSuchSnapshot { .. }) => {
                 Err(OpenError::Unknown)
             }
@@ -249,17 +173,6 @@ mod tests {
     fn volumes_are_listed_with_their_snapshots() {
         let volumes = [with_snapshots(1, "disk"), volume(2, "log", None)];
         assert_eq!(names(&volumes).collect::<Vec<_>>(), ["disk", "disk@mon", "disk@tue", "log"]);
-    }
-
-    #[test]
-    fn names_are_forgotten_when_nobody_uses_them() {
-        let slots = Slots::default();
-        let used = slots.get("disk");
-        for number in 0..1000 {
-            slots.get(&format!("made up {number}"));
-        }
-        assert!(slots.0.lock().unwrap().len() <= 2);
-        assert!(Arc::ptr_eq(&used, &slots.get("disk")));
     }
 
     #[test]

@@ -2,11 +2,11 @@
 
 use torus_volume::PAGE;
 
-pub(super) static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
+pub(crate) static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 /// The zeros at both ends of a write, in bytes, which need not be stored. Only whole pages count. This
 /// reads little of other data: each comparison ends at the first byte that is not zero.
-pub(super) fn zero_ends(offset: u64, data: &[u8]) -> (usize, usize) {
+pub(crate) fn zero_ends(offset: u64, data: &[u8]) -> (usize, usize) {
     const SIZE: usize = PAGE as usize;
     if !offset.is_multiple_of(SIZE as u64) || !data.len().is_multiple_of(SIZE) {
         return (0, 0);

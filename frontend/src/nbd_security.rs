@@ -9,7 +9,7 @@ use torus_dial::small_file;
 use torus_nbd::Tls;
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct NbdSecurity {
+pub struct NbdSecurity {
     /// Require TLS and a certificate from NBD clients. DIR has server-cert.pem, server-key.pem, and
     /// ca-cert.pem, which signs the clients' certificates.
     #[arg(long, value_name = "DIR", env = "TORUS_NBD_TLS")]
@@ -21,7 +21,7 @@ pub(crate) struct NbdSecurity {
 
 impl NbdSecurity {
     /// The certificates for a server that listens on one of these addresses, if it uses TLS.
-    pub(crate) fn tls_for(&self, addresses: &[SocketAddr]) -> Result<Option<Tls>, Failure> {
+    pub fn tls_for(&self, addresses: &[SocketAddr]) -> Result<Option<Tls>, Failure> {
         if let Some(directory) = &self.nbd_tls {
             let read = |path: &Path| small_file::read(path, small_file::SIZE_MAX);
             return Ok(Some(Tls::from_directory_with(directory, read)?));

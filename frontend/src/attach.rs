@@ -3,13 +3,13 @@
 //! The device outlives the process. If the process ends while the device is in use, I/O waits until the next
 //! process takes the device over.
 
-pub(super) mod background;
+pub mod background;
 mod choice;
 mod claim;
 mod disk;
-pub(crate) mod list;
+pub mod list;
 mod open;
-pub(super) mod protect;
+pub mod protect;
 mod shutdown;
 
 use std::io::{IsTerminal, stdout};
@@ -28,11 +28,11 @@ use torus_nbd::kernel::{self, Device, KernelError};
 
 use self::background::Ready;
 use self::claim::Claim;
-pub(crate) use self::open::is_outdated;
+pub use self::open::is_outdated;
 use self::open::{Opened, open};
 use self::shutdown::Shutdown;
-use super::memory::Memory;
-use super::serve::{NotClosed, too_late};
+use crate::memory::Memory;
+use crate::serve::{NotClosed, too_late};
 
 /// How often a device in use is checked while the host shuts down.
 const IN_USE_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ const RELEASED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What to attach, and how.
 #[derive(Clone, Debug, Args)]
-pub(super) struct Options {
+pub struct Options {
     /// What to attach; snapshots are read-only.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     volume: Source,
@@ -113,7 +113,7 @@ fn sector_size(text: &str) -> Result<u32, &'static str> {
 }
 
 /// Attaches a volume and serves it until it is detached or the process is stopped.
-pub(super) async fn run(
+pub async fn run(
     addresses: Vec<String>,
     options: Options,
     memory: Memory,
@@ -224,7 +224,7 @@ fn attached_line(name: &str, device: &Path, read_only: bool) -> String {
 }
 
 /// Detaches a device, whichever process serves it, and waits until the volume can be opened elsewhere.
-pub(crate) async fn detach(target: &str, force: bool) -> Result<(), Failure> {
+pub async fn detach(target: &str, force: bool) -> Result<(), Failure> {
     let attached = Device::attached()?;
     let (device, source) = choice::find(&attached, target, |path| path.canonicalize().ok())?;
     kernel::detach(&device, force).await?;
@@ -238,7 +238,7 @@ pub(crate) async fn detach(target: &str, force: bool) -> Result<(), Failure> {
 }
 
 /// The device that was attached under this name.
-pub(crate) fn device_of(name: &Source) -> Result<Option<Device>, Failure> {
+pub fn device_of(name: &Source) -> Result<Option<Device>, Failure> {
     Ok(choice::existing(&Device::attached()?, name, None)?)
 }
 

@@ -14,7 +14,7 @@ use torus_host::memory::MemoryProbe;
 use torus_volume::{Options, PageCache};
 use uuid::Uuid;
 
-use super::journal;
+use crate::journal;
 
 /// Most bytes that the peers have, but not on their disks yet. The journal keeps these too.
 const NOT_ON_DISK: u64 = 16 << 20;
@@ -31,7 +31,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Limits of each open volume.
 #[derive(Clone, Debug, Args)]
-pub(super) struct Memory {
+pub struct Memory {
     /// Memory for data that was read or written lately, shared by all volumes. The kernel takes it back when
     /// less than an eighth of the memory is available [default: an eighth of the memory of this host, container
     /// or service; none for a disk of this host, which the kernel caches itself]
@@ -58,7 +58,7 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Options to open volumes of this cluster with.
-    pub(super) fn options(&self, cluster: Uuid) -> Result<Options, Failure> {
+    pub fn options(&self, cluster: Uuid) -> Result<Options, Failure> {
         let eighth = eighth_of_memory();
         let unknown = || {
             Failure::failed("cannot read the size of the memory from /proc/meminfo: set --cache")
@@ -84,7 +84,7 @@ impl Memory {
 
     /// Options for a volume that is a disk of this host. Its memory is locked, and the kernel caches the
     /// disk itself.
-    pub(super) fn disk_options(&self, cluster: Uuid) -> Result<Options, Failure> {
+    pub(crate) fn disk_options(&self, cluster: Uuid) -> Result<Options, Failure> {
         let cache = self.cache.map(page_cache).transpose()?.unwrap_or_default();
         let write_buffer = self.write_buffer.or(Some(8 << 20));
         let mut options = Self { write_buffer, ..self.clone() }.options_with(cache, cluster)?;
@@ -121,7 +121,7 @@ fn eighth_of_memory() -> Option<usize> {
 }
 
 /// Memory for the data of requests of NBD clients, in bytes.
-pub(super) fn for_payloads() -> u64 {
+pub(crate) fn for_payloads() -> u64 {
     eighth_of_memory().map_or(MOST_PAYLOADS, |bytes| (bytes as u64).clamp(8 << 20, MOST_PAYLOADS))
 }
 

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use torus_client::Failure;
 use torus_client::connection::Connection;
 use torus_client::name::Source;
+use torus_device::Devices;
 use torus_metadata::{Error as MetadataError, Queries};
 use torus_nbd::kernel::{self, Device, KernelError};
 use torus_volume::OpenError;
@@ -15,8 +16,7 @@ use super::Options;
 use super::choice::{existing, renamed};
 use super::claim::{self, Claim, Identity};
 use super::disk::Disk;
-use crate::blk::memory::Memory;
-use crate::exports::VolumeExports;
+use crate::memory::Memory;
 
 /// The pause between attempts to open the volume.
 const RETRY: Duration = Duration::from_millis(250);
@@ -194,15 +194,15 @@ async fn try_open(
         (volume_options.holder, volume_options.must_continue) = (attachment.claim.holder(), true);
     }
     let holder = volume_options.holder;
-    let exports = VolumeExports::new(connection.services.clone(), &[], volume_options);
-    let volume = exports.take(&source.to_string()).await?;
+    let devices = Devices::new(connection.services.clone(), volume_options);
+    let volume = devices.open(&source.to_string()).await?;
     attachment.claim.record(found, holder)?;
     let options = Options { volume: source, ..options.clone() };
     Ok((Disk::new(options, &attachment.attached_as, volume), connection))
 }
 
 /// Whether a device that is in use can never be continued.
-pub(crate) fn is_outdated(failure: &Failure) -> bool {
+pub fn is_outdated(failure: &Failure) -> bool {
     let (Failure::Usage(error) | Failure::Failed(error)) = failure;
     error.is::<Outdated>()
 }

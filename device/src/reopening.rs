@@ -8,7 +8,7 @@
 //! If another client has used the volume, its content may be another one than its users know. All their
 //! requests fail from then on, with `ESHUTDOWN`, which tells NBD clients to disconnect (section
 //! "Terminating the transmission phase" of the protocol). The connection stays open, because QEMU would
-//! connect again by itself and go on with what it has cached. Who connects anew gets the volume as it is.
+//! connect again by itself and go on with what it has cached. A new connection gets the volume as it is.
 //!
 //! A volume that is [shared](super::handover) is also closed for another client, and opened again at the next request.
 
@@ -24,8 +24,8 @@ use torus_host::chain;
 use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries, Refusal};
 use torus_volume::{Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot};
 
-use super::gate::Gate;
-use super::handover;
+use crate::gate::Gate;
+use crate::handover;
 
 /// The pause between attempts to open the volume again.
 const RETRY: Duration = Duration::from_millis(250);
@@ -34,13 +34,16 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How volumes and snapshots are opened.
 #[derive(Clone)]
-pub(super) struct Opener {
-    pub(super) services: Services,
-    pub(super) options: Options,
+pub(crate) struct Opener {
+    pub(crate) services: Services,
+    pub(crate) options: Options,
 }
 
 impl Opener {
-    pub(super) async fn open(&self, name: &str) -> Result<(Lasting, Arc<Volume>), OpenError> {
+    pub(crate) async fn open(
+        &self,
+        name: &str,
+    ) -> Result<(ReopeningVolume, Arc<Volume>), OpenError> {
         let mut opener = self.clone();
         opener.options.meter = Meter::start().map(Arc::new);
         opener.options.is_shared &= matches!(name.parse(), Ok(Source::Volume(_)));
@@ -50,15 +53,22 @@ impl Opener {
         };
         let volume = Arc::new(volume);
         let gate = Gate::new(&volume, self.services.view.clone(), opener.options.meter.clone());
-        let (sender, now) = watch::channel(Now::Open(Arc::clone(&volume)));
+        let (sender, state) = watch::channel(State::Open(Arc::clone(&volume)));
         let closing = CancellationToken::new();
         let is_needed = watch::Sender::new(false);
         let signals =
-            Signals { now: sender, is_needed: is_needed.clone(), closing: closing.clone() };
+            Signals { state: sender, is_needed: is_needed.clone(), closing: closing.clone() };
         let keeping = keep(opener, name.to_owned(), Arc::clone(&volume), signals);
         let keeper = Mutex::new(Some(tokio::spawn(keeping)));
         Ok((
-            Lasting { gate, now, is_needed, shared, keeper, closing: closing.drop_guard() },
+            ReopeningVolume {
+                gate,
+                state,
+                is_needed,
+                shared,
+                keeper,
+                closing: closing.drop_guard(),
+            },
             volume,
         ))
     }
@@ -116,7 +126,7 @@ impl Opener {
                 continue;
             }
             let line = chain(&error);
-            if !may_pass(&error) {
+            if !is_transient(&error) {
                 tracing::error!(
                     volume = name,
                     error = line,
@@ -134,7 +144,7 @@ impl Opener {
 }
 
 /// Whether the volume can be opened later, as it was.
-fn may_pass(error: &OpenError) -> bool {
+fn is_transient(error: &OpenError) -> bool {
     match error {
         OpenError::Metadata(MetadataError::Forbidden { .. })
         | OpenError::NoSuchVolume { .. }
@@ -151,20 +161,20 @@ fn may_pass(error: &OpenError) -> bool {
 }
 
 #[derive(Clone)]
-enum Now {
+enum State {
     /// It may have failed, and is replaced if it can be opened again.
     Open(Arc<Volume>),
     /// It was handed to another client.
-    Away,
+    HandedOver,
     /// Its users cannot go on.
     Lost,
 }
 
 /// An open volume. It is closed in the background if it is dropped.
-pub(crate) struct Lasting {
-    pub(super) gate: Gate,
-    now: watch::Receiver<Now>,
-    /// Whether a request waits while it is away.
+pub(crate) struct ReopeningVolume {
+    pub(crate) gate: Gate,
+    state: watch::Receiver<State>,
+    /// Whether a request waits while it is handed over.
     is_needed: watch::Sender<bool>,
     /// The metadata of a shared volume.
     shared: Option<Followed>,
@@ -172,40 +182,40 @@ pub(crate) struct Lasting {
     closing: DropGuard,
 }
 
-impl Lasting {
-    /// The open volume; `None` if it is away, or if its users cannot go on.
-    pub(super) fn volume(&self) -> Option<Arc<Volume>> {
-        match &*self.now.borrow() {
-            Now::Open(volume) => Some(Arc::clone(volume)),
-            Now::Away | Now::Lost => None,
+impl ReopeningVolume {
+    /// The open volume; `None` if it was handed over, or if its users cannot go on.
+    pub(crate) fn volume(&self) -> Option<Arc<Volume>> {
+        match &*self.state.borrow() {
+            State::Open(volume) => Some(Arc::clone(volume)),
+            State::HandedOver | State::Lost => None,
         }
     }
 
-    /// The same, but fetches a volume that is away.
-    pub(super) async fn current(&self) -> Option<Arc<Volume>> {
-        let mut now = self.now.clone();
+    /// The same, but fetches a volume that was handed over.
+    pub(crate) async fn current(&self) -> Option<Arc<Volume>> {
+        let mut state = self.state.clone();
         loop {
-            match &*now.borrow_and_update() {
-                Now::Open(volume) => return Some(Arc::clone(volume)),
-                Now::Away => self.is_needed.send_replace(true),
-                Now::Lost => return None,
+            match &*state.borrow_and_update() {
+                State::Open(volume) => return Some(Arc::clone(volume)),
+                State::HandedOver => self.is_needed.send_replace(true),
+                State::Lost => return None,
             };
-            now.changed().await.ok()?;
+            state.changed().await.ok()?;
         }
     }
 
     /// Whether its users cannot go on.
-    pub(super) fn is_lost(&self) -> bool {
-        matches!(*self.now.borrow(), Now::Lost)
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(*self.state.borrow(), State::Lost)
     }
 
-    pub(super) fn size(&self) -> Option<u64> {
+    pub(crate) fn size(&self) -> Option<u64> {
         let known = || self.shared.as_ref().map(|shared| shared.newest.borrow().1.size);
         self.volume().map(|volume| volume.size()).or_else(known)
     }
 
     /// Performs a request, and repeats it if the volume fails and is opened again.
-    pub(super) async fn call<T, F>(&self, request: impl Fn(Arc<Volume>) -> F) -> Result<T, Error>
+    pub(crate) async fn call<T, F>(&self, request: impl Fn(Arc<Volume>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -219,16 +229,16 @@ impl Lasting {
                 return result;
             }
             let is_replaced =
-                |now: &Now| !matches!(now, Now::Open(open) if Arc::ptr_eq(open, &volume));
+                |state: &State| !matches!(state, State::Open(open) if Arc::ptr_eq(open, &volume));
             // It ends without another volume when this one is closed.
-            if self.now.clone().wait_for(is_replaced).await.is_err() {
+            if self.state.clone().wait_for(is_replaced).await.is_err() {
                 return result;
             }
         }
     }
 
     /// Stores everything and frees the lock. Returns the error if the volume has failed.
-    pub(super) async fn close(&self) -> Result<(), Error> {
+    pub(crate) async fn close(&self) -> Result<(), Error> {
         let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.closing.token().cancel();
         let Some(keeper) = keeper else { return Ok(()) };
@@ -240,7 +250,7 @@ impl Lasting {
 
 /// What [`keep`] and the users of the volume tell each other.
 struct Signals {
-    now: watch::Sender<Now>,
+    state: watch::Sender<State>,
     is_needed: watch::Sender<bool>,
     closing: CancellationToken,
 }
@@ -252,11 +262,11 @@ async fn keep(
     mut volume: Arc<Volume>,
     signals: Signals,
 ) -> Result<(), Error> {
-    let (Signals { now, is_needed, closing }, view) = (signals, &opener.services.view);
+    let (Signals { state, is_needed, closing }, view) = (signals, &opener.services.view);
     loop {
         let handed_over = async {
             handover::wanted(view, volume.id()).await;
-            now.send_replace(Now::Away);
+            state.send_replace(State::HandedOver);
             // Each request in flight has a reference.
             while Arc::strong_count(&volume) > 1 {
                 sleep(DRAIN_INTERVAL).await;
@@ -279,14 +289,14 @@ async fn keep(
         };
         let Some(again) = closing.run_until_cancelled(opening).await else { return closed };
         let Some(again) = again else {
-            now.send_replace(Now::Lost);
+            state.send_replace(State::Lost);
             return closed;
         };
         if closed.is_err() {
             tracing::info!(volume = name, "opened again; its users go on");
         }
         volume = Arc::new(again);
-        now.send_replace(Now::Open(Arc::clone(&volume)));
+        state.send_replace(State::Open(Arc::clone(&volume)));
         is_needed.send_replace(false);
     }
 }

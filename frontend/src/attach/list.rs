@@ -1,36 +1,34 @@
-//! `torusblk list`: the volumes that are disks of this host.
+//! The volumes that are disks of this host.
 
 use std::io;
 use std::path::Path;
 
 use serde::Serialize;
 use torus_client::Failure;
-use torus_client::size::Bytes;
 use torus_host::mounts::{self, Mount};
 use torus_nbd::kernel::Device;
 
 use super::{choice, claim};
-use crate::ctl::report::{Report, cell, table};
 
 /// A volume or snapshot that is attached.
 #[derive(Debug, Serialize)]
-struct Row {
-    volume: String,
-    device: String,
-    size: u64,
+pub struct Attached {
+    pub volume: String,
+    pub device: String,
+    pub size: u64,
     /// Where its file systems are mounted.
-    mounts: Vec<String>,
+    pub mounts: Vec<String>,
     /// The process that serves it. Without one, I/O waits.
-    process: Option<u32>,
+    pub process: Option<u32>,
 }
 
-/// Prints the disks as a table or as JSON.
-pub(crate) fn run(json: bool) -> Result<(), Failure> {
+/// The disks of this host.
+pub fn attached() -> Result<Vec<Attached>, Failure> {
     let mut rows = Vec::new();
     // Without the NBD driver, nothing is attached.
     for (device, backend) in Device::attached()? {
         let Some(source) = choice::source(&backend) else { continue };
-        rows.push(Row {
+        rows.push(Attached {
             volume: source.to_string(),
             device: device.path.display().to_string(),
             size: device.size()?,
@@ -38,21 +36,7 @@ pub(crate) fn run(json: bool) -> Result<(), Failure> {
             process: claim::server(&source)?,
         });
     }
-    let cells = rows.iter().map(|row| {
-        vec![
-            row.volume.clone(),
-            row.device.clone(),
-            Bytes(row.size).to_string(),
-            cell(row.process, "none: I/O waits"),
-            row.mounts.join(" "),
-        ]
-    });
-    let text = match rows.is_empty() {
-        true => "No volume is attached to this host.\n".to_owned(),
-        false => table(&["VOLUME", "DEVICE", ">SIZE", "PROCESS", "MOUNTED ON"], cells),
-    };
-    Report::new(text, serde_json::to_value(&rows)?).print(json)?;
-    Ok(())
+    Ok(rows)
 }
 
 /// Where a device and its partitions are mounted.

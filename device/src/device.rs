@@ -1,0 +1,272 @@
+//! One user of an open volume or snapshot, and its requests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::try_join3;
+use torus_metadata::Operation;
+use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
+
+use crate::reopening::ReopeningVolume;
+use crate::slots::Slot;
+use crate::zeroes::{ZEROES, zero_ends};
+
+/// Writes of up to this many bytes are copied.
+const COPIED: usize = 32 << 10;
+
+/// Larger writes wait outside of the volume while it has much to store. So a database need not wait behind a backup.
+const LARGE: usize = 64 << 10;
+
+/// The most bytes that one map describes: a quarter of a million pages. Only a hole can be longer.
+const MAPPED_MAX: u32 = 1 << 30;
+
+/// One user of an open volume or snapshot. Requests can run concurrently, and keep the order in which they are first
+/// polled. They wait for the limits of the volume, are counted, and are repeated if the volume has to be opened again.
+pub struct Device {
+    name: String,
+    /// Bytes, when it was opened.
+    first_size: u64,
+    taken_ms: Option<u64>,
+    volume: Arc<ReopeningVolume>,
+    slot: Arc<Slot>,
+    /// Whether writes wait while the cluster is full, in place of failing.
+    pub waits_when_full: bool,
+    is_connection: bool,
+}
+
+/// A range in a map of a device. The ranges of a map follow each other, and may end before the bytes that were asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Run {
+    /// In bytes.
+    pub length: u64,
+    /// Whether the range is allocated, or has changed.
+    pub is_set: bool,
+}
+
+impl Device {
+    pub(crate) fn new(
+        name: &str,
+        volume: Arc<ReopeningVolume>,
+        open: &Volume,
+        slot: Arc<Slot>,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            first_size: open.size(),
+            taken_ms: open.taken_ms(),
+            volume,
+            slot,
+            waits_when_full: false,
+            is_connection: false,
+        }
+    }
+
+    /// The name that it was opened by.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The present size in bytes.
+    pub fn size(&self) -> u64 {
+        self.volume.size().unwrap_or(self.first_size)
+    }
+
+    /// When the snapshot was taken, in milliseconds since 1970. `None` for a volume, which alone can be written.
+    pub fn taken_ms(&self) -> Option<u64> {
+        self.taken_ms
+    }
+
+    /// Whether all requests fail from now on, as when another client has used the volume.
+    pub fn is_lost(&self) -> bool {
+        self.volume.is_lost()
+    }
+
+    /// Another user of the same open volume. Unlike [`Devices::open`](crate::Devices::open), this never opens it
+    /// anew, which would show the content that another client has written meanwhile.
+    pub async fn share(&self) -> Self {
+        self.slot.held.lock().await.users += 1;
+        Self {
+            name: self.name.clone(),
+            volume: Arc::clone(&self.volume),
+            slot: Arc::clone(&self.slot),
+            is_connection: false,
+            ..*self
+        }
+    }
+
+    /// Counts this user as the connection of a client, until it is released.
+    pub fn count_as_connection(&mut self) {
+        if let Some(meter) = &self.volume.gate.meter {
+            meter.lock().connections += u64::from(!self.is_connection);
+        }
+        self.is_connection = true;
+    }
+
+    pub async fn read(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
+        let read = |volume: Arc<Volume>| async move { volume.read_sparse(offset, length).await };
+        self.volume.gate.pass(Operation::Read, length.into(), || self.volume.call(read)).await
+    }
+
+    /// With `fua`, the write is durable when this returns; otherwise after the next flush.
+    pub async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
+        // The volume keeps written data in memory for a while, and a small slice would keep the
+        // whole receive buffer.
+        let (small, length) = (data.len() <= COPIED, data.len() as u64);
+        let data = if small { Bytes::copy_from_slice(&data) } else { data };
+        let write = || self.store_sparse(offset, data, fua);
+        self.volume.gate.pass(Operation::Write, length, write).await
+    }
+
+    /// Makes the writes of all users of the volume durable.
+    pub async fn flush(&self) -> Result<(), Error> {
+        self.volume.gate.pass(Operation::Flush, 0, || self.sync()).await
+    }
+
+    pub async fn trim(&self, offset: u64, length: u64, fua: bool) -> Result<(), Error> {
+        let trim = |volume: Arc<Volume>| async move { volume.trim(offset, length, fua).await };
+        self.volume.gate.pass(Operation::Trim, length, || self.volume.call(trim)).await
+    }
+
+    /// With `no_hole`, the zeros use space.
+    pub async fn write_zeroes(
+        &self,
+        offset: u64,
+        length: u64,
+        fua: bool,
+        no_hole: bool,
+    ) -> Result<(), Error> {
+        let gate = &self.volume.gate;
+        match no_hole {
+            true => gate.pass(Operation::Write, length, || self.fill(offset, length, fua)).await,
+            false => gate.pass(Operation::Trim, length, || self.zero(offset, length, fua)).await,
+        }
+    }
+
+    /// Which parts of a range are allocated. The others read as zeros.
+    pub async fn allocation(&self, offset: u64, length: u64) -> Result<Vec<Run>, Error> {
+        if let Some(hole) = large_hole(&[self], offset, length).await? {
+            return Ok(vec![hole]);
+        }
+        let map = |volume: Arc<Volume>| async move { volume.mapped(offset, mapped(length)).await };
+        let runs = self.volume.call(map).await?;
+        Ok(runs.into_iter().map(|(length, is_set)| Run { length: length.into(), is_set }).collect())
+    }
+
+    /// Which parts of a range have changed since `base`, an older snapshot of the same volume.
+    pub async fn changes_since(
+        &self,
+        base: &Self,
+        offset: u64,
+        length: u64,
+    ) -> Result<Vec<Run>, Error> {
+        if let Some(hole) = large_hole(&[self, base], offset, length).await? {
+            return Ok(vec![hole]);
+        }
+        let skipped = offset % u64::from(PAGE);
+        let whole = mapped(length).saturating_add(u32::try_from(skipped).unwrap_or(0));
+        let base = &base.volume.volume().ok_or(Error::Closed)?;
+        let compare = |volume: Arc<Volume>| async move {
+            changes(base, &volume, offset - skipped, whole).await
+        };
+        let mut changes = self.volume.call(compare).await?;
+        if let Some((length, _)) = changes.first_mut() {
+            *length -= skipped;
+        }
+        let run =
+            |(length, change): (u64, Option<Change>)| Run { length, is_set: change.is_some() };
+        Ok(changes.into_iter().map(run).collect())
+    }
+
+    /// Ends this use; the last user closes the volume.
+    pub async fn release(&self) -> Result<(), Error> {
+        if let Some(meter) = &self.volume.gate.meter {
+            meter.lock().connections -= u64::from(self.is_connection);
+        }
+        let mut held = self.slot.held.lock().await;
+        held.users -= 1;
+        if held.users > 0 {
+            return Ok(());
+        }
+        let Some(volume) = held.volume.take() else { return Ok(()) };
+        let closed = volume.close().await;
+        tracing::info!(volume = self.name, "closed");
+        closed
+    }
+
+    /// Writes data, and waits for space if that is wanted.
+    async fn store(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
+        let attempt = || self.volume.call(|volume| write(volume, offset, data.clone(), fua));
+        match self.waits_when_full {
+            true => self.slot.space.wait(&self.name, attempt).await,
+            false => attempt().await,
+        }
+    }
+
+    /// Writes data. Zeros at its ends use no space.
+    async fn store_sparse(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
+        let (head, tail) = zero_ends(offset, &data);
+        match data.len() - head - tail {
+            0 => self.zero(offset, data.len() as u64, fua).await,
+            length if length == data.len() => self.store(offset, data, fua).await,
+            length => {
+                let (start, end) = (offset + head as u64, offset + (head + length) as u64);
+                // The volume gets all three before the next request of the client.
+                let parts = try_join3(
+                    self.zero(offset, head as u64, fua),
+                    self.store(start, data.slice(head..head + length), fua),
+                    self.zero(end, tail as u64, fua),
+                );
+                parts.await.map(|_| ())
+            }
+        }
+    }
+
+    /// Writes zeros that use space.
+    async fn fill(&self, offset: u64, length: u64, fua: bool) -> Result<(), Error> {
+        let end = offset + length;
+        for at in (offset..end).step_by(ZEROES.len()) {
+            let part =
+                usize::try_from(end - at).map_or(ZEROES.len(), |left| left.min(ZEROES.len()));
+            self.store(at, Bytes::from_static(&ZEROES[..part]), false).await?;
+        }
+        if fua { self.sync().await } else { Ok(()) }
+    }
+
+    async fn sync(&self) -> Result<(), Error> {
+        self.volume.call(|volume| async move { volume.flush().await }).await
+    }
+
+    async fn zero(&self, offset: u64, length: u64, fua: bool) -> Result<(), Error> {
+        let zero =
+            |volume: Arc<Volume>| async move { volume.write_zeroes(offset, length, fua).await };
+        self.volume.call(zero).await
+    }
+}
+
+async fn write(volume: Arc<Volume>, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
+    let _room = match data.len() > LARGE {
+        true => Some(volume.room_for(data.len()).await),
+        false => None,
+    };
+    volume.write(offset, data, fua).await
+}
+
+/// How many of `length` bytes a map describes.
+fn mapped(length: u64) -> u32 {
+    u32::try_from(length).map_or(MAPPED_MAX, |length| length.min(MAPPED_MAX))
+}
+
+/// A hole at `offset` that all these devices have, if it is longer than a map.
+async fn large_hole(
+    devices: &[&Device],
+    offset: u64,
+    mut length: u64,
+) -> Result<Option<Run>, Error> {
+    let skip = |volume: Arc<Volume>| async move { volume.skip_holes(offset).await };
+    for device in devices {
+        if length > MAPPED_MAX.into() {
+            length = length.min(device.volume.call(skip).await? - offset);
+        }
+    }
+    Ok((length > MAPPED_MAX.into()).then_some(Run { length, is_set: false }))
+}

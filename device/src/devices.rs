@@ -1,0 +1,54 @@
+//! Opens devices. All devices of a process with the same name share one open volume.
+
+use std::sync::Arc;
+
+use torus_volume::{OpenError, Options, Services};
+
+use crate::device::Device;
+use crate::reopening::Opener;
+use crate::slots::Slots;
+
+/// The volumes and snapshots of a cluster.
+pub struct Devices {
+    opener: Opener,
+    slots: Slots,
+}
+
+impl Devices {
+    pub fn new(services: Services, options: Options) -> Self {
+        Self { opener: Opener { services, options }, slots: Slots::default() }
+    }
+
+    pub fn services(&self) -> &Services {
+        &self.opener.services
+    }
+
+    /// What volumes are opened with.
+    pub fn options(&self) -> &Options {
+        &self.opener.options
+    }
+
+    /// Opens `VOLUME` or `VOLUME@SNAPSHOT` for this process, or shares the one that is open. No other process can open
+    /// the volume until all its devices are [released](Device::release). Any number can open a snapshot.
+    pub async fn open(&self, name: &str) -> Result<Device, OpenError> {
+        let slot = self.slots.get(name);
+        let mut held = slot.held.lock().await;
+        let shared = match &held.volume {
+            Some(reopening) => {
+                reopening.current().await.map(|volume| (Arc::clone(reopening), volume))
+            }
+            None => None,
+        };
+        let (reopening, volume) = match shared {
+            Some(shared) => shared,
+            None => {
+                let (reopening, volume) = self.opener.open(name).await?;
+                tracing::info!(volume = name, "opened");
+                (Arc::clone(held.volume.insert(Arc::new(reopening))), volume)
+            }
+        };
+        held.users += 1;
+        drop(held);
+        Ok(Device::new(name, reopening, &volume, slot))
+    }
+}

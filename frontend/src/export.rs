@@ -1,0 +1,98 @@
+//! A device as an NBD export.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use torus_device::{Device, Run};
+use torus_host::{chain, heap};
+use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
+use torus_volume::{Content, Error};
+
+/// The device of one connection.
+pub(crate) struct VolumeExport {
+    pub device: Device,
+    pub info: ExportInfo,
+    /// The snapshots of the metadata contexts that the client uses, by the name of the context.
+    pub(crate) bases: BTreeMap<String, Device>,
+}
+
+fn refuse(error: Error) -> ExportError {
+    let errno = match error {
+        Error::OutOfRange { .. } => Errno::Invalid,
+        Error::NoSpace => Errno::NoSpace,
+        Error::ReadOnly => Errno::NotPermitted,
+        Error::Closed | Error::TakenOver { .. } => Errno::ShuttingDown,
+        _ => Errno::Io,
+    };
+    ExportError::new(errno, error)
+}
+
+#[async_trait]
+impl Export for VolumeExport {
+    fn info(&self) -> ExportInfo {
+        self.info.clone()
+    }
+
+    async fn read(&self, offset: u64, length: u32) -> Result<Vec<ReadPiece>, ExportError> {
+        let parts = self.device.read(offset, length).await.map_err(refuse)?;
+        let piece = |part| match part {
+            Content::Data(bytes) => ReadPiece::Data(bytes),
+            Content::Hole(length) => ReadPiece::Hole(length),
+        };
+        Ok(parts.into_iter().map(piece).collect())
+    }
+
+    async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), ExportError> {
+        self.device.write(offset, data, fua).await.map_err(refuse)
+    }
+
+    async fn flush(&self) -> Result<(), ExportError> {
+        self.device.flush().await.map_err(refuse)
+    }
+
+    async fn trim(&self, offset: u64, length: u64, fua: bool) -> Result<(), ExportError> {
+        self.device.trim(offset, length, fua).await.map_err(refuse)
+    }
+
+    async fn write_zeroes(
+        &self,
+        offset: u64,
+        length: u64,
+        fua: bool,
+        no_hole: bool,
+    ) -> Result<(), ExportError> {
+        self.device.write_zeroes(offset, length, fua, no_hole).await.map_err(refuse)
+    }
+
+    async fn block_status(
+        &self,
+        context: &str,
+        offset: u64,
+        length: u64,
+    ) -> Result<Vec<Extent>, ExportError> {
+        let (runs, if_set, if_clear) = match self.bases.get(context) {
+            Some(base) => (self.device.changes_since(base, offset, length).await, Extent::DIRTY, 0),
+            None => (self.device.allocation(offset, length).await, 0, Extent::HOLE | Extent::ZERO),
+        };
+        let extent = |Run { length, is_set }| Extent {
+            length,
+            status: if is_set { if_set } else { if_clear },
+        };
+        Ok(runs.map_err(refuse)?.into_iter().map(extent).collect())
+    }
+
+    fn zeroes_fast(&self, _offset: u64, _length: u64, no_hole: bool) -> bool {
+        !no_hole
+    }
+
+    async fn close(&self) {
+        for device in std::iter::once(&self.device).chain(self.bases.values()) {
+            if let Err(error) = device.release().await {
+                tracing::error!(volume = device.name(), error = chain(&error), "cannot close");
+            }
+        }
+        // The allocator would keep the memory of large replies for ever, up to 1 GiB.
+        heap::trim();
+    }
+}

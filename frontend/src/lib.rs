@@ -1,0 +1,12 @@
+//! The ways in which programs and kernels reach a device: [`serve`] runs an NBD server, and [`attach`] makes a disk of
+//! this host.
+
+pub mod attach;
+mod export;
+pub mod exports;
+mod journal;
+pub mod memory;
+pub mod nbd_address;
+pub mod nbd_security;
+pub mod serve;
+mod threads;
