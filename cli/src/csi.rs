@@ -1,41 +1,18 @@
-//! `torus-csi`: the driver by which Kubernetes creates volumes, and mounts them for pods.
-//!
-//! The driver keeps nothing that a restart would lose. The controller finds what a request has made by its name in the
-//! metadata. A node has its notes in `/run`, which lasts as long as its disks and mounts.
-
-mod controller;
-mod identity;
-mod node;
-mod turns;
+//! The command line of `torus-csi`, the driver by which Kubernetes creates volumes and mounts them for pods.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io::ErrorKind;
-use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
-use tonic::service::Routes;
-use tonic::transport::Server;
 use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::SecurityArguments;
-use torus_csi::registration::registration_server::RegistrationServer;
-use torus_csi::wire::controller_server::ControllerServer;
-use torus_csi::wire::group_controller_server::GroupControllerServer;
-use torus_csi::wire::identity_server::IdentityServer;
-use torus_csi::wire::node_server::NodeServer;
-use torus_host::threads;
-use torus_host::{interrupt, logging, open_files};
+use torus_csi::{NodeOptions, Role};
+use torus_host::{interrupt, logging, open_files, threads};
 
-use self::controller::Controller;
-use self::identity::Plugin;
-use self::node::Node;
-use self::turns::Service;
+use crate::blk;
 
 /// Create and mount Torus volumes for Kubernetes, by the Container Storage Interface.
 #[derive(Debug, Parser)]
@@ -54,7 +31,7 @@ enum Mode {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        options: node::Options,
+        options: NodeOptions,
     },
     /// Serve one disk, with the arguments of torusblk. The node starts this.
     #[command(hide = true)]
@@ -82,7 +59,7 @@ struct Common {
     cluster: Vec<Address>,
     #[command(flatten)]
     security: SecurityArguments,
-    /// What to log: a level, or a list like info,torus_cli=debug.
+    /// What to log: a level, or a list like info,torus_csi=debug.
     #[arg(
         long,
         value_name = "FILTER",
@@ -98,25 +75,17 @@ struct Common {
 /// Serves until the process is stopped.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     match arguments.mode {
-        Mode::Disk { folder, arguments } => node::serve_disk(&folder, arguments),
-        Mode::Controller(common) => serve(&common, |cluster| {
-            let service = Service::new(Controller::new(cluster));
-            let routes = Routes::new(ControllerServer::new(service.clone()));
-            Ok(routes.add_service(GroupControllerServer::new(service)))
-        }),
-        Mode::Node { common, options } => serve(&common, |cluster| {
-            let service = Service::new(Node::new(cluster, options)?);
-            service.spawn(Node::look_after_disks);
-            service.spawn(Node::remove_orphans);
-            Ok(Routes::new(NodeServer::new(service)).add_service(RegistrationServer::new(Plugin)))
-        }),
+        Mode::Controller(common) => serve(&common, Role::Controller),
+        Mode::Node { common, options } => serve(&common, Role::Node(options)),
+        Mode::Disk { folder, arguments } => {
+            let words = std::iter::once(OsString::from("torusblk")).chain(arguments);
+            let arguments = blk::Arguments::try_parse_from(words).map_err(Failure::usage)?;
+            torus_csi::serve_disk(&folder, || blk::run(arguments))
+        }
     }
 }
 
-fn serve(
-    common: &Common,
-    routes: impl FnOnce(Cluster) -> Result<Routes, Failure>,
-) -> Result<ExitCode, Failure> {
+fn serve(common: &Common, role: Role) -> Result<ExitCode, Failure> {
     crate::logging::start(&common.log, common.log_format)?;
     open_files::raise_limit();
     common.security.apply();
@@ -124,32 +93,10 @@ fn serve(
     let runtime = threads::runtime("torus-csi", 1)?;
     let result = runtime.block_on(async {
         logging::follow_signals()?;
-        let (stop, listener) = (interrupt::token()?, listen(&common.socket)?);
-        let routes =
-            routes(Cluster::new(&common.cluster))?.add_service(IdentityServer::new(Plugin));
-        tracing::info!(socket = %common.socket.display(), "listening");
-        let serving = Server::builder()
-            .add_routes(routes)
-            .serve_with_incoming(UnixListenerStream::new(listener));
-        // Calls in progress are repeated by Kubernetes.
-        stop.run_until_cancelled(serving).await.transpose()?;
-        Ok(fs::remove_file(&common.socket)?)
+        torus_csi::serve(role, Cluster::new(&common.cluster), &common.socket, interrupt::token()?)
+            .await
     });
     runtime.shutdown_background();
     logging::finish();
     result.map(|()| ExitCode::SUCCESS)
-}
-
-/// Replaces the socket of a process that was killed.
-fn listen(path: &Path) -> Result<UnixListener, Failure> {
-    let is_socket = fs::metadata(path).is_ok_and(|it| it.file_type().is_socket());
-    let is_dead = || {
-        std::os::unix::net::UnixStream::connect(path)
-            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
-    };
-    if is_socket && is_dead() {
-        fs::remove_file(path)?;
-    }
-    UnixListener::bind(path)
-        .map_err(|error| Failure::failed(format!("cannot listen on {}: {error}", path.display())))
 }

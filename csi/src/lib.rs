@@ -1,15 +1,29 @@
-//! The Container Storage Interface (CSI), by which Kubernetes asks for volumes: its messages, and what they mean for Torus.
+//! The driver for the Container Storage Interface (CSI), by which Kubernetes creates volumes and mounts them for pods.
 //!
-//! Everything here is pure. `cli/src/csi` carries the calls out. Errors are the statuses that the specification (version 1.12,
-//! `spec.md` in the repository container-storage-interface/spec) asks for, in the section of each call.
+//! The driver keeps nothing that a restart would lose. The controller finds what a request has made by its name in the
+//! metadata. A node has its notes in `/run`, which lasts as long as its disks and mounts.
+//!
+//! Errors are the statuses that the specification (version 1.12, `spec.md` in the repository
+//! container-storage-interface/spec) asks for, in the section of each call.
 
+// What the messages mean for Torus. These modules are pure.
 pub mod features;
 mod handle;
 pub mod names;
 mod size;
 mod usage;
 
+// The services.
+mod controller;
+mod identity;
+mod keyed_lock;
+mod node;
+mod server;
+mod service;
+
 pub use handle::Handles;
+pub use node::{Options as NodeOptions, serve_disk};
+pub use server::{Role, serve};
 pub use size::{SIZE_MAX, Sizes, signed};
 use tonic::Status;
 pub use usage::{FileSystem, Sharing, Usage};

@@ -27,7 +27,7 @@ const NOT_IN_FILE: [&str; 2] = ["config", "dev"];
 /// Parses the command line again, with the configuration file's values as defaults. `--dev` ignores the
 /// default file, which configures the daemon of a cluster.
 pub(super) fn apply(arguments: Arguments) -> Result<Arguments, Failure> {
-    if arguments.dev.is_on && arguments.config.is_none() {
+    if arguments.options.dev && arguments.config.is_none() {
         return Ok(arguments);
     }
     let path = arguments.config.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
@@ -47,7 +47,7 @@ pub(super) fn apply(arguments: Arguments) -> Result<Arguments, Failure> {
     let mut arguments = arguments.map_err(|error| Failure::usage(usage_line(&error)))?;
     let has_token = DeTable::parse(&text)
         .is_ok_and(|table| table.get_ref().keys().any(|key| key.get_ref() == "token"));
-    arguments.token_origin = has_token.then(|| path.to_owned());
+    arguments.options.token_origin = has_token.then(|| path.to_owned());
     Ok(arguments)
 }
 

@@ -16,7 +16,7 @@ fn parse(text: &str, line: &str) -> Result<Arguments, String> {
 }
 
 fn joined(arguments: &Arguments) -> Vec<&str> {
-    arguments.join.iter().map(Address::as_str).collect()
+    arguments.options.join.iter().map(Address::as_str).collect()
 }
 
 #[track_caller]
@@ -33,14 +33,15 @@ fn the_command_line_overrides_the_file_and_the_file_the_defaults() {
         auto-join = true
     "#;
     let found = parse(text, "--zone b").unwrap();
+    assert_eq!(joined(&found), ["node-1:40000", "node-2:1"]);
+    let found = found.options;
     assert_eq!(found.size, StoreSize::Bytes(1 << 30));
     assert_eq!(found.zone.as_deref(), Some("b"));
-    assert_eq!(joined(&found), ["node-1:40000", "node-2:1"]);
     assert!(found.auto_join);
     assert_eq!(found.data_dir, Path::new("torus-data"));
 
     assert_eq!(joined(&parse(text, "--join node-3").unwrap()), ["node-3:40000"]);
-    let nothing = parse("auto-join = false\njoin = []", "").unwrap();
+    let nothing = parse("auto-join = false\njoin = []", "").unwrap().options;
     assert!(!nothing.auto_join && nothing.join.is_empty());
 }
 

@@ -1,0 +1,169 @@
+//! What the controller says about volumes, snapshots and space.
+//!
+//! A page ends with the handle of the next entry. IDs only grow, so that stays valid whatever is created or deleted.
+
+use tonic::Status;
+use torus_blockstore::VolumeId;
+use torus_client::metadata::Metadata;
+use torus_client::peers::probe::{Statuses, statuses};
+use torus_client::peers::space::free;
+use torus_metadata::{Domains, Queries, Snapshot, Volume};
+
+use super::Controller;
+use super::parameters::Parameters;
+use super::snapshots::describe;
+use crate::{Handles, SIZE_MAX, names, signed, wire};
+
+/// The most entries of a page. gRPC clients accept 4 MiB.
+const PAGE_MAX: usize = 5000;
+
+/// The peers of the ring that answer.
+struct Stores {
+    metadata: Metadata,
+    all_hosts: usize,
+    hosts_up: usize,
+    statuses: Statuses,
+}
+
+impl Controller {
+    pub(super) async fn get_volume(&self, request: wire::Id) -> Result<wire::VolumeEntry, Status> {
+        let volume = self.volume(self.id_of(&request.id).await?).await?;
+        Ok(self.stores().await?.entry(self.handles().await?, &volume))
+    }
+
+    pub(super) async fn list_volumes(
+        &self,
+        request: wire::Listing,
+    ) -> Result<wire::VolumePage, Status> {
+        let (handles, limit) = (self.handles().await?, limit(&request)?);
+        let first = start(&request, |token| handles.volume(token))?;
+        let mut volumes =
+            self.collect(first, limit, |it| it.retired.is_none().then_some(it)).await?;
+        let next =
+            volumes.drain(limit.min(volumes.len())..).next().map(|it| handles.of_volume(it.id));
+        let stores = self.stores().await?;
+        let entries = volumes.iter().map(|volume| stores.entry(handles, volume)).collect();
+        Ok(wire::VolumePage { entries, next: next.unwrap_or_default() })
+    }
+
+    /// Also those of schedules, as volumes can be made from them.
+    pub(super) async fn list_snapshots(
+        &self,
+        request: wire::Listing,
+    ) -> Result<wire::SnapshotPage, Status> {
+        let (handles, limit) = (self.handles().await?, limit(&request)?);
+        let first = start(&request, |token| handles.snapshot(token))?;
+        let is_meant = |volume: VolumeId, it: &Snapshot| {
+            !(it.is_retired
+                || it.name == names::READ_ONLY
+                || it.name.starts_with(Snapshot::FOR_CLONE))
+                && first <= Some((volume, it.id))
+                && (request.volume.is_empty() || handles.volume(&request.volume) == Some(volume))
+                && (request.snapshot.is_empty()
+                    || handles.snapshot(&request.snapshot) == Some((volume, it.id)))
+        };
+        let of_volume = |Volume { id, snapshots, .. }: Volume| {
+            snapshots
+                .into_iter()
+                .filter(move |it| is_meant(id, it))
+                .map(move |it| describe(handles, id, &it))
+        };
+        let one = handles.snapshot(&request.snapshot).map(|(volume, _)| volume);
+        let mut snapshots = match one.or(handles.volume(&request.volume)) {
+            Some(id) => {
+                self.cluster.find_volume(id).await?.into_iter().flat_map(of_volume).collect()
+            }
+            None => self.collect(first.map(|(volume, _)| volume), limit, of_volume).await?,
+        };
+        let next = snapshots.drain(limit.min(snapshots.len())..).next().map(|it| it.id);
+        let entries = snapshots.into_iter().map(|it| wire::SnapshotEntry { snapshot: Some(it) });
+        Ok(wire::SnapshotPage { entries: entries.collect(), next: next.unwrap_or_default() })
+    }
+
+    /// Volumes take space only for what is written, so one may be larger than what is free.
+    pub(super) async fn capacity(
+        &self,
+        request: wire::CapacityQuery,
+    ) -> Result<wire::Capacity, Status> {
+        let replication = Parameters::parse(&request.parameters)?.replication;
+        let stores = self.stores().await?;
+        let Metadata { global, ring, .. } = &stores.metadata;
+        let copies = replication.or(global.block_spec.copies()).unwrap_or(ring.replication);
+        let free = free(&stores.metadata, &stores.statuses, copies);
+        let largest = if free == 0 { 0 } else { SIZE_MAX };
+        Ok(wire::Capacity {
+            free: signed(free),
+            largest_volume: Some(wire::Size { bytes: signed(largest) }),
+        })
+    }
+
+    /// Reads pages of volumes until they have given more than `limit` entries.
+    async fn collect<T, I: IntoIterator<Item = T>>(
+        &self,
+        first: Option<VolumeId>,
+        limit: usize,
+        entries_of: impl Fn(Volume) -> I,
+    ) -> Result<Vec<T>, Status> {
+        let (mut entries, mut next) = (Vec::new(), first.or(VolumeId::new(1)));
+        while let Some(first) = next.filter(|_| entries.len() <= limit) {
+            let volumes;
+            (volumes, next) = self.cluster.query(|meta| meta.volumes_from(first)).await?;
+            entries.extend(volumes.into_iter().flat_map(&entries_of));
+        }
+        Ok(entries)
+    }
+
+    async fn stores(&self) -> Result<Stores, Status> {
+        let metadata = Metadata::without_volumes(&self.cluster).await?;
+        let (statuses, domains) = (statuses(&metadata).await, Domains::of(&metadata.ring));
+        let mut peers = metadata.ring.present();
+        let all_hosts = domains.hosts(&peers);
+        peers.retain(|peer| matches!(statuses.get(peer), Some(Ok(_))));
+        Ok(Stores { statuses, metadata, all_hosts, hosts_up: domains.hosts(&peers) })
+    }
+}
+
+impl Stores {
+    fn up(&self) -> impl Iterator<Item = &torus_distributor::Status> {
+        let members = self.metadata.ring.members.iter();
+        members.filter_map(|member| self.statuses.get(&member.peer)?.as_ref().ok())
+    }
+
+    fn entry(&self, handles: &Handles, volume: &Volume) -> wire::VolumeEntry {
+        let (up, wanted) = (self.up().count(), volume.copies(&self.metadata.ring) as usize);
+        let hosts = self.hosts_up;
+        let problem = match self.up().any(|status| status.damaged_volume == volume.id.get()) {
+            true => Some("some blocks have no intact copy".to_owned()),
+            false if up < wanted => Some(format!("{up} peers answer, for {wanted} copies")),
+            false => (hosts < self.all_hosts.min(wanted))
+                .then(|| format!("{hosts} hosts answer, for {wanted} copies")),
+        };
+        let message = problem
+            .as_ref()
+            .map_or("healthy".to_owned(), |it| format!("{it}; see 'torusctl status'"));
+        let condition = Some(wire::Condition { is_abnormal: problem.is_some(), message });
+        let volume = wire::Volume {
+            size: signed(volume.size),
+            id: handles.of_volume(volume.id),
+            ..wire::Volume::default()
+        };
+        wire::VolumeEntry { volume: Some(volume), status: Some(wire::VolumeStatus { condition }) }
+    }
+}
+
+fn limit(request: &wire::Listing) -> Result<usize, Status> {
+    match usize::try_from(request.limit) {
+        Ok(0) => Ok(PAGE_MAX),
+        Ok(limit) => Ok(limit.min(PAGE_MAX)),
+        Err(_) => Err(Status::invalid_argument("the number of entries is negative")),
+    }
+}
+
+fn start<T>(
+    request: &wire::Listing,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, Status> {
+    let wrong =
+        || Status::aborted(format!("no page begins at {:?}; list from the start", request.start));
+    (!request.start.is_empty()).then(|| parse(&request.start).ok_or_else(wrong)).transpose()
+}

@@ -1,0 +1,125 @@
+//! Takes and deletes snapshots of single volumes.
+
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use torus_blockstore::VolumeId;
+use torus_client::clock::now_ms;
+use torus_client::volumes::deletion::reclaim;
+use torus_client::volumes::writers::perform;
+use torus_metadata::{Command, Snapshot, SnapshotId, Task, Volume};
+
+use super::{Controller, deleted};
+use crate::{Handles, names, required, signed, wire};
+
+/// How long the node that has a volume in use may take.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(40);
+
+impl Controller {
+    pub(super) async fn create_snapshot(
+        &self,
+        request: wire::NewSnapshot,
+    ) -> Result<wire::SnapshotEntry, Status> {
+        let name = names::of_snapshot(required("name", &request.name)?);
+        let (id, handles) = (self.id_of(&request.volume).await?, self.handles().await?);
+        let _name = self.names.lock(&name).await;
+        let _volume = self.volumes.lock(id).await;
+        let snapshot = match self.named(|it| it == name).await?.pop() {
+            Some((volume, snapshot)) if volume == id => snapshot,
+            Some(_) => {
+                return Err(Status::already_exists(format!(
+                    "snapshot {name} exists, of another volume"
+                )));
+            }
+            None => self.take_once(&self.volume(id).await?, &name).await?,
+        };
+        Ok(wire::SnapshotEntry { snapshot: Some(describe(handles, id, &snapshot)) })
+    }
+
+    pub(super) async fn delete_snapshot(&self, request: wire::Id) -> Result<wire::Nothing, Status> {
+        let delete = async {
+            let (volume, snapshot) = self.snapshot(&request.id).await?;
+            if names::is_of_group(&snapshot.name) {
+                return Err(Status::invalid_argument(
+                    "the snapshot belongs to a group; delete that",
+                ));
+            }
+            let _guard = self.volumes.lock(volume.id).await;
+            self.retire(volume.id, snapshot.id).await
+        };
+        deleted(delete.await)
+    }
+
+    /// The snapshot stays under another name for its clones.
+    pub(super) async fn retire(
+        &self,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+    ) -> Result<(), Status> {
+        self.execute(Command::RetireSnapshot { volume, snapshot }).await?;
+        if let Some(Volume { name, .. }) = self.cluster.find_volume(volume).await? {
+            let space = reclaim(&self.cluster, &name).await?;
+            tracing::info!(volume = name, %snapshot, space, "deleted a snapshot");
+        }
+        Ok(())
+    }
+
+    /// A snapshot that was not deleted. Its volume may have been.
+    pub(super) async fn snapshot(&self, handle: &str) -> Result<(Volume, Snapshot), Status> {
+        let missing = || Status::not_found(format!("this controller has no snapshot {handle}"));
+        required("snapshot ID", handle)?;
+        let (volume, id) = self.handles().await?.snapshot(handle).ok_or_else(missing)?;
+        let volume = self.cluster.find_volume(volume).await?.ok_or_else(missing)?;
+        let snapshot = volume.snapshots.iter().find(|it| it.id == id && !it.is_retired).cloned();
+        Ok((volume, snapshot.ok_or_else(missing)?))
+    }
+
+    /// The snapshots of all volumes with such a name, in the order of the volumes.
+    pub(super) async fn named(
+        &self,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(VolumeId, Snapshot)>, Status> {
+        let volumes = self.cluster.volumes().await?.into_iter();
+        let all =
+            volumes.flat_map(|volume| volume.snapshots.into_iter().map(move |it| (volume.id, it)));
+        Ok(all.filter(|(_, snapshot)| is_meant(&snapshot.name)).collect())
+    }
+
+    /// Takes a snapshot unless the volume has it.
+    pub(super) async fn take_once(&self, volume: &Volume, name: &str) -> Result<Snapshot, Status> {
+        let find = |volume: &Volume| volume.snapshots.iter().find(|it| it.name == name).cloned();
+        if let Some(snapshot) = find(volume) {
+            return Ok(snapshot);
+        }
+        let taken = self.take(std::slice::from_ref(&volume.name), name).await;
+        // The writer may just have answered the request of a controller that was killed.
+        let found = find(&self.volume(volume.id).await?);
+        found.ok_or_else(|| {
+            taken
+                .err()
+                .unwrap_or_else(|| Status::aborted(format!("somebody has deleted snapshot {name}")))
+        })
+    }
+
+    /// Takes snapshots of the same moment.
+    pub(super) async fn take(&self, volumes: &[String], name: &str) -> Result<(), Status> {
+        let task = Task::Snapshot { name: name.to_owned(), created_ms: now_ms() };
+        perform(&self.cluster, volumes, &task, WRITER_TIMEOUT, &CancellationToken::new()).await?;
+        tracing::info!(volumes = volumes.join(" "), name, "took a snapshot");
+        Ok(())
+    }
+}
+
+pub(super) fn describe(handles: &Handles, volume: VolumeId, snapshot: &Snapshot) -> wire::Snapshot {
+    let Snapshot { id, name, size, created_ms, .. } = snapshot;
+    let nanoseconds = i32::try_from(created_ms % 1000 * 1_000_000).unwrap_or(0);
+    wire::Snapshot {
+        size: signed(*size),
+        id: handles.of_snapshot(volume, *id),
+        volume: handles.of_volume(volume),
+        created: Some(wire::Time { seconds: signed(created_ms / 1000), nanoseconds }),
+        is_ready: true,
+        group: if names::is_of_group(name) { name.clone() } else { String::new() },
+    }
+}

@@ -1,0 +1,247 @@
+//! Makes a volume ready for the pods of a node, and takes it away again.
+//!
+//! Only a volume that the cluster has no data of is formatted. A look at the disk could not tell that from one that does not
+//! answer. The label `formatting` is there meanwhile, so that an interrupted `mkfs` is repeated. The label `formatted` takes its
+//! place before the first mount, and outweighs it: a node that has lost the volume may set the first one late.
+
+use std::path::Path;
+
+use tonic::Status;
+use torus_client::Failure;
+use torus_client::clock::now_ms;
+use torus_metadata::{
+    Client, Command, Error, MetadataService, Queries, Refusal, Volume, VolumeSetting,
+};
+
+use super::notes::{Disk, Folder, Rights, Staged};
+use super::{Node, file_systems, mounts, rights};
+use crate::{FileSystem, Sharing, Usage, names, required, wire};
+
+impl Node {
+    pub(super) async fn stage(&self, request: wire::Staging) -> Result<wire::Nothing, Status> {
+        let wire::Staging { volume, staging_path, capability, secrets, context } = &request;
+        let (folder, path) = (self.folder(volume)?, required("staging path", staging_path)?);
+        let usage = Usage::of(capability.as_ref(), self.options.file_system)?;
+        let _guard = self.calls.lock(&folder).await;
+        self.forget_lost(&folder).await?;
+        rights::note(&folder, volume, context, secrets)?;
+        let staged = self.ensure_staged(&folder, path.as_ref(), usage).await;
+        if folder.read::<Staged>()?.is_none() {
+            folder.forget()?;
+        }
+        staged.map(|_| wire::Nothing {})
+    }
+
+    pub(super) async fn unstage(&self, request: wire::Place) -> Result<wire::Nothing, Status> {
+        let (folder, path) =
+            (self.folder(&request.volume)?, Path::new(required("staging path", &request.path)?));
+        let _guard = self.calls.lock(&folder).await;
+        match folder.read::<Staged>()? {
+            Some(staged) if staged.path != path => {}
+            _ => {
+                self.tear_down(&folder).await?;
+                folder.forget()?;
+            }
+        }
+        Ok(wire::Nothing {})
+    }
+
+    pub(super) fn folder(&self, handle: &str) -> Result<Folder, Status> {
+        Ok(Folder::of(&self.options.notes, required("volume ID", handle)?))
+    }
+
+    /// A disk that was lost makes room for a new one when its pods are gone.
+    pub(super) async fn forget_lost(&self, folder: &Folder) -> Result<(), Status> {
+        let is_lost = folder.read::<Disk>()?.is_some_and(|disk| disk.lost.is_some());
+        if is_lost && folder.read::<Staged>()?.is_none_or(|staged| staged.pods.is_empty()) {
+            self.tear_down(folder).await?;
+        }
+        Ok(())
+    }
+
+    /// After a failure, the volume is free for other nodes, unless pods have it here.
+    pub(super) async fn ensure_staged(
+        &self,
+        folder: &Folder,
+        path: &Path,
+        usage: Usage,
+    ) -> Result<Staged, Status> {
+        let staged = match folder.read::<Staged>()? {
+            Some(staged) if staged.path == path && staged.usage == usage => staged,
+            Some(_) => {
+                return Err(Status::already_exists(format!(
+                    "volume {folder} is staged in another way or place"
+                )));
+            }
+            None => Staged { path: path.to_owned(), usage, pods: [].into() },
+        };
+        folder.write(&staged)?;
+        let result = self.set_up(folder, &staged).await;
+        if result.is_err()
+            && staged.pods.is_empty()
+            && let Err(status) = self.tear_down(folder).await
+        {
+            tracing::warn!(volume = %folder, error = status.message(), "cannot undo the staging");
+        }
+        result.map(|()| staged)
+    }
+
+    async fn set_up(
+        &self,
+        folder: &Folder,
+        Staged { path, usage, .. }: &Staged,
+    ) -> Result<(), Status> {
+        let meta = self.meta(folder).await?;
+        let volume = self.volume(folder, &meta).await?;
+        if usage.sharing != Sharing::ManyRead {
+            return self.open(folder, &meta, volume, path, usage).await;
+        }
+        let frozen = |volume: &Volume| {
+            volume.snapshots.iter().find(|it| it.name == names::READ_ONLY).map(|it| it.size)
+        };
+        let source = format!("{}@{}", volume.name, names::READ_ONLY);
+        let is_attached = folder.read::<Disk>()?.is_some_and(|disk| disk.source == source);
+        let size = match frozen(&volume) {
+            Some(size) if is_attached || folder.read::<Disk>()?.is_none() => size,
+            _ => self.freeze(folder, &meta, volume, path, usage).await?,
+        };
+        let device = self.attach(folder, source, size, false).await?;
+        if let Some((kind, flags)) = &usage.file_system
+            && !mounts::is_mounted(path)?
+        {
+            file_systems::mount(*kind, &device, path, &[flags, &["ro".to_owned()][..]].concat())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Attaches the volume for writing. Its file system is made, mounted and grown as needed.
+    async fn open(
+        &self,
+        folder: &Folder,
+        meta: &Client,
+        volume: Volume,
+        path: &Path,
+        usage: &Usage,
+    ) -> Result<(), Status> {
+        let device = self
+            .attach(folder, volume.name, volume.size, usage.sharing == Sharing::ManyWrite)
+            .await?;
+        // Now the volume is locked, and its head has all that a former writer has left.
+        let volume = self.volume(folder, meta).await?;
+        let has = |label| volume.labels.contains_key(label);
+        let (is_formatted, is_interrupted) = (has(Volume::FORMATTED), has(Volume::FORMATTING));
+        let Some((kind, flags)) = &usage.file_system else {
+            // What the pod writes must not look like an interrupted `mkfs`.
+            if is_interrupted {
+                set_labels(meta, &volume, &[(Volume::FORMATTING, "")]).await?;
+            }
+            return Ok(());
+        };
+        if !mounts::is_mounted(path)? {
+            if !is_formatted && (is_interrupted || is_blank(meta, &volume).await?) {
+                format(meta, &volume, *kind, &device).await?;
+            }
+            file_systems::mount(*kind, &device, path, flags).await.map_err(|failure| {
+                let (name, kind) = (&volume.name, kind.name());
+                Status::failed_precondition(format!(
+                    "volume {name} has data, which does not mount as {kind}: {}",
+                    failure.line()
+                ))
+            })?;
+        }
+        // A clone may be larger than its source, and a volume may have grown while nobody used it.
+        if !flags.iter().any(|flag| flag == "ro") {
+            file_systems::grow(*kind, &device, path).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the snapshot that all readers use, and returns its size. The file system is mounted once before, as it may have
+    /// to replay its log, which readers cannot. Another node may be doing the same; then Kubernetes repeats the call.
+    async fn freeze(
+        &self,
+        folder: &Folder,
+        meta: &Client,
+        volume: Volume,
+        path: &Path,
+        usage: &Usage,
+    ) -> Result<u64, Status> {
+        self.open(folder, meta, volume, path, usage).await?;
+        mounts::unmount(path).await?;
+        self.detach(folder).await?;
+        let Volume { id, size, head, .. } = self.volume(folder, meta).await?;
+        let head = head.ok_or_else(|| Status::internal("the volume has no checkpoint"))?;
+        let take = Command::SnapshotClosed {
+            volume: id,
+            head,
+            name: names::READ_ONLY.to_owned(),
+            created_ms: now_ms(),
+        };
+        match meta.execute(take).await {
+            Ok(_) | Err(Error::Refused(Refusal::SnapshotExists { .. })) => Ok(size),
+            Err(error) => Err(Failure::from(error).into()),
+        }
+    }
+
+    /// Credentials from a secret stay: kubelet sends that only to stage, and may go on with publishing.
+    pub(super) async fn tear_down(&self, folder: &Folder) -> Result<(), Status> {
+        if let Some(Staged { path, pods, .. }) = folder.read()? {
+            for pod in pods.keys() {
+                if mounts::is_mounted(pod)? {
+                    return Err(Status::failed_precondition(format!(
+                        "volume {folder} is still published at {}",
+                        pod.display()
+                    )));
+                }
+            }
+            mounts::unmount(&path).await?;
+        }
+        self.detach(folder).await?;
+        self.give_back(folder).await?;
+        let has_secret = folder.credentials().exists()
+            && folder.read::<Rights>()?.is_some_and(|it| it.issued.is_none());
+        Ok(if has_secret { folder.remove::<Staged>() } else { folder.forget() }?)
+    }
+}
+
+/// Whether neither the volume nor what it was cloned from has any data.
+async fn is_blank(meta: &Client, volume: &Volume) -> Result<bool, Failure> {
+    let (mut head, mut parent) =
+        (volume.head.clone(), volume.parent.filter(|it| it.needed_by_head));
+    while head.is_none_or(|head| head.used_bytes == 0) {
+        let Some(source) = parent else { return Ok(true) };
+        let Some((_, volume)) = meta.volume_by_id(source.volume).await? else { break };
+        let Some(snapshot) = volume.snapshots.into_iter().find(|it| it.id == source.snapshot)
+        else {
+            break;
+        };
+        (head, parent) = (Some(snapshot.head), volume.parent.filter(|_| snapshot.needs_parent));
+    }
+    Ok(false)
+}
+
+async fn format(
+    meta: &Client,
+    volume: &Volume,
+    kind: FileSystem,
+    device: &Path,
+) -> Result<(), Failure> {
+    set_labels(meta, volume, &[(Volume::FORMATTING, kind.name())]).await?;
+    // Both programs sync the device before they end.
+    file_systems::make(kind, device).await?;
+    tracing::info!(volume = volume.name, file_system = kind.name(), "formatted");
+    set_labels(meta, volume, &[(Volume::FORMATTED, kind.name()), (Volume::FORMATTING, "")]).await
+}
+
+/// An empty value removes a label.
+async fn set_labels(
+    meta: &Client,
+    volume: &Volume,
+    labels: &[(&str, &str)],
+) -> Result<(), Failure> {
+    let settings =
+        labels.iter().map(|&(key, value)| VolumeSetting::Label(key.into(), value.into()));
+    let settings = settings.collect();
+    Ok(meta.execute(Command::ChangeVolume { volume: volume.id, settings }).await.map(drop)?)
+}

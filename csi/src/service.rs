@@ -1,0 +1,67 @@
+//! Runs each call to its end.
+//!
+//! Kubernetes gives up on a slow call and repeats it. The first one goes on here, and the second waits for its lock and finds its
+//! result. So no call is refused because "the operation exists already", and none stops halfway.
+
+use std::sync::Arc;
+
+use tokio_util::task::LocalPoolHandle;
+use tonic::{Request, Response, Status};
+
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
+
+/// The controller or the node, with the thread of its calls.
+pub(crate) struct Service<T> {
+    inner: Arc<T>,
+    thread: LocalPoolHandle,
+}
+
+impl<T> Clone for Service<T> {
+    fn clone(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), thread: self.thread.clone() }
+    }
+}
+
+impl<T: Send + Sync + 'static> Service<T> {
+    pub(crate) fn new(inner: T) -> Self {
+        Self { inner: Arc::new(inner), thread: LocalPoolHandle::new(1) }
+    }
+
+    /// Starts a task beside the calls.
+    pub(crate) fn spawn(&self, task: impl AsyncFnOnce(&T) + Send + 'static) {
+        let inner = Arc::clone(&self.inner);
+        self.thread.spawn_pinned(async move || task(&inner).await);
+    }
+
+    /// `name` is for the log, which never has a request: some contain secrets.
+    pub(crate) async fn call<Q: Send + 'static, A: Send + 'static>(
+        &self,
+        name: &'static str,
+        request: Request<Q>,
+        call: impl AsyncFnOnce(&T, Q) -> Result<A, Status> + Send + 'static,
+    ) -> Answer<A> {
+        let (inner, request) = (Arc::clone(&self.inner), request.into_inner());
+        let running = self.thread.spawn_pinned(async move || {
+            let result = call(&inner, request).await;
+            result.inspect_err(|status| tracing::warn!(call = name, code = ?status.code(), error = status.message(), "failed"))
+        });
+        running.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+    }
+}
+
+/// Implements a gRPC service: `features` answers the first call, and each other one is a method of `$inner`.
+macro_rules! serve_calls {
+    ($service:path, $inner:ty, $list:ident => $features:expr; $($call:ident($request:ty) -> $answer:ty = $method:ident;)*) => {
+        #[tonic::async_trait]
+        impl $service for $crate::service::Service<$inner> {
+            async fn $list(&self, _: tonic::Request<wire::Nothing>) -> $crate::service::Answer<wire::Features> {
+                Ok(tonic::Response::new($features))
+            }
+
+            $(async fn $call(&self, request: tonic::Request<$request>) -> $crate::service::Answer<$answer> {
+                self.call(stringify!($call), request, <$inner>::$method).await
+            })*
+        }
+    };
+}
+pub(crate) use serve_calls;

@@ -1,0 +1,180 @@
+//! Runs the daemon's agent for schedules, backups and mirrors on a thread of its own, and checks who gives it orders.
+
+use std::error::Error;
+use std::rc::Rc;
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, OptionFuture};
+use tokio::runtime::Builder;
+use tokio::task::{LocalSet, spawn_local};
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use torus_backup::{Agent, Answer, Host, Order, Tables};
+use torus_blockstore::PeerId;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::clock::now_ms;
+use torus_client::cluster::Cluster;
+use torus_client::connection::{Connection, owner};
+use torus_client::volumes::writers::perform;
+use torus_dial::{Caller, Role};
+use torus_metadata::{
+    AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
+    ReceivedOrder, Scope, Task, Users, View, Volume, receive_orders,
+};
+use torus_volume::{Options, Services};
+
+use crate::storage::{Storage, settings};
+
+/// The name of its threads.
+pub(crate) const THREAD: &str = "backups";
+/// Of the threads that compress. They get a tenth of a processor that another thread wants (sched(7)).
+const NICE: i32 = 10;
+/// How long a writer may take for a snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+const LEVEL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Starts the agent, and adds its service to `routes`. `member` is `None` with `--dev`.
+pub(crate) fn start(
+    routes: Routes,
+    address: &Address,
+    storage: &Arc<Storage>,
+    member: Option<&Member>,
+    stop: &CancellationToken,
+) -> Result<Routes, Failure> {
+    let (routes, mut orders) = receive_orders(routes);
+    // Not the client of the view: the connections that it made here would end with this thread.
+    let (metadata, local): (_, Arc<dyn MetadataService>) = match member {
+        Some(member) => (member.service(), Arc::new(member.client().stale())),
+        None => (Arc::clone(storage.view.service()), Arc::clone(storage.view.service())),
+    };
+    let (observer, users) = (member.map(Member::observer), member.map(Member::users));
+    let (address, storage, stop) = (address.clone(), Arc::clone(storage), stop.clone());
+    let work = async move || {
+        while observer.as_ref().is_some_and(|it| it.level() < FeatureLevel::BACKUPS) {
+            tokio::time::sleep(LEVEL_INTERVAL).await;
+        }
+        let (global, cluster) =
+            (settings(&metadata).await, Cluster::new(slice::from_ref(&address)));
+        let host = Daemon {
+            storage,
+            metadata: Arc::clone(&metadata),
+            observer,
+            global: global.clone(),
+            cluster,
+        };
+        let options = Options { map_bytes: 16 << 20, ..Options::new(owner("torusd"), now_ms) };
+        let agent = Agent::new(Box::new(host), Arc::clone(&metadata), global, options);
+        spawn_local(Rc::clone(&agent).work(Tables(local)));
+        let server = Rc::new(OrderServer { agent, metadata, users });
+        while let Some(order) = orders.recv().await {
+            spawn_local(Rc::clone(&server).serve(order));
+        }
+    };
+    // SAFETY: it takes no pointers. On Linux it changes only the calling thread (setpriority(2)).
+    let be_nice = || _ = unsafe { libc::nice(NICE) };
+    let runtime = Builder::new_current_thread()
+        .thread_name(THREAD)
+        .on_thread_start(be_nice)
+        .enable_all()
+        .build()?;
+    let run = move || LocalSet::new().block_on(&runtime, stop.run_until_cancelled(work()));
+    std::thread::Builder::new().name(THREAD.to_owned()).spawn(run)?;
+    Ok(routes)
+}
+
+struct Daemon {
+    storage: Arc<Storage>,
+    metadata: Arc<dyn MetadataService>,
+    observer: Option<Observer>,
+    global: GlobalMetadata,
+    cluster: Cluster,
+}
+
+#[async_trait(?Send)]
+impl Host for Daemon {
+    fn view(&self) -> &View {
+        &self.storage.view
+    }
+
+    fn peer(&self) -> Option<(PeerId, u64)> {
+        let server = self.storage.server()?;
+        Some((server.identity().peer, server.keeper().counters().syncs.count()))
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        OptionFuture::from(self.observer.as_ref().map(Observer::changed)).map(drop).boxed_local()
+    }
+
+    fn connect(&self) -> Services {
+        let view = View::new(Arc::clone(&self.metadata), Scope::InUse);
+        Connection::over(view, self.global.clone(), self.storage.server()).services
+    }
+
+    async fn snapshot(
+        &self,
+        volumes: &[Volume],
+        name: &str,
+        created_ms: u64,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let names: Vec<_> = volumes.iter().map(|it| it.name.clone()).collect();
+        let task = Task::Snapshot { name: name.to_owned(), created_ms };
+        let taken =
+            perform(&self.cluster, &names, &task, SNAPSHOT_TIMEOUT, &CancellationToken::new())
+                .await;
+        taken.map_err(|failure| failure.line().into())
+    }
+}
+
+struct OrderServer {
+    agent: Rc<Agent>,
+    metadata: Arc<dyn MetadataService>,
+    users: Option<Users>,
+}
+
+impl OrderServer {
+    async fn serve(self: Rc<Self>, ReceivedOrder { caller, body, mut answer }: ReceivedOrder) {
+        let done = async {
+            let order = Order::from_bytes(&body).map_err(|error| error.line())?;
+            self.admit(caller.as_ref(), &order)?;
+            let done = tokio::select! {
+                done = self.agent.obey(&order) => done.map_err(|error| error.line())?,
+                // Changes are completed even if the caller has gone.
+                () = answer.closed(), if matches!(order, Order::Verify(_)) => return Ok(Answer::default()),
+            };
+            if let Some((caller, change)) = caller.zip(self.agent.describe(&order, &done).await) {
+                let entry = AuditEntry {
+                    at_ms: now_ms(),
+                    user: caller.to_string(),
+                    host: caller.address.to_string(),
+                    change,
+                };
+                if let Err(error) = self.metadata.execute(Command::RecordChange(entry)).await {
+                    tracing::warn!(%error, "cannot add an order to the audit trail");
+                }
+            }
+            Ok(done)
+        };
+        let done =
+            done.await.unwrap_or_else(|error| Answer { error: Some(error), ..Answer::default() });
+        // The caller may be gone.
+        drop(answer.send(done.to_bytes()));
+    }
+
+    fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), String> {
+        let Some(credentials) = caller.and_then(|it| it.user.as_ref()) else { return Ok(()) };
+        let user = &credentials.1;
+        if self.users.as_ref().is_none_or(|it| it.connected(Arc::clone(credentials)).is_revoked()) {
+            return Err(format!("the credentials of {user} were revoked"));
+        }
+        match user.role {
+            Role::Admin => Ok(()),
+            Role::Operator if !order.needs_admin() => Ok(()),
+            _ => Err(format!("{user} may not do this; ask an admin of the cluster")),
+        }
+    }
+}

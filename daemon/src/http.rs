@@ -1,0 +1,137 @@
+//! The HTTP port of a daemon. With a certificate, it takes both TLS and plain text, which Prometheus may still use.
+
+mod routes;
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::{Extension, Router};
+use clap::Args;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_dial::{Socket, WebTls};
+
+use self::routes::Visitor;
+use crate::access::Access;
+use crate::monitor::Monitor;
+use crate::port;
+
+/// Below the range that the kernel uses for outgoing connections.
+const DEFAULT_PORT: u16 = 4080;
+/// Further ones wait, so that they leave file descriptors to the store.
+const CONNECTIONS_MAX: usize = 256;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP method starts with it.
+const HANDSHAKE: u8 = 22;
+
+#[derive(Debug, Args)]
+pub struct HttpOptions {
+    /// Serve the web page, metrics and health checks on this address [default: 127.0.0.1:4080, or a free port]
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
+    pub(crate) http_address: Option<Address>,
+    /// Let other hosts see the page, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
+    #[arg(long, value_name = "DIR", env = "TORUS_HTTP_TLS")]
+    http_tls: Option<PathBuf>,
+    /// Serve nothing over HTTP.
+    #[arg(long, env = "TORUS_NO_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
+    no_http: bool,
+}
+
+pub(crate) struct Port {
+    listener: TcpListener,
+    tls: Option<WebTls>,
+    pub(crate) url: String,
+}
+
+impl HttpOptions {
+    pub(crate) async fn listen(&self) -> Result<Option<Port>, Failure> {
+        if self.no_http {
+            return Ok(None);
+        }
+        let tls =
+            self.http_tls.as_deref().map(WebTls::from_directory).transpose().map_err(|error| {
+                Failure::usage(format!(
+                    "--http-tls needs a certificate and its key in PEM: {error}"
+                ))
+            })?;
+        let listener = match &self.http_address {
+            Some(address) => port::listen(port::bind(address).await?)?,
+            // A host may have several daemons. None may fail because of a port that nobody has asked for.
+            None => match TcpListener::bind(
+                &[DEFAULT_PORT, 0].map(|it| (Ipv4Addr::LOCALHOST, it).into())[..],
+            )
+            .await
+            {
+                Ok(listener) => listener,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot serve the page on this host; set --http-address");
+                    return Ok(None);
+                }
+            },
+        };
+        let url = format!(
+            "{}://{}/",
+            if tls.is_some() { "https" } else { "http" },
+            listener.local_addr()?
+        );
+        Ok(Some(Port { listener, tls, url }))
+    }
+}
+
+/// Serves until `stop`. `access`: `None` in an insecure cluster.
+pub(crate) async fn serve(
+    port: Option<Port>,
+    monitor: Arc<Monitor>,
+    access: Option<Arc<Access>>,
+    stop: CancellationToken,
+) {
+    let Some(Port { listener, tls, url }) = port else { return };
+    tracing::info!(%url, "serving the page, /metrics and /healthz");
+    let (routes, places) =
+        (routes::all(monitor, access), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let accept = || async { (Arc::clone(&places).acquire_owned().await, listener.accept().await) };
+    while let Some((place, accepted)) = stop.run_until_cancelled(accept()).await {
+        match accepted {
+            Ok((stream, _)) => {
+                let serving = connection(stream, tls.clone(), routes.clone());
+                tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+                    if let Err(error) = serving.await {
+                        tracing::debug!(%error, "an HTTP connection failed");
+                    }
+                    drop(place);
+                }));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection");
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
+}
+
+async fn connection(stream: TcpStream, tls: Option<WebTls>, routes: Router) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let (is_local, mut first) = (stream.peer_addr()?.ip().to_canonical().is_loopback(), [0]);
+    timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
+    let tls = tls.filter(|_| first == [HANDSHAKE]);
+    let stream: Box<dyn Socket> = match &tls {
+        Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??,
+        None => Box::new(stream),
+    };
+    let routes = routes.layer(Extension(Visitor { is_local, has_tls: tls.is_some() }));
+    // With a timer, hyper closes a connection that sends no request for 30 s (`header_read_timeout`).
+    let serving = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
+    serving.await.map_err(io::Error::other)
+}

@@ -1,0 +1,34 @@
+//! The storage daemon: a block store, a member of the metadata group, the jobs for backups, and the web page. It uses
+//! one port and one data directory.
+
+mod access;
+mod advice;
+mod authorities;
+mod backups;
+mod clocks;
+mod dev;
+mod http;
+mod listen;
+mod login;
+mod metadata_disk;
+mod monitor;
+mod mounted;
+mod nbd;
+mod options;
+mod outdated;
+mod own_address;
+mod packing;
+mod port;
+mod privacy;
+mod registration;
+mod run;
+mod site;
+mod size;
+mod storage;
+mod threads;
+mod tickets;
+mod trash;
+
+pub use http::HttpOptions;
+pub use options::Options;
+pub use run::run;

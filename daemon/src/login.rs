@@ -1,0 +1,48 @@
+//! Passwords for the web page: `CREDENTIALS.END.TAG`. Each daemon can check them, and none stores them.
+
+use torus_client::clock::now_ms;
+use torus_client::credentials::request::Answer;
+use torus_dial::{Authority, Identity, Role};
+use uuid::Uuid;
+
+use crate::authorities::Authorities;
+
+const VALID_MS: u64 = 12 * 3_600_000;
+
+pub(crate) fn issue(authorities: &Authorities, caller: Option<Identity>) -> Answer {
+    match caller {
+        Some(Identity::User(id, user)) if !matches!(user.role, Role::Client(_)) => {
+            Answer::Granted(password(&authorities.all()[0], id, now_ms()))
+        }
+        _ => Answer::Refused("only an operator or an admin can see the page".to_owned()),
+    }
+}
+
+fn password(authority: &Authority, credentials: Uuid, now_ms: u64) -> String {
+    let text = format!("{}.{}", credentials.simple(), now_ms + VALID_MS);
+    format!("{text}.{}", Uuid::from_bytes(authority.tag(&text)).simple())
+}
+
+/// The credentials for which a password was issued, if it is still valid.
+pub(crate) fn credentials_of(authority: &Authority, password: &str, now_ms: u64) -> Option<Uuid> {
+    let (text, tag) = password.rsplit_once('.')?;
+    let (id, end_ms) = text.split_once('.')?;
+    let is_valid = authority.has_tagged(text, tag.parse::<Uuid>().ok()?.as_bytes())
+        && now_ms < end_ms.parse().ok()?;
+    id.parse().ok().filter(|_| is_valid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_holds_only_unchanged_in_its_cluster_and_its_time() {
+        let [own, other] = [(); 2].map(|()| Authority::generate().unwrap());
+        let password = password(&own, Uuid::max(), 0);
+        assert_eq!(credentials_of(&own, &password, VALID_MS - 1), Some(Uuid::max()));
+        assert_eq!(credentials_of(&own, &password, VALID_MS), None);
+        assert_eq!(credentials_of(&other, &password, 0), None);
+        assert_eq!(credentials_of(&own, &password.replacen('.', ".9", 1), 0), None);
+    }
+}

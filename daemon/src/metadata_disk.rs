@@ -1,0 +1,63 @@
+//! Whether the data directory has a member's metadata, or should have it.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use torus_blockstore::PeerIdentity;
+use torus_client::Failure;
+use torus_raft::{RaftNode, RocksStorage};
+
+/// The part of the data directory that belongs to the member of the metadata group.
+pub(crate) const METADATA_DIR: &str = "metadata";
+
+/// Whether the daemon is a member of a group. Fails if the folder of the metadata is empty although the daemon
+/// was in a cluster: it would join as a new member, and the votes of the old one would be missing. Who has lost
+/// the metadata deletes the folder.
+pub(crate) fn is_member(identity: &PeerIdentity) -> Result<bool, Failure> {
+    let dir = identity.dir().join(METADATA_DIR);
+    if identity.cluster()?.is_none() || !is_unmounted(&dir)? {
+        return Ok(RaftNode::identity_of(&RocksStorage, &dir)?.is_some());
+    }
+    let dir = dir.display();
+    Err(Failure::failed(format!(
+        "{dir} is empty, but this daemon was in a cluster: mount the disk of its metadata; if that is lost, \
+         delete {dir} and start with --join: the daemon becomes a new member and keeps its blocks"
+    )))
+}
+
+/// Whether `dir` is an empty folder on the disk of its parent, or a link to nothing. Something else may be
+/// mounted there later.
+fn is_unmounted(dir: &Path) -> io::Result<bool> {
+    let found = match fs::metadata(dir) {
+        Ok(found) => found,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(dir.is_symlink()),
+        Err(error) => return Err(error),
+    };
+    let is_empty = fs::read_dir(dir)?.next().is_none();
+    // mountpoint(1) compares the same two.
+    Ok(is_empty && found.dev() == fs::metadata(dir.join(".."))?.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_folder_or_a_link_to_nothing_waits_for_its_disk() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("metadata");
+        assert!(!is_unmounted(&dir).unwrap(), "it was moved away on purpose");
+        symlink(parent.path().join("disk"), &dir).unwrap();
+        assert!(is_unmounted(&dir).unwrap());
+        fs::create_dir(parent.path().join("disk")).unwrap();
+        assert!(is_unmounted(&dir).unwrap());
+        fs::create_dir(dir.join("log")).unwrap();
+        assert!(!is_unmounted(&dir).unwrap());
+        // A file system of its own, which may be empty.
+        assert!(!is_unmounted(Path::new("/proc")).unwrap());
+    }
+}

@@ -1,0 +1,113 @@
+//! Looks at the cluster as `torusctl status` does, for the page, the metrics and the events.
+//!
+//! A sample asks every peer. So only the leader takes samples by itself, and the others when somebody asks. That happens on a
+//! thread of its own: thousands of volumes must not delay the renewal of a session.
+
+mod findings;
+mod metrics;
+mod page;
+mod recorder;
+mod sample;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Builder;
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_host::logging;
+use torus_metadata::{Member, Observer};
+
+use self::sample::Sample;
+use crate::storage::Storage;
+
+/// Requests within this time share a sample.
+const FRESH: Duration = Duration::from_secs(1);
+/// The page gets a sample of this age at once, while the next one is made.
+const RECENT: Duration = Duration::from_secs(10);
+/// How long a scrape waits for a new sample. Prometheus waits 10 s by default (`scrape_timeout`).
+const SCRAPE_WAIT: Duration = Duration::from_secs(3);
+/// After that it gets an older one, or only the figures of this daemon.
+const SCRAPE_AGE: Duration = Duration::from_secs(150);
+
+pub(crate) struct Monitor {
+    pub(crate) storage: Arc<Storage>,
+    /// `None` with `--dev`.
+    pub(crate) member: Option<Observer>,
+    address: Address,
+    newest: watch::Sender<Option<Arc<Sample>>>,
+    wanted: Notify,
+}
+
+impl Monitor {
+    pub(crate) fn start(
+        address: &Address,
+        storage: Arc<Storage>,
+        member: Option<&Member>,
+        stop: CancellationToken,
+    ) -> Result<Arc<Self>, Failure> {
+        let (client, member) = (member.map(Member::client), member.map(Member::observer));
+        let (address, newest, wanted) = (address.clone(), watch::Sender::default(), Notify::new());
+        let monitor = Arc::new(Self { storage, member, address, newest, wanted });
+        let (this, runtime) =
+            (Arc::clone(&monitor), Builder::new_current_thread().enable_all().build()?);
+        std::thread::Builder::new().name("monitor".to_owned()).spawn(move || {
+            let work = async {
+                tokio::join!(
+                    this.look_when_wanted(),
+                    this.follow_log_filters(),
+                    recorder::run(&this, client)
+                )
+            };
+            runtime.block_on(stop.run_until_cancelled(work));
+        })?;
+        Ok(monitor)
+    }
+
+    /// The figures of the page, in JSON.
+    pub(crate) async fn page(&self) -> Option<Bytes> {
+        let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
+        spawn_blocking(move || sample.page.get_or_init(|| page::json(&sample)).clone()).await.ok()
+    }
+
+    pub(crate) async fn metrics(self: Arc<Self>) -> Result<String, Failure> {
+        let older = |_| self.newest.borrow().clone().filter(|it| it.ended.elapsed() < SCRAPE_AGE);
+        let sample = timeout(SCRAPE_WAIT, self.sample(FRESH)).await.unwrap_or_else(older);
+        Ok(spawn_blocking(move || metrics::text(&self.storage, self.member.clone(), sample))
+            .await??)
+    }
+
+    /// Waits for a sample that is at most this old now.
+    async fn sample(&self, age: Duration) -> Option<Arc<Sample>> {
+        let asked = Instant::now();
+        let is_within = |sample: &Option<Arc<Sample>>, age| {
+            sample.as_ref().is_some_and(|it| it.ended + age >= asked)
+        };
+        if !is_within(&self.newest.borrow(), age.min(FRESH)) {
+            self.wanted.notify_one();
+        }
+        self.newest.subscribe().wait_for(|sample| is_within(sample, age)).await.ok()?.clone()
+    }
+
+    async fn look_when_wanted(&self) {
+        let mut shown = None;
+        loop {
+            self.wanted.notified().await;
+            let sample = Sample::take(&self.address, shown.as_deref()).await;
+            shown = sample.activity.clone().or(shown);
+            self.newest.send_replace(Some(Arc::new(sample)));
+        }
+    }
+
+    async fn follow_log_filters(&self) {
+        let Some(mut filters) = self.member.as_ref().map(Observer::log_filters) else { return };
+        while filters.changed().await.is_ok() {
+            logging::change(&filters.borrow_and_update());
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Which events a sample of the cluster gives. Pure.
+//!
+//! A sample says how each subject is. That is an event if the last event of the subject says something else. So a new
+//! leader goes on where the former one has stopped.
+
+use std::collections::BTreeMap;
+
+use torus_client::clock::utc;
+use torus_client::status::group::Group;
+use torus_client::status::overview::Store;
+use torus_client::status::problems::{Code, of_fill};
+use torus_client::text::count;
+use torus_metadata::{Incident, IssuedCredentials, Presence};
+
+/// These kinds are events only after another kind.
+const NORMAL: [&str; 5] =
+    ["peer-back", "space-ok", "copies-restored", "data-readable", "backup-on-time"];
+/// These are events again when their message changes.
+const CHANGING: [&str; 2] = ["new-leader", "group-changed"];
+
+pub(super) struct Findings<'a> {
+    pub(super) at_ms: u64,
+    /// The last event of each subject.
+    pub(super) known: &'a BTreeMap<String, Incident>,
+    pub(super) new: Vec<Incident>,
+}
+
+impl Findings<'_> {
+    fn add(&mut self, subject: String, kind: &str, message: String) {
+        let is_new = match self.known.get(&subject) {
+            Some(last) => {
+                last.kind != kind || (CHANGING.contains(&kind) && last.message != message)
+            }
+            None => !NORMAL.contains(&kind),
+        };
+        if is_new {
+            self.new.push(Incident { at_ms: self.at_ms, kind: kind.to_owned(), subject, message });
+        }
+    }
+
+    pub(super) fn of_group(&mut self, group: &Group) {
+        if let Some(it) = group.members.iter().find(|it| it.role == "leader") {
+            let message = format!(
+                "peer {} ({}) leads the metadata in term {}",
+                it.id, it.address, group.term
+            );
+            self.add("leader".to_owned(), "new-leader", message);
+        }
+        let voters = group.members.iter().filter(|it| it.role != "learner");
+        let voters = voters.map(|it| it.id.to_string()).collect::<Vec<_>>().join(", ");
+        let members = count(group.members.len(), "member");
+        self.add(
+            "group".to_owned(),
+            "group-changed",
+            format!("the Raft group has {members}; voters: {voters}"),
+        );
+    }
+
+    pub(super) fn of_peers(&mut self, store: &Store) {
+        for row in store.peers.peers.iter().filter(|row| row.state != "starting") {
+            let (subject, name) =
+                (format!("peer {}", row.daemon.handle()), format!("peer {}", row.daemon));
+            let is_present = row
+                .daemon
+                .peer()
+                .is_some_and(|it| matches!(store.metadata.presence(it), Presence::Present(_)));
+            if row.is_up() {
+                self.add(subject.clone(), "peer-back", format!("{name} is back"));
+            } else if !is_present {
+                self.add(
+                    subject.clone(),
+                    "peer-lost",
+                    format!("{name} is lost; its state is: {}", row.state),
+                );
+            }
+            let (kind, message) = match of_fill(row, &name) {
+                Some(it) if it.code == Code::PeerFull => ("full", it.message),
+                Some(it) => ("nearly-full", it.message),
+                None if row.used.is_some() => {
+                    ("space-ok", format!("{name} has enough space again"))
+                }
+                None => continue,
+            };
+            self.add(format!("store of {subject}"), kind, message);
+        }
+    }
+
+    pub(super) fn of_data(&mut self, store: &Store) {
+        let (peers, safety) = (&store.peers, store.peers.safety);
+        // Until a peer is away, the others may not have counted without it.
+        let is_away =
+            |id| store.metadata.ring.members.iter().any(|it| Some(it.peer) == id && it.is_away);
+        let all_count =
+            peers.peers.iter().all(|it| !it.member || it.is_up() || is_away(it.daemon.peer()));
+        if safety.redundancy.incomplete > 0 {
+            self.add("copies".to_owned(), "copies-missing", safety.line());
+        } else if all_count && peers.blocks_to_move == 0 {
+            self.add(
+                "copies".to_owned(),
+                "copies-restored",
+                "all blocks have all their copies again".to_owned(),
+            );
+        }
+        let damaged: Vec<_> =
+            peers.peers.iter().filter_map(|it| it.work.as_ref()?.damaged_volume).collect();
+        for volume in &store.metadata.volumes {
+            let (name, subject) = (&volume.name, format!("volume {}", volume.name));
+            if damaged.contains(&volume.id.get()) {
+                let task = format!("'torusctl scrub --volume {name}' says which bytes");
+                self.add(
+                    subject,
+                    "data-lost",
+                    format!("volume {name} has blocks without an intact copy; {task}"),
+                );
+            } else if damaged.is_empty() && all_count {
+                self.add(
+                    subject,
+                    "data-readable",
+                    format!("no peer reports lost blocks of volume {name} any more"),
+                );
+            }
+        }
+    }
+
+    pub(super) fn of_schedules(&mut self, store: &Store) {
+        for target in store.backups.targets.iter().filter(|it| it.schedule.is_some()) {
+            match target.is_overdue {
+                true => self.add(target.subject(), "backup-overdue", target.overdue_text()),
+                false => self.add(
+                    target.subject(),
+                    "backup-on-time",
+                    format!("the {} are on time again", target.subject()),
+                ),
+            }
+        }
+    }
+
+    pub(super) fn of_credentials(&mut self, all: &[IssuedCredentials]) {
+        for IssuedCredentials { id, user, expires_ms, .. } in all {
+            if *expires_ms <= self.at_ms {
+                let message = format!("the credentials of {user} expired at {}", utc(*expires_ms));
+                self.add(format!("credentials {id}"), "credentials-expired", message);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_client::fixtures::store;
+
+    use super::*;
+
+    #[test]
+    fn each_change_is_one_event() {
+        let mut known = BTreeMap::new();
+        let mut sample = |up: &[u16], change: fn(&mut Store)| {
+            let mut store = store(&[1, 2, 3], up);
+            change(&mut store);
+            let mut findings = Findings { at_ms: 0, known: &known, new: Vec::new() };
+            findings.of_peers(&store);
+            findings.of_data(&store);
+            let new = findings.new;
+            known.extend(new.iter().map(|it| (it.subject.clone(), it.clone())));
+            new.iter()
+                .map(|it| format!("{}: {}", it.subject, it.kind))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        assert_eq!(sample(&[1, 2, 3], |_| {}), "");
+        assert_eq!(sample(&[1, 2], |_| {}), "peer 3: peer-lost");
+        assert_eq!(
+            sample(&[1, 2], |it| it.peers.safety.redundancy.incomplete = 5),
+            "copies: copies-missing"
+        );
+        assert_eq!(sample(&[1, 2], |it| it.peers.safety.redundancy.incomplete = 3), "");
+        assert_eq!(sample(&[1, 2, 3], |_| {}), "peer 3: peer-back, copies: copies-restored");
+        assert_eq!(
+            sample(&[1, 2, 3], |it| it.peers.peers[0].used = it.peers.peers[0].size),
+            "store of peer 1: full"
+        );
+        assert_eq!(sample(&[2, 3], |_| {}), "peer 1: peer-lost");
+        assert_eq!(sample(&[1, 2, 3], |_| {}), "peer 1: peer-back, store of peer 1: space-ok");
+    }
+}

@@ -1,0 +1,35 @@
+//! Metrics of backups and mirrors.
+
+use torus_backup::Role;
+
+use super::{Metrics, Sample};
+
+pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let backups = sample.and_then(Sample::store).map(|it| &it.backups);
+    let targets = backups.iter().flat_map(|it| &it.targets);
+    metrics
+        .each(
+            ["volume", "store"],
+            targets.filter_map(|it| Some(([it.volume.clone(), it.store.clone()?], it))),
+        )
+        .add_known(
+            "volume_backup_timestamp_seconds",
+            "The moment that its last good backup shows",
+            |it| Some(it.last_ms? / 1000),
+        )
+        .add_known("volume_backup_sent_bytes", "What that backup has added to the store", |it| {
+            Some(it.last.as_ref()?.sent_bytes)
+        })
+        .add("volume_backup_overdue", "Whether its schedule is late", |it| it.is_overdue);
+    metrics
+        .each(
+            ["mirror"],
+            backups.iter().flat_map(|it| &it.mirrors).map(|it| ([it.key.clone()], &it.value)),
+        )
+        .add_known("mirror_timestamp_seconds", "The newest moment that both clusters have", |it| {
+            Some(it.common.as_ref()?.at_ms / 1000)
+        })
+        .add("mirror_primary", "Whether its volumes can be written in this cluster", |it| {
+            it.role == Role::Primary
+        });
+}

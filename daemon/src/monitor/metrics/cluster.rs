@@ -1,0 +1,117 @@
+//! Metrics of the cluster and its peers.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use torus_client::status::problems::Severity;
+
+use super::{Metrics, Sample, Value};
+
+pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let (store, group) =
+        (sample.and_then(Sample::store), sample.and_then(|it| Some(&it.overview.as_ref()?.group)));
+    metrics.one(sample).add(
+        "cluster_health",
+        "As 'torusctl health': 0 healthy, 1 degraded, 2 unavailable",
+        |it| Severity::of(&it.problems) as u64,
+    );
+    let mut problems = BTreeMap::new();
+    for it in sample.iter().flat_map(|sample| &sample.problems) {
+        let labels = [json!(it.code), json!(it.severity)]
+            .map(|it| it.as_str().unwrap_or_default().to_owned());
+        *problems.entry(labels).or_insert(0_u64) += 1;
+    }
+    metrics.each(["code", "severity"], problems).add(
+        "cluster_problems",
+        "Problems that 'torusctl status' names",
+        |it| *it,
+    );
+    metrics.one(group).add(
+        "cluster_term",
+        "Term of the Raft group; it grows with each election",
+        |it| it.term,
+    );
+    metrics
+        .one(store)
+        .add("cluster_usable_bytes", "What volumes can store", |it| it.usable())
+        .add("cluster_free_bytes", "What can still be written", |it| it.peers.free.bytes)
+        .add_known(
+            "cluster_space_left_seconds",
+            "How long that lasts at the rate of the last day",
+            |it| Some(Value::Seconds((it.peers.free.days_left? * 86_400.0).round())),
+        )
+        .add_known(
+            "cluster_hosts_may_fail",
+            "How many more hosts may fail while all volumes work",
+            |it| sample?.hosts(|hosts, group| hosts.may_fail(group, it) as u64),
+        )
+        .add(
+            "cluster_blocks_on_one_host",
+            "Blocks that would not survive the loss of a host",
+            |it| it.peers.safety.on_one_host,
+        )
+        .add("cluster_provisioned_bytes", "Size of all volumes", |it| it.provisioned())
+        .add("cluster_blocks_incomplete", "Blocks that lack copies", |it| {
+            it.peers.safety.redundancy.incomplete
+        })
+        .add("cluster_blocks_to_move", "Copies still to be moved", |it| it.peers.blocks_to_move);
+    let blocks = store.iter().flat_map(|it| {
+        ["1", "2", "3", "4+"]
+            .map(|it| [it.to_owned()])
+            .into_iter()
+            .zip(it.peers.safety.redundancy.blocks)
+    });
+    metrics.each(["copies"], blocks).add(
+        "cluster_blocks",
+        "Blocks by their number of copies",
+        |it| *it,
+    );
+    add_peers(metrics, sample);
+    let left = sample.iter().flat_map(|sample| {
+        sample.credentials.iter().map(|it| {
+            ([it.user.to_string(), it.id.to_string()], it.expires_ms as f64 - sample.at_ms as f64)
+        })
+    });
+    metrics.each(["user", "id"], left).add(
+        "credentials_expiry_seconds",
+        "Time until credentials expire; negative afterwards",
+        |ms| Value::Seconds((ms / 1000.0).round()),
+    );
+}
+
+fn add_peers(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let peers = sample.and_then(Sample::store).into_iter().flat_map(|it| &it.peers.peers);
+    let scrub = |peer| sample?.activity.as_ref()?.scrubs.get(&peer);
+    let sites = peers.clone().map(|it| {
+        let [host, data_dir, device] =
+            [&it.host, &it.data_dir, &it.device].map(|it| it.clone().unwrap_or_default());
+        ([it.daemon.handle(), host, data_dir, device], ())
+    });
+    metrics.each(["peer", "host", "data_dir", "device"], sites).add(
+        "peer_info",
+        "Always 1",
+        |()| 1_u64,
+    );
+    let member = |id| sample?.overview.as_ref()?.group.members.iter().find(|it| it.id == id);
+    metrics
+        .each(
+            ["peer", "address"],
+            peers.map(|it| {
+                ([it.daemon.handle(), it.daemon.address.clone().unwrap_or_default()], it)
+            }),
+        )
+        .add("peer_up", "Whether the peer works", |it| it.is_up())
+        .add_known("peer_size_bytes", "Size of its store", |it| it.size)
+        .add_known("peer_used_bytes", "Used part of its store", |it| it.used)
+        .add_known("peer_lag_entries", "Raft log entries that it is behind", |it| {
+            member(it.daemon.id?)?.lag
+        })
+        .add_known(
+            "peer_scrub_end_timestamp_seconds",
+            "When it last had verified all copies",
+            |it| Some(scrub(it.daemon.peer()?)?.ended_ms? / 1000),
+        )
+        .add_known("peer_scrub_left_seconds", "Time until it has verified them again", |it| {
+            Some(scrub(it.daemon.peer()?)?.left_ms? / 1000)
+        });
+}

@@ -1,0 +1,76 @@
+//! Metrics of all volumes.
+
+use torus_client::status::load::sum;
+use torus_metadata::{Operation, Reading, Volume};
+
+use super::{Metrics, Sample, Value};
+
+pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let metadata = sample.and_then(Sample::store).map(|it| &it.metadata);
+    let all = || metadata.iter().flat_map(|it| &it.volumes);
+    let activity = sample.and_then(|it| it.activity.clone()).unwrap_or_default();
+    let total = |volume: &Volume| activity.volumes.get(&volume.id).map(|it| &it.total);
+    let now = |volume: &Volume, of: fn(&Reading) -> u64| {
+        activity.readings(volume.id).next().map(|_| sum(activity.readings(volume.id).map(of)))
+    };
+    let limit = |value: u64| (value > 0).then_some(value);
+    metrics
+        .each(["volume"], all().map(|it| ([it.name.clone()], it)))
+        .add("volume_size_bytes", "Size of the volume", |it| it.size)
+        .add_known("volume_used_bytes", "Its data, as 'volume list' shows it", |it| {
+            Some(metadata?.used(it))
+        })
+        .add("volume_in_use", "Whether a program has it open", |it| it.lock.is_some())
+        .add_known("volume_limit_iops", "Its limit of requests", |it| limit(it.limits.iops))
+        .add_known("volume_limit_bytes_per_second", "Its limit of bandwidth", |it| {
+            limit(it.limits.bytes_per_second)
+        })
+        .add_known("volume_connections", "Connections of NBD clients", |it| {
+            now(it, |it| it.connections)
+        })
+        .add_known("volume_queue_requests", "Requests without an answer", |it| {
+            now(it, |it| it.queue)
+        })
+        .add_known(
+            "volume_garbage_bytes",
+            "Overwritten data that is still stored, of one copy",
+            |it| now(it, |it| it.garbage),
+        )
+        .add_known("volume_cache_hits_total", "Reads that needed no peer", |it| {
+            Some(total(it)?.cache_hits)
+        })
+        .add_known(
+            "volume_stored_bytes_total",
+            "What it sent to each copy: data, checkpoints, garbage collection",
+            |it| Some(total(it)?.stored_bytes),
+        )
+        .add_known(
+            "volume_throttled_seconds_total",
+            "Time in which its limits held back requests",
+            |it| Some(Value::micros(total(it)?.throttled_micros)),
+        );
+
+    let requests = all().filter_map(|it| Some((it, total(it)?))).flat_map(|(volume, total)| {
+        Operation::NAMED
+            .map(|(operation, name)| ([volume.name.clone(), name.to_owned()], total[operation]))
+    });
+    metrics
+        .each(["volume", "operation"], requests)
+        .add("volume_requests_total", "Answered requests: read, write, flush or trim", |it| {
+            it.latency.count()
+        })
+        .add("volume_errors_total", "Those that failed", |it| it.errors)
+        .add("volume_bytes_total", "Bytes of those that succeeded", |it| it.bytes)
+        .add_known("volume_request_duration_seconds", "Time until the answer", |it| {
+            (it.latency.count() > 0).then_some(it.latency)
+        });
+
+    let labels = all().flat_map(|it| {
+        it.labels.iter().map(|(key, value)| ([&it.name, key, value].map(String::clone), ()))
+    });
+    metrics.each(["volume", "key", "value"], labels).add(
+        "volume_label_info",
+        "1 for each label",
+        |()| true,
+    );
+}

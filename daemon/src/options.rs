@@ -1,0 +1,114 @@
+//! The settings of a daemon. They are the options of `torusd` and the keys of its configuration file.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_client::credentials::token::JoinToken;
+use torus_client::size::StoreSize;
+use torus_frontend::nbd_address::NbdAddress;
+use torus_frontend::nbd_security::NbdSecurity;
+
+use crate::http::HttpOptions;
+
+#[derive(Debug, Args)]
+pub struct Options {
+    /// Directory for blocks and metadata. It is created if it does not exist. The systemd service uses
+    /// /var/lib/torus.
+    #[arg(long, value_name = "DIR", env = "TORUS_DATA_DIR", default_value = "torus-data")]
+    pub data_dir: PathBuf,
+    /// Space for blocks: a size, or a share of the file system such as 80%. It is reserved at once.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "TORUS_SIZE",
+        default_value = "20GiB",
+        default_value_if("dev", "true", "2GiB")
+    )]
+    pub size: StoreSize,
+    /// The address of this host that other daemons and clients connect to. To change it in a cluster, add
+    /// --moved-from [default: 127.0.0.1:40000; with --join, this host's address in the network of that daemon]
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_PEER_ADDRESS")]
+    pub peer_address: Option<Address>,
+    /// The former --peer-address of this daemon. The cluster replaces it by the new one. If other hosts have moved
+    /// too, name them with --join.
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_MOVED_FROM")]
+    pub moved_from: Option<Address>,
+    /// The address to listen on, if it differs from --peer-address.
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_LISTEN_ADDRESS")]
+    pub listen_address: Option<Address>,
+    /// Daemons of the cluster to join. Without it, the daemon waits for 'torusctl init'.
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_JOIN", value_delimiter = ',')]
+    pub join: Vec<Address>,
+    /// The token to join with: 'torusctl token create' prints one.
+    #[arg(long, value_name = "TOKEN", env = "TORUS_TOKEN", hide_env_values = true)]
+    pub token: Option<JoinToken>,
+    /// The configuration file, if the token is in it.
+    #[arg(skip)]
+    pub token_origin: Option<PathBuf>,
+    /// File with the token to join with.
+    #[arg(long, value_name = "FILE", env = "TORUS_TOKEN_FILE", conflicts_with = "token")]
+    pub token_file: Option<PathBuf>,
+    /// Neither encrypt nor authenticate connections, to try Torus on one host. All daemons and clients of
+    /// the cluster need this option.
+    #[arg(long, env = "TORUS_INSECURE", value_parser = clap::builder::BoolishValueParser::new())]
+    pub insecure: bool,
+    /// Like --insecure, and let other hosts connect. Everyone who can reach them owns all data.
+    #[arg(long, env = "TORUS_INSECURE_NETWORK", value_parser = clap::builder::BoolishValueParser::new())]
+    pub insecure_network: bool,
+    #[command(flatten)]
+    pub http: HttpOptions,
+    /// Serve all volumes to NBD clients on this address [default: off; with --dev, 127.0.0.1:10809]
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_NBD_ADDRESS")]
+    pub nbd_address: Option<NbdAddress>,
+    #[command(flatten)]
+    pub nbd_security: NbdSecurity,
+    /// Store no blocks, and only vote on the metadata: a third vote for a cluster of two hosts.
+    #[arg(long, env = "TORUS_NO_STORAGE", conflicts_with_all = ["size", "auto_join", "zone", "dev"], value_parser = clap::builder::BoolishValueParser::new())]
+    pub no_storage: bool,
+    /// Store blocks as soon as the daemon has joined, without 'torusctl peer add'.
+    #[arg(long, env = "TORUS_AUTO_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
+    pub auto_join: bool,
+    /// What fails together with this host, such as rack-7 or room-1/rack-7. Copies of a block are stored in
+    /// different zones. Blocks move when it is changed.
+    #[arg(long, value_name = "ZONE", env = "TORUS_ZONE")]
+    pub zone: Option<String>,
+    /// The physical machine, such as the hypervisor of this host. Votes are spread over machines, and 'torusctl status'
+    /// warns if copies share one [default: the running kernel]
+    #[arg(long, value_name = "NAME", env = "TORUS_MACHINE", value_parser = machine)]
+    pub machine: Option<String>,
+    /// Try Torus without a cluster: serve a volume from memory over NBD. All data is lost when torusd
+    /// stops. --size limits the memory for blocks, to 2GiB by default.
+    #[arg(long, display_order = 100, conflicts_with_all = ["data_dir", "join", "auto_join", "zone"])]
+    pub dev: bool,
+}
+
+impl Options {
+    /// Whether connections are in plain text.
+    pub(crate) fn is_insecure(&self) -> bool {
+        self.insecure || self.insecure_network || self.dev
+    }
+
+    /// Refuses settings that cannot work together.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        if let Some(address) = self.peer_address.as_ref().filter(|it| it.is_unspecified()) {
+            return Err(Failure::usage(format!(
+                "other daemons cannot connect to {address}; set --peer-address to an address of this host, \
+             and --listen-address to {address} to listen on all of its addresses"
+            )));
+        }
+        if self.moved_from.is_some() && self.peer_address.is_none() {
+            return Err(Failure::usage(
+                "--moved-from needs the new address: add --peer-address HOST:PORT",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Parses `--machine`.
+fn machine(name: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=255).contains(&name.len()) && !name.contains(char::is_control);
+    is_valid.then(|| name.to_owned()).ok_or("write a name of 1 to 255 bytes")
+}

@@ -1,0 +1,340 @@
+//! Starts the parts of a daemon, and shuts them down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use sd_notify::NotifyState;
+use tokio::net::TcpSocket;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
+use torus_client::Failure;
+use torus_client::address::Address;
+use torus_host::threads::runtime;
+use torus_host::{heap, interrupt, logging, open_files};
+use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
+use uuid::Uuid;
+
+use crate::access::Access;
+use crate::advice::SharedError;
+use crate::listen::Backends;
+use crate::metadata_disk::METADATA_DIR;
+use crate::monitor::Monitor;
+use crate::options::Options;
+use crate::own_address::own_address;
+use crate::registration::{CopiedData, PeerOptions};
+use crate::storage::{Storage, StorageOptions};
+use crate::threads::DataThreads;
+use crate::{
+    access, advice, backups, clocks, dev, http, listen, metadata_disk, nbd, port, privacy, site,
+    size, threads,
+};
+
+/// Time for open connections to end at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the metadata member to shut down.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for another daemon to answer at the address of this one.
+const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between checks whether the data directory still exists.
+const DELETED_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the whole shutdown after a failure. The process aborts when it is over.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs the daemon until a signal stops it. This takes over the process: it starts its threads, handles its signals, and
+/// aborts it after a panic.
+pub fn run(options: &Options) -> Result<(), Failure> {
+    options.check()?;
+    privacy::begin();
+    abort_on_panic();
+    open_files::raise_limit();
+    heap::keep_buffers();
+    // The metadata group has its own thread, so that busy disks do not delay its answers.
+    let control = runtime("control", 1)?;
+    let calls = runtime("calls", 2)?;
+    threads::abort_on_hang(control.handle().clone(), calls.handle());
+    let data = Arc::new(DataThreads::start()?);
+    let result = control.block_on(async {
+        logging::follow_signals()?;
+        match options.dev {
+            true => dev::serve(options, calls.handle(), &data).await,
+            false => serve(options, calls.handle(), &data).await,
+        }
+    });
+    calls.shutdown_timeout(DRAIN_TIMEOUT / 3);
+    control.shutdown_timeout(DRAIN_TIMEOUT / 3);
+    if let Some(data) = Arc::into_inner(data) {
+        data.shutdown(DRAIN_TIMEOUT / 3);
+    }
+    result.map_err(advice::with_advice)
+}
+
+async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Result<(), Failure> {
+    let stop = interrupt::token()?;
+    let identity = PeerIdentity::open(OsDisk::shared(), &options.data_dir, PeerId(Uuid::new_v4()))?;
+    let identity = Arc::new(identity);
+    let size = store_size(options, &identity)?;
+    let http = options.http.listen().await?;
+    let address = own_address(options, metadata_disk::is_member(&identity)?)?;
+    let own = tokio::select! {
+        own = access::establish(options, &identity) => own?,
+        () = stop.cancelled() => return Ok(()),
+    };
+    // It is kept until the daemon ends.
+    let _reserved = tokio::select! {
+        reserved = OptionFuture::from(size.map(|size| size::reserve(&identity, size))) => reserved.transpose()?,
+        () = stop.cancelled() => return Ok(()),
+    };
+    let thread = data.next();
+    let nbd = match &options.nbd_address {
+        Some(address) => Some(nbd::listen(address, &options.nbd_security, &thread).await?),
+        None => None,
+    };
+    let started = start_member(options, &identity, address, &stop).await?;
+    let Some((member, address, port)) = started else { return Ok(()) };
+    let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
+    tracing::info!(peer = %identity.peer(), %address, dir = ?std::path::absolute(identity.dir())?, "torusd started");
+    log_state(&member.state().borrow(), &address);
+    let listeners = port::add_loopback(port::listen(port)?).await?;
+
+    let storage = Arc::new(Storage::new(size.is_some(), member.service()));
+    let monitor = Monitor::start(&address, Arc::clone(&storage), Some(&member), stop.clone())?;
+    calls.spawn(http::serve(http, monitor, access.clone(), stop.clone()));
+    let routes = backups::start(member.routes(), &address, &storage, Some(&member), &stop)?;
+    let (data_threads, calls) = (Arc::clone(data), calls.clone());
+    let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
+    let close = CancellationToken::new();
+    let accepting = listen::start(
+        listeners,
+        routes,
+        |connections| member.demux(connections),
+        backends,
+        close.clone(),
+    );
+    access::announce(identity.dir(), &address);
+    sd_notify::notify(&[NotifyState::Ready])?;
+
+    let nbd = nbd.map(|listener| {
+        let storage = Arc::clone(&storage);
+        thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
+    });
+    let peer_options = peer_options(options, &address);
+    let storage_options = StorageOptions { identity: Arc::clone(&identity), size, peer_options };
+    let result = tokio::select! {
+        result = run_member(&member, &storage, storage_options, data, &stop, &address) => result,
+        failure = deleted(&identity, &member) => Err(failure),
+    };
+
+    tracing::info!("shutting down");
+    if let Err(failure) = &result {
+        abort_after_timeout(failure.line());
+    }
+    stop.cancel();
+    // Volumes are closed while this daemon still answers.
+    nbd::closed(nbd, DRAIN_TIMEOUT).await;
+    member.hand_over().await;
+    close.cancel();
+    storage.close(result.is_err());
+    if timeout(DRAIN_TIMEOUT, accepting).await.is_err() {
+        tracing::info!("closing the connections that did not end in time");
+    }
+    shut_down(member, result.is_ok()).await;
+    result
+}
+
+fn peer_options(options: &Options, address: &Address) -> PeerOptions {
+    PeerOptions {
+        address: address.to_string(),
+        zone: options.zone.clone().unwrap_or_default(),
+        auto_join: options.auto_join,
+        moved_from: options.moved_from.as_ref().map(Address::to_string),
+        data_dir: options.data_dir.clone(),
+        site: Some(site::find(options.machine.as_deref(), &options.data_dir)),
+    }
+}
+
+/// The size of the block store in bytes; `None` without one.
+fn store_size(options: &Options, identity: &PeerIdentity) -> Result<Option<u64>, Failure> {
+    if options.no_storage {
+        size::check_unused(identity)?;
+        return Ok(None);
+    }
+    size::checked(identity, options.size).map(Some)
+}
+
+async fn shut_down(member: Member, is_ok: bool) {
+    // If the disk hangs, the Raft log cannot be closed. The shorter timeout after a failure lets the
+    // process print its error before `FAILURE_TIMEOUT`.
+    let member_timeout = if is_ok { MEMBER_TIMEOUT } else { DRAIN_TIMEOUT };
+    if timeout(member_timeout, member.shutdown()).await.is_err() {
+        tracing::error!("the metadata member did not shut down in time");
+    }
+}
+
+/// Starts the daemon's member of the metadata group at `address`. Returns it with its address, which may be
+/// another one, and the bound socket. `None`: it was stopped while it waited for the port.
+async fn start_member(
+    options: &Options,
+    identity: &PeerIdentity,
+    mut address: Address,
+    stop: &CancellationToken,
+) -> Result<Option<(Member, Address, TcpSocket)>, Failure> {
+    let blocks_of = identity.cluster()?;
+    let mut has_moved = false;
+    loop {
+        // The port is bound first, so that a port in use is noticed before anything is written. It
+        // accepts connections only when the member can answer them.
+        let listen = options.listen_address.as_ref().unwrap_or(&address);
+        access::check_exposure(options, listen)?;
+        let port = tokio::select! {
+            port = port::bind_when_free(listen) => port?,
+            () = stop.cancelled() => return Ok(None),
+        };
+        check_alone(&address, identity).await?;
+        let started = Member::start(MemberOptions {
+            dir: options.data_dir.join(METADATA_DIR),
+            address: address.to_string(),
+            has_moved,
+            peer: identity.peer(),
+            join: options.join.iter().map(Address::to_string).collect(),
+            blocks_of,
+        });
+        match started.await {
+            Ok(member) => return Ok(Some((member, address, port))),
+            Err(StartError::Address { known, given }) => {
+                let own = known.parse()?;
+                check_alone(&own, identity).await?;
+                if options.moved_from.as_ref() == Some(&own) {
+                    has_moved = true;
+                    continue;
+                }
+                if options.peer_address.is_some() {
+                    return Err(StartError::Address { known, given }.into());
+                }
+                // Without --peer-address, a member keeps the address that it joined with.
+                address = own;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Fails if a daemon answers at `address`. This one accepts no connections yet, so it is another one with
+/// the same address, probably the original of a cloned host.
+async fn check_alone(address: &Address, identity: &PeerIdentity) -> Result<(), Failure> {
+    let asked = timeout(OTHER_TIMEOUT, AdminClient::own_status(address.as_str())).await;
+    match asked {
+        Ok(Ok(_) | Err(AdminError::NotInitialised { .. })) => {
+            Err(CopiedData { address: address.to_string(), dir: identity.dir().to_owned() }.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns when files of the running daemon were deleted that contain its votes: it must not go on, as it
+/// would not know them after a restart.
+async fn deleted(identity: &PeerIdentity, member: &Member) -> Failure {
+    let metadata = identity.dir().join(METADATA_DIR);
+    loop {
+        let is_member = matches!(*member.state().borrow(), MemberState::Running { .. });
+        if is_member && !metadata.exists() {
+            return Failure::failed(format!(
+                "{} was deleted while the daemon was running; start it with --join: it becomes a new \
+                 member and keeps its blocks",
+                metadata.display()
+            ));
+        }
+        tokio::time::sleep(DELETED_INTERVAL).await;
+        if let Err(error) = identity.check_present() {
+            return error.into();
+        }
+    }
+}
+
+/// Aborts the process if it is still running after [`FAILURE_TIMEOUT`]: threads that wait for a hanging
+/// disk would keep it alive forever.
+#[expect(clippy::disallowed_methods, reason = "this thread implements a timeout")]
+fn abort_after_timeout(failure: String) {
+    std::thread::spawn(move || {
+        std::thread::sleep(FAILURE_TIMEOUT);
+        tracing::error!(failure, "the shutdown timed out; aborting the process");
+        std::process::abort();
+    });
+}
+
+/// Waits until the daemon is in a cluster, opens its store, and runs until `stop` or a failure.
+async fn run_member(
+    member: &Member,
+    storage: &Arc<Storage>,
+    options: StorageOptions,
+    data: &DataThreads,
+    stop: &CancellationToken,
+    address: &Address,
+) -> Result<(), Failure> {
+    let comparing = clocks::compare(member.service(), address.to_string());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(comparing));
+    let mut state = member.state();
+    let mut options = Some(options);
+    loop {
+        let now = state.borrow_and_update().clone();
+        match now {
+            MemberState::WaitingForInit | MemberState::Joining { .. } => {}
+            MemberState::Running { cluster, .. } => {
+                if let Some(options) = options.take() {
+                    let thread = data.next();
+                    tokio::select! {
+                        opened = storage.open(options, cluster, member.own_service(), &thread) => opened?,
+                        // Without the metadata, the store cannot be opened.
+                        _ = state.wait_for(|now| matches!(now, MemberState::Failed(_))) => continue,
+                        () = stop.cancelled() => return Ok(()),
+                    }
+                }
+            }
+            MemberState::Failed(error) => return Err(Failure::failed(SharedError(error))),
+        }
+        tokio::select! {
+            changed = state.changed() => changed?,
+            () = stop.cancelled() => return Ok(()),
+        }
+        log_state(&state.borrow(), address);
+    }
+}
+
+/// Logs the state of the member, and what to do if it waits for an operator.
+fn log_state(state: &MemberState, address: &Address) {
+    match state {
+        MemberState::WaitingForInit => {
+            tracing::info!(
+                "not initialised yet: run 'torusctl init -C {address}', or start with --join and --token"
+            );
+            if address.is_loopback() {
+                tracing::info!(
+                    "only this host can connect to {address}; for a cluster of several hosts, start with \
+                     --peer-address HOST:PORT"
+                );
+            }
+        }
+        MemberState::Joining { members } => {
+            tracing::info!(members = members.join(","), "joining the cluster");
+        }
+        MemberState::Running { cluster, node } => {
+            tracing::info!(%cluster, %node, "running as a member of the cluster");
+        }
+        // The process exits and prints the error.
+        MemberState::Failed(_) => {}
+    }
+}
+
+/// Aborts the process if a thread panics. Otherwise the daemon would run on without the panicked task.
+fn abort_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        // Such a job fails, and says so. Otherwise it would move from peer to peer, and stop them all.
+        if std::thread::current().name() != Some(backups::THREAD) {
+            std::process::abort();
+        }
+    }));
+}

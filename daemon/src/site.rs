@@ -1,0 +1,47 @@
+//! Where this daemon runs: its machine, its data directory and its device.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use torus_blockstore::PeerId;
+use torus_metadata::{Command, Error, MetadataService, Refusal, Site};
+
+use crate::mounted::device_of;
+use crate::registration::RETRY;
+
+/// Random, and the same for all namespaces of a running kernel (random(4)), unless a container hides it, as
+/// systemd-nspawn does. `/etc/machine-id` differs between all containers, and is the same on cloned hosts.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// The longest pause between two attempts to record the site.
+const MAX_RETRY: Duration = Duration::from_secs(10);
+
+/// The site of a daemon. `machine` is what the operator calls its machine.
+pub(crate) fn find(machine: Option<&str>, data_dir: &Path) -> Site {
+    // Terminals show these texts.
+    let text = |path: &Path| path.to_string_lossy().replace(char::is_control, "?");
+    let boot_id = || Some(fs::read_to_string(BOOT_ID).ok()?.trim().to_owned());
+    let data_dir = data_dir.canonicalize().ok();
+    Site {
+        machine: machine.map(str::to_owned).or_else(boot_id).unwrap_or_default(),
+        device: data_dir.as_deref().and_then(device_of).as_deref().map(text).unwrap_or_default(),
+        data_dir: data_dir.as_deref().map(text).unwrap_or_default(),
+    }
+}
+
+/// Records the site of a registered peer, as soon as all members have a version that knows sites.
+pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, site: Site) {
+    let mut pause = RETRY;
+    loop {
+        match metadata.execute(Command::DescribePeer { peer, site: site.clone() }).await {
+            Ok(_) => return,
+            Err(Error::Refused(refusal)) if !matches!(refusal, Refusal::Level { .. }) => {
+                return tracing::warn!(%refusal, "cannot record the machine and the disk of this peer");
+            }
+            Err(error) => tracing::debug!(%error, "cannot record where this peer runs yet"),
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(MAX_RETRY);
+    }
+}

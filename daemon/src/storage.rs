@@ -1,0 +1,275 @@
+//! The daemon's block store. It is opened when the cluster's block size is known. Then it is served to
+//! peers, and rebalanced when the ring changes.
+
+use std::sync::{Arc, OnceLock};
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
+use tokio_util::task::AbortOnDropHandle;
+use torus_blockstore::{
+    BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
+};
+use torus_client::Failure;
+use torus_distributor::{
+    Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
+    Status, TcpPeers, refuse,
+};
+use torus_host::chain;
+use torus_metadata::{
+    ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View,
+};
+use uuid::Uuid;
+
+use crate::registration::{PeerOptions, RETRY, join_ring};
+use crate::{packing, trash};
+
+/// Options for opening the store.
+pub(crate) struct StorageOptions {
+    pub(crate) identity: Arc<PeerIdentity>,
+    /// Bytes for blocks. `None`: the daemon only votes.
+    pub(crate) size: Option<u64>,
+    pub(crate) peer_options: PeerOptions,
+}
+
+/// An open store.
+pub(crate) struct Blocks {
+    pub(crate) identity: Identity,
+    pub(crate) store: Arc<dyn BlockStore>,
+    pub(crate) fences: FenceTable,
+}
+
+/// The store, which may not be open yet.
+pub(crate) struct Storage {
+    open: SetOnce<Result<Open, Unopened>>,
+    /// `false`: the daemon only votes.
+    is_used: bool,
+    /// The view of this process. It watches the member of this process.
+    pub(crate) view: View,
+}
+
+/// The state of the store.
+pub(crate) enum StoreState {
+    Unused,
+    Opening,
+    Open(Status),
+    /// Why it failed.
+    Failed(String),
+    /// It is used again when the disk works.
+    Stalled(Stall),
+}
+
+/// A store that cannot be used. The member of the metadata group goes on without it.
+struct Unopened {
+    identity: Identity,
+    error: StoreError,
+}
+
+struct Open {
+    server: PeerServer,
+    store: Arc<dyn BlockStore>,
+    _rebalancer: Rebalancer,
+    _tasks: [AbortOnDropHandle<()>; 2],
+    /// Set when the peer is registered.
+    session: OnceLock<PeerSession>,
+}
+
+impl Storage {
+    pub(crate) fn new(is_used: bool, metadata: Arc<dyn MetadataService>) -> Self {
+        let view = View::new(metadata, if is_used { Scope::All } else { Scope::InUse });
+        Self { open: SetOnce::new(), is_used, view }
+    }
+
+    /// Opens the store of the data directory and [serves](Self::start) it.
+    pub(crate) async fn open(
+        &self,
+        options: StorageOptions,
+        cluster: Uuid,
+        own_metadata: Arc<dyn MetadataService>,
+        data: &Handle,
+    ) -> Result<(), Failure> {
+        let StorageOptions { identity, size, peer_options } = options;
+        let metadata = self.view.service();
+        let Some(size) = size else {
+            peer_options.register(metadata, cluster, identity.peer(), 0).await?;
+            return Ok(());
+        };
+        identity.check_cluster(cluster)?;
+        let store_identity = Identity { cluster, peer: identity.peer() };
+        match open_blocks(identity, size, store_identity, metadata).await? {
+            Ok(blocks) => self.start(blocks, peer_options, own_metadata, data).await,
+            Err(error) if error.is_of_disk() => {
+                tracing::error!(
+                    error = &error as &(dyn std::error::Error + 'static),
+                    "cannot open the block store, so this peer counts as down and only votes: check the \
+                     disk, then restart the daemon"
+                );
+                // A store is opened once.
+                let _ = self.open.set(Err(Unopened { identity: store_identity, error }));
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn get(&self) -> Option<&Open> {
+        self.open.get()?.as_ref().ok()
+    }
+
+    /// Registers the peer, serves its blocks and follows the ring. Blocks are only deleted according to
+    /// `own_metadata`, the metadata member of this process.
+    pub(crate) async fn start(
+        &self,
+        blocks: Blocks,
+        peer_options: PeerOptions,
+        own_metadata: Arc<dyn MetadataService>,
+        data: &Handle,
+    ) -> Result<(), Failure> {
+        let Blocks { identity, store, fences } = blocks;
+        let metadata = self.view.service();
+        // Not on a data thread, which may wait for the disk.
+        self.view.start();
+        let Identity { cluster, peer } = identity;
+        let Geometry { block_size, capacity_blocks } = store.geometry();
+
+        // The tasks of the data path run on a data thread.
+        let entered = data.enter();
+        let server = PeerServer::start(identity, Arc::clone(&store), Arc::new(fences))?;
+        let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
+            Purpose::Repair,
+            cluster,
+            block_size,
+            Some(server.clone()),
+            self.view.peers(),
+        ));
+        let rebalancer = Rebalancer::start(&server, peers, own_metadata, self.view.clone());
+        let purging = tokio::spawn(trash::make_room(
+            Arc::clone(server.keeper()),
+            self.view.clone(),
+            peer_options.address.clone(),
+        ));
+        drop(entered);
+        let keeper = Arc::clone(server.keeper());
+        let packing = tokio::spawn(packing::run(Arc::clone(&keeper), Arc::clone(metadata)));
+        let open = Open {
+            server,
+            store,
+            _rebalancer: rebalancer,
+            _tasks: [purging, packing].map(AbortOnDropHandle::new),
+            session: OnceLock::new(),
+        };
+        let _ = self.open.set(Ok(open));
+
+        let registration = peer_options.register(metadata, cluster, peer, capacity_blocks).await?;
+        let session = PeerSession::start(peer, keeper, Arc::clone(metadata));
+        let _ = self.get().map(|open| open.session.set(session));
+        tracing::info!(%peer, capacity_blocks, block_size, "the store is open");
+        if peer_options.auto_join {
+            join_ring(metadata, registration).await?;
+        }
+        Ok(())
+    }
+
+    /// Serves a connection of the data protocol until it closes. `user`: `None` for a daemon.
+    pub(crate) async fn serve(
+        &self,
+        reader: impl AsyncRead + Send + Unpin,
+        writer: impl AsyncWrite + Send + Unpin + 'static,
+        user: Option<ConnectedUser>,
+    ) {
+        let served = match self.open.get() {
+            Some(Ok(open)) => open.server.serve(reader, writer, user).await,
+            Some(Err(unopened)) => refuse(unopened.identity, reader, writer).await,
+            None => {
+                return tracing::debug!("rejected a data connection: the store is not open yet");
+            }
+        };
+        if let Err(error) = served {
+            tracing::debug!(%error, "a data connection failed");
+        }
+    }
+
+    /// Whether requests for blocks are refused. They must not wait for a thread that waits for the disk.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.get().is_some_and(|open| !open.server.keeper().is_usable())
+    }
+
+    /// The block server; `None` until the store is open.
+    pub(crate) fn server(&self) -> Option<PeerServer> {
+        self.get().map(|open| open.server.clone())
+    }
+
+    /// Waits until the store is open, unless the daemon only votes.
+    pub(crate) async fn opened(&self) {
+        if self.is_used {
+            self.open.wait().await;
+        }
+    }
+
+    pub(crate) fn state(&self) -> StoreState {
+        let open = match self.open.get() {
+            Some(Ok(open)) => open,
+            Some(Err(unopened)) => return StoreState::Failed(chain(&unopened.error)),
+            None if self.is_used => return StoreState::Opening,
+            None => return StoreState::Unused,
+        };
+        let keeper = open.server.keeper();
+        if let Some(stall) = keeper.stall() {
+            return StoreState::Stalled(stall);
+        }
+        let answer = keeper.execute(Request::Status);
+        match (keeper.failure(), answer) {
+            (Some(failure), _) => StoreState::Failed(chain(failure)),
+            (None, Ok((Response::Status(status), _))) => StoreState::Open(status),
+            (None, other) => unreachable!("Status answered {other:?}"),
+        }
+    }
+
+    /// Rejects new requests. Syncs the store unless the daemon has failed: then the disk may hang.
+    pub(crate) fn close(&self, has_failed: bool) {
+        let Some(open) = self.get() else { return };
+        open.server.shut_down();
+        if !has_failed && let Err(error) = open.store.sync() {
+            tracing::error!(%error, "cannot sync the store at shutdown");
+        }
+    }
+}
+
+/// Opens the store of a data directory. Creates it if it does not exist. The second error is about the store.
+async fn open_blocks(
+    directory: Arc<PeerIdentity>,
+    size: u64,
+    identity: Identity,
+    metadata: &Arc<dyn MetadataService>,
+) -> Result<Result<Blocks, StoreError>, Failure> {
+    // An existing store knows its block size, so it can be opened without a quorum.
+    let block_size = match Mfile::block_size_of(&directory) {
+        Ok(Some(block_size)) => block_size,
+        Ok(None) => settings(metadata).await.block_size,
+        Err(error) => return Ok(Err(error)),
+    };
+    // Reserving or reading a large store takes a while.
+    let opened = tokio::task::spawn_blocking(move || {
+        let capacity_bytes = size - size % u64::from(block_size);
+        let options = MfileOptions { block_size, capacity_bytes };
+        let store = Arc::new(Mfile::open(Arc::clone(&directory), options)?);
+        // `Mfile::open` creates the directory that the fence table needs.
+        let fences = FenceTable::open(&directory)?;
+        directory.bind_cluster(identity.cluster)?;
+        Ok(Blocks { identity, store, fences })
+    });
+    Ok(opened.await?)
+}
+
+/// The settings that `torusctl init` has fixed. Waits until the metadata service answers.
+pub(crate) async fn settings(metadata: &Arc<dyn MetadataService>) -> GlobalMetadata {
+    loop {
+        let error = match metadata.settings().await {
+            Ok(Some((global, _))) => return global,
+            Ok(None) => Refusal::NotInitialised.into(),
+            Err(error) => error,
+        };
+        tracing::info!(%error, "waiting for the metadata service");
+        tokio::time::sleep(RETRY).await;
+    }
+}

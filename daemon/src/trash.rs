@@ -1,0 +1,83 @@
+//! Purges deleted volumes early when this peer needs their space.
+
+use std::collections::BTreeSet;
+use std::iter::successors;
+use std::sync::Arc;
+use std::time::Duration;
+
+use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
+use torus_distributor::{Keeper, Usage, reserve_blocks};
+use torus_metadata::{AuditEntry, Command, View, Volume, VolumeList, now_ms};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Whether a peer has no room for the trash: a fifth of its store is free, or twice its reserve.
+fn needs_room(usage: Usage) -> bool {
+    usage.free_blocks()
+        <= (usage.geometry.capacity_blocks / 5).max(2 * reserve_blocks(usage.geometry))
+}
+
+/// Purges one volume after another while the store needs room.
+pub(crate) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
+    loop {
+        view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
+        tokio::time::sleep(INTERVAL).await;
+        let is_short = || needs_room(keeper.usage());
+        if !is_short() {
+            continue;
+        }
+        let stored = stored_volumes(&**keeper.store());
+        let next = view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());
+        // Blocks may have been freed since the first look.
+        let Some(Volume { id, name, .. }) = next.filter(|_| is_short()) else { continue };
+        if let Err(error) = view.service().execute(Command::PurgeVolume(id)).await {
+            tracing::debug!(%error, name, "cannot purge a deleted volume");
+            continue;
+        }
+        tracing::warn!(name, "purged a deleted volume, because this peer needs its space");
+        let change = format!("purge volume {name} (ID {id}) to make room");
+        let entry =
+            AuditEntry { at_ms: now_ms(), user: "peer".to_owned(), host: address.clone(), change };
+        if let Err(error) = view.service().execute(Command::RecordChange(entry)).await {
+            tracing::warn!(%error, name, "cannot add the purge to the audit trail");
+        }
+    }
+}
+
+/// The volumes that have blocks in the store.
+fn stored_volumes(store: &dyn BlockStore) -> BTreeSet<VolumeId> {
+    let next = |after| store.list(after, 1).first().map(|(block, _)| *block);
+    let skip = |block: &BlockRef| {
+        next(Some(BlockRef { inode: INodeIndex(u64::MAX), index: BlockIndex(u64::MAX), ..*block }))
+    };
+    successors(next(None), skip).map(|block| block.volume).collect()
+}
+
+/// The oldest volume of the trash that has blocks here. `None` while the space of others is still being freed.
+fn next_to_purge<'a>(all: &'a VolumeList, stored: &BTreeSet<VolumeId>) -> Option<&'a Volume> {
+    let is_freeing = stored.iter().any(|id| all.is_deleted(*id));
+    all.trash().find(|volume| !is_freeing && stored.contains(&volume.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::BlockSpec;
+    use torus_metadata::{Revision, Trashed};
+
+    use super::*;
+
+    #[test]
+    fn the_oldest_deletion_that_frees_space_here_goes_first() {
+        let id = |id| VolumeId::new(id).unwrap();
+        let volumes = [(1, None), (2, Some(9)), (3, Some(8))].map(|(number, deleted)| Volume {
+            trashed: deleted.map(|at| Trashed { at_ms: 0, revision: Revision(at), left_ms: 1 }),
+            ..Volume::new(id(number), String::new(), 1, BlockSpec::default())
+        });
+        let all = VolumeList::new(volumes, 4, Vec::new(), Revision(9));
+        let next = |stored: &[u64]| {
+            next_to_purge(&all, &stored.iter().copied().map(id).collect()).map(|it| it.id.get())
+        };
+        assert_eq!([next(&[1, 2, 3]), next(&[1, 2]), next(&[1])], [Some(3), Some(2), None]);
+        assert_eq!(next(&[2, 4]), None, "the blocks of volume 4 go anyway");
+    }
+}
