@@ -11,3 +11,4 @@ pub mod overview;
 pub mod peers;
 pub mod problems;
 pub mod redundancy;
+pub mod state;

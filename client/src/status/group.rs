@@ -11,6 +11,7 @@ use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus, host_of,
 use crate::Failure;
 use crate::clock::now_ms;
 use crate::cluster::{Cluster, STATUS_TIMEOUT, resolves};
+use crate::status::state::{Role, State};
 use crate::text::count;
 use crate::text::may_fail;
 
@@ -47,12 +48,8 @@ pub struct Group {
 pub struct Member {
     pub id: u64,
     pub address: String,
-    /// `leader`, `voter` or `learner`.
-    pub role: &'static str,
-    /// `up`, `unreachable` (only from this host), `down`, `unresolved` (its name),
-    /// or what listens at its address instead: `other
-    /// cluster`, `other member`, `no member` (a daemon that waits for a cluster).
-    pub state: &'static str,
+    pub role: Role,
+    pub state: State,
     /// Whether this host finds an address for its name.
     #[serde(skip)]
     pub resolves: bool,
@@ -136,7 +133,7 @@ impl Group {
     pub fn new(status: &GroupStatus, answers: &[MemberProbe]) -> Self {
         let members = status.members.iter().zip(answers);
         let members: Vec<_> = members.map(|(it, answer)| Member::new(status, it, answer)).collect();
-        let leader = members.iter().find(|member| member.role == "leader");
+        let leader = members.iter().find(|member| member.role == Role::Leader);
         let leader = leader.map(|member| member.address.clone());
         Self {
             cluster: status.cluster.to_string(),
@@ -158,8 +155,8 @@ impl Group {
 
     /// The number of voters, of those that are running, and of those that a majority needs.
     pub fn votes(&self) -> (usize, usize, usize) {
-        let voters = self.members.iter().filter(|member| member.role != "learner");
-        let running = voters.clone().filter(|member| is_running(member.state)).count();
+        let voters = self.members.iter().filter(|member| member.role.votes());
+        let running = voters.clone().filter(|member| member.state.is_running()).count();
         let voters = voters.count();
         (voters, running, torus_metadata::majority(voters))
     }
@@ -173,7 +170,7 @@ impl Group {
     pub fn quorum(&self) -> String {
         let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
         for member in &self.members {
-            let votes = member.role != "learner" && is_running(member.state);
+            let votes = member.role.votes() && member.state.is_running();
             *hosts.entry(host_of(&member.address)).or_default() += usize::from(votes);
         }
         self.quorum_of(hosts.into_values().collect())
@@ -194,30 +191,30 @@ impl Group {
 impl Member {
     fn new(status: &GroupStatus, member: &GroupMember, answer: &MemberProbe) -> Self {
         let (state, own) = match answer {
-            MemberProbe::Silent => ("down", None),
-            MemberProbe::Unresolved => ("unresolved", None),
-            MemberProbe::Waits => ("no member", None),
+            MemberProbe::Silent => (State::Down, None),
+            MemberProbe::Unresolved => (State::Unresolved, None),
+            MemberProbe::Waits => (State::NoMember, None),
             MemberProbe::Member(own) | MemberProbe::Unreachable { status: own, .. }
                 if own.cluster != status.cluster =>
             {
-                ("other cluster", None)
+                (State::OtherCluster, None)
             }
             MemberProbe::Member(own) | MemberProbe::Unreachable { status: own, .. }
                 if own.node != member.node =>
             {
-                ("other member", None)
+                (State::OtherMember, None)
             }
-            MemberProbe::Member(own) => ("up", Some(own)),
-            MemberProbe::Unreachable { status: own, .. } => ("unreachable", Some(own)),
+            MemberProbe::Member(own) => (State::Up, Some(own)),
+            MemberProbe::Unreachable { status: own, .. } => (State::Unreachable, Some(own)),
         };
         Self {
             id: member.node.0,
             address: member.address.clone(),
             role: match member.votes {
                 // A member that does not answer is no leader, whatever the others have heard.
-                true if status.leader == Some(member.node) && own.is_some() => "leader",
-                true => "voter",
-                false => "learner",
+                true if status.leader == Some(member.node) && own.is_some() => Role::Leader,
+                true => Role::Voter,
+                false => Role::Learner,
             },
             state,
             resolves: !matches!(
@@ -234,11 +231,6 @@ impl Member {
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
         }
     }
-}
-
-/// Whether a daemon in this state works for the others.
-pub fn is_running(state: &str) -> bool {
-    matches!(state, "up" | "unreachable" | "silent")
 }
 
 #[cfg(test)]

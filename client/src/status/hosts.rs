@@ -8,9 +8,10 @@ use torus_blockstore::PeerId;
 use torus_metadata::{Domains, RingKind, RingMember, host_of, machines, spare_domains};
 
 use super::exposure::exposed;
-use super::group::{Group, is_running};
+use super::group::Group;
 use super::overview::{Overview, Store};
 use crate::metadata::Metadata;
+use crate::status::state::State;
 use crate::text::may_fail;
 
 /// Hosts that fail together: one, or those of one machine.
@@ -72,10 +73,10 @@ impl<'a> Hosts<'a> {
     pub fn votes(
         &self,
         group: &'a Group,
-        counts: fn(&str) -> bool,
+        counts: fn(&State) -> bool,
     ) -> BTreeMap<Machine<'a>, usize> {
         let members =
-            group.members.iter().map(|it| (&*it.address, it.role != "learner" && counts(it.state)));
+            group.members.iter().map(|it| (&*it.address, it.role.votes() && counts(&it.state)));
         let sum = |votes: Vec<bool>| votes.into_iter().map(usize::from).sum();
         self.group(members).into_iter().map(|(machine, votes)| (machine, sum(votes))).collect()
     }
@@ -117,7 +118,8 @@ impl<'a> Hosts<'a> {
             return 0;
         }
         let (_, _, majority) = group.votes();
-        let votes = spare_domains(self.votes(group, is_running).into_values().collect(), majority);
+        let votes =
+            spare_domains(self.votes(group, State::is_running).into_values().collect(), majority);
         let running = store.peers.reliable();
         let storing = self.storing();
         let mut up: Vec<Vec<PeerId>> = Vec::new();
@@ -152,7 +154,7 @@ impl<'a> Hosts<'a> {
 
     /// As [`Group::quorum`], with the hosts of a machine as one.
     pub fn quorum(&self, group: &'a Group) -> String {
-        group.quorum_of(self.votes(group, is_running).into_values().collect())
+        group.quorum_of(self.votes(group, State::is_running).into_values().collect())
     }
 
     /// The number of hosts with a daemon.

@@ -5,12 +5,13 @@ use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{PeerError, Refusal, Status, reserve_blocks};
 use torus_metadata::{Peer, Presence, Site};
 
-use super::group::{Group, Member, is_running};
+use super::group::{Group, Member};
 use super::redundancy::Safety;
 use crate::metadata::{Daemon, Metadata};
 use crate::peers::probe::Statuses;
 use crate::peers::space::Free;
 use crate::size::Bytes;
+use crate::status::state::{Role, State};
 use crate::text::{count, percent};
 
 /// All peers.
@@ -46,14 +47,11 @@ pub struct Row {
     pub device: Option<String>,
     /// Whether it is in the ring.
     pub member: bool,
-    /// As that of a [`Member`], or `silent` (no answer, but it had a session a few seconds ago), `isolated`
-    /// (it answers, but has no session), `slow`, `failed` (its store), `starting`, `missing` (not
-    /// registered), `other peer` (at its address), or the error that it returns.
-    pub state: String,
+    pub state: State,
     /// Whether it has a session: `present`, `absent`, or `unknown` if it never had one.
     presence: String,
-    /// `leader`, `voter` or `learner`; `None`: not in the Raft group.
-    pub vote: Option<&'static str>,
+    /// `None`: not in the Raft group.
+    pub vote: Option<Role>,
     pub version: Option<String>,
     /// Bytes; 0: it only votes.
     pub size: Option<u64>,
@@ -117,7 +115,7 @@ impl Row {
     }
 
     pub fn is_up(&self) -> bool {
-        self.state == "up"
+        self.state == State::Up
     }
 
     /// Whether its store takes no new data, as `torus_distributor::Usage` defines it.
@@ -147,12 +145,12 @@ impl Row {
     }
 
     /// Its state for people.
-    pub fn state_text(&self) -> &str {
+    pub fn state_text(&self) -> String {
         match (self.is_up(), self.member, self.used) {
-            (true, false, _) if !self.stores_blocks() => "only votes",
-            (true, false, Some(1..)) => "draining",
-            (true, false, _) => "not in the ring",
-            _ => &self.state,
+            (true, false, _) if !self.stores_blocks() => "only votes".to_owned(),
+            (true, false, Some(1..)) => "draining".to_owned(),
+            (true, false, _) => "not in the ring".to_owned(),
+            _ => self.state.to_string(),
         }
     }
 }
@@ -164,29 +162,32 @@ fn state(
     peer: Option<&Peer>,
     status: Option<&Result<Status, PeerError>>,
     has_quorum: bool,
-) -> String {
+) -> State {
     let presence = peer.map(|peer| peer.presence).filter(|_| has_quorum);
     let is_present = matches!(presence, Some(Presence::Present(_)));
-    let state = match (member, peer, status) {
-        (Some(Member { state: "down", .. }), ..) if is_present => "silent",
-        (Some(member), ..) if member.state != "up" => member.state,
+    match (member, peer, status) {
+        (Some(Member { state: State::Down, .. }), ..) if is_present => State::Silent,
+        (Some(member), ..) if member.state != State::Up => member.state.clone(),
         // It was counted at least once, so the peer is not just starting.
-        (_, _, Some(Ok(_))) if matches!(presence, Some(Presence::Absent { ms: 1.. })) => "isolated",
-        (_, _, Some(Err(PeerError::NoReply))) if is_present => "silent",
-        (_, _, Some(Ok(_))) => "up",
-        (_, _, Some(Err(PeerError::NoReply))) => "down",
-        (_, _, Some(Err(PeerError::TooSlow))) => "slow",
-        (_, _, Some(Err(PeerError::Refused(Refusal::WrongCluster)))) => "other cluster",
-        (_, _, Some(Err(PeerError::Refused(Refusal::WrongPeer)))) => "other peer",
-        (_, _, Some(Err(PeerError::StoreDown | PeerError::Refused(Refusal::Disk)))) => "failed",
-        (_, _, Some(Err(PeerError::Refused(refusal)))) => return refusal.to_string(),
+        (_, _, Some(Ok(_))) if matches!(presence, Some(Presence::Absent { ms: 1.. })) => {
+            State::Isolated
+        }
+        (_, _, Some(Err(PeerError::NoReply))) if is_present => State::Silent,
+        (_, _, Some(Ok(_))) => State::Up,
+        (_, _, Some(Err(PeerError::NoReply))) => State::Down,
+        (_, _, Some(Err(PeerError::TooSlow))) => State::Slow,
+        (_, _, Some(Err(PeerError::Refused(Refusal::WrongCluster)))) => State::OtherCluster,
+        (_, _, Some(Err(PeerError::Refused(Refusal::WrongPeer)))) => State::OtherPeer,
+        (_, _, Some(Err(PeerError::StoreDown | PeerError::Refused(Refusal::Disk)))) => {
+            State::Failed
+        }
+        (_, _, Some(Err(PeerError::Refused(refusal)))) => State::Refusing(refusal.clone()),
         // It only votes.
-        (Some(_), Some(_), None) => "up",
-        (None, Some(_), None) => "down",
-        (Some(_), None, _) => "starting",
-        (None, None, _) => "missing",
-    };
-    state.to_owned()
+        (Some(_), Some(_), None) => State::Up,
+        (None, Some(_), None) => State::Down,
+        (Some(_), None, _) => State::Starting,
+        (None, None, _) => State::Missing,
+    }
 }
 
 impl From<&Status> for Work {
@@ -232,7 +233,7 @@ impl Peers {
 
     /// The members of the ring that work for the others.
     pub fn running(&self) -> Vec<PeerId> {
-        let rows = self.peers.iter().filter(|row| row.member && is_running(&row.state));
+        let rows = self.peers.iter().filter(|row| row.member && row.state.is_running());
         rows.filter_map(|row| row.daemon.peer()).collect()
     }
 
@@ -241,7 +242,7 @@ impl Peers {
         let rows = self
             .peers
             .iter()
-            .filter(|row| row.member && row.state != "silent" && is_running(&row.state));
+            .filter(|row| row.member && row.state != State::Silent && row.state.is_running());
         rows.filter_map(|row| row.daemon.peer()).collect()
     }
 

@@ -26,6 +26,7 @@ use super::overview::{Overview, Store};
 /// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
 /// never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(test, derive(strum::EnumIter))]
 #[serde(rename_all = "kebab-case")]
 pub enum Code {
     /// No peer can be reached, or there is no cluster yet. Only `health` reports it.

@@ -9,6 +9,7 @@ use torus_client::clock::utc;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
 use torus_client::status::problems::{Code, of_fill};
+use torus_client::status::state::{Role, State};
 use torus_client::text::count;
 use torus_metadata::{Incident, IssuedCredentials, Presence};
 
@@ -39,14 +40,14 @@ impl Findings<'_> {
     }
 
     pub(super) fn of_group(&mut self, group: &Group) {
-        if let Some(it) = group.members.iter().find(|it| it.role == "leader") {
+        if let Some(it) = group.members.iter().find(|it| it.role == Role::Leader) {
             let message = format!(
                 "peer {} ({}) leads the metadata in term {}",
                 it.id, it.address, group.term
             );
             self.add("leader".to_owned(), "new-leader", message);
         }
-        let voters = group.members.iter().filter(|it| it.role != "learner");
+        let voters = group.members.iter().filter(|it| it.role.votes());
         let voters = voters.map(|it| it.id.to_string()).collect::<Vec<_>>().join(", ");
         let members = count(group.members.len(), "member");
         self.add(
@@ -57,7 +58,7 @@ impl Findings<'_> {
     }
 
     pub(super) fn of_peers(&mut self, store: &Store) {
-        for row in store.peers.peers.iter().filter(|row| row.state != "starting") {
+        for row in store.peers.peers.iter().filter(|row| row.state != State::Starting) {
             let (subject, name) =
                 (format!("peer {}", row.daemon.handle()), format!("peer {}", row.daemon));
             let is_present = row

@@ -32,8 +32,8 @@ pub(crate) fn list(group: &Group) -> String {
         vec![
             member.id.to_string(),
             member.address.clone(),
-            member.role.to_owned(),
-            member.state.to_owned(),
+            member.role.to_string(),
+            member.state.to_string(),
             cell(member.lag, "?"),
             cell(member.applied, "?"),
             cell(member.snapshot_age_ms.map(span), no_snapshot),

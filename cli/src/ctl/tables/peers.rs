@@ -48,7 +48,7 @@ fn cells(row: &Row, has_zones: bool) -> Vec<String> {
     let mut cells = vec![
         cell(*id, "-"),
         address.clone().unwrap_or_else(|| cell(*uuid, "")),
-        row.state_text().to_owned(),
+        row.state_text(),
         cell(row.vote, "-"),
     ];
     cells.extend(has_zones.then(|| row.zone.clone()));

@@ -11,7 +11,7 @@ use crate::fixtures::{group, group_status};
 #[test]
 fn a_member_that_does_not_answer_is_no_leader() {
     let group = group(&[false, true, true]);
-    assert_eq!((group.leader.as_deref(), group.members[0].role), (None, "voter"));
+    assert_eq!((group.leader.as_deref(), group.members[0].role), (None, Role::Voter));
     expect![[r#"
         {
           "applied": 120,
@@ -79,7 +79,7 @@ fn other_daemons_at_the_address_of_a_member_are_recognised() {
     let answers =
         [MemberProbe::Member(elsewhere), MemberProbe::Member(another), MemberProbe::Waits];
     let group = Group::new(&status, &answers);
-    let states: Vec<_> = group.members.iter().map(|row| row.state).collect();
-    assert_eq!(states, ["other cluster", "other member", "no member"]);
+    let states: Vec<_> = group.members.iter().map(|row| row.state.clone()).collect();
+    assert_eq!(states, [State::OtherCluster, State::OtherMember, State::NoMember]);
     assert_eq!(group.leader, None);
 }

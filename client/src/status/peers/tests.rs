@@ -12,8 +12,8 @@ fn a_peer_without_a_store_is_starting() {
     let mut metadata = metadata(&[1]);
     metadata.peers.truncate(1);
     let peers = Peers::new(&metadata, &group(&[true, true, false]), &up(&[1]));
-    let states: Vec<_> = peers.peers.iter().map(|row| row.state.as_str()).collect();
-    assert_eq!(states, ["up", "starting", "down"]);
+    let states: Vec<_> = peers.peers.iter().map(|row| row.state.clone()).collect();
+    assert_eq!(states, [State::Up, State::Starting, State::Down]);
     assert!(peers.balanced, "those have no blocks to move");
 }
 

@@ -9,14 +9,15 @@ use crate::metadata::{Daemon, Metadata, handles};
 use crate::status::group::Group;
 use crate::status::hosts::{self, Hosts, Machine};
 use crate::status::overview::Store;
+use crate::status::state::State;
 
 /// What the daemons of a host have in common when the host is the cause. The first that one of them has counts.
-const OF_HOSTS: [&str; 4] = ["unresolved", "down", "silent", "unreachable"];
+static OF_HOSTS: [State; 4] = [State::Unresolved, State::Down, State::Silent, State::Unreachable];
 
 /// A daemon and how it is.
 struct Seen<'a> {
     daemon: Daemon,
-    state: &'a str,
+    state: &'a State,
     disk: Option<String>,
     has_left: bool,
 }
@@ -25,7 +26,7 @@ struct Seen<'a> {
 pub(super) fn of_members(group: &Group) -> Vec<Problem> {
     let seen = group.members.iter().map(|it| Seen {
         daemon: daemon(it),
-        state: it.state,
+        state: &it.state,
         disk: None,
         has_left: false,
     });
@@ -50,14 +51,14 @@ fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem
             seen.daemon.host().is_some_and(|host| machine.contains(host))
         };
         let has_failed = |machine: &Machine<'_>| {
-            all.iter().filter(|it| is_on(machine, it)).all(|it| OF_HOSTS.contains(&it.state))
+            all.iter().filter(|it| is_on(machine, it)).all(|it| OF_HOSTS.contains(it.state))
         };
         let host = seen.daemon.host();
         let machine = hosts.as_ref().zip(host).map(|(hosts, host)| hosts.machine(host));
         let machine = machine.filter(has_failed).unwrap_or_else(|| host.into_iter().collect());
         let together: Vec<_> = all.iter().filter(|it| is_on(&machine, it)).collect();
         let common =
-            OF_HOSTS.into_iter().find(|state| together.iter().any(|it| it.state == *state));
+            OF_HOSTS.iter().find(|state| together.iter().any(|it| it.state == *state));
         let is_host = together.len() > 1 && has_failed(&machine);
         let (name, handle, state, has_left) = match common.filter(|_| is_host) {
             Some(_) if together[0].daemon != seen.daemon => continue,
@@ -73,8 +74,8 @@ fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem
         let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
         let resolves = group.members.iter().all(|it| it.resolves || !is_own(&it.address));
         let problem = match store {
-            Some(store) if has_left && state == "down" => Some(of_left(store, &name, &handle)),
-            _ if state == "unreachable" && !resolves => Some(Code::PeerUnreachable.problem(format!(
+            Some(store) if has_left && *state == State::Down => Some(of_left(store, &name, &handle)),
+            _ if *state == State::Unreachable && !resolves => Some(Code::PeerUnreachable.problem(format!(
                 "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
             ))),
             _ => of_absent(group, &name, &handle, &seen.daemon, state),
@@ -89,7 +90,7 @@ fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem
 
 /// With its disk, if that has to be checked.
 fn name_of(seen: &Seen<'_>) -> String {
-    match seen.disk.as_ref().filter(|_| matches!(seen.state, "failed" | "slow")) {
+    match seen.disk.as_ref().filter(|_| matches!(seen.state, State::Failed | State::Slow)) {
         Some(disk) => format!("peer {} with {disk}", seen.daemon),
         None => format!("peer {}", seen.daemon),
     }
@@ -113,65 +114,65 @@ fn of_absent(
     name: &str,
     handle: &str,
     daemon: &Daemon,
-    state: &str,
+    state: &State,
 ) -> Option<Problem> {
     // Without a majority no peer can be removed or replaced.
     let or = |text: String| if group.has_quorum() { text } else { String::new() };
     let remove =
         or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
     let (code, message) = match state {
-        "up" => return None,
-        "down" => (Code::PeerDown, format!("{name} is down: start it{remove}")),
-        "unresolved" => (
+        State::Up => return None,
+        State::Down => (Code::PeerDown, format!("{name} is down: start it{remove}")),
+        State::Unresolved => (
             Code::PeerDown,
             format!(
                 "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be running"
             ),
         ),
-        "failed" => (
+        State::Failed => (
             Code::StoreFailed,
             format!(
                 "the store of {name} failed, so the peer counts as down: check its disk and its log, then \
                  restart its daemon{remove}"
             ),
         ),
-        "unreachable" => (
+        State::Unreachable => (
             Code::PeerUnreachable,
             format!(
                 "{name} is up, but cannot be reached from this host: check the network between them"
             ),
         ),
         // No advice to restart or remove it, because it may be fine.
-        "silent" => (
+        State::Silent => (
             Code::PeerDown,
             format!(
                 "{name} does not answer this host, but the cluster heard from it just now: try again in some \
                  seconds; if this stays, check the network between this host and the peer"
             ),
         ),
-        "isolated" => (
+        State::Isolated => (
             Code::PeerDown,
             format!(
                 "{name} answers, but does not reach the metadata, so the others do without it: see its log, \
                  and check the network between it and the other peers"
             ),
         ),
-        "slow" => {
+        State::Slow => {
             (Code::PeerDown, format!("{name} answers too slowly: check its disk and its network"))
         }
-        "starting" => (Code::PeerStarting, format!("{name} is opening its store")),
-        "missing" => (Code::PeerDown, format!("{name} is not known: start it{remove}")),
-        "other cluster" => (
+        State::Starting => (Code::PeerStarting, format!("{name} is opening its store")),
+        State::Missing => (Code::PeerDown, format!("{name} is not known: start it{remove}")),
+        State::OtherCluster => (
             Code::AddressTaken,
             format!(
                 "a daemon of another cluster has the address of {name}: start the right one{remove}"
             ),
         ),
-        "other member" | "other peer" => (
+        State::OtherMember | State::OtherPeer => (
             Code::AddressTaken,
             format!("another peer has the address of {name}: give each its own address{remove}"),
         ),
-        "no member" => {
+        State::NoMember => {
             let address = daemon.address.as_deref().unwrap_or_default();
             let replace = or(format!(
                 ", or if that is lost, run 'torusctl peer replace {handle} {address} --force'"
@@ -179,7 +180,7 @@ fn of_absent(
             let message = "has no metadata: start it with the peer's data directory";
             (Code::AddressTaken, format!("the daemon at the address of {name} {message}{replace}"))
         }
-        refusal => (Code::PeerDown, format!("{name} refuses requests: {refusal}")),
+        State::Refusing(refusal) => (Code::PeerDown, format!("{name} refuses requests: {refusal}")),
     };
     Some(code.problem(message))
 }

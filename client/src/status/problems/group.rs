@@ -4,6 +4,7 @@ use super::{Code, Problem};
 use crate::clock::{contradiction, utc};
 use crate::metadata::Daemon;
 use crate::status::group::{Group, Member};
+use crate::status::state::State;
 
 /// Log entries that a healthy member may be behind.
 const LAG_MAX: u64 = 1000;
@@ -16,7 +17,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     let mut add = |code: Code, message: String| problems.push(code.problem(message));
     let (voters, running, needed) = group.votes();
     let task = |otherwise: &str| {
-        if group.members.iter().any(|member| member.state == "unresolved") {
+        if group.members.iter().any(|member| member.state == State::Unresolved) {
             "make the names of the peers resolve on all hosts".to_owned()
         } else if running < needed {
             format!(
@@ -46,7 +47,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
                        that began it";
         add(Code::VotersChanging, message.to_owned());
     }
-    let members = group.members.iter().map(|member| (&*member.address, member.role != "learner"));
+    let members = group.members.iter().map(|member| (&*member.address, member.role.votes()));
     if let Some(message) = no_spare_voter(members) {
         add(Code::NoSpareVoter, message);
     }
@@ -68,7 +69,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
                 ),
             );
         }
-        if let Some(lag) = member.lag.filter(|lag| member.state == "up" && *lag > LAG_MAX) {
+        if let Some(lag) = member.lag.filter(|lag| member.state == State::Up && *lag > LAG_MAX) {
             let task = "check its disk and its network";
             add(Code::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
         }

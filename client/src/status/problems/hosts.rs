@@ -86,7 +86,7 @@ fn of_votes(hosts: &Hosts<'_>, group: &Group, metadata: &Metadata) -> Option<Pro
             Some(zone) => format!("zone {zone}"),
             None => format!("host {}", host_of(&member.address)),
         };
-        *zones.entry(zone).or_default() += usize::from(member.role != "learner");
+        *zones.entry(zone).or_default() += usize::from(member.role.votes());
     }
     of_majority(group, &machines.collect(), "host").or_else(|| of_majority(group, &zones, "zone"))
 }

@@ -6,6 +6,7 @@ use torus_metadata::{Healing, Presence, SessionId};
 use super::*;
 use crate::fixtures::{group as example, store, volume};
 use crate::status::peers::Peers;
+use crate::status::state::{Role, State};
 
 /// Problems as `code: message`, one a line.
 fn lines(problems: &[Problem]) -> String {
@@ -143,7 +144,7 @@ fn two_daemons_need_a_third_vote() {
     let mut group = example(&[true, true, true]);
     group.members.pop();
     let two_voters = lines(&find(&group, None));
-    group.members[1].role = "learner";
+    group.members[1].role = Role::Learner;
     expect![[r#"
         no-spare-voter: with two daemons, no volume can be opened while one of them is down: add a third daemon; if it is only to vote, start it with 'torusd --no-storage --join 127.0.0.1:40001 --token TOKEN'
         no-spare-voter: with two daemons, no volume can be opened while the one at 127.0.0.1:40001 is down: add a third daemon; if it is only to vote, start it with 'torusd --no-storage --join 127.0.0.1:40001 --token TOKEN'"#]].assert_eq(&format!("{two_voters}\n{}", lines(&find(&group, None))));
@@ -166,10 +167,17 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
     group.members[1].unsaved = Some(250_000);
     group.members[1].lag = Some(5000);
     group.members[1].feature_level = Some(1);
-    group.members[2].state = "other cluster";
+    group.members[2].state = State::OtherCluster;
     let mut found = find(&group, None);
     group.quorum_acked_ms = Some(40);
-    for state in ["other member", "no member", "down", "unresolved", "failed", "unreachable"] {
+    for state in [
+        State::OtherMember,
+        State::NoMember,
+        State::Down,
+        State::Unresolved,
+        State::Failed,
+        State::Unreachable,
+    ] {
         group.members[2].state = state;
         let third = |problem: &Problem| problem.message.contains("peer 3");
         found.extend(find(&group, None).into_iter().filter(third));

@@ -32,7 +32,9 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     for disk in &host.disks {
         let mut all = peers.iter().flat_map(|peers| &peers.peers);
         let row = all.find(|row| Some(&row.daemon) == disk.peer.as_ref());
-        let state = peers.is_ok().then(|| row.map_or("not in the cluster", |row| row.state_text()));
+        let state = peers
+            .is_ok()
+            .then(|| row.map_or("not in the cluster".to_owned(), |row| row.state_text()));
         let (size, used) = row.map_or((None, None), |row| (row.size, row.used));
         let service_state = disk.service.state()?;
         rows.push(vec![
@@ -42,7 +44,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             service_state.clone(),
             cell(row.and_then(|row| row.daemon.id), "-"),
             cell(disk.address(), "?"),
-            cell(state, "?"),
+            cell(state.as_ref(), "?"),
             cell(size.map(Bytes), "?"),
             cell(used.zip(size).map(|(used, size)| share(used, size)), "?"),
             cell(http_address(disk), "-"),

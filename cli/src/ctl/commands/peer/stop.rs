@@ -7,7 +7,7 @@ use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::last_copies::{self, only_on};
-use torus_client::status::group::{Group, is_running};
+use torus_client::status::group::Group;
 use torus_client::status::overview::{Overview, Store};
 use torus_client::text::count;
 use torus_metadata::Domains;
@@ -47,8 +47,8 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
         reasons.push("the voters are changing, and the former ones are still needed".to_owned());
     }
     let stops = |id: u64| stopping.iter().any(|daemon| daemon.id == Some(id));
-    let voters = group.members.iter().filter(|member| member.role != "learner");
-    let left = voters.filter(|member| is_running(member.state) && !stops(member.id)).count();
+    let voters = group.members.iter().filter(|member| member.role.votes());
+    let left = voters.filter(|member| member.state.is_running() && !stops(member.id)).count();
     let (_, _, needed) = group.votes();
     if left < needed {
         reasons.push(format!(

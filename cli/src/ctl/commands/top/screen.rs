@@ -111,7 +111,7 @@ impl Screen {
         let row = |(it, name): (&Peer, String)| {
             vec![
                 format!("{name}  {}", it.disk().unwrap_or_default()),
-                it.state.clone(),
+                it.state.to_string(),
                 cell(it.size.map(Bytes), "?"),
                 cell(fill(it).map(|it| format!("{it:.0}%")), "-"),
                 milliseconds(sync(it)),
