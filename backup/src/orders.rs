@@ -175,6 +175,9 @@ pub struct Answer {
     pub first_page: Vec<u8>,
     #[n(6)]
     pub is_new_store: bool,
+    /// The kind of the error, as `docs/reference/errors.md` names it. Version 0.1 sends none.
+    #[n(7)]
+    pub error_code: Option<String>,
 }
 
 impl Order {
@@ -236,7 +239,7 @@ pub(crate) fn check_group(volumes: &[VolumeId]) -> Result<()> {
 
 impl Agent {
     /// Carries out an order of a caller who may give it.
-    pub async fn obey(&self, order: &Order) -> Result<Answer> {
+    pub async fn execute(&self, order: &Order) -> Result<Answer> {
         let answer = despite_races(async || Box::pin(self.attempt(order)).await).await;
         self.wake.notify_one();
         answer

@@ -7,10 +7,22 @@ use std::process::{ExitCode, Termination};
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use serde::Serialize;
 use serde_json::json;
+use torus_client::Code;
 pub use torus_client::Failure;
 pub use torus_host::chain;
 use torus_host::output;
+
+/// A failure as `--json` prints it.
+#[derive(Serialize)]
+struct JsonError<'a> {
+    code: Code,
+    error: String,
+    exit_code: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<&'a str>,
+}
 
 /// Parses the arguments, runs the program, and turns the result into an exit code.
 pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>) -> ExitCode {
@@ -30,17 +42,17 @@ pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>
         Err(error) => Err(Failure::usage(usage_line(&error).trim_start_matches("error: "))),
     };
     result.unwrap_or_else(|failure| {
-        let code = match failure {
-            Failure::Usage(_) => 2,
-            Failure::Failed(_) => 1,
-        };
+        let code = failure.code();
         // The arguments may be invalid, so clap cannot say it.
         let is_json = env::args_os().take_while(|word| word != "--").any(|word| word == "--json");
         output::print_error(&match is_json {
-            true => format!("{}\n", json!({ "error": failure.line(), "exit_code": code })),
+            true => {
+                let (error, hint) = (failure.line(), failure.hint());
+                format!("{}\n", json!(JsonError { code, error, exit_code: code.exit_code(), hint }))
+            }
             false => format!("error: {}\n", failure.line()),
         });
-        ExitCode::from(code)
+        ExitCode::from(code.exit_code())
     })
 }
 

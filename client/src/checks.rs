@@ -3,7 +3,7 @@
 
 use torus_blockstore::BlockSpec;
 use torus_metadata::{
-    Command, GlobalMetadata, Outcome, Reason, Refusal, Ring, RingKind, RingVersion, State, Task,
+    Command, GlobalMetadata, Outcome, ReasonKind, Refusal, Ring, RingKind, RingVersion, State, Task,
 };
 use uuid::Uuid;
 
@@ -42,16 +42,12 @@ pub fn volume(name: &str, size: Bytes) -> Result<u64, Failure> {
         Command::CreateVolume { name: name.to_owned(), size: bytes, spec: None, key: None };
     let created = initialised(512 << 10, 1).and_then(|mut state| state.apply(create).0);
     let Err(refusal) = created else { return Ok(bytes) };
-    match &refusal {
-        // The size is valid as such, but too large.
-        Refusal::Invalid(Reason { what: "the size", why, .. }) if bytes > 0 => {
-            Err(Failure::failed(format!("{size} is too large: {why}")))
-        }
-        Refusal::Invalid(Reason { what: "the size", .. }) => {
-            Err(Failure::usage(format!("{size}: {refusal}")))
-        }
-        _ => Err(Failure::usage(format!("volume {}: {refusal}", shown(name)))),
-    }
+    let Refusal::Invalid(reason) = refusal else { return Err(refusal.into()) };
+    Err(match reason.kind() {
+        ReasonKind::SizeLimit => Failure::failed(format!("{size} is too large: {}", reason.why)),
+        ReasonKind::ZeroSize => Failure::usage(format!("{size}: {reason}")),
+        _ => Failure::usage(format!("volume {}: {reason}", shown(name))),
+    })
 }
 
 pub fn volume_size(size: Bytes) -> Result<u64, Failure> {

@@ -15,19 +15,20 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_dial::Dial;
+use torus_host::chain;
 use torus_metadata::{
     Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
     MetadataService, Queries, Refusal, Ring, Volume, host_of,
 };
 use uuid::Uuid;
 
-use crate::Failure;
 use crate::address::Address;
 use crate::advice::{denied, failed, refused};
 use crate::connection::Connection;
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
 use crate::name::id_in;
+use crate::{Code, Failure};
 
 /// Time for a member to answer with what it knows.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,15 +73,21 @@ impl Cluster {
         for address in &self.addresses {
             match request::ask_as_user(address.as_str(), request).await {
                 Ok(Answer::Granted(pem)) => return Ok(pem),
-                Ok(Answer::Refused(why)) => return Err(Failure::failed(why)),
+                Ok(Answer::Refused(why)) => return Err(Failure::new(Code::Forbidden, why)),
                 Ok(Answer::Later(why)) => last = why,
                 Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    return Err(Failure::failed("an insecure cluster has no credentials"));
+                    return Err(Failure::new(
+                        Code::WrongState,
+                        "an insecure cluster has no credentials",
+                    ));
                 }
                 Err(error) => last = error.to_string(),
             }
         }
-        Err(Failure::failed(format!("no daemon has issued the credentials: {last}")))
+        Err(Failure::new(
+            Code::Unavailable,
+            format!("no daemon has issued the credentials: {last}"),
+        ))
     }
 
     /// The same cluster, with a time limit for each call.
@@ -126,7 +133,7 @@ impl Cluster {
                 Ok(()) => return Ok(()),
                 // Starting a daemon would not help: this user needs other credentials.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                    return Err(Failure::failed(error));
+                    return Err(Failure::new(Code::Forbidden, chain(&error)));
                 }
                 Err(error) => reason = format!(" ({error})"),
             }
@@ -134,13 +141,19 @@ impl Cluster {
         let addresses: Vec<_> = self.addresses.iter().map(Address::as_str).collect();
         if !join_all(addresses.iter().map(|address| resolves(address))).await.contains(&true) {
             let names: Vec<_> = addresses.into_iter().map(unresolved).collect();
-            return Err(Failure::failed(format!("no daemon answers: {}", names.join("; "))));
+            return Err(Failure::new(
+                Code::Unavailable,
+                format!("no daemon answers: {}", names.join("; ")),
+            ));
         }
-        Err(Failure::failed(format!(
-            "no daemon answers at {}{reason}; start one with 'torusd --data-dir DIR \
-             --peer-address HOST:PORT', or name one with -C HOST:PORT",
-            addresses.join(", "),
-        )))
+        Err(Failure::new(
+            Code::Unavailable,
+            format!("no daemon answers at {}{reason}", addresses.join(", ")),
+        )
+        .with_hint(
+            "start one with 'torusd --data-dir DIR --peer-address HOST:PORT', or name \
+             one with -C HOST:PORT",
+        ))
     }
 
     /// The fingerprint of the authority that signs the certificates of the cluster.
@@ -153,12 +166,12 @@ impl Cluster {
                 Ok(None) => {
                     let text =
                         "daemons join an insecure cluster without a token: use 'torusd --insecure'";
-                    return Err(Failure::failed(text));
+                    return Err(Failure::new(Code::WrongState, text));
                 }
                 Err(error) => failure = Some(format!("cannot connect to {address}: {error}")),
             }
         }
-        Err(Failure::failed(failure.unwrap_or_default()))
+        Err(Failure::new(Code::Unavailable, failure.unwrap_or_default()))
     }
 
     /// Makes one of the [`Queries`].
@@ -278,7 +291,8 @@ impl Cluster {
                 Err(refusal) => return Err(refused(&refusal)),
             }
         }
-        Err(Failure::failed("the ring keeps changing; see 'torusctl ring get', and try again"))
+        Err(Failure::new(Code::Conflict, "the ring keeps changing")
+            .with_hint("see 'torusctl ring get', and try again"))
     }
 
     /// Calls the administration of the daemons.
@@ -287,7 +301,7 @@ impl Cluster {
         call: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<T, Failure> {
         self.reach().await?;
-        call.await.map_err(|error| denied(&error))
+        call.await.map_err(denied)
     }
 }
 

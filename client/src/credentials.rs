@@ -27,9 +27,9 @@ use torus_dial::{
 use uuid::Uuid;
 
 use self::request::{Answer, Request};
-use crate::Failure;
 use crate::address::Address;
 use crate::clock::{now_ms, utc};
+use crate::{Code, Failure};
 
 /// How often a program renews its credentials.
 pub const RENEWAL: Duration = Duration::from_secs(3600);
@@ -201,21 +201,28 @@ fn client_of(
 ) -> Result<TlsClient, Failure> {
     let mut all = all.into_iter().collect::<Result<Vec<_>, _>>()?;
     if all.is_empty() {
-        return Err(Failure::failed(format!(
-            "this user has no credentials: for a new cluster, run 'torusctl init'; for an existing one, \
-             copy {}/*/{FILE} of an admin, or run 'sudo torusctl credentials recover' on the host of a \
-             peer, or use --insecure if the daemons were started with it",
-            config_dir()?.display()
-        )));
+        return Err(Failure::new(Code::Forbidden, "this user has no credentials").with_hint(
+            format!(
+                "for a new cluster, run 'torusctl init'; for an existing one, copy \
+             {}/*/{FILE} of an admin, or run 'sudo torusctl credentials recover' on \
+             the host of a peer, or use --insecure if the daemons were started with \
+             it",
+                config_dir()?.display()
+            ),
+        ));
     }
     // Those for other clusters may still be valid.
     all.retain(|credentials| !credentials.have_expired());
     if all.is_empty() {
-        return Err(Failure::failed(format!(
-            "the credentials of this user have expired, if the clock of this host is right, which says \
-             {}: an admin creates new ones with 'torusctl client create'",
-            utc(now_ms())
-        )));
+        return Err(Failure::new(
+            Code::Forbidden,
+            format!(
+                "the credentials of this user have expired, if the clock of this host is \
+             right, which says {}",
+                utc(now_ms())
+            ),
+        )
+        .with_hint("an admin creates new ones with 'torusctl client create'"));
     }
     Ok(TlsClient::for_user(all)?)
 }
@@ -224,9 +231,11 @@ fn client_of(
 pub async fn check_plain<'a>(cluster: impl IntoIterator<Item = &'a str>) -> Result<(), Failure> {
     for address in cluster.into_iter().filter(|_| torus_dial::is_plain()) {
         if newest_authority_at(address).await.is_ok() {
-            return Err(Failure::failed(format!(
-                "the cluster of {address} is secure: leave out --insecure, and unset TORUS_INSECURE"
-            )));
+            return Err(Failure::new(
+                Code::Forbidden,
+                format!("the cluster of {address} is secure"),
+            )
+            .with_hint("leave out --insecure, and unset TORUS_INSECURE"));
         }
     }
     Ok(())

@@ -34,4 +34,4 @@ pub mod volumes;
 #[doc(hidden)]
 pub mod fixtures;
 
-pub use failure::Failure;
+pub use failure::{Code, Failure};

@@ -10,11 +10,11 @@ use torus_metadata::{
 };
 use uuid::Uuid;
 
-use crate::Failure;
 use crate::address::Address;
 use crate::advice::refused;
 use crate::cluster::Cluster;
 use crate::peer_name::PeerName;
+use crate::{Code, Failure};
 
 /// What the metadata service stores.
 #[derive(Clone, Debug)]
@@ -97,13 +97,12 @@ impl Metadata {
         let mut found = self.daemons();
         found.retain(|daemon| daemon.is(name));
         match (name, &found[..]) {
-            (_, []) => Err(Failure::failed(format!(
-                "there is no peer {name}; 'torusctl peer list' shows the peers"
-            ))),
-            (PeerName::Address(_), [_, _, ..]) => Err(Failure::failed(format!(
-                "several peers had the address {name}; name one by its ID: {}",
-                handles(&found)
-            ))),
+            (_, []) => Err(Failure::new(Code::NotFound, format!("there is no peer {name}"))
+                .with_hint("'torusctl peer list' shows the peers")),
+            (PeerName::Address(_), [_, _, ..]) => {
+                Err(Failure::new(Code::Ambiguous, format!("several peers had the address {name}"))
+                    .with_hint(format!("name one by its ID: {}", handles(&found))))
+            }
             _ => Ok(found),
         }
     }
@@ -115,10 +114,8 @@ impl Metadata {
             (PeerName::Host(address), several) if several.iter().any(|it| it.is_at(address)) => {
                 self.find(&PeerName::Address(address.clone()))
             }
-            (_, several) => Err(Failure::failed(format!(
-                "{name} has several peers; name one by its ID: {}",
-                handles(several)
-            ))),
+            (_, several) => Err(Failure::new(Code::Ambiguous, format!("{name} has several peers"))
+                .with_hint(format!("name one by its ID: {}", handles(several)))),
         }
     }
 
@@ -143,8 +140,8 @@ impl Metadata {
         found.retain(|daemon| daemon.is(name));
         let Some(other) = found.iter().find(|daemon| !daemon.is_at(address)) else { return Ok(()) };
         let one = found.iter().find(|daemon| daemon.is_at(address)).unwrap_or(other);
-        Err(Failure::failed(format!(
-            "{name} is a host: write {name}:all for all its peers ({}), or an address like {} for one",
+        Err(Failure::new(Code::Ambiguous, format!("{name} is a host")).with_hint(format!(
+            "write {name}:all for all its peers ({}), or an address like {} for one",
             handles(&found),
             one.address.as_deref().unwrap_or_default()
         )))
@@ -218,7 +215,8 @@ impl Daemon {
 
     /// Its ID in the Raft group.
     pub fn member(&self) -> Result<NodeId, Failure> {
-        let missing = || Failure::failed(format!("peer {self} is not in the Raft group"));
+        let missing =
+            || Failure::new(Code::NotFound, format!("peer {self} is not in the Raft group"));
         self.id.map(NodeId).ok_or_else(missing)
     }
 

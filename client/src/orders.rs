@@ -7,11 +7,11 @@ use torus_backup::{Answer, Job, Order, StoreSettings, Tables};
 use torus_host::chain;
 use torus_metadata::{FeatureLevel, Feed, send_order};
 
-use crate::Failure;
 use crate::advice::refused;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
 use crate::size::Bytes;
+use crate::{Code, Failure};
 
 const POLL: Duration = Duration::from_millis(50);
 /// A command stops waiting for a job that has failed so often in a row.
@@ -28,13 +28,14 @@ impl Cluster {
         self.tables().await?;
         let (address, _) = self.administer(self.admin.first_status()).await?;
         let answer = send_order(&address, order.to_bytes()).await.map_err(|error| {
-            Failure::failed(format!(
-                "{}; check whether the command has taken effect, or repeat it",
-                chain(&error)
-            ))
+            Failure::new(Code::Unavailable, chain(&error))
+                .with_hint("check whether the command has taken effect, or repeat it")
         })?;
         let mut answer = Answer::from_bytes(&answer)?;
-        answer.error.take().map_or(Ok(answer), |error| Err(Failure::failed(error)))
+        // A daemon of another version may send no code, or one that this version lacks.
+        let code =
+            answer.error_code.as_ref().and_then(|code| code.parse().ok()).unwrap_or(Code::Failed);
+        answer.error.take().map_or(Ok(answer), |error| Err(Failure::new(code, error)))
     }
 
     /// The store with this name or URL, or the only one.
@@ -49,9 +50,8 @@ impl Cluster {
                 "several stores are at {url}; name one of {}",
                 all.join(", ")
             ))),
-            (None, []) => Err(Failure::failed(
-                "there is no backup store; 'torusctl backup store add URL' adds one",
-            )),
+            (None, []) => Err(Failure::new(Code::NotFound, "there is no backup store")
+                .with_hint("'torusctl backup store add URL' adds one")),
             (None, all) => Err(Failure::usage(format!(
                 "there are several stores; add --store with one of {}",
                 all.join(", ")
@@ -103,8 +103,8 @@ impl Cluster {
     ) -> Result<(), Failure> {
         let is_usable = async |job: &Job| {
             let volume = self.find_volume(job.volumes[0]).await?;
-            let volume =
-                volume.ok_or_else(|| Failure::failed("the volume was deleted meanwhile"))?;
+            let volume = volume
+                .ok_or_else(|| Failure::new(Code::Conflict, "the volume was deleted meanwhile"))?;
             Ok(!filled && volume.feed != Some(Feed::Preparing))
         };
         for key in keys {

@@ -13,13 +13,13 @@ use torus_host::chain;
 use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, Volume as Metadata};
 use torus_volume::{Error, KeyCost, OpenError, Options, Volume, new_key};
 
-use crate::Failure;
 use crate::advice::refused;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
 use crate::connection::{Connection, owner};
 use crate::name::{SnapshotName, final_name};
 use crate::volume_key;
+use crate::{Code, Failure};
 
 /// How long closing a volume may take after a failure.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,9 +63,8 @@ pub fn check_unprotected(volume: &Metadata, snapshot: &Snapshot) -> Result<(), F
         return Ok(());
     }
     let name = format!("{}@{}", volume.name, snapshot.name);
-    Err(Failure::failed(format!(
-        "{name} is protected; an admin can run 'torusctl snapshot unprotect {name}'"
-    )))
+    Err(Failure::new(Code::Protected, format!("{name} is protected"))
+        .with_hint(format!("an admin can run 'torusctl snapshot unprotect {name}'")))
 }
 
 /// Executes a command that deletes a volume or a snapshot.
@@ -81,9 +80,8 @@ pub async fn check_deleted(cluster: &Cluster, response: Response) -> Result<(), 
             let name = SnapshotName { volume, snapshot };
             let (volume, snapshot) = find_snapshot(cluster, &name).await?;
             let steps = steps_to_release(&volume, &snapshot, &cluster.volumes().await?).join(", ");
-            Err(Failure::failed(format!(
-                "clones share the data of {name}; flatten or delete first: {steps}"
-            )))
+            Err(Failure::new(Code::HasDependents, format!("clones share the data of {name}"))
+                .with_hint(format!("flatten or delete first: {steps}")))
         }
         Err(refusal) => Err(refused(&refusal)),
     }
@@ -120,9 +118,8 @@ pub async fn find_snapshot(
 
 pub fn no_snapshot(name: &SnapshotName) -> Failure {
     let volume = &name.volume;
-    Failure::failed(format!(
-        "there is no snapshot {name}; 'torusctl snapshot list {volume}' lists the snapshots"
-    ))
+    Failure::new(Code::NotFound, format!("there is no snapshot {name}"))
+        .with_hint(format!("'torusctl snapshot list {volume}' lists the snapshots"))
 }
 
 /// How a new volume is stored.
@@ -271,14 +268,14 @@ pub async fn abandon(volume: &Volume) {
 /// The error of a command that needs the volume for itself.
 pub fn cannot_open(error: OpenError) -> Failure {
     match error {
-        OpenError::InUse { .. } => Failure::failed(format!("{error}; stop that program first")),
+        OpenError::InUse { .. } => Failure::from(error).with_hint("stop that program first"),
         error => error.into(),
     }
 }
 
 /// The user pressed Ctrl-C.
 pub fn interrupted() -> Failure {
-    Failure::failed("interrupted; nothing was changed")
+    Failure::new(Code::Interrupted, "interrupted; nothing was changed")
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod volumes;
 use tokio::sync::OnceCell;
 use tonic::Status;
 use torus_blockstore::VolumeId;
+use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_metadata::{Applied, Command, FeatureLevel, Queries, Refusal, Volume};
 
@@ -59,10 +60,12 @@ impl Controller {
 
     /// Fails until the cluster answers and is new enough.
     async fn handles(&self) -> Result<&Handles, Status> {
-        let read = async || {
+        let read = async || -> Result<_, Status> {
             self.cluster.require(FeatureLevel::CSI).await?;
             let settings = self.cluster.query(Queries::settings).await?;
-            Ok(Handles::of(settings.ok_or_else(|| status(Refusal::NotInitialised))?.0.cluster))
+            Ok(Handles::of(
+                settings.ok_or_else(|| Failure::from(Refusal::NotInitialised))?.0.cluster,
+            ))
         };
         self.handles.get_or_try_init(read).await
     }
@@ -79,7 +82,7 @@ impl Controller {
     }
 
     async fn execute(&self, command: Command) -> Result<Applied, Status> {
-        self.cluster.attempt(command).await?.map_err(status)
+        Ok(self.cluster.execute(command).await?)
     }
 }
 
@@ -92,15 +95,5 @@ fn deleted(result: Result<(), Status>) -> Result<wire::Nothing, Status> {
     match result {
         Err(status) if status.code() != tonic::Code::NotFound => Err(status),
         _ => Ok(wire::Nothing {}),
-    }
-}
-
-fn status(refusal: Refusal) -> Status {
-    let text = refusal.to_string();
-    match refusal {
-        Refusal::VolumeExists { .. } => Status::already_exists(text),
-        Refusal::NoSuchVolumeId { .. } | Refusal::NoSuchSnapshot { .. } => Status::not_found(text),
-        Refusal::Invalid(reason) if reason.what != "the deletion" => Status::invalid_argument(text),
-        _ => Status::failed_precondition(text),
     }
 }

@@ -26,8 +26,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
+use torus_client::{Code, Failure};
 
 use self::disks::Processes;
 pub use self::disks::serve_disk;
@@ -85,9 +85,8 @@ serve_calls! {
 impl Node {
     pub(crate) fn new(cluster: Cluster, options: Options) -> Result<Self, Failure> {
         if !nix::unistd::geteuid().is_root() {
-            return Err(Failure::failed(
-                "a node mounts file systems: run it as root, in a privileged container",
-            ));
+            return Err(Failure::new(Code::Forbidden, "a node mounts file systems")
+                .with_hint("run it as root, in a privileged container"));
         }
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&options.notes);
         created.map_err(|error| {

@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use torus_blockstore::PeerIdentity;
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::clock::{now_ms, utc};
 use torus_client::credentials::request::{self, Answer, Request};
 use torus_client::credentials::secret_file;
 use torus_client::credentials::token::{JoinToken, id_of};
 use torus_client::credentials::{self, VALID};
+use torus_client::{Code, Failure};
 use torus_dial::{Authority, Identity, Name, Role, Security, User, secure_process, small_file};
 use torus_host::output;
 use torus_metadata::{
@@ -198,7 +198,10 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
             {
                 Ok(Answer::Granted(key)) => return Ok(key),
                 Ok(Answer::Refused(why)) => {
-                    return Err(Failure::failed(format!("{address} rejected this daemon: {why}")));
+                    return Err(Failure::new(
+                        Code::Forbidden,
+                        format!("{address} rejected this daemon: {why}"),
+                    ));
                 }
                 Ok(Answer::Later(why)) => why,
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {

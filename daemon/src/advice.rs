@@ -6,27 +6,19 @@ use std::sync::Arc;
 
 use torus_blockstore::Error as BlockError;
 use torus_client::Failure;
-use torus_raft::{Error as RaftError, Failure as RaftFailure};
+use torus_host::causes;
+use torus_raft::{Error as RaftError, Failure as RaftFailure, SnapshotError};
 
 /// An error that is shared with the member's state.
 #[derive(Debug, thiserror::Error)]
 #[error("the metadata member failed")]
 pub(crate) struct SharedError(#[source] pub(crate) Arc<dyn Error + Send + Sync>);
 
-/// Appends advice after a semicolon, unless the error already contains some.
+/// Adds a hint, if there is one for this kind of error.
 pub(crate) fn with_advice(failure: Failure) -> Failure {
-    let line = failure.line();
-    let found = match &failure {
-        Failure::Failed(error) if !line.contains("; ") => {
-            std::iter::successors(Some(&**error as &(dyn Error + 'static)), |error| {
-                (*error).source()
-            })
-            .find_map(advice)
-        }
-        _ => None,
-    };
+    let found = causes(failure.error()).find_map(advice);
     match found {
-        Some(advice) => Failure::failed(format!("{line}; {advice}")),
+        Some(advice) => failure.with_hint(advice),
         None => failure,
     }
 }
@@ -71,8 +63,7 @@ fn on_blocks(error: &BlockError) -> Option<&'static str> {
 fn on_metadata(error: &RaftError) -> Option<&'static str> {
     let damaged = "if the cluster has other members, move that directory away and start the daemon with \
                    --join: it becomes a new member and keeps its blocks; otherwise see 'torusctl recover'";
-    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    let errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     let kind = errors.map(io::Error::kind).last();
     Some(match (error, kind) {
         (_, Some(ErrorKind::StorageFull)) => {
@@ -81,7 +72,11 @@ fn on_metadata(error: &RaftError) -> Option<&'static str> {
         (_, Some(ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)) => {
             "let this user write there, then start the daemon again"
         }
-        (RaftError::Format { .. }, _) => "start the version of Torus that wrote it",
+        (
+            RaftError::Format { .. }
+            | RaftError::SnapshotCorrupt { source: SnapshotError::Version { .. }, .. },
+            _,
+        ) => "start the version of Torus that wrote it",
         (RaftError::Log { .. }, Some(ErrorKind::InvalidData)) => damaged,
         (
             RaftError::Foreign { .. }
@@ -108,6 +103,18 @@ mod tests {
         let source = io::Error::new(kind, "reason").into();
         let error = RaftError::Log { dir: PathBuf::from("data/metadata/log"), source };
         expected.assert_eq(&with_advice(error.into()).line());
+    }
+
+    #[test]
+    fn metadata_of_a_later_version_is_not_given_up() {
+        let source = SnapshotError::Version { found: 3, known: 2 };
+        let snapshot = RaftError::SnapshotCorrupt { path: "snapshot".into(), source };
+        for error in [snapshot, RaftError::Format { dir: "log".into(), found: 3, known: 2 }] {
+            assert_eq!(
+                with_advice(error.into()).hint(),
+                Some("start the version of Torus that wrote it")
+            );
+        }
     }
 
     #[test]

@@ -15,12 +15,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use torus_backup::{Agent, Answer, Host, Order, Tables};
 use torus_blockstore::PeerId;
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
 use torus_client::connection::{Connection, owner};
 use torus_client::volumes::writers::perform;
+use torus_client::{Code, Failure};
 use torus_dial::{Caller, Role};
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
@@ -139,10 +139,10 @@ struct OrderServer {
 impl OrderServer {
     async fn serve(self: Rc<Self>, ReceivedOrder { caller, body, mut answer }: ReceivedOrder) {
         let done = async {
-            let order = Order::from_bytes(&body).map_err(|error| error.line())?;
+            let order = Order::from_bytes(&body).map_err(failure)?;
             self.admit(caller.as_ref(), &order)?;
             let done = tokio::select! {
-                done = self.agent.obey(&order) => done.map_err(|error| error.line())?,
+                done = self.agent.execute(&order) => done.map_err(failure)?,
                 // Changes are completed even if the caller has gone.
                 () = answer.closed(), if matches!(order, Order::Verify(_)) => return Ok(Answer::default()),
             };
@@ -159,22 +159,35 @@ impl OrderServer {
             }
             Ok(done)
         };
-        let done =
-            done.await.unwrap_or_else(|error| Answer { error: Some(error), ..Answer::default() });
+        let done = done.await.unwrap_or_else(|failure: Failure| Answer {
+            error: Some(failure.line()),
+            error_code: Some(failure.code().to_string()),
+            ..Answer::default()
+        });
         // The caller may be gone.
         drop(answer.send(done.to_bytes()));
     }
 
-    fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), String> {
+    fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), Failure> {
         let Some(credentials) = caller.and_then(|it| it.user.as_ref()) else { return Ok(()) };
         let user = &credentials.1;
         if self.users.as_ref().is_none_or(|it| it.connected(Arc::clone(credentials)).is_revoked()) {
-            return Err(format!("the credentials of {user} were revoked"));
+            return Err(Failure::new(
+                Code::Forbidden,
+                format!("the credentials of {user} were revoked"),
+            ));
         }
         match user.role {
             Role::Admin => Ok(()),
             Role::Operator if !order.needs_admin() => Ok(()),
-            _ => Err(format!("{user} may not do this; ask an admin of the cluster")),
+            _ => Err(Failure::new(Code::Forbidden, format!("{user} may not do this"))
+                .with_hint("ask an admin of the cluster")),
         }
     }
+}
+
+/// With the short line of the error, which may quote a server.
+fn failure(error: torus_backup::Error) -> Failure {
+    let line = error.line();
+    Failure::new(Failure::from(error).code(), line)
 }

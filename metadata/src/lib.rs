@@ -68,10 +68,10 @@ pub use model::{
     EventKind, FeatureLevel, Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Incident,
     IssuedCredentials, Latency, Limits, Lock, LogPosition, Meter, Minute, NodeId, Obstacle,
     Operation, Outcome, Parent, Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason,
-    Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring, RingKind,
-    RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, Snapshot, SnapshotId,
-    Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed, Volume,
-    VolumeActivity, VolumeEdit, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
+    ReasonKind, Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring,
+    RingKind, RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, Snapshot,
+    SnapshotId, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed,
+    Volume, VolumeActivity, VolumeEdit, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
     WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
 };
 #[cfg(feature = "planted")]

@@ -27,7 +27,7 @@ pub use self::domains::{Domains, machines, majority, spare_domains};
 pub use self::healing::{Healing, Obstacle, heal};
 pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
-pub use self::refusal::{Reason, Refusal};
+pub use self::refusal::{Reason, ReasonKind, Refusal};
 pub use self::settings::{Limits, VolumeSetting};
 pub use self::volume::{
     Head, Lock, LogPosition, Parent, ProtectedKey, Provision, Retired, Snapshot, Step, Task,

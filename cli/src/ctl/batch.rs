@@ -28,7 +28,7 @@ pub(crate) async fn each<T>(
             }
             Err(error) => {
                 let done = format!("stopped after {} of {}", results.len(), chosen.len());
-                failure = Some(Failure::failed(format!("{done}: {}", error.line())));
+                failure = Some(error.context(done));
                 break;
             }
         }

@@ -152,7 +152,7 @@ mod tests {
     use torus_metadata::{Feed, Revision};
 
     use super::*;
-    use crate::status::problems::Code;
+    use crate::status::problems::ProblemCode;
 
     fn row<T>(value: T) -> Vec<Row<T>> {
         vec![Row { key: String::new(), revision: Revision(1), value }]
@@ -160,7 +160,7 @@ mod tests {
 
     /// Daily backups were set up in hour 100, and the last attempt is always recent.
     #[track_caller]
-    fn check(last_hour: Option<u64>, hour: u64, feed: Option<Feed>, expected: &[Code]) {
+    fn check(last_hour: Option<u64>, hour: u64, feed: Option<Feed>, expected: &[ProblemCode]) {
         let (volume, store, ms) =
             (VolumeId::new(1).unwrap(), "s3".to_owned(), |hour| hour * 3_600_000);
         let schedule = "daily:7".parse().unwrap();
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn a_backup_is_overdue_half_a_period_after_its_time() {
         check(None, 136, None, &[]);
-        check(None, 137, None, &[Code::BackupOverdue]);
+        check(None, 137, None, &[ProblemCode::BackupOverdue]);
         check(Some(200), 236, None, &[]);
-        check(Some(200), 237, None, &[Code::BackupOverdue]);
-        check(Some(9000), 237, None, &[Code::BackupOverdue]);
+        check(Some(200), 237, None, &[ProblemCode::BackupOverdue]);
+        check(Some(9000), 237, None, &[ProblemCode::BackupOverdue]);
         check(Some(200), 237, Some(Feed::Standby), &[]);
     }
 }

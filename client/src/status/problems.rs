@@ -28,7 +28,7 @@ use super::overview::{Overview, Store};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(test, derive(strum::EnumIter))]
 #[serde(rename_all = "kebab-case")]
-pub enum Code {
+pub enum ProblemCode {
     /// No peer can be reached, or there is no cluster yet. Only `health` reports it.
     Unreachable,
     /// The metadata has no leader: nothing can be changed.
@@ -119,13 +119,13 @@ pub enum Severity {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
-    pub code: Code,
+    pub code: ProblemCode,
     pub severity: Severity,
     /// What is wrong and what to do, in one line.
     pub message: String,
 }
 
-impl Code {
+impl ProblemCode {
     pub fn problem(self, message: impl Into<String>) -> Problem {
         let severity = match self {
             code if code <= Self::PeersLost => Severity::Critical,
@@ -156,7 +156,7 @@ pub fn problems(overview: &Overview) -> Vec<Problem> {
     let mut problems = find(&overview.group, overview.store.as_ref());
     // Without a leader it cannot answer.
     if overview.is_silent && Severity::of(&problems) != Severity::Critical {
-        problems.insert(0, Code::MetadataSilent.problem(
+        problems.insert(0, ProblemCode::MetadataSilent.problem(
             "the metadata does not answer in time, though it has a leader: try again in some seconds",
         ));
     }

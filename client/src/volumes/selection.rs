@@ -9,11 +9,11 @@ use torus_metadata::{Refusal, Snapshot, Volume};
 use wildmatch::WildMatch;
 
 use super::no_snapshot;
-use crate::Failure;
 use crate::advice::refused;
 use crate::checks;
 use crate::cluster::Cluster;
 use crate::name::{SnapshotName, id_in, shown};
+use crate::{Code, Failure};
 
 pub fn is_pattern(name: &str) -> bool {
     name.contains(['*', '?'])
@@ -83,10 +83,10 @@ pub fn snapshots<'a>(
         let (found, text) = (matching(all, name), name.to_string());
         if found.is_empty() {
             return Err(match all.iter().any(|volume| means(&name.volume, volume)) {
-                _ if is_pattern(&text) => Failure::failed(format!(
-                    "no snapshot matches {}; see 'torusctl snapshot list'",
-                    shown(&text)
-                )),
+                _ if is_pattern(&text) => {
+                    Failure::new(Code::NotFound, format!("no snapshot matches {}", shown(&text)))
+                        .with_hint("see 'torusctl snapshot list'")
+                }
                 true => no_snapshot(name),
                 false => refused(&Refusal::NoSuchVolume { name: name.volume.clone() }),
             });

@@ -17,10 +17,10 @@ use torus_metadata::{
 use torus_volume::{Error, OpenError, Volume};
 
 use super::{abandon, end_maintenance, interrupted, maintain};
-use crate::Failure;
 use crate::advice::refused;
 use crate::cluster::Cluster;
 use crate::connection::Connection;
+use crate::{Code, Failure};
 
 /// Attempts while other programs open or close a volume at the same time.
 const RACES: usize = 16;
@@ -86,10 +86,11 @@ pub async fn perform(
             }
         }
     }
-    Err(Failure::failed(format!(
-        "other programs keep opening and closing {}; see 'torusctl volume list'",
-        names.join(", ")
-    )))
+    Err(Failure::new(
+        Code::Conflict,
+        format!("other programs keep opening and closing {}", names.join(", ")),
+    )
+    .with_hint("see 'torusctl volume list'"))
 }
 
 /// Why a task was not done.
@@ -269,13 +270,16 @@ fn silence(volumes: &[&Metadata], replies: &[Reply], limit: Duration) -> Failure
     let silent: Vec<&Metadata> = silent.map(|(volume, _)| *volume).collect();
     let owner = silent.iter().find_map(|volume| volume.lock.as_ref());
     let names: Vec<&str> = silent.iter().map(|volume| &*volume.name).collect();
-    Failure::failed(format!(
-        "{} has {} in use and did not answer within {} s; check that program, or wait longer with \
-         --timeout",
-        owner.map_or("", |lock| &lock.owner),
-        names.join(", "),
-        limit.as_secs(),
-    ))
+    Failure::new(
+        Code::TimedOut,
+        format!(
+            "{} has {} in use and did not answer within {} s",
+            owner.map_or("", |lock| &lock.owner),
+            names.join(", "),
+            limit.as_secs()
+        ),
+    )
+    .with_hint("check that program, or wait longer with --timeout")
 }
 
 #[cfg(test)]

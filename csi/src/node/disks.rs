@@ -16,9 +16,9 @@ use nix::sys::signal::Signal;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 use tonic::Status;
-use torus_client::Failure;
 use torus_client::cluster::wait_for;
 use torus_client::name::Source;
+use torus_client::{Code, Failure};
 use torus_frontend::attach;
 
 use super::notes::{Disk, Ending, Folder};
@@ -138,8 +138,10 @@ impl Node {
             }
             Ok((!self.is_served(folder)).then_some(()))
         };
-        let late =
-            || Failure::failed(format!("{} is not closed yet; see 'torusctl status'", disk.source));
+        let late = || {
+            Failure::new(Code::TimedOut, format!("{} is not closed yet", disk.source))
+                .with_hint("see 'torusctl status'")
+        };
         wait_for(END_TIMEOUT, has_ended).await?.ok_or_else(late)?;
         tracing::info!(volume = disk.source, "detached");
         folder.remove::<Disk>()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use torus_client::clock::utc;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
-use torus_client::status::problems::{Code, of_fill};
+use torus_client::status::problems::{ProblemCode, of_fill};
 use torus_client::status::state::{Role, State};
 use torus_client::text::count;
 use torus_metadata::{Incident, IssuedCredentials, Presence};
@@ -75,7 +75,7 @@ impl Findings<'_> {
                 );
             }
             let (kind, message) = match of_fill(row, &name) {
-                Some(it) if it.code == Code::PeerFull => ("full", it.message),
+                Some(it) if it.code == ProblemCode::PeerFull => ("full", it.message),
                 Some(it) => ("nearly-full", it.message),
                 None if row.used.is_some() => {
                     ("space-ok", format!("{name} has enough space again"))

@@ -12,7 +12,7 @@ use torus_client::status::events::{Event, Events};
 use torus_client::status::group::Group;
 use torus_client::status::hosts::Hosts;
 use torus_client::status::overview::{Overview, Store};
-use torus_client::status::problems::{Code, Problem, problems};
+use torus_client::status::problems::{Problem, ProblemCode, problems};
 use torus_metadata::{Activity, IssuedCredentials, Queries};
 
 /// Events on the page.
@@ -57,7 +57,7 @@ impl Sample {
             at_ms: now_ms(),
             problems: overview
                 .as_ref()
-                .map_or_else(|it| vec![Code::Unreachable.problem(it.line())], problems),
+                .map_or_else(|it| vec![ProblemCode::Unreachable.problem(it.line())], problems),
             overview: overview.ok(),
             activity: activity.ok().map(Arc::new),
             credentials: credentials.into_iter().flatten().filter(|it| !it.is_revoked).collect(),

@@ -226,6 +226,5 @@ impl Disk {
 }
 
 fn is_detached(failure: &Failure) -> bool {
-    let (Failure::Usage(error) | Failure::Failed(error)) = failure;
-    matches!(error.downcast_ref(), Some(KernelError::NoDevice { .. }))
+    matches!(failure.cause(), Some(KernelError::NoDevice { .. }))
 }

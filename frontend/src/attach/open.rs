@@ -163,12 +163,11 @@ impl Attachment {
 
     /// If the device cannot be continued, the error to report if it is mounted.
     fn why_outdated(&self, device: &Device, failure: &Failure) -> Option<Failure> {
-        let (Failure::Usage(error) | Failure::Failed(error)) = failure;
-        if let Some(Renamed { name, now, device }) = error.downcast_ref() {
+        if let Some(Renamed { name, now, device }) = failure.cause() {
             let (name, now, device) = (name.clone(), now.clone(), device.clone());
             return Some(Renamed { name, now, device }.into());
         }
-        let is_outdated = matches!(open_error(failure), Some(OpenError::Outdated { .. }));
+        let is_outdated = matches!(failure.cause(), Some(OpenError::Outdated { .. }));
         let name = self.attached_as.to_string();
         is_outdated.then(|| Outdated { name, device: device.path.clone() }.into())
     }
@@ -203,21 +202,13 @@ async fn try_open(
 
 /// Whether a device that is in use can never be continued.
 pub fn is_outdated(failure: &Failure) -> bool {
-    let (Failure::Usage(error) | Failure::Failed(error)) = failure;
-    error.is::<Outdated>()
-}
-
-fn open_error(failure: &Failure) -> Option<&OpenError> {
-    let (Failure::Usage(error) | Failure::Failed(error)) = failure;
-    error.downcast_ref()
+    failure.cause::<Outdated>().is_some()
 }
 
 fn is_temporary(failure: &Failure) -> bool {
-    let (Failure::Usage(error) | Failure::Failed(error)) = failure;
-    match open_error(failure) {
-        Some(error) => {
-            matches!(error, OpenError::InUse { .. } | OpenError::TimedOut | OpenError::Metadata(_))
-        }
-        None => error.is::<MetadataError>(),
-    }
+    failure.cause::<MetadataError>().is_some()
+        || matches!(
+            failure.cause(),
+            Some(OpenError::InUse { .. } | OpenError::TimedOut | OpenError::Metadata(_))
+        )
 }

@@ -8,7 +8,7 @@ use torus_blockstore::{Epoch, VolumeId};
 use crate::model::{FeatureLevel, RingVersion};
 #[cfg(test)]
 pub(crate) use reasons::REASONS;
-pub use reasons::Reason;
+pub use reasons::{Reason, ReasonKind};
 
 /// Why the state machine rejected a command. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]

@@ -1,10 +1,10 @@
 //! `torusctl audit`: who has changed the cluster.
 
 use serde_json::{Value, json};
-use torus_client::Failure;
 use torus_client::advice::failed;
 use torus_client::clock::{now_ms, utc};
 use torus_client::cluster::Cluster;
+use torus_client::{Code, Failure};
 use torus_host::output;
 use torus_metadata::{AuditEntry, Error, Queries};
 
@@ -28,7 +28,8 @@ impl Reader {
         let after = options.after.or(options.since.map(|_| 0));
         // Before that level, entries do not keep their numbers.
         if (after.is_some() || options.follow) && cluster.query(Queries::level).await?.0 < 5 {
-            return Err(Failure::failed(
+            return Err(Failure::new(
+                Code::UpgradeNeeded,
                 "the options of 'audit' need a newer torusd: upgrade all peers",
             ));
         }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::request::{self, Answer as Granted, Request};
 use torus_client::credentials::{QUIET, SecurityArguments};
 use torus_client::metadata::Metadata;
 use torus_client::observer::Observer;
+use torus_client::{Code, Failure};
 use torus_dial::Authority;
 use torus_host::interrupt;
 use torus_metadata::AuthorityId;
@@ -53,9 +53,8 @@ pub(super) async fn run(
         }
         (AuthorityCommand::Replace { .. }, _) => (known, REPLACED),
         (AuthorityCommand::Finish { .. }, [_]) => {
-            return Err(Failure::failed(
-                "there is no old key; 'torusctl authority replace' creates a new one",
-            ));
+            return Err(Failure::new(Code::NotFound, "there is no old key")
+                .with_hint("'torusctl authority replace' creates a new one"));
         }
         (AuthorityCommand::Finish { force, timeout }, [new, ..]) => {
             security.renew(&cluster.addresses, Duration::ZERO).await;
@@ -144,17 +143,22 @@ async fn wait_for_renewals(
                 Some(why) if progress.elapsed() < limit => progress.step(format!("waiting: {why}")),
                 Some(_) if force => return Ok(()),
                 Some(why) => {
-                    return Err(Failure::failed(format!(
-                        "the old key is still accepted, because {why}; a running program renews its file within \
-                         a minute if it may write it: wait longer with --timeout, replace the other files, or \
-                         lock their users out with --force"
-                    )));
+                    return Err(Failure::new(
+                        Code::TimedOut,
+                        format!("the old key is still accepted, because {why}"),
+                    )
+                    .with_hint(
+                        "a running program renews its file within a minute if it may write it: \
+             wait longer with --timeout, replace the other files, or lock their users \
+             out with --force",
+                    ));
                 }
             }
             tokio::time::sleep(PAUSE).await;
         }
     };
-    let interrupted = || Failure::failed("interrupted; the old key is still accepted");
+    let interrupted =
+        || Failure::new(Code::Interrupted, "interrupted; the old key is still accepted");
     stop.run_until_cancelled(waiting).await.ok_or_else(interrupted)?
 }
 
@@ -192,6 +196,9 @@ async fn exchange_keys(peer: &str, replacement: Option<String>) -> Result<String
     match request::ask_as_user(peer, &Request::Authorities { replacement }).await {
         Ok(Granted::Granted(keys)) => Ok(keys),
         Ok(Granted::Refused(why) | Granted::Later(why)) => Err(Failure::failed(why)),
-        Err(error) => Err(Failure::failed(format!("cannot reach peer {peer}: {error}; {advice}"))),
+        Err(error) => {
+            Err(Failure::new(Code::Unavailable, format!("cannot reach peer {peer}: {error}"))
+                .with_hint(advice))
+        }
     }
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use torus_backup::{Answer, Choice, Error, Job, Manifest, Order, Row, Schedule, Series, Work};
-use torus_client::Failure;
 use torus_client::checks;
 use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
@@ -15,6 +14,7 @@ use torus_client::status::backups::BackupStatus;
 use torus_client::status::problems::of_backups;
 use torus_client::text::count;
 use torus_client::volumes::selection;
+use torus_client::{Code, Failure};
 use torus_metadata::{Queries, Volume};
 
 use crate::ctl::arguments::{BackupCommand, Backups, Destination, Fill};
@@ -204,9 +204,8 @@ async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Report, Failure>
     let answer = cluster.order(Order::Verify(choice(cluster, backups).await?)).await?;
     let (text, failure) = match (answer.backups.len(), answer.warnings.len()) {
         (0, 0) => {
-            return Err(Failure::failed(
-                "there is no backup to verify; see 'torusctl backup list'",
-            ));
+            return Err(Failure::new(Code::NotFound, "there is no backup to verify")
+                .with_hint("see 'torusctl backup list'"));
         }
         (all, 0) => (
             format!(
@@ -220,10 +219,13 @@ async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Report, Failure>
             let advice = "make a new one, then delete what is damaged";
             (
                 String::new(),
-                Some(Failure::failed(format!(
-                    "found {}; {advice}",
-                    count(damaged, "damaged backup")
-                ))),
+                Some(
+                    Failure::new(
+                        Code::Damaged,
+                        format!("found {}", count(damaged, "damaged backup")),
+                    )
+                    .with_hint(advice),
+                ),
             )
         }
     };

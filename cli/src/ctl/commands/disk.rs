@@ -16,8 +16,8 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use nix::unistd::geteuid;
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
+use torus_client::{Code, Failure};
 
 use self::access::Session;
 use self::host::Host;
@@ -64,14 +64,16 @@ async fn open(cluster: &Cluster, token_file: Option<&Path>) -> Result<(Host, Ses
 /// Keeps two commands from choosing the same port or directory.
 fn lock() -> Result<File, Failure> {
     if !geteuid().is_root() {
-        return Err(Failure::failed("only root can change the disks of this host: use sudo"));
+        return Err(Failure::new(Code::Forbidden, "only root can change the disks of this host")
+            .with_hint("use sudo"));
     }
     let dir = File::open(LOCKED_DIR).map_err(cannot("open", Path::new(LOCKED_DIR)))?;
     match dir.try_lock() {
         Ok(()) => Ok(dir),
-        Err(TryLockError::WouldBlock) => Err(Failure::failed(
-            "another 'torusctl disk' is running on this host; wait until it has finished",
-        )),
+        Err(TryLockError::WouldBlock) => {
+            Err(Failure::new(Code::InUse, "another 'torusctl disk' is running on this host")
+                .with_hint("wait until it has finished"))
+        }
         Err(TryLockError::Error(error)) => Err(cannot("lock", Path::new(LOCKED_DIR))(error)),
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use torus_backup::{Mirror, Order, Role, Row};
-use torus_client::Failure;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::status::backups::BackupStatus;
 use torus_client::volumes::selection;
+use torus_client::{Code, Failure};
 
 use crate::ctl::arguments::MirrorCommand;
 use crate::ctl::progress::Progress;
@@ -116,7 +116,8 @@ async fn demote(cluster: &Cluster, name: &str, discard: bool) -> Result<String, 
         )),
         Role::Standby => Ok(format!("This cluster is the standby of mirror {name}.\n")),
         Role::Primary | Role::Superseded => {
-            Err(Failure::failed("a side was promoted by force meanwhile; see 'torusctl status'"))
+            Err(Failure::new(Code::Conflict, "a side was promoted by force meanwhile")
+                .with_hint("see 'torusctl status'"))
         }
     }
 }

@@ -7,11 +7,11 @@ pub(super) mod moving;
 mod stop;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
 use torus_client::peer_name::PeerName;
 use torus_client::status::overview::Overview;
+use torus_client::{Code, Failure};
 use torus_host::chain;
 use torus_host::logging;
 use torus_metadata::AdminClient;
@@ -26,7 +26,8 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
     match command {
         PeerCommand::List => {
             let Some(store) = Overview::read(cluster).await?.store else {
-                return Err(Failure::failed("the metadata does not answer; see 'torusctl status'"));
+                return Err(Failure::new(Code::Unavailable, "the metadata does not answer")
+                    .with_hint("see 'torusctl status'"));
             };
             let text = format!(
                 "{}\n{}\n",
@@ -73,7 +74,10 @@ async fn set_log_filter(
     for daemon in &daemons {
         let set = AdminClient::new(daemon.address.clone()).set_log_filter(sent.clone()).await;
         set.map_err(|error| {
-            Failure::failed(format!("peer {daemon} keeps its log filter: {}", chain(&error)))
+            Failure::new(
+                Code::Unavailable,
+                format!("peer {daemon} keeps its log filter: {}", chain(&error)),
+            )
         })?;
     }
     let ids: Vec<_> = daemons.iter().map(|daemon| daemon.id).collect();

@@ -3,7 +3,6 @@
 mod placement;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::checks;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
@@ -11,6 +10,7 @@ use torus_client::peers::rings::{summary, with_replication, with_weights};
 use torus_client::peers::space::shortage_warning;
 use torus_client::records;
 use torus_client::size::Bytes;
+use torus_client::{Code, Failure};
 use torus_metadata::RingMember;
 
 use crate::ctl::arguments::RingCommand;
@@ -37,9 +37,8 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             {
                 let size = Bytes(peer.size_blocks * u64::from(metadata.global.block_size));
                 let peer = Daemon::from(peer);
-                return Err(Failure::failed(format!(
-                    "peer {peer} has only {size}; restart it with a larger size"
-                )));
+                return Err(Failure::new(Code::WrongState, format!("peer {peer} has only {size}"))
+                    .with_hint("restart it with a larger size"));
             }
             metadata.ring = cluster.change_ring(|ring| with_weights(ring, &weights)).await?;
             Ok(Report::new(describe(&metadata), records::ring(&metadata.ring)))

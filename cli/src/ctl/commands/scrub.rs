@@ -9,13 +9,13 @@ use futures::future::join_all;
 use serde_json::json;
 use tokio::time::timeout;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
-use torus_client::Failure;
 use torus_client::cluster::{Cluster, wait_for};
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::probe::{data_path, statuses};
 use torus_client::size::Bytes;
 use torus_client::text::count;
+use torus_client::{Code, Failure};
 use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
 use torus_host::chain;
 use torus_metadata::{Peer, Volume};
@@ -82,11 +82,15 @@ pub(super) async fn run(
     let mut damaged = BTreeMap::new();
     for (peer, result) in peers.iter().zip(results) {
         let found = result.map_err(|error| {
-            Failure::failed(format!(
-                "peer {} was not verified completely: {}; see 'torusctl peer list'",
-                Daemon::from(*peer),
-                chain(&error)
-            ))
+            Failure::new(
+                Code::Unavailable,
+                format!(
+                    "peer {} was not verified completely: {}",
+                    Daemon::from(*peer),
+                    chain(&error)
+                ),
+            )
+            .with_hint("see 'torusctl peer list'")
         })?;
         verified += found.verified;
         damaged.insert(peer.id, found.damaged);

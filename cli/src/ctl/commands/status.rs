@@ -8,7 +8,7 @@ use torus_client::size::Bytes;
 use torus_client::status::hosts::Hosts;
 use torus_client::status::overview::{Overview, Store};
 use torus_client::status::peers::share;
-use torus_client::status::problems::{Code, Severity, problems};
+use torus_client::status::problems::{ProblemCode, Severity, problems};
 use torus_client::text::count;
 
 use crate::ctl::tables;
@@ -23,7 +23,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
 pub(super) async fn check(cluster: &Cluster) -> Report {
     let problems = match Overview::read(cluster).await {
         Ok(overview) => problems(&overview),
-        Err(failure) => vec![Code::Unreachable.problem(failure.line())],
+        Err(failure) => vec![ProblemCode::Unreachable.problem(failure.line())],
     };
     let severity = Severity::of(&problems);
     let mut text = format!("{}\n", severity.health());

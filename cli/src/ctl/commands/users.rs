@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::advice::refused;
 use torus_client::clock::{now_ms, utc};
 use torus_client::cluster::{Cluster, wait_for};
@@ -18,6 +17,7 @@ use torus_client::credentials::request::Request;
 use torus_client::name::shown;
 use torus_client::peers::startup::START_TIMEOUT;
 use torus_client::size::Bytes;
+use torus_client::{Code, Failure};
 use torus_dial::{Access, Duty, Name, Quota, Role, User};
 use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
@@ -129,10 +129,10 @@ async fn add(cluster: &Cluster, new: IssuedCredentials) -> Result<(), Failure> {
 fn create_file(path: &Path) -> Result<File, Failure> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(path);
     created.map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => Failure::failed(format!(
-            "{} exists; remove it, or choose another file with --output",
-            path.display()
-        )),
+        ErrorKind::AlreadyExists => {
+            Failure::new(Code::AlreadyExists, format!("{} exists", path.display()))
+                .with_hint("remove it, or choose another file with --output")
+        }
         _ => Failure::failed(format!("cannot create {}: {error}", path.display())),
     })
 }
@@ -146,9 +146,8 @@ fn rights(all: &[Volume], granted: &[Grant]) -> Result<BTreeMap<u64, Access>, Fa
     };
     for grant @ Grant { volume: name, access } in granted {
         let volume = all.iter().find(|volume| grant.is_for(volume)).ok_or_else(|| {
-            Failure::failed(format!(
-                "there is no volume {name:?}; 'torusctl volume list' lists the volumes"
-            ))
+            Failure::new(Code::NotFound, format!("there is no volume {name:?}"))
+                .with_hint("'torusctl volume list' lists the volumes")
         })?;
         allow(volume, *access);
         let parent_of = |volume: &Volume| {

@@ -12,7 +12,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::checks;
 use torus_client::cluster::Cluster;
 use torus_client::records;
@@ -21,6 +20,7 @@ use torus_client::volume_key;
 use torus_client::volumes::selection::{self};
 use torus_client::volumes::writers::perform;
 use torus_client::volumes::{creation, sharing_snapshots};
+use torus_client::{Code, Failure};
 use torus_host::interrupt;
 use torus_metadata::{Command, Error, Outcome, Task, Volume};
 use torus_volume::change_secret;
@@ -98,9 +98,8 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
     let volume = cluster.volume(name).await?;
     let name = &volume.name;
     let Some(former) = volume.key else {
-        return Err(Failure::failed(format!(
-            "volume {name} is not encrypted; only new volumes can be, with --encrypt"
-        )));
+        return Err(Failure::new(Code::WrongState, format!("volume {name} is not encrypted"))
+            .with_hint("only new volumes can be, with --encrypt"));
     };
     // Before the user is asked for the new one.
     let (secret, _) = volume_key::open(name, &former)?;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::sleep;
-use torus_client::Failure;
 use torus_client::cluster::{Cluster, wait_for};
 use torus_client::status::exposure::exposed;
 use torus_client::status::overview::Overview;
-use torus_client::status::problems::{Code, Severity, problems};
+use torus_client::status::problems::{ProblemCode, Severity, problems};
 use torus_client::volumes::recover_left;
+use torus_client::{Code, Failure};
 
 use crate::ctl::arguments::WaitArguments;
 use crate::report::Report;
@@ -32,7 +32,9 @@ pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<
     });
     match healthy.await? {
         Some(()) => Ok(Report::new("The cluster is healthy.\n", json!({ "health": "healthy" }))),
-        None => Err(Failure::failed(format!("the cluster is not healthy yet: {reason}"))),
+        None => {
+            Err(Failure::new(Code::TimedOut, format!("the cluster is not healthy yet: {reason}")))
+        }
     }
 }
 
@@ -89,9 +91,11 @@ async fn recover_exposed(cluster: &Cluster, overview: &Overview) {
 fn obstacle(overview: &Overview) -> Option<String> {
     let mut problems = problems(overview);
     // Hosts are restarted one by one during maintenance, and scripts wait for the copies in between.
-    problems.retain(|problem| problem.code != Code::Maintenance);
+    problems.retain(|problem| problem.code != ProblemCode::Maintenance);
     // Nor do they depend on a backup store or on another cluster.
-    problems.retain(|problem| !(Code::JobFailing..=Code::MirrorSuperseded).contains(&problem.code));
+    problems.retain(|problem| {
+        !(ProblemCode::JobFailing..=ProblemCode::MirrorSuperseded).contains(&problem.code)
+    });
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }

@@ -3,7 +3,7 @@
 use torus_metadata::{Healing, Obstacle, Presence, heal};
 
 use super::group::daemon;
-use super::{Code, Problem};
+use super::{Problem, ProblemCode};
 use crate::clock::span;
 use crate::metadata::{Daemon, Metadata, handles};
 use crate::status::group::Group;
@@ -57,8 +57,7 @@ fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem
         let machine = hosts.as_ref().zip(host).map(|(hosts, host)| hosts.machine(host));
         let machine = machine.filter(has_failed).unwrap_or_else(|| host.into_iter().collect());
         let together: Vec<_> = all.iter().filter(|it| is_on(&machine, it)).collect();
-        let common =
-            OF_HOSTS.iter().find(|state| together.iter().any(|it| it.state == *state));
+        let common = OF_HOSTS.iter().find(|state| together.iter().any(|it| it.state == *state));
         let is_host = together.len() > 1 && has_failed(&machine);
         let (name, handle, state, has_left) = match common.filter(|_| is_host) {
             Some(_) if together[0].daemon != seen.daemon => continue,
@@ -75,7 +74,7 @@ fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem
         let resolves = group.members.iter().all(|it| it.resolves || !is_own(&it.address));
         let problem = match store {
             Some(store) if has_left && *state == State::Down => Some(of_left(store, &name, &handle)),
-            _ if *state == State::Unreachable && !resolves => Some(Code::PeerUnreachable.problem(format!(
+            _ if *state == State::Unreachable && !resolves => Some(ProblemCode::PeerUnreachable.problem(format!(
                 "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
             ))),
             _ => of_absent(group, &name, &handle, &seen.daemon, state),
@@ -105,7 +104,8 @@ fn of_left(store: &Store, name: &str, handle: &str) -> Problem {
              writes only there, and --lose-data gives them up"
         ),
     };
-    Code::PeerDown.problem(format!("{name} has left the cluster, but is still listed: {task}"))
+    ProblemCode::PeerDown
+        .problem(format!("{name} has left the cluster, but is still listed: {task}"))
 }
 
 /// The problem of a daemon or a host in this state. `handle` is its name in commands.
@@ -122,54 +122,55 @@ fn of_absent(
         or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
     let (code, message) = match state {
         State::Up => return None,
-        State::Down => (Code::PeerDown, format!("{name} is down: start it{remove}")),
+        State::Down => (ProblemCode::PeerDown, format!("{name} is down: start it{remove}")),
         State::Unresolved => (
-            Code::PeerDown,
+            ProblemCode::PeerDown,
             format!(
                 "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be running"
             ),
         ),
         State::Failed => (
-            Code::StoreFailed,
+            ProblemCode::StoreFailed,
             format!(
                 "the store of {name} failed, so the peer counts as down: check its disk and its log, then \
                  restart its daemon{remove}"
             ),
         ),
         State::Unreachable => (
-            Code::PeerUnreachable,
+            ProblemCode::PeerUnreachable,
             format!(
                 "{name} is up, but cannot be reached from this host: check the network between them"
             ),
         ),
         // No advice to restart or remove it, because it may be fine.
         State::Silent => (
-            Code::PeerDown,
+            ProblemCode::PeerDown,
             format!(
                 "{name} does not answer this host, but the cluster heard from it just now: try again in some \
                  seconds; if this stays, check the network between this host and the peer"
             ),
         ),
         State::Isolated => (
-            Code::PeerDown,
+            ProblemCode::PeerDown,
             format!(
                 "{name} answers, but does not reach the metadata, so the others do without it: see its log, \
                  and check the network between it and the other peers"
             ),
         ),
-        State::Slow => {
-            (Code::PeerDown, format!("{name} answers too slowly: check its disk and its network"))
-        }
-        State::Starting => (Code::PeerStarting, format!("{name} is opening its store")),
-        State::Missing => (Code::PeerDown, format!("{name} is not known: start it{remove}")),
+        State::Slow => (
+            ProblemCode::PeerDown,
+            format!("{name} answers too slowly: check its disk and its network"),
+        ),
+        State::Starting => (ProblemCode::PeerStarting, format!("{name} is opening its store")),
+        State::Missing => (ProblemCode::PeerDown, format!("{name} is not known: start it{remove}")),
         State::OtherCluster => (
-            Code::AddressTaken,
+            ProblemCode::AddressTaken,
             format!(
                 "a daemon of another cluster has the address of {name}: start the right one{remove}"
             ),
         ),
         State::OtherMember | State::OtherPeer => (
-            Code::AddressTaken,
+            ProblemCode::AddressTaken,
             format!("another peer has the address of {name}: give each its own address{remove}"),
         ),
         State::NoMember => {
@@ -178,9 +179,14 @@ fn of_absent(
                 ", or if that is lost, run 'torusctl peer replace {handle} {address} --force'"
             ));
             let message = "has no metadata: start it with the peer's data directory";
-            (Code::AddressTaken, format!("the daemon at the address of {name} {message}{replace}"))
+            (
+                ProblemCode::AddressTaken,
+                format!("the daemon at the address of {name} {message}{replace}"),
+            )
         }
-        State::Refusing(refusal) => (Code::PeerDown, format!("{name} refuses requests: {refusal}")),
+        State::Refusing(refusal) => {
+            (ProblemCode::PeerDown, format!("{name} refuses requests: {refusal}"))
+        }
     };
     Some(code.problem(message))
 }

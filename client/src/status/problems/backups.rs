@@ -2,7 +2,7 @@
 
 use torus_backup::{Role, Row};
 
-use super::{Code, Problem};
+use super::{Problem, ProblemCode};
 use crate::clock::span;
 use crate::status::backups::BackupStatus;
 
@@ -14,27 +14,28 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
     for Row { value: job, .. } in &backups.jobs {
         let what = format!("the {} of {}", job.kind(), backups.names(&job.volumes).join(", "));
         problems.extend(job.failure.iter().map(|(_, error)| {
-            Code::JobFailing.problem(format!("{what} fails, and is tried again: {error}"))
+            ProblemCode::JobFailing.problem(format!("{what} fails, and is tried again: {error}"))
         }));
     }
     for target in &backups.targets {
         let problem = target.problem.iter().map(|it| format!("{}: {it}", target.subject()));
-        problems.extend(problem.map(|it| Code::BackupFailed.problem(it)));
-        problems
-            .extend(target.is_overdue.then(|| Code::BackupOverdue.problem(target.overdue_text())));
+        problems.extend(problem.map(|it| ProblemCode::BackupFailed.problem(it)));
+        problems.extend(
+            target.is_overdue.then(|| ProblemCode::BackupOverdue.problem(target.overdue_text())),
+        );
     }
     for Row { key: name, value: mirror, .. } in &backups.mirrors {
         problems.extend(match (&mirror.role, &mirror.common) {
-            (Role::Superseded, _) => Some(Code::MirrorSuperseded.problem(format!(
+            (Role::Superseded, _) => Some(ProblemCode::MirrorSuperseded.problem(format!(
                 "the other side of mirror {name} was promoted by force: 'torusctl mirror demote {name} --discard' follows it \
                  and drops the newer writes of this side, 'torusctl mirror remove {name}' keeps them"
             ))),
-            (_, None) => Some(Code::MirrorStarting.problem(format!(
+            (_, None) => Some(ProblemCode::MirrorStarting.problem(format!(
                 "mirror {name} has no complete copy yet; it begins with 'torusctl mirror follow {name}' on the second cluster"
             ))),
             (_, Some(point)) => (backups.age_ms(point.at_ms).saturating_sub(MIRROR_SLACK_MS) / 2 > mirror.every_ms).then(|| {
                 let age = span(backups.age_ms(point.at_ms));
-                Code::MirrorBehind.problem(format!("the copy of mirror {name} is {age} old: see 'torusctl mirror list' on both clusters"))
+                ProblemCode::MirrorBehind.problem(format!("the copy of mirror {name} is {age} old: see 'torusctl mirror list' on both clusters"))
             }),
         });
     }

@@ -1,6 +1,6 @@
 //! Problems of the Raft group and its members.
 
-use super::{Code, Problem};
+use super::{Problem, ProblemCode};
 use crate::clock::{contradiction, utc};
 use crate::metadata::Daemon;
 use crate::status::group::{Group, Member};
@@ -14,7 +14,7 @@ const UNSAVED_MAX: u64 = 200_000;
 /// All except members that do not answer.
 pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut add = |code: Code, message: String| problems.push(code.problem(message));
+    let mut add = |code: ProblemCode, message: String| problems.push(code.problem(message));
     let (voters, running, needed) = group.votes();
     let task = |otherwise: &str| {
         if group.members.iter().any(|member| member.state == State::Unresolved) {
@@ -31,25 +31,25 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     if group.leader.is_none() {
         let task = task("one is being elected; try again in some seconds");
         add(
-            Code::NoLeader,
+            ProblemCode::NoLeader,
             format!("the metadata has no leader, so nothing can be changed: {task}"),
         );
     }
     if let Some(ms) = group.quorum_acked_ms.filter(|_| !group.has_quorum()) {
         let task = task("check the network and the other peers");
         add(
-            Code::NoQuorum,
+            ProblemCode::NoQuorum,
             format!("the leader has reached no majority for {} s: {task}", ms / 1000),
         );
     }
     if group.joint {
         let message = "a change of the voters is not finished: wait some seconds, or repeat the command \
                        that began it";
-        add(Code::VotersChanging, message.to_owned());
+        add(ProblemCode::VotersChanging, message.to_owned());
     }
     let members = group.members.iter().map(|member| (&*member.address, member.role.votes()));
     if let Some(message) = no_spare_voter(members) {
-        add(Code::NoSpareVoter, message);
+        add(ProblemCode::NoSpareVoter, message);
     }
     let newest = group.members.iter().filter_map(|member| member.feature_level).max();
     for member in &group.members {
@@ -57,12 +57,12 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         if member.is_full {
             let task = "free some space there";
             add(
-                Code::MetadataDiskFull,
+                ProblemCode::MetadataDiskFull,
                 format!("the metadata disk of {name} is full, and it takes no changes: {task}"),
             );
         } else if let Some(unsaved) = member.unsaved.filter(|unsaved| *unsaved > UNSAVED_MAX) {
             add(
-                Code::SnapshotOverdue,
+                ProblemCode::SnapshotOverdue,
                 format!(
                     "{name} has written no snapshot of the metadata for {unsaved} log entries: check its \
                      disk and its log"
@@ -71,11 +71,14 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         }
         if let Some(lag) = member.lag.filter(|lag| member.state == State::Up && *lag > LAG_MAX) {
             let task = "check its disk and its network";
-            add(Code::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
+            add(ProblemCode::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
         }
         if member.feature_level.is_some() && member.feature_level < newest {
             let task = "upgrade it, as new features need all peers";
-            add(Code::OldVersion, format!("{name} has an older version than others: {task}"));
+            add(
+                ProblemCode::OldVersion,
+                format!("{name} has an older version than others: {task}"),
+            );
         }
     }
     problems.extend(of_clocks(group));
@@ -90,7 +93,7 @@ fn of_clocks(group: &Group) -> Vec<Problem> {
     let all: Vec<_> = clocks.iter().map(|(_, ms)| *ms).collect();
     let problem = |(name, ms): (String, u64)| {
         let usual = contradiction(ms, all.clone())?;
-        Some(Code::ClockWrong.problem(format!(
+        Some(ProblemCode::ClockWrong.problem(format!(
             "the clock of {name} says {}, and others {}: correct the wrong one, as tokens and credentials end \
              too early or too late until then",
             utc(ms),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use torus_metadata::{NodeId, host_of, is_loopback};
 
-use super::{Code, Problem};
+use super::{Problem, ProblemCode};
 use crate::metadata::Metadata;
 use crate::status::group::Group;
 use crate::status::hosts::{Hosts, Sharing, name};
@@ -15,7 +15,7 @@ pub(super) fn of_hosts(group: &Group, store: &Store) -> impl Iterator<Item = Pro
     let hosts = Hosts::of(&store.metadata);
     let is_trial = group.members.iter().all(|member| is_loopback(&member.address));
     let one_machine = (hosts.are_one_machine() && !is_trial).then(|| {
-        Code::OneMachine.problem(
+        ProblemCode::OneMachine.problem(
             "all hosts are one machine, so all copies and votes are lost with it: put daemons on other machines",
         )
     });
@@ -34,7 +34,7 @@ fn of_blocks(store: &Store) -> Option<Problem> {
     // Otherwise the peers that are down are the problem.
     let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
     (blocks > 0 && are_all_up).then(|| {
-        Code::BlocksOnOneHost.problem(format!(
+        ProblemCode::BlocksOnOneHost.problem(format!(
             "{} would not survive the loss of one host: the peers copy them to other hosts; if this stays, add a \
              disk to the hosts that are full",
             count(blocks, "block")
@@ -72,7 +72,7 @@ pub fn of_placement(metadata: &Metadata) -> Option<Problem> {
             name(&host)
         ),
     };
-    Some(Code::CopiesShareHost.problem(message))
+    Some(ProblemCode::CopiesShareHost.problem(message))
 }
 
 /// A host, or else a zone, without which the voters have no majority.
@@ -100,15 +100,15 @@ fn of_majority(group: &Group, votes: &BTreeMap<String, usize>, kind: &str) -> Op
         return None;
     }
     let (code, task) = match (votes.len(), group.voters_max) {
-        (_, ..3) => (Code::NoSpareVoter, "run 'torusctl member voters 3'".to_owned()),
+        (_, ..3) => (ProblemCode::NoSpareVoter, "run 'torusctl member voters 3'".to_owned()),
         (2, _) => (
-            Code::NoSpareVoter,
+            ProblemCode::NoSpareVoter,
             format!(
                 "add a third {kind}; if it is only to vote, start it with 'torusd --no-storage'"
             ),
         ),
         _ => (
-            Code::VotesOnOneHost,
+            ProblemCode::VotesOnOneHost,
             format!(
                 "votes move to other {kind}s within seconds once their peers are up and upgraded"
             ),

@@ -1,6 +1,6 @@
 //! Volumes whose last writes have too few copies.
 
-use super::{Code, Problem};
+use super::{Problem, ProblemCode};
 use crate::status::exposure::exposed;
 use crate::status::overview::Store;
 
@@ -16,7 +16,7 @@ pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
     ];
     tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
         let names: Vec<_> = volumes.iter().map(|volume| &*volume.name).collect();
-        Code::WritesExposed.problem(format!(
+        ProblemCode::WritesExposed.problem(format!(
             "the last writes to these volumes have fewer copies than there are peers for: {}: {task}",
             names.join(", ")
         ))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use torus_metadata::Domains;
 
 use super::logs::of_logs;
-use super::{Code, Problem, absent};
+use super::{Problem, ProblemCode, absent};
 use crate::metadata::Metadata;
 use crate::peers::rings::too_small;
 use crate::size::Bytes;
@@ -27,7 +27,7 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
         store.peers.peers.iter().filter(|row| row.is_up()).filter_map(|row| of_peer(store, row)),
     );
     if store.metadata.healing.is_in_maintenance {
-        problems.push(Code::Maintenance.problem(
+        problems.push(ProblemCode::Maintenance.problem(
             "during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance \
              off' when it is over",
         ));
@@ -37,7 +37,7 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     problems.extend(of_slow_disks(&store.peers.peers));
     let (usable, provisioned) = (store.usable(), store.provisioned());
     if 0 < usable && usable < provisioned {
-        problems.push(Code::Overprovisioned.problem(format!(
+        problems.push(ProblemCode::Overprovisioned.problem(format!(
             "the volumes can grow to {}, and the peers have room for {}: add disks before they are full",
             Bytes(provisioned),
             Bytes(usable)
@@ -46,7 +46,7 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
     problems.extend(leftovers.map(|volume| {
         let name = &volume.name;
-        Code::ImportLeft.problem(format!(
+        ProblemCode::ImportLeft.problem(format!(
             "volume {name} was left by an import that was killed: if no import is running, run \
              'torusctl volume delete {name}'"
         ))
@@ -59,11 +59,11 @@ fn of_ring(store: &Store) -> Option<Problem> {
     let (members, wanted) = (ring.members.len() as u64, u64::from(ring.replication));
     if members == 0 {
         let task = "run 'torusctl peer add --all-peers'";
-        return Some(Code::NoStorage.problem(format!("no peer stores blocks: {task}")));
+        return Some(ProblemCode::NoStorage.problem(format!("no peer stores blocks: {task}")));
     }
     let more = if Hosts::of(&store.metadata).storing().len() > 1 { "hosts" } else { "peers" };
     of_writes(store).or_else(|| {
-        (members < wanted).then(|| Code::TooFewPeers.problem(format!(
+        (members < wanted).then(|| ProblemCode::TooFewPeers.problem(format!(
             "{wanted} copies of each block need {wanted} peers, but {} can store them: add {more}, or \
              run 'torusctl ring set-replication {members}'",
             count(members, "peer")
@@ -86,7 +86,7 @@ pub(super) fn of_writes(store: &Store) -> Option<Problem> {
     };
     let (needed, members) = (domains.needed(copies as usize), ring.members.len());
     let peers = count(members, "peer");
-    Some(Code::PeersLost.problem(if members < needed.copies {
+    Some(ProblemCode::PeersLost.problem(if members < needed.copies {
         let own =
             || format!("{subject} need {} peers, and there are fewer: add a peer", needed.copies);
         too_small(ring).unwrap_or_else(own)
@@ -114,11 +114,11 @@ fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
     match row.used {
         // If the ring is empty, that is one problem for all of them.
         _ if !row.stores_blocks() || store.metadata.ring.members.is_empty() => None,
-        Some(used @ 1..) => Some(Code::PeerDraining.problem(format!(
+        Some(used @ 1..) => Some(ProblemCode::PeerDraining.problem(format!(
             "{name} is being drained: keep it running until its last {} have moved",
             Bytes(used)
         ))),
-        _ => Some(Code::PeerUnused.problem(format!(
+        _ => Some(ProblemCode::PeerUnused.problem(format!(
             "{name} stores no blocks: run 'torusctl peer add {}' to use it",
             row.daemon.handle()
         ))),
@@ -133,7 +133,7 @@ fn of_slow_disks(peers: &[Row]) -> Vec<Problem> {
     let usual = times.get((times.len().saturating_sub(1)) / 2).copied().unwrap_or_default();
     let is_slow = |row: &&Row| time(row) >= SLOW_MICROS.max(SLOW_FACTOR * usual);
     let problem = |row: &Row| {
-        Code::DiskSlow.problem(format!(
+        ProblemCode::DiskSlow.problem(format!(
             "the disk of peer {} takes {} ms for a flush, and others {} ms: check it, and replace it if it is \
              failing",
             row.daemon,
@@ -152,11 +152,11 @@ pub fn of_fill(row: &Row, name: &str) -> Option<Problem> {
     let more =
         "add a disk to its host, start it with a larger --size, or delete volumes and snapshots";
     if row.is_full() {
-        Some(Code::PeerFull.problem(format!(
+        Some(ProblemCode::PeerFull.problem(format!(
             "the store of {name} is full ({share:.0}%), and volumes that need it refuse writes: {more}"
         )))
     } else if size > 0 && free <= 2 * reserve {
-        Some(Code::PeerNearlyFull.problem(format!(
+        Some(ProblemCode::PeerNearlyFull.problem(format!(
             "the store of {name} is nearly full ({share:.0}%), and writes will soon be refused: {more}"
         )))
     } else {
@@ -177,7 +177,7 @@ fn of_damage(store: &Store) -> impl Iterator<Item = Problem> {
         let known = store.metadata.volumes.iter().find(|known| known.id.get() == volume);
         let name = known.map_or_else(|| format!("number {volume}"), |known| known.name.clone());
         let which = known.map(|_| format!("; 'torusctl scrub --volume {name}' says which bytes"));
-        Code::DataDamaged.problem(format!(
+        ProblemCode::DataDamaged.problem(format!(
             "{} of volume {name} cannot be read, as no peer that is up has an intact copy: start peers \
              that are down, or restore the data from a backup{}",
             count(damaged, "block"),

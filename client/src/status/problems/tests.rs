@@ -19,13 +19,13 @@ fn lines(problems: &[Problem]) -> String {
 
 #[test]
 fn the_worst_problem_says_how_the_cluster_is() {
-    let health = |codes: &[Code]| {
+    let health = |codes: &[ProblemCode]| {
         Severity::of(&codes.iter().map(|code| code.problem("")).collect::<Vec<_>>()) as u8
     };
     assert_eq!(health(&[]), 0);
-    assert_eq!(health(&[Code::PeerUnused]), 0);
-    assert_eq!(health(&[Code::PeerDown, Code::PeerUnused]), 1);
-    assert_eq!(health(&[Code::PeerDown, Code::NoLeader]), 2);
+    assert_eq!(health(&[ProblemCode::PeerUnused]), 0);
+    assert_eq!(health(&[ProblemCode::PeerDown, ProblemCode::PeerUnused]), 1);
+    assert_eq!(health(&[ProblemCode::PeerDown, ProblemCode::NoLeader]), 2);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn volumes_cannot_be_written_when_most_peers_are_down() {
     let mut store = store(&[1, 2, 3], &[1]);
     store.metadata.ring.replication = 3;
     let found = find(&example(&[true, true, true]), Some(&store));
-    assert_eq!((found[0].code, found[0].severity), (Code::PeersLost, Severity::Critical));
+    assert_eq!((found[0].code, found[0].severity), (ProblemCode::PeersLost, Severity::Critical));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn clocks_that_differ_are_told() {
             member.clock_ms = clock_ms;
         }
         let mut found = find(&group, Some(&store));
-        found.retain(|problem| problem.code == Code::ClockWrong);
+        found.retain(|problem| problem.code == ProblemCode::ClockWrong);
         assert_eq!(Severity::of(&found), Severity::Notice);
         expected.assert_eq(&lines(&found));
     };

@@ -16,6 +16,33 @@ pub struct Reason {
     pub(crate) number: u32,
 }
 
+/// What callers tell apart among the reasons.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReasonKind {
+    /// A volume would have no bytes.
+    ZeroSize,
+    /// A volume would be larger than any may be.
+    SizeLimit,
+    /// A client would exceed its quota.
+    Quota,
+    /// A protected snapshot would be deleted.
+    Protected,
+    Other,
+}
+
+impl Reason {
+    pub fn kind(self) -> ReasonKind {
+        match Refusal::Invalid(self) {
+            Refusal::SIZE_ZERO => ReasonKind::ZeroSize,
+            Refusal::SIZE_LIMIT => ReasonKind::SizeLimit,
+            Refusal::QUOTA | Refusal::QUOTA_COUNT => ReasonKind::Quota,
+            Refusal::PROTECTED => ReasonKind::Protected,
+            _ => ReasonKind::Other,
+        }
+    }
+}
+
 impl<C> Encode<C> for Reason {
     fn encode<W: Write>(
         &self,

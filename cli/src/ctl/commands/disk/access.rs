@@ -7,13 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::request::{self, Answer, Request};
 use torus_client::credentials::secret_file;
 use torus_client::credentials::token::JoinToken;
 use torus_client::metadata::Metadata;
+use torus_client::{Code, Failure};
 use torus_dial::{
     Authority, Credentials, Identity, Name, Role, Security, TlsClient, User, is_plain,
     secure_process,
@@ -80,9 +80,13 @@ pub(super) async fn connect(
 }
 
 fn without_key(failure: &Failure) -> Failure {
-    Failure::failed(format!(
-        "no disk of this host has a key of the cluster that this user can read: use sudo, the credentials of \
-         an admin, or, to add or replace a disk, --token-file with a token of 'torusctl token create' ({})",
+    Failure::new(
+        Code::Forbidden,
+        "no disk of this host has a key of the cluster that this user can read",
+    )
+    .with_hint(format!(
+        "use sudo, the credentials of an admin, or, to add or replace a disk, \
+             --token-file with a token of 'torusctl token create' ({})",
         failure.line()
     ))
 }
@@ -110,14 +114,18 @@ async fn redeem(file: &Path, addresses: &[Address]) -> Result<String, Failure> {
         match request::ask_as_stranger(address.as_str(), Some(token.authority), &join).await {
             Ok(Answer::Granted(keys)) => return Ok(keys),
             Ok(Answer::Refused(why)) => {
-                return Err(Failure::failed(format!("{address} rejected the token: {why}")));
+                return Err(Failure::new(
+                    Code::Forbidden,
+                    format!("{address} rejected the token: {why}"),
+                ));
             }
             Ok(Answer::Later(why)) => reasons.push(format!("{address}: {why}")),
             Err(error) => reasons.push(format!("{address}: {error}")),
         }
     }
-    Err(Failure::failed(format!(
-        "no daemon of the token's cluster answers ({}); name one with -C HOST:PORT",
-        reasons.join(", ")
-    )))
+    Err(Failure::new(
+        Code::Unavailable,
+        format!("no daemon of the token's cluster answers ({})", reasons.join(", ")),
+    )
+    .with_hint("name one with -C HOST:PORT"))
 }

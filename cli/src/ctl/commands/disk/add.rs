@@ -6,13 +6,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::cluster::wait_for;
 use torus_client::metadata::Metadata;
 use torus_client::peer_name::PeerName;
 use torus_client::peers::probe::statuses;
 use torus_client::size::StoreSize;
+use torus_client::{Code, Failure};
 
 use super::access::Session;
 use super::config::Settings;
@@ -119,11 +119,15 @@ impl<'a> Plan<'a> {
             Ok(statuses(&metadata).await.into_values().find_map(Result::ok))
         });
         joined.await?.map(drop).ok_or_else(|| {
-            Failure::failed(format!(
-                "the daemon at {} has not joined the cluster yet: see 'journalctl -u {}', check that the firewall \
-                 lets the other hosts connect to TCP port {}, and repeat the command",
-                self.address, self.service, self.ports.peer
-            ))
+            Failure::new(
+                Code::TimedOut,
+                format!(
+                    "the daemon at {} has not joined the cluster yet: see 'journalctl -u {}', \
+             check that the firewall lets the other hosts connect to TCP port {}, and \
+             repeat the command",
+                    self.address, self.service, self.ports.peer
+                ),
+            )
         })
     }
 

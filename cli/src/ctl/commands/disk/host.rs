@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::local_daemons;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
+use torus_client::{Code, Failure};
 use torus_dial::{is_own_socket, small_file};
 
 use super::cannot;
@@ -89,16 +89,15 @@ impl Host {
         let mut by_peer = self.disks.iter().filter(has_peer);
         let first = by_peer.next();
         if by_dir.is_none() && by_peer.next().is_some() {
-            return Err(Failure::failed(format!(
-                "{} has several disks; name one by its directory, which 'torusctl disk list' shows",
-                name.display()
-            )));
+            return Err(Failure::new(
+                Code::Ambiguous,
+                format!("{} has several disks", name.display()),
+            )
+            .with_hint("name one by its directory, which 'torusctl disk list' shows"));
         }
         by_dir.or(first).ok_or_else(|| {
-            Failure::failed(format!(
-                "{} is no disk of this host; 'torusctl disk list' shows them",
-                name.display()
-            ))
+            Failure::new(Code::NotFound, format!("{} is no disk of this host", name.display()))
+                .with_hint("'torusctl disk list' shows them")
         })
     }
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::probe::statuses;
+use torus_client::{Code, Failure};
 use torus_metadata::NodeId;
 
 use super::access::Session;
@@ -44,11 +44,14 @@ pub(super) async fn replace(
         return replace_failed(host, session, old, dir, new, loss).await;
     };
     if dir == old.dir {
-        return Err(Failure::failed(format!(
-            "peer {peer} in {} works: name the directory of the new disk; if this is the new disk, 'torusctl \
+        return Err(Failure::new(
+            Code::WrongState,
+            format!(
+                "peer {peer} in {} works: name the directory of the new disk; if this is the new disk, 'torusctl \
              disk add' finishes an interrupted replacement",
-            dir.display()
-        )));
+                dir.display()
+            ),
+        ));
     }
     let plan = Plan::new(host, session, dir, new, None).await?;
     plan.start().await?;
@@ -98,12 +101,14 @@ async fn is_up(session: &Session, disk: &Disk, loss: Loss) -> Result<bool, Failu
     let mut metadata = session.metadata.clone();
     metadata.peers.retain(|other| Some(other.id) == peer.peer());
     match statuses(&metadata).await.into_values().next() {
-        Some(Err(_)) if !loss.force => Err(Failure::failed(format!(
-            "peer {peer} in {} does not answer, so its blocks cannot be moved: start {}, or if the disk has \
-             failed, add --force",
-            disk.dir.display(),
-            disk.service
-        ))),
+        Some(Err(_)) if !loss.force => Err(Failure::new(
+            Code::Unavailable,
+            format!(
+                "peer {peer} in {} does not answer, so its blocks cannot be moved",
+                disk.dir.display()
+            ),
+        )
+        .with_hint(format!("start {}, or if the disk has failed, add --force", disk.service))),
         status => Ok(matches!(status, Some(Ok(_)))),
     }
 }
@@ -133,10 +138,11 @@ async fn check_forgotten(
     let when = "when all volumes that were open have been written or closed";
     match disk.peer.as_ref().filter(is_listed) {
         None => Ok(Vec::new()),
-        Some(peer) if is_up => Err(Failure::failed(format!(
-            "peer {peer} stores no blocks any more, but must keep running: run 'torusctl disk remove {}' {when}",
-            peer.handle()
-        ))),
+        Some(peer) if is_up => Err(Failure::new(
+            Code::WrongState,
+            format!("peer {peer} stores no blocks any more, but must keep running"),
+        )
+        .with_hint(format!("run 'torusctl disk remove {}' {when}", peer.handle()))),
         Some(peer) => {
             Ok(vec![format!("run 'torusctl peer remove {} --force' {when}", peer.handle())])
         }

@@ -1,12 +1,12 @@
 //! `torusctl disk list`: the disks of this host, also while the cluster does not answer.
 
 use serde_json::{Value, json};
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::size::Bytes;
 use torus_client::status::overview::Overview;
 use torus_client::status::peers::{Peers, share};
+use torus_client::{Code, Failure};
 
 use super::access;
 use super::host::{Disk, Host};
@@ -65,7 +65,10 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
 
 async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<Peers, Failure> {
     let overview = Overview::read(&access::connect(cluster, host, None).await?).await?;
-    let silent = || Failure::failed("the metadata does not answer; see 'torusctl status'");
+    let silent = || {
+        Failure::new(Code::Unavailable, "the metadata does not answer")
+            .with_hint("see 'torusctl status'")
+    };
     let store = overview.store.ok_or_else(silent)?;
     host.find_peers(&store.metadata)?;
     Ok(store.peers)

@@ -1,7 +1,6 @@
 //! `torusctl peer add`: waits for the peers to answer, then changes the ring.
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::cluster::{Cluster, wait_for};
 use torus_client::cluster::{resolves, unresolved};
 use torus_client::metadata::{Daemon, Metadata};
@@ -13,6 +12,7 @@ use torus_client::peers::startup::{START_TIMEOUT, gather};
 use torus_client::records;
 use torus_client::status::group::{MemberProbe, probe};
 use torus_client::text::count;
+use torus_client::{Code, Failure};
 use torus_distributor::PeerError;
 use torus_metadata::{AdminClient, AdminError, Peer, Ring, host_of};
 
@@ -28,9 +28,8 @@ pub(super) async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Repor
 pub(super) async fn all(cluster: &Cluster) -> Result<Report, Failure> {
     let gathered = gather(cluster, 1).await?;
     if gathered.up.is_empty() {
-        return Err(Failure::failed(
-            "no peer answers; start daemons with torusd, and see 'torusctl peer list'",
-        ));
+        return Err(Failure::new(Code::Unavailable, "no peer answers")
+            .with_hint("start daemons with torusd, and see 'torusctl peer list'"));
     }
     let silent = missing(&gathered.metadata.ring, &gathered.silent);
     add(cluster, &gathered.up, &silent).await
@@ -89,7 +88,7 @@ pub(super) async fn find(
         }
     });
     let found = found.await?;
-    found.ok_or_else(|| last.unwrap_or_else(|| Failure::failed("no peer answers")))
+    found.ok_or_else(|| last.unwrap_or_else(|| Failure::new(Code::Unavailable, "no peer answers")))
 }
 
 /// Lets a daemon join that waits for a cluster.
@@ -98,16 +97,16 @@ async fn invite(cluster: &Cluster, metadata: &Metadata, address: &str) -> Result
     match probe(AdminClient::own_status(address)).await {
         MemberProbe::Waits => {}
         MemberProbe::Member(status) if status.cluster != own => {
-            return Err(Failure::failed(format!(
-                "the daemon at {address} belongs to another cluster, {}",
-                status.cluster
-            )));
+            return Err(Failure::new(
+                Code::WrongState,
+                format!("the daemon at {address} belongs to another cluster, {}", status.cluster),
+            ));
         }
         MemberProbe::Silent
             if !resolves(address).await
                 && !metadata.daemons().iter().any(|it| it.host() == Some(host_of(address))) =>
         {
-            return Err(Failure::failed(unresolved(address)));
+            return Err(Failure::new(Code::Unavailable, unresolved(address)));
         }
         // It is joining.
         _ => return Ok(()),
@@ -143,15 +142,18 @@ fn choose(
             chosen.extend(new);
             continue;
         }
-        return Err(Failure::failed(if named.is_empty() {
-            format!("there is no peer {name}; start it with torusd, and see 'torusctl peer list'")
+        return Err(if named.is_empty() {
+            Failure::new(Code::NotFound, format!("there is no peer {name}"))
+                .with_hint("start it with torusd, and see 'torusctl peer list'")
         } else if named.iter().all(|peer| !peer.stores_blocks()) {
-            format!("peer {name} only votes: start it without --no-storage to store blocks there")
+            Failure::new(Code::WrongState, format!("peer {name} only votes"))
+                .with_hint("start it without --no-storage to store blocks there")
         } else {
             let error = named.iter().find_map(|peer| status(peer)?.clone().err());
             let error = error.unwrap_or(PeerError::NoReply);
-            format!("cannot add peer {name}: {error}; start it, and see 'torusctl peer list'")
-        }));
+            Failure::new(Code::Unavailable, format!("cannot add peer {name}: {error}"))
+                .with_hint("start it, and see 'torusctl peer list'")
+        });
     }
     Ok(chosen)
 }

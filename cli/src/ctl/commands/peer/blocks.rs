@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::json;
 use torus_blockstore::{BlockKind, BlockRef, BlockState, PeerId};
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::probe::data_path;
 use torus_client::peers::rings::copies_of;
 use torus_client::text::count;
+use torus_client::{Code, Failure};
 use torus_distributor::{Peers, Placer, Request, Response};
 use torus_host::chain;
 use torus_metadata::{Error, Volume};
@@ -63,7 +63,8 @@ async fn list(
     placer: Option<&Placer>,
 ) -> Result<Report, Failure> {
     let Some(peer) = metadata.peers.iter().find(|peer| Some(peer.id) == daemon.peer()) else {
-        return Err(Failure::failed(format!("peer {daemon} has no store yet; try again soon")));
+        return Err(Failure::new(Code::Unavailable, format!("peer {daemon} has no store yet"))
+            .with_hint("try again soon"));
     };
     let path = data_path(&metadata.global, std::slice::from_ref(peer));
     let mut blocks: Vec<(BlockRef, BlockState)> = Vec::new();
@@ -75,10 +76,11 @@ async fn list(
             Ok(Response::Blocks(page)) => blocks.extend(page),
             Ok(_) => return Err(Error::Protocol { what: "a list of blocks" }.into()),
             Err(error) => {
-                return Err(Failure::failed(format!(
-                    "peer {daemon} does not list its blocks: {}; see 'torusctl peer list'",
-                    chain(&error)
-                )));
+                return Err(Failure::new(
+                    Code::Unavailable,
+                    format!("peer {daemon} does not list its blocks: {}", chain(&error)),
+                )
+                .with_hint("see 'torusctl peer list'"));
             }
         }
     }

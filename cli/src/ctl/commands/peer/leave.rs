@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use serde_json::json;
 use torus_blockstore::PeerId;
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::advice::refused;
 use torus_client::cluster::{Cluster, wait_for};
@@ -19,6 +18,7 @@ use torus_client::peers::probe::statuses;
 use torus_client::peers::rings::{change, summary, too_small};
 use torus_client::peers::space::shortage_warning;
 use torus_client::records;
+use torus_client::{Code, Failure};
 use torus_metadata::{Command, Peer, Refusal, Ring};
 
 use super::moving::{check, ids, remaining, settle_volumes, wait_until_empty};
@@ -101,9 +101,8 @@ pub(super) async fn replace(
     let old_is_in_ring = ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id));
     let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
     if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
-        return Err(Failure::failed(format!(
-            "peer {new} stores blocks already; name one that does not, or run 'torusctl peer remove {old}'"
-        )));
+        return Err(Failure::new(Code::WrongState, format!("peer {new} stores blocks already"))
+            .with_hint(format!("name one that does not, or run 'torusctl peer remove {old}'")));
     }
     exchange(cluster, &metadata, leaving, &joining, force).await
 }
@@ -121,9 +120,8 @@ async fn exchange(
     let staying: Vec<Address> = staying.filter_map(|member| member.address.parse().ok()).collect();
     let is_last = !metadata.ring.members.is_empty() && remaining(metadata, &leaving, joining) == 0;
     if staying.is_empty() || is_last {
-        return Err(Failure::failed(
-            "no peer would be left to store blocks: add another one first",
-        ));
+        return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
+            .with_hint("add another one first"));
     }
     let statuses = statuses(metadata).await;
     // From here on, the peers that leave are not asked any more.
@@ -197,11 +195,14 @@ async fn check_copies(
     if found.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(format!(
-        "no peer that is up has a copy of some blocks of volume {}: start a peer that has them, or add \
-         --lose-data to give them up",
-        last_copies::names(&found)
-    )))
+    Err(Failure::new(
+        Code::Unsafe,
+        format!(
+            "no peer that is up has a copy of some blocks of volume {}",
+            last_copies::names(&found)
+        ),
+    )
+    .with_hint("start a peer that has them, or add --lose-data to give them up"))
 }
 
 fn uuids(daemons: &[Daemon]) -> Vec<uuid::Uuid> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::PeerId;
-use torus_client::Failure;
 use torus_client::cluster::{Cluster, now};
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peers::probe::{Statuses, statuses};
@@ -15,6 +14,7 @@ use torus_client::peers::space::{shortage, usable};
 use torus_client::size::Bytes;
 use torus_client::text::count;
 use torus_client::volumes::recover_left;
+use torus_client::{Code, Failure};
 use torus_distributor::Usage;
 use torus_host::{interrupt, output};
 use torus_metadata::{Domains, Peer, Queries, Ring, RingVersion};
@@ -52,20 +52,25 @@ pub(crate) fn check(
         daemon.peer().is_some_and(|id| matches!(statuses.get(&id), Some(Err(_))))
     };
     if let Some(daemon) = leaving.iter().find(silent) {
-        return Err(Failure::failed(format!(
-            "peer {daemon} does not answer, so its blocks cannot be moved: start it, or if it is gone for \
-             good, run 'torusctl peer remove {} --force'",
+        return Err(Failure::new(
+            Code::Unavailable,
+            format!("peer {daemon} does not answer, so its blocks cannot be moved"),
+        )
+        .with_hint(format!(
+            "start it, or if it is gone for good, run 'torusctl peer remove {} --force'",
             daemon.handle()
         )));
     }
     let before = (metadata.copies_max() as usize).min(metadata.ring.members.len());
     let left = remaining(metadata, leaving, joining);
     if left < before {
-        return Err(Failure::failed(format!(
-            "blocks have {before} copies, and {} would be left: add a peer first, or lower the number of \
-             copies with 'torusctl ring set-replication'",
-            count(left, "peer")
-        )));
+        return Err(Failure::new(
+            Code::Unsafe,
+            format!("blocks have {before} copies, and {} would be left", count(left, "peer")),
+        )
+        .with_hint(
+            "add a peer first, or lower the number of copies with 'torusctl ring set-replication'",
+        ));
     }
     let block_size = metadata.global.block_size;
     let usage = |id| Some(Usage::of(statuses.get(&id)?.as_ref().ok()?, block_size));
@@ -77,11 +82,15 @@ pub(crate) fn check(
     let room = staying.filter(|id| !leaving.contains(id)).filter_map(usage);
     let room = room.fold(0_u64, |sum, usage| sum.saturating_add(usage.room()));
     if moving > room {
-        return Err(Failure::failed(format!(
-            "{} must move, and the other peers have room for {}: add a peer first",
-            Bytes(moving),
-            Bytes(room)
-        )));
+        return Err(Failure::new(
+            Code::NoSpace,
+            format!(
+                "{} must move, and the other peers have room for {}",
+                Bytes(moving),
+                Bytes(room)
+            ),
+        )
+        .with_hint("add a peer first"));
     }
     let after = change(&metadata.ring, joining, &leaving);
     after.map_or(Ok(()), |after| check_hosts(metadata, &after, statuses))
@@ -92,15 +101,21 @@ fn check_hosts(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Result
     let hosts = |ring: &Ring| Domains::of(ring).hosts(&ring.present());
     let (needed, left) = (hosts(&metadata.ring).min(metadata.copies_max() as usize), hosts(after));
     if left < needed {
-        return Err(Failure::failed(format!(
-            "blocks have copies on {needed} hosts, and {} would be left: add a host first, or lower the number \
-             of copies with 'torusctl ring set-replication'",
-            count(left, "host")
-        )));
+        return Err(Failure::new(
+            Code::Unsafe,
+            format!(
+                "blocks have copies on {needed} hosts, and {} would be left",
+                count(left, "host")
+            ),
+        )
+        .with_hint(
+            "add a host first, or lower the number of copies with 'torusctl ring set-replication'",
+        ));
     }
     let is_smaller = usable(metadata, after) < usable(metadata, &metadata.ring);
     let shortage = shortage(metadata, &metadata.ring, after, statuses).filter(|_| is_smaller);
-    shortage.map_or(Ok(()), |shortage| Err(Failure::failed(format!("{shortage} first"))))
+    shortage
+        .map_or(Ok(()), |shortage| Err(Failure::new(Code::NoSpace, format!("{shortage} first"))))
 }
 
 /// Waits until the peers have no blocks any more, according to the ring of this version.
@@ -135,10 +150,11 @@ pub(super) async fn wait_until_empty(
             }
             progress.reach(total - bytes);
         } else if answered.elapsed() > SILENCE_TIMEOUT {
-            return Err(Failure::failed(format!(
-                "peer {} stopped answering; start it and repeat the command",
-                names(leaving.to_vec())
-            )));
+            return Err(Failure::new(
+                Code::Unavailable,
+                format!("peer {} stopped answering", names(leaving.to_vec())),
+            )
+            .with_hint("start it and repeat the command"));
         }
         if moved.elapsed() > STUCK {
             moved = now();
@@ -147,8 +163,10 @@ pub(super) async fn wait_until_empty(
             );
         }
         if stop.run_until_cancelled(sleep(PAUSE)).await.is_none() {
-            return Err(Failure::failed(
-                "interrupted; the blocks keep moving, and the same command waits for them again",
+            return Err(Failure::new(
+                Code::Interrupted,
+                "interrupted; the blocks keep moving, and the same command waits for them \
+             again",
             ));
         }
     }
@@ -172,11 +190,14 @@ pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Resu
         cluster.query(Queries::volumes).await?.volumes.into_values().collect();
     volumes.retain(|volume| volume.windows.iter().any(|window| window.ring < ring));
     if let Some(deleted) = volumes.iter().find(|volume| volume.trashed.is_some()) {
-        return Err(Failure::failed(format!(
-            "the deleted volume {0} was not closed properly, so its blocks cannot move: run 'torusctl volume purge \
-             {0}' or 'torusctl volume undelete {0}', then this command again",
-            deleted.name
-        )));
+        return Err(Failure::new(
+            Code::WrongState,
+            format!(
+                "the deleted volume {0} was not closed properly, so its blocks cannot move: run 'torusctl volume \
+             purge {0}' or 'torusctl volume undelete {0}', then this command again",
+                deleted.name
+            ),
+        ));
     }
     let is_settled = volumes.is_empty();
     volumes.retain(|volume| volume.lock.is_none());

@@ -2,7 +2,6 @@
 
 use serde_json::json;
 use torus_blockstore::PeerId;
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
@@ -10,6 +9,7 @@ use torus_client::peers::last_copies::{self, only_on};
 use torus_client::status::group::Group;
 use torus_client::status::overview::{Overview, Store};
 use torus_client::text::count;
+use torus_client::{Code, Failure};
 use torus_metadata::Domains;
 
 use super::names;
@@ -19,7 +19,8 @@ pub(super) async fn run(cluster: &Cluster, peers: &[PeerName]) -> Result<Report,
     let Overview { group, store: Some(store), is_silent: false, .. } =
         Overview::read(cluster).await?
     else {
-        return Err(Failure::failed("the metadata does not answer; see 'torusctl status'"));
+        return Err(Failure::new(Code::Unavailable, "the metadata does not answer")
+            .with_hint("see 'torusctl status'"));
     };
     let stopping = store.metadata.find_all(peers)?;
     let mut reasons = too_few(&group, &store, &stopping);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, VolumeId};
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
@@ -12,6 +11,7 @@ use torus_client::peers::probe::{data_path, statuses};
 use torus_client::peers::rings::{change, copies_of, with_weights};
 use torus_client::size::Bytes;
 use torus_client::text::count;
+use torus_client::{Code, Failure};
 use torus_distributor::{Peers as _, Placer, Request, Response, StateQuery};
 use torus_metadata::{Peer, Ring, RingKind};
 use torus_volume::{PAGE, stored_pages};
@@ -65,7 +65,7 @@ pub(super) fn in_blocks(
         let members: Vec<_> =
             members.filter(|id| named.iter().any(|it| it.peer() == Some(*id))).collect();
         if members.is_empty() {
-            return Err(Failure::failed(format!("peer {peer} stores no blocks")));
+            return Err(Failure::new(Code::WrongState, format!("peer {peer} stores no blocks")));
         }
         blocks.extend(
             members.into_iter().map(|id| (id, size.0 / u64::from(metadata.global.block_size))),
@@ -123,7 +123,10 @@ pub(super) async fn explain(
 ) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;
     if offset.0 >= volume.size {
-        return Err(Failure::failed(format!("volume {name} has only {}", Bytes(volume.size))));
+        return Err(Failure::new(
+            Code::WrongState,
+            format!("volume {name} has only {}", Bytes(volume.size)),
+        ));
     }
     let metadata = Metadata::read(cluster).await?;
     let connection = cluster.connect_for_blocks().await?;

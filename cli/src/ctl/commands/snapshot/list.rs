@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use torus_client::Failure;
 use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
 use torus_client::name::Source;
@@ -13,6 +12,7 @@ use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::volumes::clones_of;
 use torus_client::volumes::selection::{is_pattern, matches, means};
+use torus_client::{Code, Failure};
 use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
 use torus_volume::snapshot_usage;
@@ -86,8 +86,10 @@ async fn measure(cluster: &Cluster, rows: &mut [Row<'_>]) -> Result<(), Failure>
     let connection = cluster.connect_for_blocks().await?;
     for rows in rows.chunk_by_mut(|a, b| a.volume.id == b.volume.id) {
         let usage = timeout(TIMEOUT, snapshot_usage(&connection.services, rows[0].volume)).await;
-        let usage =
-            usage.map_err(|_| Failure::failed("peers do not answer; see 'torusctl status'"))??;
+        let usage = usage.map_err(|_| {
+            Failure::new(Code::Unavailable, "peers do not answer")
+                .with_hint("see 'torusctl status'")
+        })??;
         rows.iter_mut().for_each(|row| row.frees = usage.own.get(&row.snapshot.id).copied());
     }
     Ok(())

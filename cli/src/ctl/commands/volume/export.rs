@@ -10,7 +10,6 @@ use destination::Destination;
 use futures::TryStreamExt;
 use serde_json::json;
 use tokio::time::sleep;
-use torus_client::Failure;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
 use torus_client::connection::Connection;
@@ -19,6 +18,7 @@ use torus_client::size::Bytes;
 use torus_client::stream::{Header, Moment};
 use torus_client::volumes::content::{self, Tally};
 use torus_client::volumes::{abandon, find_snapshot, interrupted, maintain, open_snapshot};
+use torus_client::{Code, Failure};
 use torus_host::interrupt;
 use torus_metadata::Snapshot;
 use torus_volume::{OpenError, Volume};
@@ -164,9 +164,9 @@ impl Plan {
     /// The volume belongs to its client.
     fn in_use(&self, error: &dyn Error) -> Failure {
         let name = self.source.volume();
-        Failure::failed(format!(
-            "{error}; export a snapshot instead: run 'torusctl snapshot create {name}@NAME' and export \
-             {name}@NAME"
+        Failure::new(Code::InUse, error.to_string()).with_hint(format!(
+            "export a snapshot instead: run 'torusctl snapshot create {name}@NAME' \
+             and export {name}@NAME"
         ))
     }
 }

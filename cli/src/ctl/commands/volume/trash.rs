@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use torus_client::Failure;
 use torus_client::advice::refused;
 use torus_client::checks;
 use torus_client::clock::now_ms;
@@ -12,6 +11,7 @@ use torus_client::name::shown;
 use torus_client::volumes::deletion::close_log;
 use torus_client::volumes::selection::{check_names, choose, means};
 use torus_client::volumes::{self, check_deleted, check_unprotected, is_leftover};
+use torus_client::{Code, Failure};
 use torus_metadata::{Command, Queries, Refusal, Volume};
 
 use crate::ctl::batch::each;
@@ -130,7 +130,7 @@ async fn bring_back(
             json!({ "undeleted": name, "name": to }),
         )),
         Err(taken @ Refusal::VolumeExists { .. }) => {
-            Err(Failure::failed(format!("{taken}; choose another name with --as")))
+            Err(Failure::from(taken).with_hint("choose another name with --as"))
         }
         Err(refusal) => Err(refused(&refusal)),
     }
@@ -144,20 +144,21 @@ pub(super) async fn purge(cluster: &Cluster, names: &[String]) -> Result<Report,
     };
     let (trash, retired): (Vec<_>, Vec<_>) =
         deleted(cluster).await?.into_iter().partition(|it| it.trashed.is_some());
-    let chosen = choose(&trash, names).map_err(|name| match retired.iter().find(|it| means(name, it)) {
-        Some(Volume { name, id, .. }) => Failure::failed(format!(
-            "volume {name} stays until its clones and readers are gone; see 'torusctl volume info id:{id}'"
-        )),
-        None => missing(name),
-    })?;
+    let chosen =
+        choose(&trash, names).map_err(|name| match retired.iter().find(|it| means(name, it)) {
+            Some(Volume { name, id, .. }) => Failure::new(
+                Code::HasDependents,
+                format!("volume {name} stays until its clones and readers are gone"),
+            )
+            .with_hint(format!("see 'torusctl volume info id:{id}'")),
+            None => missing(name),
+        })?;
     each(names, &chosen, job).await
 }
 
 fn missing(name: &str) -> Failure {
-    Failure::failed(format!(
-        "there is no such deleted volume {}; see 'torusctl volume list --deleted'",
-        shown(name)
-    ))
+    Failure::new(Code::NotFound, format!("there is no such deleted volume {}", shown(name)))
+        .with_hint("see 'torusctl volume list --deleted'")
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
-use torus_client::Failure;
 use torus_client::cluster::{Cluster, wait_for};
 use torus_client::connection::Connection;
 use torus_client::name::SnapshotName;
 use torus_client::stream::{Header, Moment};
 use torus_client::volumes::content::is_same;
 use torus_client::volumes::{abandon, cannot_open, interrupted, open, open_snapshot, restore};
+use torus_client::{Code, Failure};
 use torus_metadata::{Head, Snapshot, Volume as Metadata};
 use torus_volume::{OpenError, Volume};
 
@@ -85,9 +85,11 @@ impl<'a> Old<'a> {
         // The volume is open: nobody else can write to it, and the log is recovered.
         let now = self.cluster.volume(name).await?;
         if now.snapshots.last().is_none_or(|newest| newest.id != self.base.id) {
-            return Err(Failure::failed(format!(
-                "snapshots of volume {name} were created or deleted at the same time; try again"
-            )));
+            return Err(Failure::new(
+                Code::Conflict,
+                format!("snapshots of volume {name} were created or deleted at the same time"),
+            )
+            .with_hint("try again"));
         }
         if has_head_of(&now, &self.base) {
             return Ok(());
@@ -99,10 +101,11 @@ impl<'a> Old<'a> {
         if is_same? {
             return Ok(());
         }
-        Err(Failure::failed(format!(
-            "volume {name} was written to after its snapshot {}; --force discards those writes",
-            self.base_name
-        )))
+        Err(Failure::new(
+            Code::Unsafe,
+            format!("volume {name} was written to after its snapshot {}", self.base_name),
+        )
+        .with_hint("--force discards those writes"))
     }
 
     /// Restores the volume after a failure; returns the error to report.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use torus_client::Failure;
 use torus_client::clock::age;
 use torus_client::cluster::Cluster;
 use torus_client::size::Bytes;
+use torus_client::{Code, Failure};
 use torus_metadata::{SnapshotId, Volume};
 use torus_volume::{SnapshotUsage, VolumeUsage, snapshot_usage, volume_usage};
 
@@ -29,7 +29,10 @@ impl Space {
             Ok(Self { volume: usage, snapshots })
         };
         timeout(TIMEOUT, reading).await.unwrap_or_else(|_| {
-            Err(Failure::failed("the peers that store its checkpoint do not answer"))
+            Err(Failure::new(
+                Code::Unavailable,
+                "the peers that store its checkpoint do not answer",
+            ))
         })
     }
 
