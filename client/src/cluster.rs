@@ -18,7 +18,7 @@ use torus_dial::Dial;
 use torus_host::chain;
 use torus_metadata::{
     Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
-    MetadataService, Queries, Refusal, Ring, Volume, host_of,
+    MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of,
 };
 use uuid::Uuid;
 
@@ -219,6 +219,14 @@ impl Cluster {
     /// Executes a command.
     pub async fn execute(&self, command: Command) -> Result<Applied, Failure> {
         self.attempt(command).await?.map_err(|refusal| refused(&refusal))
+    }
+
+    /// Executes a command that returns a volume.
+    pub(crate) async fn execute_for_volume(&self, command: Command) -> Result<Volume, Failure> {
+        match self.execute(command).await?.outcome {
+            Outcome::Volume(volume) => Ok(volume),
+            _ => Err(Error::Protocol { what: "a new volume" }.into()),
+        }
     }
 
     /// Executes a command whose refusal the caller handles.

@@ -226,6 +226,12 @@ impl Daemon {
     }
 }
 
+/// The names of peers in a sentence.
+pub fn names<T: Into<Daemon>>(peers: impl IntoIterator<Item = T>) -> String {
+    let names: Vec<String> = peers.into_iter().map(|peer| peer.into().to_string()).collect();
+    names.join(", ")
+}
+
 /// `3, 6, 9`
 pub fn handles<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> String {
     daemons.into_iter().map(Daemon::handle).collect::<Vec<_>>().join(", ")

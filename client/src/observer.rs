@@ -1,6 +1,10 @@
-//! How a long operation says what it is doing.
+//! How a long operation says what it is doing, and learns that it should stop.
 
-/// Shows or records the progress of an operation. `()` ignores it.
+use std::io;
+
+use tokio_util::sync::CancellationToken;
+
+/// Shows or records the progress of an operation. `()` ignores it, and never stops the operation.
 pub trait Observer: Sync {
     /// A step has begun, or its description has changed.
     fn step(&self, _description: String) {}
@@ -10,6 +14,12 @@ pub trait Observer: Sync {
 
     /// The operation goes on, but the user should look at something.
     fn warn(&self, _warning: &str) {}
+
+    /// A token that is cancelled when the operation should stop. The operation asks for it when it begins a step that
+    /// it can end in an orderly way, so a program can handle signals from then on.
+    fn stop(&self) -> io::Result<CancellationToken> {
+        Ok(CancellationToken::new())
+    }
 }
 
 impl Observer for () {}

@@ -1,7 +1,11 @@
 //! Operations on peers and on the ring.
 
+pub mod add;
 pub mod last_copies;
+pub mod leave;
+pub mod moving;
 pub mod probe;
 pub mod rings;
 pub mod space;
 pub mod startup;
+pub mod stop;

@@ -9,7 +9,7 @@ use torus_metadata::{
 };
 
 use crate::clock::utc;
-use crate::volumes::{clones, clones_of, is_leftover, parent};
+use crate::volumes::lineage::{clones, clones_of, is_leftover, parent};
 
 pub fn cluster(global: &GlobalMetadata) -> Value {
     json!({

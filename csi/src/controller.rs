@@ -13,7 +13,7 @@ use tonic::Status;
 use torus_blockstore::VolumeId;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
-use torus_metadata::{Applied, Command, FeatureLevel, Queries, Refusal, Volume};
+use torus_metadata::{FeatureLevel, Queries, Refusal, Volume};
 
 use crate::keyed_lock::KeyedLock;
 use crate::service::serve_calls;
@@ -79,10 +79,6 @@ impl Controller {
     async fn volume(&self, id: VolumeId) -> Result<Volume, Status> {
         let found = self.cluster.find_volume(id).await?;
         found.filter(|volume| volume.retired.is_none()).ok_or_else(|| no_volume(id))
-    }
-
-    async fn execute(&self, command: Command) -> Result<Applied, Status> {
-        Ok(self.cluster.execute(command).await?)
     }
 }
 

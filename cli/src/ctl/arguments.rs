@@ -22,7 +22,9 @@ use clap_complete::Shell;
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
-pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
+pub(crate) use monitoring::{
+    EventsArguments, IostatArguments, LabelFilter, Settings, VolumeSettings,
+};
 pub(crate) use peers::{MemberCommand, PeerCommand};
 pub(crate) use tokens::TokenCommand;
 use torus_blockstore::BlockSpec;
@@ -36,8 +38,8 @@ pub(crate) use users::{
     AuditArguments, AuthorityCommand, CredentialsCommand, Grant, NewCredentials, RoleName,
 };
 pub(crate) use volumes::{
-    Export, Format, Import, NewVolume, SnapshotCommand, SnapshotOrder, VolumeCommand, VolumeFilter,
-    VolumeOrder,
+    CreateVolume, Export, Format, Import, SnapshotCommand, SnapshotOrder, VolumeCommand,
+    VolumeFilter, VolumeOrder,
 };
 
 /// Manage a Torus cluster.

@@ -1,10 +1,14 @@
 //! A progress bar on standard error, if that is a terminal.
 
+use std::io;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use tokio_util::sync::CancellationToken;
+use torus_client::cluster::now;
 use torus_client::observer::Observer;
-use torus_host::output;
+use torus_host::{interrupt, output};
 
 /// How often the bar is redrawn.
 const TICK: Duration = Duration::from_millis(200);
@@ -30,7 +34,7 @@ impl Progress {
     /// Shows nothing until an operation reports a step.
     pub(crate) fn idle() -> Self {
         let bar = ProgressBar::no_length().with_style(style(SPINNER));
-        Self { bar, began: torus_client::cluster::now().into_std() }
+        Self { bar, began: now().into_std() }
     }
 
     /// The transfer has this many bytes; shows a bar.
@@ -70,6 +74,13 @@ impl Observer for Progress {
             self.expect(total);
         }
         self.reach(done);
+    }
+
+    fn stop(&self) -> io::Result<CancellationToken> {
+        // One for the process: a signal between two operations of a command stops the second one.
+        static STOP: OnceLock<CancellationToken> = OnceLock::new();
+        let token = STOP.get().cloned().map_or_else(interrupt::token, Ok)?;
+        Ok(STOP.get_or_init(|| token).clone())
     }
 
     fn warn(&self, warning: &str) {

@@ -8,7 +8,7 @@ use torus_blockstore::VolumeId;
 use torus_metadata::{Refusal, Snapshot, Volume};
 use wildmatch::WildMatch;
 
-use super::no_snapshot;
+use super::snapshots::no_snapshot;
 use crate::advice::refused;
 use crate::checks;
 use crate::cluster::Cluster;

@@ -16,7 +16,7 @@ use torus_metadata::{
 };
 use torus_volume::{Error, OpenError, Volume};
 
-use super::{abandon, end_maintenance, interrupted, maintain};
+use super::opening::{abandon, end_maintenance, interrupted, maintain};
 use crate::advice::refused;
 use crate::cluster::Cluster;
 use crate::connection::Connection;

@@ -6,9 +6,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use torus_blockstore::VolumeId;
 use torus_client::clock::now_ms;
-use torus_client::volumes::deletion::reclaim;
+use torus_client::volumes::snapshots;
 use torus_client::volumes::writers::perform;
-use torus_metadata::{Command, Snapshot, SnapshotId, Task, Volume};
+use torus_metadata::{Snapshot, SnapshotId, Task, Volume};
 
 use super::{Controller, deleted};
 use crate::{Handles, names, required, signed, wire};
@@ -57,11 +57,8 @@ impl Controller {
         volume: VolumeId,
         snapshot: SnapshotId,
     ) -> Result<(), Status> {
-        self.execute(Command::RetireSnapshot { volume, snapshot }).await?;
-        if let Some(Volume { name, .. }) = self.cluster.find_volume(volume).await? {
-            let space = reclaim(&self.cluster, &name).await?;
-            tracing::info!(volume = name, %snapshot, space, "deleted a snapshot");
-        }
+        let outcome = snapshots::retire(&self.cluster, volume, snapshot).await?;
+        tracing::info!(%volume, %snapshot, ?outcome, "deleted a snapshot");
         Ok(())
     }
 

@@ -5,10 +5,10 @@
 
 use tonic::Status;
 use torus_blockstore::VolumeId;
-use torus_client::clock::now_ms;
-use torus_client::volumes::deletion::close_log;
-use torus_client::volumes::spec_with_copies;
-use torus_metadata::{Command, Outcome, Provision, Queries, Snapshot, Volume, VolumeSetting};
+use torus_client::volumes::creation::{self, NewVolume};
+use torus_client::volumes::deletion;
+use torus_client::volumes::layers::Layers;
+use torus_metadata::{Command, Queries, Snapshot, Volume, VolumeSetting};
 
 use super::parameters::Parameters;
 use super::{Controller, deleted};
@@ -85,23 +85,20 @@ impl Controller {
                 Some(self.snapshot_for_clone(&handle.id, name, sizes).await?)
             }
         };
-        let spec = match replication {
-            Some(copies) => Some(spec_with_copies(&self.cluster, copies).await?),
-            None => None,
-        };
-        let new = Provision {
+        let new = NewVolume {
             name: names::of_volume(name),
             size: sizes.choose(source.as_ref().map(|(_, snapshot)| snapshot.size))?,
-            spec,
-            source: source.map(|(volume, snapshot)| (volume, snapshot.id)),
             settings: [limits, labels, vec![VolumeSetting::Label(REQUEST.to_owned(), digest)]]
                 .concat(),
-            tenancy: None,
         };
-        let Outcome::Volume(volume) =
-            self.execute(Command::Provision(Box::new(new))).await?.outcome
-        else {
-            return Err(Status::internal("the metadata has not returned the new volume"));
+        let volume = match source {
+            Some((volume, snapshot)) => {
+                creation::clone_snapshot(&self.cluster, new, volume, snapshot.id).await?
+            }
+            None => {
+                creation::create(&self.cluster, new, &Layers { replication, ..Layers::default() })
+                    .await?
+            }
         };
         tracing::info!(volume = volume.name, "created");
         Ok(volume)
@@ -139,12 +136,9 @@ impl Controller {
             let id = self.id_of(&request.id).await?;
             let _guard = self.volumes.lock(id).await;
             let volume = self.volume(id).await?;
-            if volume.lock.is_none() {
-                close_log(&self.cluster, &volume).await;
-            }
             let kept = volume.snapshots.iter().filter(|it| names::is_requested(&it.name));
             let kept = kept.map(|snapshot| snapshot.id).collect();
-            self.execute(Command::RetireVolume { volume: id, kept, now_ms: now_ms() }).await?;
+            deletion::retire(&self.cluster, &volume, kept).await?;
             tracing::info!(volume = volume.name, "deleted");
             Ok(())
         };
@@ -157,7 +151,8 @@ impl Controller {
         let id = self.id_of(&request.volume).await?;
         let _guard = self.volumes.lock(id).await;
         let size = sizes.choose(Some(self.volume(id).await?.size))?;
-        self.execute(Command::ResizeVolume { volume: id, epoch: None, size, request: None })
+        self.cluster
+            .execute(Command::ResizeVolume { volume: id, epoch: None, size, request: None })
             .await?;
         // Also for a raw disk: the node checks that its pods see the new size.
         Ok(wire::Expanded { size: signed(size), needs_node: true })

@@ -9,29 +9,39 @@ use torus_metadata::{Volume, VolumeSetting};
 
 use super::backups::{Destination, NewSchedule};
 
+/// The options of `volume set`, of which it needs at least one.
+const CHANGES: [&str; 6] = ["iops", "bandwidth", "burst", "label", "snapshots", "backups"];
+
+/// What `volume create`, `clone` and `set` can all set.
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
+pub(crate) struct Settings {
+    /// The most reads, writes and trims a second, or 'off'.
+    #[arg(long, value_name = "NUMBER", value_parser = iops)]
+    iops: Option<VolumeSetting>,
+    /// The most bytes a second, like 100MiB, or 'off'.
+    #[arg(long, value_name = "SIZE", value_parser = bandwidth)]
+    bandwidth: Option<VolumeSetting>,
+    /// A quiet volume saves up what its limits allow in this time, like 10s, or 'off'.
+    #[arg(long, value_name = "TIME", value_parser = burst)]
+    burst: Option<VolumeSetting>,
+    /// Add or change a label; KEY= removes it.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
+    label: Vec<VolumeSetting>,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("setting").args(CHANGES).required(true).multiple(true)))]
 pub(crate) struct VolumeSettings {
     /// Names, or patterns like 'test-*'.
     #[arg(value_name = "VOLUME", required = true)]
     pub(crate) names: Vec<String>,
-    /// The most reads, writes and trims a second, or 'off'.
-    #[arg(long, group = "setting", value_name = "NUMBER", value_parser = iops)]
-    iops: Option<VolumeSetting>,
-    /// The most bytes a second, like 100MiB, or 'off'.
-    #[arg(long, group = "setting", value_name = "SIZE", value_parser = bandwidth)]
-    bandwidth: Option<VolumeSetting>,
-    /// A quiet volume saves up what its limits allow in this time, like 10s, or 'off'.
-    #[arg(long, group = "setting", value_name = "TIME", value_parser = burst)]
-    burst: Option<VolumeSetting>,
-    /// Add or change a label; KEY= removes it.
-    #[arg(long, group = "setting", value_name = "KEY=VALUE", value_parser = label)]
-    label: Vec<VolumeSetting>,
+    #[command(flatten)]
+    pub(crate) settings: Settings,
     /// When to take snapshots and how many to keep, like "hourly:24 daily:7 weekly:4", or 'off'.
-    #[arg(long, group = "setting", value_name = "SCHEDULE")]
+    #[arg(long, value_name = "SCHEDULE")]
     pub(crate) snapshots: Option<NewSchedule>,
     /// The same for backups.
-    #[arg(long, group = "setting", value_name = "SCHEDULE")]
+    #[arg(long, value_name = "SCHEDULE")]
     pub(crate) backups: Option<NewSchedule>,
     #[command(flatten)]
     pub(crate) target: Destination,
@@ -70,14 +80,10 @@ pub(crate) struct EventsArguments {
     pub(crate) follow: bool,
 }
 
-impl VolumeSettings {
+impl Settings {
     pub(crate) fn all(&self) -> Vec<VolumeSetting> {
-        [&self.iops, &self.bandwidth, &self.burst]
-            .into_iter()
-            .flatten()
-            .chain(&self.label)
-            .cloned()
-            .collect()
+        let Self { iops, bandwidth, burst, label } = self;
+        [iops, bandwidth, burst].into_iter().flatten().chain(label).cloned().collect()
     }
 }
 

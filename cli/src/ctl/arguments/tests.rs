@@ -30,7 +30,7 @@ fn the_seeds_commands_are_understood() {
     check(
         "volume create-block myVolume 10GiB",
         expect![[
-            r#"Volume(Create(NewVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false } }))"#
+            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false } }))"#
         ]],
     );
 }
@@ -124,7 +124,7 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume create-block disk 1GiB --replication 3 --block-spec crc",
         expect![[
-            r#"Volume(Create(NewVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false } }))"#
+            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false } }))"#
         ]],
     );
     check(

@@ -7,8 +7,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use torus_client::clock::duration;
 use torus_client::name::{SnapshotName, Source};
 use torus_client::size::Bytes;
-use torus_client::volumes::Layers;
+use torus_client::volumes::layers::Layers;
 
+use super::Settings;
 use super::backups::Fill;
 use super::monitoring::{LabelFilter, VolumeSettings};
 
@@ -55,7 +56,7 @@ Examples:
 pub(crate) enum VolumeCommand {
     /// Create a volume.
     #[command(alias = "create-block", after_help = CREATE_EXAMPLES)]
-    Create(NewVolume),
+    Create(CreateVolume),
     /// List the volumes with their size, use and users.
     List(VolumeFilter),
     /// Show one volume in detail.
@@ -139,6 +140,8 @@ pub(crate) enum VolumeCommand {
         source: Source,
         #[arg(value_name = "NEW_NAME")]
         name: String,
+        #[command(flatten)]
+        settings: Settings,
     },
     /// Copy the data that a clone shares with its parent, so that the parent can be deleted.
     Flatten {
@@ -250,7 +253,7 @@ pub(crate) struct RequestLimit {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct NewVolume {
+pub(crate) struct CreateVolume {
     /// Letters, digits, '.', '_' and '-'.
     pub(crate) name: String,
     /// A number with a unit, like 10GiB; rounded up to a multiple of 4 KiB. Space is used only as
@@ -258,6 +261,8 @@ pub(crate) struct NewVolume {
     pub(crate) size: Bytes,
     #[command(flatten)]
     pub(crate) layers: Layers,
+    #[command(flatten)]
+    pub(crate) settings: Settings,
 }
 
 #[derive(Debug, Args)]

@@ -16,7 +16,7 @@ use torus_client::peers::rings::{change, copies, with_replication};
 use torus_client::peers::startup::gather;
 use torus_client::status::problems::{no_spare_voter, of_placement};
 use torus_client::text::count;
-use torus_client::volumes::copies_wanted;
+use torus_client::volumes::layers::copies_wanted;
 use torus_metadata::{Domains, Error, Group, InitOptions, Queries, Ring, RingKind, is_loopback};
 
 use crate::ctl::arguments::InitArguments;

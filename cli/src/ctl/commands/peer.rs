@@ -1,23 +1,23 @@
 //! `torusctl peer`: the daemons of the cluster, as stores of blocks and as members of the Raft group.
 
-mod add;
 mod blocks;
-mod leave;
-pub(super) mod moving;
-mod stop;
+mod results;
 
 use serde_json::json;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
+use torus_client::metadata::names;
 use torus_client::peer_name::PeerName;
+use torus_client::peers::leave::{self, Force};
+use torus_client::peers::{add, stop};
 use torus_client::status::overview::Overview;
 use torus_client::{Code, Failure};
 use torus_host::chain;
 use torus_host::logging;
 use torus_metadata::AdminClient;
 
-use self::leave::Force;
 use crate::ctl::arguments::PeerCommand;
+use crate::ctl::progress::Progress;
 use crate::ctl::tables;
 use crate::ctl::tables::peers::Columns;
 use crate::report::Report;
@@ -36,17 +36,24 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             );
             Ok(Report::new(text, json!(store.peers)))
         }
-        PeerCommand::Add { all_peers: true, .. } => add::all(cluster).await,
-        PeerCommand::Add { peers, .. } => add::named(cluster, peers).await,
-        PeerCommand::Drain { peers, no_wait } => leave::drain(cluster, peers, !no_wait).await,
+        PeerCommand::Add { all_peers: true, .. } => add::all(cluster).await.map(results::added),
+        PeerCommand::Add { peers, .. } => add::named(cluster, peers).await.map(results::added),
+        PeerCommand::Drain { peers, no_wait } => {
+            let drained = leave::drain(cluster, peers, !no_wait, &Progress::idle()).await?;
+            Ok(results::drained(drained, !no_wait))
+        }
         PeerCommand::Remove { peers, force, lose_data } => {
-            leave::remove(cluster, peers, Force::of(*force, *lose_data)).await
+            leave::remove(cluster, peers, Force::of(*force, *lose_data), &Progress::idle())
+                .await
+                .map(results::removed)
         }
         PeerCommand::Replace { old, new, force, lose_data } => {
-            leave::replace(cluster, old, new, Force::of(*force, *lose_data)).await
+            leave::replace(cluster, old, new, Force::of(*force, *lose_data), &Progress::idle())
+                .await
+                .map(results::removed)
         }
         PeerCommand::LogLevel { peer, filter } => set_log_filter(cluster, peer, filter).await,
-        PeerCommand::OkToStop { peers } => stop::run(cluster, peers).await,
+        PeerCommand::OkToStop { peers } => stop::check(cluster, peers).await.map(results::verdict),
         PeerCommand::Promote { peer, instead_of } => {
             let metadata = Metadata::read(cluster).await?;
             let id = metadata.member(peer)?;
@@ -85,10 +92,4 @@ async fn set_log_filter(
         format!("Peer {} logs with the filter {filter}.\n", names(daemons)),
         json!({ "id": ids.first(), "ids": ids, "filter": filter }),
     ))
-}
-
-/// The names of peers in a sentence.
-fn names<T: Into<torus_client::metadata::Daemon>>(peers: impl IntoIterator<Item = T>) -> String {
-    let names: Vec<String> = peers.into_iter().map(|peer| peer.into().to_string()).collect();
-    names.join(", ")
 }

@@ -1,7 +1,5 @@
 //! `torusctl volume`.
 
-mod clone;
-mod evict;
 mod export;
 mod import;
 mod set;
@@ -12,20 +10,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use torus_client::checks;
 use torus_client::cluster::Cluster;
-use torus_client::records;
+use torus_client::name::Source;
 use torus_client::size::Bytes;
-use torus_client::volume_key;
-use torus_client::volumes::selection::{self};
-use torus_client::volumes::writers::perform;
-use torus_client::volumes::{creation, sharing_snapshots};
-use torus_client::{Code, Failure};
-use torus_host::interrupt;
-use torus_metadata::{Command, Error, Outcome, Task, Volume};
-use torus_volume::change_secret;
+use torus_client::volumes::changes::{self, Evicted};
+use torus_client::volumes::creation::{self, NewVolume};
+use torus_client::volumes::lineage::sharing_snapshots;
+use torus_client::volumes::selection;
+use torus_client::{Failure, checks, records};
+use torus_metadata::Volume;
 
-use crate::ctl::arguments::{NewVolume, VolumeCommand};
+use crate::ctl::arguments::{CreateVolume, Settings, VolumeCommand};
 use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
 use crate::report::Report;
@@ -35,7 +30,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Create(volume) => create(cluster, volume).await,
         VolumeCommand::List(filter) => show::list(cluster, filter).await,
         VolumeCommand::Info { name } => show::info(cluster, name).await,
-        VolumeCommand::Evict { name } => evict::run(cluster, name).await,
+        VolumeCommand::Evict { name } => evict(cluster, name).await,
         VolumeCommand::Delete { names, when_unused: true, .. } => {
             let volumes = selection::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| trash::retire(cluster, volume).await).await
@@ -51,10 +46,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Set(settings) => set::run(cluster, settings).await,
         VolumeCommand::Purge { names } => trash::purge(cluster, names).await,
         VolumeCommand::Rename { name, to } => {
-            checks::volume_name(to)?;
-            let name = cluster.volume_name(name).await?;
-            let rename = Command::RenameVolume { name: name.clone(), to: to.clone() };
-            cluster.execute(rename).await?;
+            let name = changes::rename(cluster, name, to).await?;
             let text = format!(
                 "Renamed volume {name} to {to}. A program that has it open keeps using the old name.\n"
             );
@@ -70,20 +62,26 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
-        VolumeCommand::Clone { source, name } => clone::run(cluster, source, name).await,
+        VolumeCommand::Clone { source, name, settings } => {
+            clone(cluster, source, name, settings).await
+        }
         VolumeCommand::Flatten { names } => {
             let volumes = selection::volumes(cluster, names).await?;
-            each(names, &volumes, async |volume| flatten(cluster, &volume.name).await).await
+            each(names, &volumes, async |volume| flatten(cluster, volume).await).await
         }
         VolumeCommand::Import(arguments) => import::run(cluster, arguments).await,
         VolumeCommand::Export(arguments) => export::run(cluster, arguments).await,
     }
 }
 
-async fn create(cluster: &Cluster, volume: &NewVolume) -> Result<Report, Failure> {
-    let size = checks::volume(&volume.name, volume.size)?;
-    let create = creation(cluster, &volume.name, size, &volume.layers).await?;
-    let volume = execute(cluster, create).await?;
+async fn create(cluster: &Cluster, arguments: &CreateVolume) -> Result<Report, Failure> {
+    let CreateVolume { name, size, layers, settings } = arguments;
+    let new = NewVolume {
+        name: name.clone(),
+        size: checks::volume(name, *size)?,
+        settings: settings.all(),
+    };
+    let volume = creation::create(cluster, new, layers).await?;
     let text = format!(
         "Created volume {name} of {size}.\n\
          Next: 'torusblk nbdserve {name}' serves it to NBD clients, 'sudo torusblk attach \
@@ -96,16 +94,8 @@ async fn create(cluster: &Cluster, volume: &NewVolume) -> Result<Report, Failure
 
 async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;
+    changes::change_key(cluster, &volume, file).await?;
     let name = &volume.name;
-    let Some(former) = volume.key else {
-        return Err(Failure::new(Code::WrongState, format!("volume {name} is not encrypted"))
-            .with_hint("only new volumes can be, with --encrypt"));
-    };
-    // Before the user is asked for the new one.
-    let (secret, _) = volume_key::open(name, &former)?;
-    let key = change_secret(&former, &secret, &volume_key::replacement(name, file)?)?;
-    let (volume, former) = (volume.id, former.salt);
-    cluster.execute(Command::ChangeVolumeKey { volume, former, key }).await?;
     let text = format!(
         "Volume {name} has a new key. Programs that have it open go on.\n\
          Its clones and older backups of the metadata still have the old one.\n"
@@ -113,28 +103,48 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
     Ok(Report::new(text, json!({ "name": name })))
 }
 
-/// Executes a command that returns a volume.
-async fn execute(cluster: &Cluster, command: Command) -> Result<Volume, Failure> {
-    match cluster.execute(command).await?.outcome {
-        Outcome::Volume(volume) => Ok(volume),
-        _ => Err(Error::Protocol { what: "a new volume" }.into()),
-    }
+async fn clone(
+    cluster: &Cluster,
+    source: &Source,
+    name: &str,
+    settings: &Settings,
+) -> Result<Report, Failure> {
+    let new = NewVolume { name: name.to_owned(), size: 0, settings: settings.all() };
+    let clone = creation::clone(cluster, new, source, &Progress::idle()).await?;
+    let what = if matches!(source, Source::Volume(_)) { "volume" } else { "snapshot" };
+    let text = format!(
+        "Created volume {name} of {} as a clone of {source}.\n\
+         It shares data with that {what}; 'torusctl volume flatten {name}' copies the data, so \
+         that the {what} can be deleted.\n",
+        Bytes(clone.size),
+    );
+    Ok(Report::new(text, records::volume(&clone, &cluster.volumes().await?)))
 }
 
-async fn flatten(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
+async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;
-    if !volume.parent.is_some_and(|parent| parent.needed_by_head) {
-        let sentence = match sharing_text(&volume) {
-            Some(text) => text,
-            None => format!("Volume {name} shares no data with another volume.\n"),
-        };
-        return Ok(Report::new(sentence, json!({ "flattened": name, "seconds": 0 })));
+    let name = &volume.name;
+    let owner = volume.lock.as_ref().map(|lock| &*lock.owner);
+    let taken = format!("Took volume {name} from {}.\n", owner.unwrap_or("its last client"));
+    let text = match changes::evict(cluster, &volume).await? {
+        Evicted::Nobody => format!("No program has volume {name} open.\n"),
+        Evicted::Fenced => taken,
+        Evicted::NotFenced(why) => format!(
+            "{taken}The peers accept its writes until the volume is opened again: {}.\n",
+            why.line()
+        ),
+    };
+    Ok(Report::new(text, json!({ "name": name, "evicted": owner })))
+}
+
+async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
+    let name = &volume.name;
+    let progress = Progress::idle();
+    if !changes::flatten(cluster, name, &progress).await? {
+        let text = sharing_text(volume)
+            .unwrap_or_else(|| format!("Volume {name} shares no data with another volume.\n"));
+        return Ok(Report::new(text, json!({ "flattened": name, "seconds": 0 })));
     }
-    let stop = interrupt::token()?;
-    let progress = Progress::begin(format!("flattening {name}"));
-    // Copying takes as long as it takes.
-    let names = [name.to_owned()];
-    perform(cluster, &names, &Task::Flatten, Duration::MAX, &stop).await?;
     let seconds = progress.end().as_secs_f64();
     let mut text =
         format!("Volume {name} no longer shares data with its parent ({seconds:.1} s).\n");
@@ -172,10 +182,7 @@ async fn resize(
     limit: Duration,
 ) -> Result<Report, Failure> {
     let (name, former) = (&volume.name, volume.size);
-    if size != former {
-        let (names, task) = ([name.to_owned()], Task::Resize { size, discard });
-        perform(cluster, &names, &task, limit, &interrupt::token()?).await?;
-    }
+    changes::resize(cluster, volume, size, discard, limit, &Progress::idle()).await?;
     let text = format!(
         "Resized volume {name} from {} to {}. NBD clients see the new size when they reconnect.\n",
         Bytes(former),

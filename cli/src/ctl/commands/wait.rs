@@ -8,7 +8,7 @@ use torus_client::cluster::{Cluster, wait_for};
 use torus_client::status::exposure::exposed;
 use torus_client::status::overview::Overview;
 use torus_client::status::problems::{ProblemCode, Severity, problems};
-use torus_client::volumes::recover_left;
+use torus_client::volumes::opening::recover_left;
 use torus_client::{Code, Failure};
 
 use crate::ctl::arguments::WaitArguments;

@@ -14,7 +14,7 @@ use crate::status::hosts::Hosts;
 use crate::status::overview::Store;
 use crate::status::peers::Row;
 use crate::text::{count, percent};
-use crate::volumes::is_leftover;
+use crate::volumes::lineage::is_leftover;
 
 /// A disk is slow if a flush takes this many times as long as on others, and at least this long.
 const SLOW_FACTOR: u64 = 5;

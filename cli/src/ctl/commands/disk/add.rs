@@ -10,6 +10,7 @@ use torus_client::address::Address;
 use torus_client::cluster::wait_for;
 use torus_client::metadata::Metadata;
 use torus_client::peer_name::PeerName;
+use torus_client::peers::add;
 use torus_client::peers::probe::statuses;
 use torus_client::size::StoreSize;
 use torus_client::{Code, Failure};
@@ -21,8 +22,7 @@ use super::host::{Disk, Host, is_member};
 use super::ports::{self, Ports};
 use super::service::Service;
 use super::{cannot, list};
-use crate::ctl::arguments::{NewDisk, PeerCommand};
-use crate::ctl::commands::peer;
+use crate::ctl::arguments::NewDisk;
 use crate::report::Report;
 
 const DEFAULT_SIZE: StoreSize = StoreSize::Percent(80);
@@ -147,9 +147,9 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) async fn add_peer(&self) -> Result<(), Failure> {
-        let peers = vec![PeerName::Address(self.address.clone())];
-        let command = PeerCommand::Add { peers, all_peers: false };
-        peer::run(&self.session.cluster, &command).await.map(drop)
+        add::named(&self.session.cluster, &[PeerName::Address(self.address.clone())])
+            .await
+            .map(drop)
     }
 
     /// Describes the new disk, and what is left to do for the administrator.

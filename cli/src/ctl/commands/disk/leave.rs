@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::json;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
+use torus_client::peers::leave::{self, Force};
 use torus_client::peers::probe::statuses;
 use torus_client::{Code, Failure};
 use torus_metadata::NodeId;
@@ -14,8 +15,8 @@ use super::add::Plan;
 use super::host::{Disk, Host};
 use super::list;
 use super::service::Service;
-use crate::ctl::arguments::{Loss, NewDisk, PeerCommand};
-use crate::ctl::commands::peer;
+use crate::ctl::arguments::{Loss, NewDisk};
+use crate::ctl::progress::Progress;
 use crate::report::Report;
 
 pub(super) async fn remove(
@@ -55,10 +56,8 @@ pub(super) async fn replace(
     }
     let plan = Plan::new(host, session, dir, new, None).await?;
     plan.start().await?;
-    let Loss { force, lose_data } = loss;
     let new = PeerName::Address(plan.address.clone());
-    let command = PeerCommand::Replace { old: name_of(peer)?, new, force, lose_data };
-    peer::run(&session.cluster, &command).await?;
+    leave::replace(&session.cluster, &name_of(peer)?, &new, loss.into(), &Progress::idle()).await?;
     let mut to_do = check_forgotten(session, old, is_up).await?;
     to_do.extend(remove_service(host, old)?);
     Ok(report(old, Some(dir), to_do, plan.report().await?))
@@ -115,9 +114,15 @@ async fn is_up(session: &Session, disk: &Disk, loss: Loss) -> Result<bool, Failu
 
 async fn remove_peer(session: &Session, disk: &Disk, loss: Loss) -> Result<(), Failure> {
     let Some(peer) = &disk.peer else { return Ok(()) };
-    let Loss { force, lose_data } = loss;
-    let command = PeerCommand::Remove { peers: vec![name_of(peer)?], force, lose_data };
-    peer::run(&session.cluster, &command).await.map(drop)
+    leave::remove(&session.cluster, &[name_of(peer)?], loss.into(), &Progress::idle())
+        .await
+        .map(drop)
+}
+
+impl From<Loss> for Force {
+    fn from(loss: Loss) -> Self {
+        Self::of(loss.force, loss.lose_data)
+    }
 }
 
 /// Not its address, which other peers may have had.

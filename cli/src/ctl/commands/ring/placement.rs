@@ -7,6 +7,7 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, Volu
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
+use torus_client::peers::moving;
 use torus_client::peers::probe::{data_path, statuses};
 use torus_client::peers::rings::{change, copies_of, with_weights};
 use torus_client::size::Bytes;
@@ -17,7 +18,6 @@ use torus_metadata::{Peer, Ring, RingKind};
 use torus_volume::{PAGE, stored_pages};
 
 use crate::ctl::arguments::Weight;
-use crate::ctl::commands::peer::moving;
 use crate::report::{Report, table};
 
 /// Number of made-up blocks that are placed to estimate the shares of the peers.

@@ -10,7 +10,7 @@ use torus_client::cluster::Cluster;
 use torus_client::name::Source;
 use torus_client::records;
 use torus_client::size::Bytes;
-use torus_client::volumes::clones_of;
+use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection::{is_pattern, matches, means};
 use torus_client::{Code, Failure};
 use torus_host::output;

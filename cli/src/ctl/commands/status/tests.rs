@@ -125,7 +125,7 @@ fn without_a_majority_there_is_what_was_known_last() {
 fn a_leader_that_confirms_nothing_is_a_problem() {
     let overview = overview(&[true, true, true], store(&[1, 2, 3], &[1, 2, 3]));
     let problems = problems(&Overview { is_old: true, is_silent: true, ..overview });
-    assert_eq!((problems.len(), problems[0].code), (1, Code::MetadataSilent));
+    assert_eq!((problems.len(), problems[0].code), (1, ProblemCode::MetadataSilent));
     assert_eq!(Severity::of(&problems) as u8, 2);
 }
 

@@ -17,7 +17,8 @@ use torus_client::name::{SnapshotName, Source, shown};
 use torus_client::size::Bytes;
 use torus_client::stream::{Header, Moment};
 use torus_client::volumes::content::{self, Tally};
-use torus_client::volumes::{abandon, find_snapshot, interrupted, maintain, open_snapshot};
+use torus_client::volumes::opening::{abandon, interrupted, maintain, open_snapshot};
+use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
 use torus_host::interrupt;
 use torus_metadata::Snapshot;
@@ -133,10 +134,10 @@ impl Plan {
             return Ok(Header { volume, to, from: None });
         };
         let from = match &self.since {
-            Some(since) => Some(find_snapshot(cluster, since).await?.1),
+            Some(since) => Some(snapshots::find(cluster, since).await?.1),
             None => None,
         };
-        let (_, to) = find_snapshot(cluster, name).await?;
+        let (_, to) = snapshots::find(cluster, name).await?;
         if let Some(from) = from.as_ref().filter(|from| from.id >= to.id) {
             return Err(Failure::usage(format!("{volume}@{} is not older than {name}", from.name)));
         }

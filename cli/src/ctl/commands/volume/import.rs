@@ -27,9 +27,9 @@ use torus_client::checks;
 use torus_client::cluster::Cluster;
 use torus_client::size::Bytes;
 use torus_client::stream::{Chunk, Moment, StreamError};
-use torus_client::volumes::Layers;
 use torus_client::volumes::content::{IN_FLIGHT, Tally};
-use torus_client::volumes::interrupted;
+use torus_client::volumes::layers::Layers;
+use torus_client::volumes::opening::interrupted;
 use torus_host::interrupt;
 use torus_volume::{Error, Volume};
 

@@ -5,10 +5,10 @@ use torus_backup::{Order, Schedule};
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::records;
+use torus_client::volumes::changes::change_settings;
 use torus_client::volumes::selection;
-use torus_metadata::{Command, Volume};
+use torus_metadata::Volume;
 
-use super::execute;
 use crate::ctl::arguments::VolumeSettings;
 use crate::ctl::batch::each;
 use crate::report::{Report, cell};
@@ -27,12 +27,11 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
     }
     schedules.extend(snapshots.iter().map(|new| ("Snapshots", None, &new.0)));
     let job = async |volume: &Volume| {
-        let (changes, mut volume) = (settings.all(), volume.clone());
+        let changes = settings.settings.all();
+        let has_changes = !changes.is_empty();
+        let volume = change_settings(cluster, volume, changes).await?;
         let mut text = format!("Changed volume {}.", volume.name);
-        if !changes.is_empty() {
-            volume =
-                execute(cluster, Command::ChangeVolume { volume: volume.id, settings: changes })
-                    .await?;
+        if has_changes {
             let labels =
                 if volume.labels.is_empty() { "none".to_owned() } else { records::labels(&volume) };
             text += &format!(" Limits: {}. Labels: {labels}.", volume.limits);

@@ -13,11 +13,11 @@ use torus_client::metadata::Metadata;
 use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::status::backups::BackupStatus;
+use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
-use torus_client::volumes::{clones, is_leftover, parent};
 use torus_metadata::{Snapshot, Volume};
 
-use super::trash;
+use torus_client::volumes::deletion;
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::tables;
 use crate::report::{Report, cell, table};
@@ -31,7 +31,7 @@ fn record(volume: &Volume, metadata: &Metadata) -> Value {
     let mut json = records::volume(volume, &metadata.volumes);
     json["used"] = metadata.used(volume).into();
     json["replication"] = replication(volume, metadata).into();
-    if let Some(at_ms) = trash::deleted_ms(volume) {
+    if let Some(at_ms) = deletion::deleted_ms(volume) {
         json["deleted_ms"] = at_ms.into();
         json["left_ms"] = volume.trashed.map(|it| it.left_ms).into();
     }
@@ -41,7 +41,7 @@ fn record(volume: &Volume, metadata: &Metadata) -> Value {
 pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Report, Failure> {
     let metadata = Metadata::read(cluster).await?;
     let mut volumes =
-        if filter.deleted { trash::deleted(cluster).await? } else { metadata.volumes.clone() };
+        if filter.deleted { deletion::deleted(cluster).await? } else { metadata.volumes.clone() };
     if !filter.patterns.is_empty() {
         volumes.retain(|it| filter.patterns.iter().any(|pattern| means(pattern, it)));
     }
@@ -73,7 +73,7 @@ fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
             volume.id.to_string(),
             size,
             used,
-            cell(trash::deleted_ms(volume).map(utc), "-"),
+            cell(deletion::deleted_ms(volume).map(utc), "-"),
             cell(volume.trashed.map(|it| span(it.left_ms)), "its clones"),
         ]
     };

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::volumes::content::Tally;
-use torus_client::volumes::options;
+use torus_client::volumes::opening::options;
 use torus_frontend::exports::VolumeExports;
 use torus_nbd::{Listener, Server, ServerOptions};
 

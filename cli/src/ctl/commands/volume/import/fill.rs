@@ -3,7 +3,7 @@
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::stream::Moment;
-use torus_client::volumes::{abandon, interrupted};
+use torus_client::volumes::opening::{abandon, interrupted};
 use torus_volume::Volume;
 
 /// Runs `work`, takes the snapshot if one is wanted, and closes the volume.

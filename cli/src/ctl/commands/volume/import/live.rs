@@ -9,7 +9,7 @@ use torus_client::checks;
 use torus_client::cluster::Cluster;
 use torus_client::size::Bytes;
 use torus_client::volume_key;
-use torus_client::volumes::block_spec;
+use torus_client::volumes::layers::block_spec;
 
 use super::kind::Kind;
 use super::size_of;

@@ -13,9 +13,10 @@ use torus_client::advice::refused;
 use torus_client::cluster::{Cluster, wait_for};
 use torus_client::name::temporary_name;
 use torus_client::stream::Moment;
-use torus_client::volumes::Layers;
-use torus_client::volumes::{creation, interrupted, open};
-use torus_metadata::{Command, Error, Outcome, Queries, Refusal};
+use torus_client::volumes::creation;
+use torus_client::volumes::layers::Layers;
+use torus_client::volumes::opening::{interrupted, open};
+use torus_metadata::{Command, Queries, Refusal};
 use torus_volume::Volume;
 
 use super::fill::fill;
@@ -43,10 +44,8 @@ impl<'a> New<'a> {
             return Err(refused(&Refusal::VolumeExists { name: name.to_owned() }));
         }
         let temporary = temporary_name(name);
-        let create = creation(cluster, &temporary, size, layers).await?;
-        let Outcome::Volume(volume) = cluster.execute(create).await?.outcome else {
-            return Err(Error::Protocol { what: "a new volume" }.into());
-        };
+        let new = creation::NewVolume { name: temporary.clone(), size, settings: Vec::new() };
+        let volume = creation::create(cluster, new, layers).await?;
         Ok(Self { cluster, name, temporary, volume: volume.id })
     }
 

@@ -11,7 +11,9 @@ use torus_client::connection::Connection;
 use torus_client::name::SnapshotName;
 use torus_client::stream::{Header, Moment};
 use torus_client::volumes::content::is_same;
-use torus_client::volumes::{abandon, cannot_open, interrupted, open, open_snapshot, restore};
+use torus_client::volumes::opening::{
+    abandon, cannot_open, interrupted, open, open_snapshot, restore,
+};
 use torus_client::{Code, Failure};
 use torus_metadata::{Head, Snapshot, Volume as Metadata};
 use torus_volume::{OpenError, Volume};

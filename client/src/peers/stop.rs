@@ -1,21 +1,27 @@
-//! `torusctl peer ok-to-stop`: whether volumes and the metadata would go on without some peers.
+//! Whether volumes and the metadata would go on without some peers.
 
-use serde_json::json;
 use torus_blockstore::PeerId;
-use torus_client::cluster::Cluster;
-use torus_client::metadata::{Daemon, Metadata};
-use torus_client::peer_name::PeerName;
-use torus_client::peers::last_copies::{self, only_on};
-use torus_client::status::group::Group;
-use torus_client::status::overview::{Overview, Store};
-use torus_client::text::count;
-use torus_client::{Code, Failure};
 use torus_metadata::Domains;
 
-use super::names;
-use crate::report::Report;
+use crate::cluster::Cluster;
+use crate::metadata::{Daemon, Metadata};
+use crate::peer_name::PeerName;
+use crate::peers::last_copies::{self, only_on};
+use crate::status::group::Group;
+use crate::status::overview::{Overview, Store};
+use crate::text::count;
+use crate::{Code, Failure};
 
-pub(super) async fn run(cluster: &Cluster, peers: &[PeerName]) -> Result<Report, Failure> {
+/// The result of [`check`].
+#[derive(Debug)]
+pub struct Verdict {
+    pub peers: Vec<Daemon>,
+    /// Why they must not be stopped now. Empty if they can be.
+    pub reasons: Vec<String>,
+}
+
+/// Finds out whether the peers with these names can be stopped. It changes nothing.
+pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Failure> {
     let Overview { group, store: Some(store), is_silent: false, .. } =
         Overview::read(cluster).await?
     else {
@@ -32,13 +38,7 @@ pub(super) async fn run(cluster: &Cluster, peers: &[PeerName]) -> Result<Report,
             last_copies::names(&found)
         ));
     }
-    let peers = names(stopping);
-    let text = match &reasons[..] {
-        [] => format!("Peer {peers} can be stopped: all volumes stay available.\n"),
-        reasons => format!("Do not stop peer {peers} now:\n- {}\n", reasons.join("\n- ")),
-    };
-    let json = json!({ "ok_to_stop": reasons.is_empty(), "reasons": reasons });
-    Ok(Report { exit_code: (!reasons.is_empty()).into(), ..Report::new(text, json) })
+    Ok(Verdict { peers: stopping, reasons })
 }
 
 /// Reasons that follow from the number of peers and hosts that would be left.
@@ -81,9 +81,9 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
-    use torus_client::fixtures::{cluster, group, store};
 
     use super::*;
+    use crate::fixtures::{cluster, group, store};
 
     /// Peers 1 to 3 have two copies of each block, and 1 and 2 vote.
     #[track_caller]

@@ -1,36 +1,34 @@
-//! `torusctl peer drain`, `remove` and `replace`: peers leave the ring, or the cluster.
+//! Peers leave the ring, or the cluster.
 //!
-//! Each command can be interrupted and repeated, because of the order of its steps: first the ring changes,
+//! Each operation can be interrupted and repeated, because of the order of its steps: first the ring changes,
 //! so that the other peers take over the blocks. When no blocks are left, `remove` deletes the registration.
 //! Last it removes the peer from the Raft group, which gives its vote to another member.
 
 use std::time::Duration;
 
-use serde_json::json;
 use torus_blockstore::PeerId;
-use torus_client::address::Address;
-use torus_client::advice::refused;
-use torus_client::cluster::{Cluster, wait_for};
-use torus_client::metadata::{Daemon, Metadata};
-use torus_client::peer_name::PeerName;
-use torus_client::peers::last_copies::{self, only_on};
-use torus_client::peers::probe::statuses;
-use torus_client::peers::rings::{change, summary, too_small};
-use torus_client::peers::space::shortage_warning;
-use torus_client::records;
-use torus_client::{Code, Failure};
 use torus_metadata::{Command, Peer, Refusal, Ring};
 
+use super::add;
 use super::moving::{check, ids, remaining, settle_volumes, wait_until_empty};
-use super::{add, names};
-use crate::report::Report;
+use crate::address::Address;
+use crate::advice::refused;
+use crate::cluster::{Cluster, wait_for};
+use crate::metadata::{Daemon, Metadata};
+use crate::observer::Observer;
+use crate::peer_name::PeerName;
+use crate::peers::last_copies::{self, only_on};
+use crate::peers::probe::statuses;
+use crate::peers::rings::{change, too_small};
+use crate::peers::space::shortage_warning;
+use crate::{Code, Failure};
 
 /// Time for the writers of volumes to end the windows that contain the peer.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What may happen to the blocks of peers that leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Force {
+pub enum Force {
     /// All copies are moved first.
     No,
     /// Copies on peers that are down are given up if there are others.
@@ -40,7 +38,7 @@ pub(super) enum Force {
 }
 
 impl Force {
-    pub(super) fn of(force: bool, lose_data: bool) -> Self {
+    pub fn of(force: bool, lose_data: bool) -> Self {
         match (force, lose_data) {
             (false, _) => Self::No,
             (true, false) => Self::LoseCopies,
@@ -49,51 +47,65 @@ impl Force {
     }
 }
 
-pub(super) async fn drain(
+/// The result of [`drain`].
+#[derive(Debug)]
+pub struct Drained {
+    pub peers: Vec<Daemon>,
+    pub ring: Ring,
+}
+
+/// The result of [`remove`] and [`replace`].
+#[derive(Debug)]
+pub struct Removed {
+    pub peers: Vec<Daemon>,
+    /// Those that stay registered, because the log of a volume may end on them.
+    pub still_listed: Vec<Daemon>,
+    /// Whether the daemon of one of them is still running.
+    pub is_running: bool,
+    pub ring: Ring,
+    /// An address that works, if all by which the cluster was reached have left it.
+    pub other_address: Option<Address>,
+    /// What to do if the remaining hosts are too small for the volumes.
+    pub shortage: Option<String>,
+}
+
+/// Takes peers out of the ring, so that their blocks move to others. With `wait`, returns when they are empty.
+pub async fn drain(
     cluster: &Cluster,
     names: &[PeerName],
     wait: bool,
-) -> Result<Report, Failure> {
+    observer: &dyn Observer,
+) -> Result<Drained, Failure> {
     let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_to_change(names)?;
     check(&metadata, &leaving, &[], &statuses(&metadata).await)?;
     let ring = cluster.change_ring(|ring| change(ring, &[], &ids(&leaving))).await?;
     if wait {
-        wait_until_empty(cluster, &metadata, &leaving, ring.version).await?;
+        wait_until_empty(cluster, &metadata, &leaving, ring.version, observer).await?;
     }
-    let uuids = uuids(&leaving);
-    let peers = super::names(leaving);
-    let text = match wait {
-        true => format!(
-            "Drained peer {peers}: no blocks are left there.\n{}\n\
-             Next: 'torusctl peer add' to use it again, or 'torusctl peer remove' to remove it for good\n",
-            summary(&ring)
-        ),
-        false => format!(
-            "The blocks of peer {peers} are moving. Keep it running until 'torusctl peer list' shows \
-             that it is empty.\n"
-        ),
-    };
-    let ring = records::ring(&ring);
-    Ok(Report::new(text, json!({ "drained": uuids, "is_empty": wait, "ring": ring })))
+    Ok(Drained { peers: leaving, ring })
 }
 
-pub(super) async fn remove(
+/// Moves the blocks of peers to others, and removes the peers from the cluster.
+pub async fn remove(
     cluster: &Cluster,
     names: &[PeerName],
     force: Force,
-) -> Result<Report, Failure> {
+    observer: &dyn Observer,
+) -> Result<Removed, Failure> {
     let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_to_change(names)?;
-    exchange(cluster, &metadata, leaving, &[], force).await
+    exchange(cluster, &metadata, leaving, &[], force, observer).await
 }
 
-pub(super) async fn replace(
+/// Like [`remove`], but `new` takes the place of `old` in the same step.
+pub async fn replace(
     cluster: &Cluster,
     old: &PeerName,
     new: &PeerName,
     force: Force,
-) -> Result<Report, Failure> {
+    observer: &dyn Observer,
+) -> Result<Removed, Failure> {
     let leaving = Metadata::read(cluster).await?.find_to_change(std::slice::from_ref(old))?;
     let (metadata, joining) = add::find(cluster, std::slice::from_ref(new)).await?;
     let is_old = |peer: &Peer| ids(&leaving).contains(&peer.id);
@@ -104,7 +116,7 @@ pub(super) async fn replace(
         return Err(Failure::new(Code::WrongState, format!("peer {new} stores blocks already"))
             .with_hint(format!("name one that does not, or run 'torusctl peer remove {old}'")));
     }
-    exchange(cluster, &metadata, leaving, &joining, force).await
+    exchange(cluster, &metadata, leaving, &joining, force, observer).await
 }
 
 /// Removes peers, and adds others to the ring in the same step.
@@ -114,7 +126,8 @@ async fn exchange(
     leaving: Vec<Daemon>,
     joining: &[Peer],
     force: Force,
-) -> Result<Report, Failure> {
+    observer: &dyn Observer,
+) -> Result<Removed, Failure> {
     let members = metadata.group.members.iter();
     let staying = members.filter(|member| leaving.iter().all(|it| it.id != Some(member.node.0)));
     let staying: Vec<Address> = staying.filter_map(|member| member.address.parse().ok()).collect();
@@ -137,7 +150,7 @@ async fn exchange(
     let answers =
         |it: &&Daemon| it.peer().is_some_and(|id| matches!(statuses.get(&id), Some(Ok(_))));
     let up: Vec<Daemon> = leaving.iter().filter(answers).cloned().collect();
-    wait_until_empty(&others, metadata, &up, ring.version).await?;
+    wait_until_empty(&others, metadata, &up, ring.version, observer).await?;
     let mut listed = Vec::new();
     for daemon in &leaving {
         let id = daemon.peer();
@@ -162,27 +175,14 @@ async fn exchange(
         leaving.iter().any(|daemon| daemon.address.as_deref() == Some(address.as_str()))
     };
     let must_change_address = cluster.addresses.iter().all(is_leaving);
-    let json = json!({
-        "removed": uuids(&leaving),
-        "still_listed": uuids(&listed),
-        "ring": records::ring(&ring),
-    });
-    let mut text = format!("Removed peer {}.\n{}\n", names(leaving), summary(&ring));
-    if !listed.is_empty() {
-        text.push_str(&format!(
-            "Peer {} stays in 'torusctl peer list' until all volumes that were open have been written \
-             or closed; repeat the command then.\n",
-            names(listed)
-        ));
-    }
-    text.extend(too_small(&ring).map(|task| format!("To do: {task}\n")));
-    if !up.is_empty() {
-        text.push_str("To do: stop its daemon, and delete the data directory\n");
-    }
-    if must_change_address {
-        text.push_str(&format!("To do: use another peer, as in torusctl -C {}\n", staying[0]));
-    }
-    Ok(Report::new(text, json).with_warning(shortage_warning(&others, &metadata.ring).await?))
+    Ok(Removed {
+        peers: leaving,
+        still_listed: listed,
+        is_running: !up.is_empty(),
+        ring,
+        other_address: staying.into_iter().next().filter(|_| must_change_address),
+        shortage: shortage_warning(&others, &metadata.ring).await?,
+    })
 }
 
 /// Refuses to give up the last copy of anything.
@@ -203,10 +203,6 @@ async fn check_copies(
         ),
     )
     .with_hint("start a peer that has them, or add --lose-data to give them up"))
-}
-
-fn uuids(daemons: &[Daemon]) -> Vec<uuid::Uuid> {
-    daemons.iter().filter_map(|daemon| daemon.uuid).collect()
 }
 
 /// Deletes the registration of a peer that the ring no longer contains. Returns `false` if the log of a

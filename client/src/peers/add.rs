@@ -1,31 +1,39 @@
-//! `torusctl peer add`: waits for the peers to answer, then changes the ring.
+//! Adds peers: waits for the peers to answer, then changes the ring.
 
-use serde_json::json;
-use torus_client::cluster::{Cluster, wait_for};
-use torus_client::cluster::{resolves, unresolved};
-use torus_client::metadata::{Daemon, Metadata};
-use torus_client::peer_name::PeerName;
-use torus_client::peers::probe::{Statuses, statuses};
-use torus_client::peers::rings::{change, missing, summary};
-use torus_client::peers::space::shortage_warning;
-use torus_client::peers::startup::{START_TIMEOUT, gather};
-use torus_client::records;
-use torus_client::status::group::{MemberProbe, probe};
-use torus_client::text::count;
-use torus_client::{Code, Failure};
 use torus_distributor::PeerError;
 use torus_metadata::{AdminClient, AdminError, Peer, Ring, host_of};
 
-use super::names;
-use crate::report::Report;
+use crate::cluster::{Cluster, wait_for};
+use crate::cluster::{resolves, unresolved};
+use crate::metadata::{Daemon, Metadata};
+use crate::peer_name::PeerName;
+use crate::peers::probe::{Statuses, statuses};
+use crate::peers::rings::{change, missing};
+use crate::peers::space::shortage_warning;
+use crate::peers::startup::{START_TIMEOUT, gather};
+use crate::status::group::{MemberProbe, probe};
+use crate::{Code, Failure};
 
-pub(super) async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Report, Failure> {
+/// The result of [`named`] and [`all`].
+#[derive(Debug)]
+pub struct Added {
+    /// Without those that stored blocks already.
+    pub peers: Vec<Peer>,
+    /// Those that were left out, because they do not answer.
+    pub silent: Vec<Peer>,
+    pub ring: Ring,
+    /// What to do if the hosts are too small for the volumes.
+    pub shortage: Option<String>,
+}
+
+/// Adds the peers with these names.
+pub async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Added, Failure> {
     let (_, peers) = find(cluster, names).await?;
     add(cluster, &peers, &[]).await
 }
 
 /// Adds every peer that answers.
-pub(super) async fn all(cluster: &Cluster) -> Result<Report, Failure> {
+pub async fn all(cluster: &Cluster) -> Result<Added, Failure> {
     let gathered = gather(cluster, 1).await?;
     if gathered.up.is_empty() {
         return Err(Failure::new(Code::Unavailable, "no peer answers")
@@ -35,26 +43,11 @@ pub(super) async fn all(cluster: &Cluster) -> Result<Report, Failure> {
     add(cluster, &gathered.up, &silent).await
 }
 
-async fn add(cluster: &Cluster, peers: &[Peer], silent: &[Peer]) -> Result<Report, Failure> {
+async fn add(cluster: &Cluster, peers: &[Peer], silent: &[Peer]) -> Result<Added, Failure> {
     let before = cluster.ring().await?;
     let ring = cluster.change_ring(|ring| change(ring, peers, &[])).await?;
-    Ok(report(&ring, &missing(&before, peers), silent)
-        .with_warning(shortage_warning(cluster, &before).await?))
-}
-
-fn report(ring: &Ring, added: &[Peer], silent: &[Peer]) -> Report {
-    let mut text = match added {
-        [] => "Nothing to add: these peers store blocks already.\n".to_owned(),
-        added => format!("Added {}: {}\n", count(added.len(), "peer"), names(added)),
-    };
-    if !silent.is_empty() {
-        text.push_str(&format!("Not added, as they do not answer: {}\n", names(silent)));
-    }
-    text.push_str(&format!("{}\n", summary(ring)));
-    let uuids = |peers: &[Peer]| peers.iter().map(|peer| peer.id.0).collect::<Vec<_>>();
-    let (added, left_out) = (uuids(added), uuids(silent));
-    let ring = records::ring(ring);
-    Report::new(text, json!({ "added": added, "left_out": left_out, "ring": ring }))
+    let shortage = shortage_warning(cluster, &before).await?;
+    Ok(Added { peers: missing(&before, peers), silent: silent.to_vec(), ring, shortage })
 }
 
 /// The peers with these names, each of which must answer. Those that wait for a cluster join this one.
@@ -161,9 +154,9 @@ fn choose(
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
-    use torus_client::fixtures::{metadata, peer, ring, up};
 
     use super::*;
+    use crate::fixtures::{metadata, up};
 
     /// Peers 1 to 3 are registered, and 1 and 2 answer.
     #[track_caller]
@@ -195,22 +188,5 @@ mod tests {
                 "there is no peer 127.0.0.1:40009; start it with torusd, and see 'torusctl peer list'"
             ],
         );
-    }
-
-    #[test]
-    fn the_report_names_the_added_peers() {
-        let peers = [1, 2, 3].map(peer);
-        let ring = ring(&[1, 2]);
-        expect![[r#"
-            Added 2 peers: 1 (127.0.0.1:40001), 2 (127.0.0.1:40002)
-            Not added, as they do not answer: 3 (127.0.0.1:40003)
-            Blocks are stored on 2 peers, 2 copies of each.
-        "#]]
-        .assert_eq(&report(&ring, &peers[..2], &peers[2..]).text);
-        expect![[r#"
-            Nothing to add: these peers store blocks already.
-            Blocks are stored on 2 peers, 2 copies of each.
-        "#]]
-        .assert_eq(&report(&ring, &[], &[]).text);
     }
 }

@@ -6,21 +6,20 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::PeerId;
-use torus_client::cluster::{Cluster, now};
-use torus_client::metadata::{Daemon, Metadata};
-use torus_client::peers::probe::{Statuses, statuses};
-use torus_client::peers::rings::change;
-use torus_client::peers::space::{shortage, usable};
-use torus_client::size::Bytes;
-use torus_client::text::count;
-use torus_client::volumes::recover_left;
-use torus_client::{Code, Failure};
 use torus_distributor::Usage;
-use torus_host::{interrupt, output};
 use torus_metadata::{Domains, Peer, Queries, Ring, RingVersion};
 
-use super::names;
-use crate::ctl::progress::Progress;
+use crate::cluster::{Cluster, now};
+use crate::metadata::names;
+use crate::metadata::{Daemon, Metadata};
+use crate::observer::Observer;
+use crate::peers::probe::{Statuses, statuses};
+use crate::peers::rings::change;
+use crate::peers::space::{shortage, usable};
+use crate::size::Bytes;
+use crate::text::count;
+use crate::volumes::opening::recover_left;
+use crate::{Code, Failure};
 
 /// How long a peer may be silent while its blocks move.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +41,7 @@ pub(super) fn remaining(metadata: &Metadata, leaving: &[Daemon], joining: &[Peer
 }
 
 /// Refuses changes that would cost copies of blocks, or could not be completed.
-pub(crate) fn check(
+pub fn check(
     metadata: &Metadata,
     leaving: &[Daemon],
     joining: &[Peer],
@@ -124,14 +123,15 @@ pub(super) async fn wait_until_empty(
     metadata: &Metadata,
     leaving: &[Daemon],
     ring: RingVersion,
+    observer: &dyn Observer,
 ) -> Result<(), Failure> {
     let mut metadata = metadata.clone();
     metadata.peers.retain(|peer| ids(leaving).contains(&peer.id));
     if metadata.peers.is_empty() {
         return Ok(());
     }
-    let stop = interrupt::token()?;
-    let progress = Progress::begin(format!("moving blocks of peer {}", names(leaving.to_vec())));
+    let stop = observer.stop()?;
+    observer.step(format!("moving blocks of peer {}", names(leaving.to_vec())));
     let (mut total, mut last, mut answered, mut moved) = (0, u64::MAX, now(), now());
     loop {
         let is_settled = settle_volumes(cluster, ring).await?;
@@ -144,11 +144,8 @@ pub(super) async fn wait_until_empty(
                 return Ok(());
             }
             let bytes = left.saturating_mul(metadata.global.block_size.into());
-            if bytes > total {
-                total = bytes;
-                progress.expect(total);
-            }
-            progress.reach(total - bytes);
+            total = bytes.max(total);
+            observer.advance(total - bytes, total);
         } else if answered.elapsed() > SILENCE_TIMEOUT {
             return Err(Failure::new(
                 Code::Unavailable,
@@ -158,9 +155,7 @@ pub(super) async fn wait_until_empty(
         }
         if moved.elapsed() > STUCK {
             moved = now();
-            output::print_error(
-                "no block has moved for a minute; 'torusctl status' shows what is wrong\n",
-            );
+            observer.warn("no block has moved for a minute; 'torusctl status' shows what is wrong");
         }
         if stop.run_until_cancelled(sleep(PAUSE)).await.is_none() {
             return Err(Failure::new(
@@ -211,10 +206,10 @@ pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Resu
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
-    use torus_client::fixtures::{metadata, peer, up};
     use torus_distributor::PeerError;
 
     use super::*;
+    use crate::fixtures::{metadata, peer, up};
 
     #[track_caller]
     fn check_of(members: &[u16], names: &[&str], answer: &[u16], expected: Expect) {
@@ -245,7 +240,7 @@ mod tests {
     #[test]
     fn hosts_must_be_left_for_all_copies_with_room_for_them() {
         let check = |peers: &str, name: &str| {
-            let metadata = torus_client::fixtures::cluster(3, peers).store.unwrap().metadata;
+            let metadata = crate::fixtures::cluster(3, peers).store.unwrap().metadata;
             let mut statuses = up(&[1, 2, 3, 4, 5]);
             statuses.values_mut().flatten().for_each(|status| status.used_blocks = 24_000);
             let leaving = metadata.find_all(&[name.parse().unwrap()]).unwrap();

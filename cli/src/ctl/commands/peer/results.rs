@@ -1,0 +1,120 @@
+//! The results of operations on peers, as text and as JSON.
+
+use serde_json::json;
+use torus_client::metadata::{Daemon, names};
+use torus_client::peers::add::Added;
+use torus_client::peers::leave::{Drained, Removed};
+use torus_client::peers::rings::{summary, too_small};
+use torus_client::peers::stop::Verdict;
+use torus_client::records;
+use torus_client::text::count;
+use torus_metadata::Peer;
+
+use crate::report::Report;
+
+pub(super) fn added(result: Added) -> Report {
+    let Added { peers: added, silent, ring, shortage } = &result;
+    let mut text = match &added[..] {
+        [] => "Nothing to add: these peers store blocks already.\n".to_owned(),
+        added => format!("Added {}: {}\n", count(added.len(), "peer"), names(added)),
+    };
+    if !silent.is_empty() {
+        text.push_str(&format!("Not added, as they do not answer: {}\n", names(silent)));
+    }
+    text.push_str(&format!("{}\n", summary(ring)));
+    let uuids = |peers: &[Peer]| peers.iter().map(|peer| peer.id.0).collect::<Vec<_>>();
+    let (added, left_out) = (uuids(added), uuids(silent));
+    let ring = records::ring(ring);
+    Report::new(text, json!({ "added": added, "left_out": left_out, "ring": ring }))
+        .with_warning(shortage.clone())
+}
+
+pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
+    let uuids = uuids(&peers);
+    let peers = names(peers);
+    let text = match wait {
+        true => format!(
+            "Drained peer {peers}: no blocks are left there.\n{}\n\
+             Next: 'torusctl peer add' to use it again, or 'torusctl peer remove' to remove it for good\n",
+            summary(&ring)
+        ),
+        false => format!(
+            "The blocks of peer {peers} are moving. Keep it running until 'torusctl peer list' shows \
+             that it is empty.\n"
+        ),
+    };
+    let ring = records::ring(&ring);
+    Report::new(text, json!({ "drained": uuids, "is_empty": wait, "ring": ring }))
+}
+
+pub(super) fn removed(result: Removed) -> Report {
+    let Removed { peers, still_listed: listed, is_running, ring, other_address, shortage } = result;
+    let json = json!({
+        "removed": uuids(&peers),
+        "still_listed": uuids(&listed),
+        "ring": records::ring(&ring),
+    });
+    let mut text = format!("Removed peer {}.\n{}\n", names(peers), summary(&ring));
+    if !listed.is_empty() {
+        text.push_str(&format!(
+            "Peer {} stays in 'torusctl peer list' until all volumes that were open have been written \
+             or closed; repeat the command then.\n",
+            names(listed)
+        ));
+    }
+    text.extend(too_small(&ring).map(|task| format!("To do: {task}\n")));
+    if is_running {
+        text.push_str("To do: stop its daemon, and delete the data directory\n");
+    }
+    text.extend(
+        other_address
+            .map(|address| format!("To do: use another peer, as in torusctl -C {address}\n")),
+    );
+    Report::new(text, json).with_warning(shortage)
+}
+
+pub(super) fn verdict(Verdict { peers, reasons }: Verdict) -> Report {
+    let peers = names(peers);
+    let text = match &reasons[..] {
+        [] => format!("Peer {peers} can be stopped: all volumes stay available.\n"),
+        reasons => format!("Do not stop peer {peers} now:\n- {}\n", reasons.join("\n- ")),
+    };
+    let json = json!({ "ok_to_stop": reasons.is_empty(), "reasons": reasons });
+    Report { exit_code: (!reasons.is_empty()).into(), ..Report::new(text, json) }
+}
+
+fn uuids(daemons: &[Daemon]) -> Vec<uuid::Uuid> {
+    daemons.iter().filter_map(|daemon| daemon.uuid).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+    use torus_client::fixtures::{peer, ring};
+
+    use super::*;
+
+    #[test]
+    fn the_report_names_the_added_peers() {
+        let peers = [1, 2, 3].map(peer);
+        let report = |peers: &[Peer], silent: &[Peer]| {
+            added(Added {
+                peers: peers.to_vec(),
+                silent: silent.to_vec(),
+                ring: ring(&[1, 2]),
+                shortage: None,
+            })
+        };
+        expect![[r#"
+            Added 2 peers: 1 (127.0.0.1:40001), 2 (127.0.0.1:40002)
+            Not added, as they do not answer: 3 (127.0.0.1:40003)
+            Blocks are stored on 2 peers, 2 copies of each.
+        "#]]
+        .assert_eq(&report(&peers[..2], &peers[2..]).text);
+        expect![[r#"
+            Nothing to add: these peers store blocks already.
+            Blocks are stored on 2 peers, 2 copies of each.
+        "#]]
+        .assert_eq(&report(&[], &[]).text);
+    }
+}

@@ -1,0 +1,132 @@
+//! Creates volumes and clones.
+//!
+//! A volume with settings is created with them in one command. One without is created by an older command, which
+//! members of all versions know, and which a client with a quota may send.
+
+use std::slice;
+use std::time::Duration;
+
+use torus_blockstore::VolumeId;
+use torus_metadata::{
+    Command, FeatureLevel, Provision, Refusal, Snapshot, SnapshotId, Task, Volume, VolumeSetting,
+};
+use torus_volume::{KeyCost, new_key};
+
+use super::changes::change_settings;
+use super::layers::{Layers, block_spec};
+use super::snapshots;
+use super::writers::perform;
+use crate::advice::refused;
+use crate::clock::now_ms;
+use crate::cluster::Cluster;
+use crate::name::{SnapshotName, Source};
+use crate::observer::Observer;
+use crate::{Failure, checks, volume_key};
+
+/// How long the program that has a volume in use may take for the snapshot of a clone.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A volume or a clone that is to be created.
+#[derive(Clone, Debug, Default)]
+pub struct NewVolume {
+    pub name: String,
+    /// In bytes. A clone is at least as large as its source.
+    pub size: u64,
+    pub settings: Vec<VolumeSetting>,
+}
+
+/// Creates an empty volume.
+pub async fn create(cluster: &Cluster, new: NewVolume, layers: &Layers) -> Result<Volume, Failure> {
+    checks::settings(&new.settings)?;
+    if !layers.encrypt {
+        volume_key::check_unused()?;
+    }
+    let spec = block_spec(cluster, layers).await?;
+    if !layers.encrypt && !new.settings.is_empty() {
+        return provision(cluster, Provision { spec, ..new.into() }).await;
+    }
+    let NewVolume { name, size, settings } = new;
+    let key = match layers.encrypt {
+        true => Some(new_key(&volume_key::new_secret(&name)?, KeyCost::default())?),
+        false => None,
+    };
+    let volume =
+        cluster.execute_for_volume(Command::CreateVolume { name, size, spec, key }).await?;
+    // No command has both a key and settings.
+    let changed = change_settings(cluster, &volume, settings).await;
+    changed.map_err(|failure| {
+        failure.context(format!("volume {} was created without its settings", volume.name))
+    })
+}
+
+/// Creates a clone of a snapshot, or of the present content of a volume.
+pub async fn clone(
+    cluster: &Cluster,
+    new: NewVolume,
+    source: &Source,
+    observer: &dyn Observer,
+) -> Result<Volume, Failure> {
+    checks::volume_name(&new.name)?;
+    checks::settings(&new.settings)?;
+    match source {
+        Source::Volume(volume) => clone_volume(cluster, new, volume, observer).await,
+        Source::Snapshot(name) => {
+            let (volume, snapshot) = snapshots::find(cluster, name).await?;
+            clone_snapshot(cluster, new, volume.id, snapshot.id).await
+        }
+    }
+}
+
+/// Creates a clone of the snapshot with these IDs.
+pub async fn clone_snapshot(
+    cluster: &Cluster,
+    new: NewVolume,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+) -> Result<Volume, Failure> {
+    if new.size == 0 && new.settings.is_empty() {
+        return cluster
+            .execute_for_volume(Command::CloneVolume { volume, snapshot, name: new.name })
+            .await;
+    }
+    provision(cluster, Provision { source: Some((volume, snapshot)), ..new.into() }).await
+}
+
+/// Takes a snapshot that goes away with the clone.
+async fn clone_volume(
+    cluster: &Cluster,
+    new: NewVolume,
+    volume: &str,
+    observer: &dyn Observer,
+) -> Result<Volume, Failure> {
+    cluster.require(FeatureLevel::CSI).await?;
+    if cluster.volume(&new.name).await.is_ok() {
+        return Err(refused(&Refusal::VolumeExists { name: new.name }));
+    }
+    let volume = cluster.volume(volume).await?.name;
+    let created_ms = now_ms();
+    let snapshot = format!("{}{created_ms}-{}", Snapshot::FOR_CLONE, std::process::id());
+    let task = Task::Snapshot { name: snapshot.clone(), created_ms };
+    perform(cluster, slice::from_ref(&volume), &task, WRITER_TIMEOUT, &observer.stop()?).await?;
+    let (volume, snapshot) = snapshots::find(cluster, &SnapshotName { volume, snapshot }).await?;
+    let cloned =
+        provision(cluster, Provision { source: Some((volume.id, snapshot.id)), ..new.into() })
+            .await;
+    if cloned.is_err() {
+        // The first error is the one to report.
+        let _ = cluster
+            .attempt(Command::RetireSnapshot { volume: volume.id, snapshot: snapshot.id })
+            .await;
+    }
+    cloned
+}
+
+async fn provision(cluster: &Cluster, new: Provision) -> Result<Volume, Failure> {
+    cluster.execute_for_volume(Command::Provision(Box::new(new))).await
+}
+
+impl From<NewVolume> for Provision {
+    fn from(NewVolume { name, size, settings }: NewVolume) -> Self {
+        Self { name, size, settings, spec: None, source: None, tenancy: None }
+    }
+}

@@ -1,0 +1,239 @@
+//! Finds, takes, protects, restores and deletes snapshots.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use torus_blockstore::VolumeId;
+use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotId, Task, Volume};
+use torus_volume::OpenError;
+
+use super::lineage::steps_to_release;
+use super::opening::{self, abandon, cannot_open, interrupted, maintain};
+use super::writers::perform;
+use crate::advice::refused;
+use crate::clock::now_ms;
+use crate::cluster::Cluster;
+use crate::name::{SnapshotName, shown};
+use crate::observer::Observer;
+use crate::{Code, Failure, checks};
+
+/// How long to wait until space is reclaimed.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The snapshot with this name, and its volume.
+pub async fn find(cluster: &Cluster, name: &SnapshotName) -> Result<(Volume, Snapshot), Failure> {
+    let volume = cluster.volume(&name.volume).await?;
+    let snapshot = volume.snapshots.iter().find(|it| it.name == name.snapshot).cloned();
+    Ok((volume, snapshot.ok_or_else(|| no_snapshot(name))?))
+}
+
+pub(crate) fn no_snapshot(name: &SnapshotName) -> Failure {
+    let volume = &name.volume;
+    Failure::new(Code::NotFound, format!("there is no snapshot {name}"))
+        .with_hint(format!("'torusctl snapshot list {volume}' lists the snapshots"))
+}
+
+/// Takes snapshots of the same moment, which all have the same name. `limit` is how long to wait for the programs that
+/// have the volumes open.
+pub async fn create(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    limit: Duration,
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let snapshot = check(names)?;
+    let stop = observer.stop()?;
+    for name in names {
+        // Checked before anything is opened.
+        let volume = cluster.volume(&name.volume).await?;
+        if volume.snapshots.iter().any(|taken| taken.name == name.snapshot) {
+            let (volume, snapshot) = (name.volume.clone(), name.snapshot.clone());
+            return Err(refused(&Refusal::SnapshotExists { volume, snapshot }));
+        }
+    }
+    let task = Task::Snapshot { name: snapshot.to_owned(), created_ms: now_ms() };
+    let volumes: Vec<String> = names.iter().map(|name| name.volume.clone()).collect();
+    perform(cluster, &volumes, &task, limit, &stop).await
+}
+
+/// Checks the names; returns the name that all the snapshots get.
+fn check(names: &[SnapshotName]) -> Result<&str, Failure> {
+    let first = names.first().ok_or_else(|| Failure::usage("name a snapshot: VOLUME@SNAPSHOT"))?;
+    if let Some(other) = names.iter().find(|name| name.snapshot != first.snapshot) {
+        return Err(Failure::usage(format!(
+            "snapshots that are taken together have one name, not {} and {}",
+            shown(&first.snapshot),
+            shown(&other.snapshot)
+        )));
+    }
+    let mut volumes = BTreeSet::new();
+    if let Some(twice) = names.iter().find(|name| !volumes.insert(&name.volume)) {
+        return Err(Failure::usage(format!("volume {} is named twice", shown(&twice.volume))));
+    }
+    checks::snapshot_name(&first.snapshot).map(|()| &*first.snapshot)
+}
+
+pub async fn protect(
+    cluster: &Cluster,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+    is_protected: bool,
+) -> Result<(), Failure> {
+    cluster.execute(Command::ProtectSnapshot { volume, snapshot, is_protected }).await.map(drop)
+}
+
+/// Gives a volume the content of its snapshot. Fails if the volume is open.
+pub async fn restore(
+    cluster: &Cluster,
+    name: &SnapshotName,
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let stop = observer.stop()?;
+    let connection = cluster.connect_for_blocks().await?;
+    let restoring = stop.run_until_cancelled(opening::restore(&connection, name));
+    restoring.await.ok_or_else(interrupted)?.map_err(cannot_open)?;
+    // Frees the data that was replaced.
+    reclaim(cluster, &name.volume).await.map(drop)
+}
+
+/// Deletes a snapshot; with `force`, also while it is being read. [`reclaim`] frees the space of one or several.
+pub async fn delete(
+    cluster: &Cluster,
+    volume: &Volume,
+    snapshot: &Snapshot,
+    force: bool,
+) -> Result<(), Failure> {
+    check_unprotected(volume, snapshot)?;
+    let command = Command::DeleteSnapshot { volume: volume.id, snapshot: snapshot.id, force };
+    check_deleted(cluster, cluster.attempt(command).await?).await
+}
+
+/// What has become of a snapshot after [`retire`].
+#[derive(Debug)]
+pub enum Retired {
+    /// It stays under this name until its clones and readers are gone.
+    KeptAs(String),
+    Deleted(Space),
+}
+
+/// Deletes a snapshot as soon as no clone and no reader needs it.
+pub async fn retire(
+    cluster: &Cluster,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+) -> Result<Retired, Failure> {
+    cluster.execute(Command::RetireSnapshot { volume, snapshot }).await?;
+    let Some(volume) = cluster.find_volume(volume).await? else {
+        return Ok(Retired::Deleted(Space::InTrash));
+    };
+    Ok(match volume.snapshots.iter().find(|kept| kept.id == snapshot) {
+        Some(kept) => Retired::KeptAs(kept.name.clone()),
+        None => Retired::Deleted(reclaim(cluster, &volume.name).await?),
+    })
+}
+
+/// What has become of the space of deleted snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Space {
+    /// They took none of their own.
+    NoneUsed,
+    Freed,
+    /// The writer of the volume frees it within a minute.
+    FreedSoon,
+    /// It is freed when the volume is next opened.
+    FreedLater,
+    /// Their volume was deleted before, and has gone to the trash now.
+    InTrash,
+}
+
+/// Reclaims the space that a volume no longer needs: by its writer if it has one, otherwise here.
+pub async fn reclaim(cluster: &Cluster, name: &str) -> Result<Space, Failure> {
+    let Some(volume) = cluster.query(|meta| meta.volume_by_name(name)).await? else {
+        return Ok(Space::InTrash);
+    };
+    if volume.is_clean {
+        return Ok(Space::NoneUsed);
+    }
+    if volume.lock.is_some() {
+        return Ok(Space::FreedSoon);
+    }
+    let connection = cluster.connect_for_blocks().await?;
+    let volume = match maintain(&connection, name).await {
+        Ok(volume) => volume,
+        Err(OpenError::InUse { .. }) => return Ok(Space::FreedSoon),
+        // The snapshot is deleted; only the space has to wait for peers that do not answer.
+        Err(_) => return Ok(Space::FreedLater),
+    };
+    let reclaimed = tokio::time::timeout(RECLAIM_TIMEOUT, volume.reclaim()).await;
+    abandon(&volume).await;
+    Ok(if matches!(reclaimed, Ok(Ok(true))) { Space::Freed } else { Space::FreedLater })
+}
+
+/// Fails if a snapshot is protected. The metadata checks it too, but does not say which one.
+pub fn check_unprotected(volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
+    if !snapshot.is_protected {
+        return Ok(());
+    }
+    let name = format!("{}@{}", volume.name, snapshot.name);
+    Err(Failure::new(Code::Protected, format!("{name} is protected"))
+        .with_hint(format!("an admin can run 'torusctl snapshot unprotect {name}'")))
+}
+
+/// If clones are in the way of a deletion, the error says how to release what they share.
+pub(crate) async fn check_deleted(cluster: &Cluster, response: Response) -> Result<(), Failure> {
+    match response {
+        Ok(_) => Ok(()),
+        Err(Refusal::HasClones { volume, snapshot, .. }) => {
+            let name = SnapshotName { volume, snapshot };
+            let (volume, snapshot) = find(cluster, &name).await?;
+            let steps = steps_to_release(&volume, &snapshot, &cluster.volumes().await?).join(", ");
+            Err(Failure::new(Code::HasDependents, format!("clones share the data of {name}"))
+                .with_hint(format!("flatten or delete first: {steps}")))
+        }
+        Err(refusal) => Err(refused(&refusal)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::{Expect, expect};
+
+    use super::*;
+
+    #[track_caller]
+    fn check_of(names: &[&str], expected: Expect) {
+        let names: Vec<SnapshotName> = names.iter().map(|name| name.parse().unwrap()).collect();
+        let found = match check(&names) {
+            Ok(name) => name.to_owned(),
+            Err(failure) => {
+                assert!(matches!(failure, Failure::Usage(_)));
+                failure.line()
+            }
+        };
+        expected.assert_eq(&found);
+    }
+
+    #[test]
+    fn snapshots_taken_together_have_one_name() {
+        check_of(&["disk@mon"], expect!["mon"]);
+        check_of(&["disk@mon", "log@mon"], expect!["mon"]);
+        check_of(
+            &["disk@mon", "log@tue"],
+            expect![[r#"snapshots that are taken together have one name, not "mon" and "tue""#]],
+        );
+        check_of(&["disk@mon", "disk@mon"], expect![[r#"volume "disk" is named twice"#]]);
+        check_of(
+            &["disk@a b"],
+            expect![[
+                r#"snapshot "a b": the snapshot name is not valid: it may only contain A-Z, a-z, 0-9, '.', '_' and '-'"#
+            ]],
+        );
+        check_of(
+            &["disk@-mon"],
+            expect![[
+                r#"snapshot "-mon": the snapshot name is not valid: it must not start with '-' or '.'"#
+            ]],
+        );
+        check_of(&[], expect!["name a snapshot: VOLUME@SNAPSHOT"]);
+    }
+}
