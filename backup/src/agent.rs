@@ -17,7 +17,7 @@ use torus_metadata::{
 use torus_volume::{Options, Services};
 
 use crate::error::{Cause, Result};
-use crate::pace::Courtesy;
+use crate::pace::Pacer;
 use crate::source::Packs;
 use crate::store::Store;
 use crate::{Description, Error, Row, Secret, StoreSettings, Tables};
@@ -50,7 +50,7 @@ pub struct Agent {
     pub(crate) tables: Tables,
     pub(crate) global: GlobalMetadata,
     pub(crate) options: Options,
-    pub(crate) courtesy: Courtesy,
+    pub(crate) pacer: Pacer,
     pub(crate) packs: Packs,
     pub(crate) fills: Semaphore,
     /// There may be a new job.
@@ -66,9 +66,9 @@ impl Agent {
         global: GlobalMetadata,
         options: Options,
     ) -> Rc<Self> {
-        let (courtesy, wake, services) = Default::default();
+        let (pacer, wake, services) = Default::default();
         let (tables, packs, fills) = (Tables(metadata), Packs::new(PACKS), Semaphore::new(FILLS));
-        Rc::new(Self { host, tables, global, options, courtesy, packs, fills, wake, services })
+        Rc::new(Self { host, tables, global, options, pacer, packs, fills, wake, services })
     }
 
     pub(crate) fn services(&self) -> Rc<Services> {

@@ -7,20 +7,21 @@
 mod backup;
 mod fill;
 mod plans;
-mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use torus_metadata::{Presence, Revision, SessionId};
 
-pub(crate) use self::task::{REPORT_INTERVAL, Task};
 use crate::error::Result;
 use crate::pace::Rate;
-use crate::{Agent, Job, Plan, Row, StoreSettings, Tables, Work};
+use crate::task::Task;
+use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
 
 /// How often a peer looks at its own copy of the records: while no part waits or sends, and otherwise.
 const IDLE_TICK: Duration = Duration::from_millis(400);
@@ -42,6 +43,28 @@ fn class(job: &Job, part: usize) -> (Class, usize) {
         Work::Fill { .. } | Work::Mirror(_) => usize::MAX,
     };
     ((job.kind(), job.store.clone(), part > 0), places)
+}
+
+/// Does the work of a task. Returns whether it has ended well.
+async fn run(task: Task) -> bool {
+    let work = async {
+        match &task.job.value.work {
+            Work::Snapshots => plans::take_snapshots(&task).await,
+            Work::Backup { is_full, begun: None } => backup::begin(&task, *is_full).await,
+            Work::Backup { begun: Some(begun), .. } => backup::send(&task, begun).await,
+            Work::Fill { origin, rate } => fill::run(&task, origin, *rate).await,
+            Work::Mirror(name) => mirror::run(&task, name).await,
+        }
+    };
+    let result = tokio::select! {
+        result = AssertUnwindSafe(Box::pin(work)).catch_unwind() => result.unwrap_or(Err(Error::Panicked)),
+        () = task.report() => return true,
+    };
+    let Err(error) = result else { return true };
+    if let Err(error) = task.give_back(error).await {
+        tracing::debug!(error = error.line(), "cannot give a job back");
+    }
+    false
 }
 
 #[derive(Default)]
@@ -105,7 +128,7 @@ impl Runner {
         else {
             return Ok(false);
         };
-        agent.courtesy.observe(syncs);
+        agent.pacer.observe(syncs);
         local.refresh(&mut self.jobs).await?;
         // If two peers think that they are the first, one of their transactions fails.
         if position == 0 {
@@ -135,7 +158,7 @@ impl Runner {
             (row.value.id, Rc::clone(self.rates.entry(row.value.store.clone()).or_default()));
         self.running.insert(id, class(&row.value, part).0);
         let task = Task::new(Rc::clone(agent), row, part, rate);
-        self.tasks.spawn_local(async move { (id, task.run().await) });
+        self.tasks.spawn_local(async move { (id, run(task).await) });
         Ok(true)
     }
 

@@ -4,6 +4,7 @@
 //! takes long becomes a [`Job`] in the metadata, which any peer can take, and continue after another one.
 
 mod error;
+mod ids;
 mod records;
 mod schedule;
 mod tables;
@@ -22,6 +23,7 @@ mod agent;
 mod jobs;
 mod mirror;
 mod orders;
+mod task;
 
 pub use agent::{Agent, Host};
 pub use error::Error;

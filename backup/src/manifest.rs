@@ -8,7 +8,7 @@ use torus_metadata::{Feed, Limits, ProtectedKey, Volume, VolumeEdit};
 use uuid::Uuid;
 
 use crate::error::Result;
-use crate::store::ObjectId;
+use crate::ids::ObjectId;
 use crate::{Error, LastBackup, Plan, Point};
 
 /// What a cluster needs to create a volume again.

@@ -19,7 +19,7 @@ use torus_metadata::Snapshot;
 use uuid::Uuid;
 
 pub(crate) use self::driver::run;
-use crate::store::ObjectId;
+use crate::ids::ObjectId;
 use crate::{Description, Point};
 
 /// One side of a mirror. The key is its name.

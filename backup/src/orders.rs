@@ -11,7 +11,7 @@ use torus_blockstore::{BlockSpec, VolumeId};
 
 use crate::error::Result;
 use crate::source::Image;
-use crate::tables::{decode, despite_races, encode};
+use crate::tables::{decode, encode, retry_on_conflict};
 use crate::{Agent, Error, Manifest, Schedule, Secret, StoreSettings};
 
 /// Backups in a store.
@@ -240,7 +240,7 @@ pub(crate) fn check_group(volumes: &[VolumeId]) -> Result<()> {
 impl Agent {
     /// Carries out an order of a caller who may give it.
     pub async fn execute(&self, order: &Order) -> Result<Answer> {
-        let answer = despite_races(async || Box::pin(self.attempt(order)).await).await;
+        let answer = retry_on_conflict(async || Box::pin(self.attempt(order)).await).await;
         self.wake.notify_one();
         answer
     }

@@ -39,14 +39,14 @@ impl Rate {
 
 /// Leaves the disks and the processors of a peer to its clients.
 #[derive(Default)]
-pub(crate) struct Courtesy {
+pub(crate) struct Pacer {
     syncs: Cell<u64>,
     active_until: Cell<Option<Instant>>,
     /// When the next step may begin.
     turn: Mutex<Option<Instant>>,
 }
 
-impl Courtesy {
+impl Pacer {
     /// Takes the number of syncs that the peer has made so far.
     pub(crate) fn observe(&self, syncs: u64) {
         if self.syncs.replace(syncs) != syncs {
@@ -90,11 +90,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn steps_rest_only_while_clients_flush() {
-        let (courtesy, step) = (Courtesy::default(), Duration::from_millis(10));
+        let (pacer, step) = (Pacer::default(), Duration::from_millis(10));
         for (syncs, steps) in [(0, 1), (1, 2 + REST)] {
-            courtesy.observe(syncs);
+            pacer.observe(syncs);
             let began = Instant::now();
-            join_all([(); 2].map(|()| courtesy.run(async { sleep(step).await }))).await;
+            join_all([(); 2].map(|()| pacer.run(async { sleep(step).await }))).await;
             assert_eq!(began.elapsed(), step * steps);
         }
     }

@@ -3,11 +3,11 @@
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 use torus_metadata::{SessionId, Snapshot, now_ms};
-use uuid::Uuid;
 
 use crate::Schedule;
+use crate::ids::ObjectId;
+use crate::ids::{random, random_name};
 use crate::schedule::stamp;
-use crate::store::ObjectId;
 
 /// A backup store. The key is its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -197,15 +197,6 @@ pub enum Origin {
         #[n(1)]
         version: String,
     },
-}
-
-pub(crate) fn random() -> u64 {
-    let (high, low) = Uuid::new_v4().as_u64_pair();
-    high ^ low
-}
-
-pub(crate) fn random_name() -> String {
-    Uuid::new_v4().simple().to_string()
 }
 
 impl Point {

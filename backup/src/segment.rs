@@ -13,7 +13,7 @@ use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use torus_volume::{Change, Envelope, PAGE, StoredPage, page_ranges};
 
-use crate::store::ObjectId;
+use crate::ids::ObjectId;
 
 pub(crate) const SEGMENT_PAGES: u64 = 1 << 16;
 /// About 2 MiB: the pages of four blocks of the default size. A read of a restored volume may wait for a whole pack.

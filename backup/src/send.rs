@@ -9,11 +9,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use torus_volume::{Change, PAGE, StoredReader};
 
 use crate::error::Result;
-use crate::jobs::Task;
+use crate::ids::ObjectId;
 use crate::segment::{PACK_PAGES, Pack, Root, SEGMENT_PAGES, Segment, pages_of};
 use crate::series::Folder;
-use crate::store::{IN_FLIGHT, ObjectId};
+use crate::store::IN_FLIGHT;
 use crate::tables::encode;
+use crate::task::Task;
 
 /// A segment, unless it is empty now, and the bytes that were sent for it.
 type Sent = (Option<ObjectId>, u64);
@@ -128,7 +129,7 @@ impl Sender<'_> {
     ) -> Result<(ObjectId, u64)> {
         let Folder { store, name: folder } = self.folder;
         let prepared = async { store.prepare(folder, self.number, content.await?).await };
-        let (id, object) = self.task.agent.courtesy.run(prepared).await?;
+        let (id, object) = self.task.agent.pacer.run(prepared).await?;
         let (name, bytes) = (id.name(folder), object.len() as u64);
         if !stored.contains(&name) {
             self.task.rate.admit(bytes, || true).await;

@@ -24,9 +24,10 @@ use torus_metadata::Refusal;
 use torus_volume::StoredPage;
 
 use crate::error::Result;
+use crate::ids::ObjectId;
 use crate::segment::{Pack, Root, Segment};
-use crate::store::{IN_FLIGHT, LABEL, ObjectId, Store};
-use crate::tables::{decode, despite_races};
+use crate::store::{IN_FLIGHT, LABEL, Store};
+use crate::tables::{decode, retry_on_conflict};
 use crate::{Error, Manifest};
 
 /// Only the cluster that makes the backups writes it.
@@ -70,7 +71,7 @@ impl Store {
         last: &str,
         kind: &str,
     ) -> Result<Vec<Result<T>>> {
-        despite_races(async || {
+        retry_on_conflict(async || {
             let names = self.list_up_to(last).await?.into_iter().filter(|name| name.contains(kind));
             let reads = stream::iter(names).map(async |name| match self.get(&name).await {
                 Err(error @ Error::Damaged { .. }) => Ok(Err(error)),
@@ -200,7 +201,7 @@ impl Folder<'_> {
 
     /// Deletes the objects that nothing needs.
     pub(crate) async fn collect(self) -> Result<()> {
-        let (needed, open_from) = despite_races(async || {
+        let (needed, open_from) = retry_on_conflict(async || {
             let (roots, open_from) = self.roots().await?;
             match self.objects(&roots).await {
                 // Another collection was faster.

@@ -11,6 +11,7 @@
 //! A store must show each finished write in later reads and lists. It needs no locks, no conditional writes, no clock.
 
 mod backend;
+mod connect;
 mod object;
 mod sftp;
 
@@ -26,7 +27,8 @@ use torus_volume::{KeyCost, new_key, unprotect};
 use self::backend::Backend;
 use self::object::Codec;
 use crate::error::{Cause, Result};
-use crate::records::random;
+use crate::ids::ObjectId;
+use crate::ids::random;
 use crate::tables::{decode, encode};
 use crate::{Error, Secret, StoreSettings};
 
@@ -41,28 +43,6 @@ struct Label {
     id: u64,
     #[n(1)]
     key: Option<ProtectedKey>,
-}
-
-/// An object that never changes, in the folder of its series.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct ObjectId {
-    /// The backup that has added it. So a later backup never writes a name that is about to be deleted.
-    #[n(0)]
-    pub(crate) number: u64,
-    #[cbor(n(1), with = "minicbor::bytes")]
-    pub(crate) hash: [u8; 32],
-}
-
-impl ObjectId {
-    pub(crate) fn name(&self, folder: &str) -> String {
-        let hash: String = self.hash.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("data/{folder}/{}/{hash}", self.number)
-    }
-
-    /// The number in the name of an object below `data/`.
-    pub(crate) fn number_in(name: &str) -> Option<u64> {
-        name.rsplit('/').nth(1)?.parse().ok()
-    }
 }
 
 /// An open store.
@@ -130,7 +110,7 @@ impl Store {
 
     async fn connect(settings: StoreSettings, secret: &Secret) -> Result<Self> {
         Ok(Self {
-            backend: backend::connect(&settings, secret).await?,
+            backend: connect::connect(&settings, secret).await?,
             settings,
             codec: Arc::new(Codec::new(None)),
         })

@@ -68,7 +68,7 @@ pub(crate) fn decode<T: for<'b> Decode<'b, ()>>(name: &str, bytes: &[u8]) -> Res
 }
 
 /// Repeats `change` while it fails because others were faster.
-pub(crate) async fn despite_races<T>(mut change: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub(crate) async fn retry_on_conflict<T>(mut change: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut races = 0;
     loop {
         match change().await {
@@ -122,7 +122,7 @@ impl Tables {
 
     /// Changes a record, if it exists.
     pub(crate) async fn update<T: Value>(&self, key: &str, change: impl Fn(&mut T)) -> Result<()> {
-        despite_races(async || {
+        retry_on_conflict(async || {
             let Some(mut row) = self.get(key).await? else { return Ok(()) };
             change(&mut row.value);
             self.commit(vec![row.save()]).await.map(drop)

@@ -4,12 +4,10 @@ mod routes;
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
-use clap::Args;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -18,12 +16,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
-use torus_client::address::Address;
 use torus_dial::{Socket, WebTls};
 
 use self::routes::Visitor;
 use crate::access::Access;
 use crate::monitor::Monitor;
+use crate::options::HttpOptions;
 use crate::port;
 
 /// Below the range that the kernel uses for outgoing connections.
@@ -33,19 +31,6 @@ const CONNECTIONS_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP method starts with it.
 const HANDSHAKE: u8 = 22;
-
-#[derive(Debug, Args)]
-pub struct HttpOptions {
-    /// Serve the web page, metrics and health checks on this address [default: 127.0.0.1:4080, or a free port]
-    #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
-    pub(crate) http_address: Option<Address>,
-    /// Let other hosts see the page, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
-    #[arg(long, value_name = "DIR", env = "TORUS_HTTP_TLS")]
-    http_tls: Option<PathBuf>,
-    /// Serve nothing over HTTP.
-    #[arg(long, env = "TORUS_NO_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
-    no_http: bool,
-}
 
 pub(crate) struct Port {
     listener: TcpListener,

@@ -29,6 +29,5 @@ mod threads;
 mod tickets;
 mod trash;
 
-pub use http::HttpOptions;
-pub use options::Options;
+pub use options::{HttpOptions, Options};
 pub use run::run;

@@ -10,8 +10,6 @@ use torus_client::size::StoreSize;
 use torus_frontend::nbd_address::NbdAddress;
 use torus_frontend::nbd_security::NbdSecurity;
 
-use crate::http::HttpOptions;
-
 #[derive(Debug, Args)]
 pub struct Options {
     /// Directory for blocks and metadata. It is created if it does not exist. The systemd service uses
@@ -82,6 +80,20 @@ pub struct Options {
     /// stops. --size limits the memory for blocks, to 2GiB by default.
     #[arg(long, display_order = 100, conflicts_with_all = ["data_dir", "join", "auto_join", "zone"])]
     pub dev: bool,
+}
+
+/// Where the web page and the metrics are served.
+#[derive(Debug, Args)]
+pub struct HttpOptions {
+    /// Serve the web page, metrics and health checks on this address [default: 127.0.0.1:4080, or a free port]
+    #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
+    pub http_address: Option<Address>,
+    /// Let other hosts see the page, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
+    #[arg(long, value_name = "DIR", env = "TORUS_HTTP_TLS")]
+    pub http_tls: Option<PathBuf>,
+    /// Serve nothing over HTTP.
+    #[arg(long, env = "TORUS_NO_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
+    pub no_http: bool,
 }
 
 impl Options {

@@ -9,12 +9,12 @@ use torus_blockstore::PeerId;
 use torus_metadata::{Command, Error, MetadataService, Refusal, Site};
 
 use crate::mounted::device_of;
-use crate::registration::RETRY;
 
 /// Random, and the same for all namespaces of a running kernel (random(4)), unless a container hides it, as
 /// systemd-nspawn does. `/etc/machine-id` differs between all containers, and is the same on cloned hosts.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// The longest pause between two attempts to record the site.
+/// The first and the longest pause between two attempts to record the site.
+const FIRST_RETRY: Duration = Duration::from_millis(200);
 const MAX_RETRY: Duration = Duration::from_secs(10);
 
 /// The site of a daemon. `machine` is what the operator calls its machine.
@@ -32,7 +32,7 @@ pub(crate) fn find(machine: Option<&str>, data_dir: &Path) -> Site {
 
 /// Records the site of a registered peer, as soon as all members have a version that knows sites.
 pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, site: Site) {
-    let mut pause = RETRY;
+    let mut pause = FIRST_RETRY;
     loop {
         match metadata.execute(Command::DescribePeer { peer, site: site.clone() }).await {
             Ok(_) => return,

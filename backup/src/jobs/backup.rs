@@ -5,15 +5,16 @@ use torus_blockstore::Size;
 use torus_metadata::Volume;
 use torus_volume::PAGE;
 
-use super::Task;
 use crate::agent::find_snapshot;
 use crate::error::Result;
-use crate::records::{Begun, random_name};
+use crate::ids::random_name;
+use crate::records::Begun;
 use crate::segment::{Root, SEGMENT_PAGES};
 use crate::send::Sender;
 use crate::series::Folder;
 use crate::store::Store;
-use crate::tables::{despite_races, insert};
+use crate::tables::{insert, retry_on_conflict};
+use crate::task::Task;
 use crate::{Description, Error, Job, Manifest, Part, Plan, Point, Row, Series, Work};
 
 /// Peers that send one backup.
@@ -25,7 +26,7 @@ fn snapshot_name(task: &Task, point: &Point) -> String {
 
 pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
     let (agent, ids) = (&task.agent, &task.job.value.volumes);
-    let (number, all) = despite_races(async || claim(task).await).await?;
+    let (number, all) = retry_on_conflict(async || claim(task).await).await?;
     // The store comes first: while it fails, no snapshots pile up.
     let (store, volumes) = (agent.store(task.store()).await?, agent.volumes(ids).await?);
     let mut bases = Vec::new();

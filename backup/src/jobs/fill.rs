@@ -16,13 +16,13 @@ use torus_blockstore::{BlockRef, Epoch};
 use torus_metadata::{Feed, Volume, VolumeEdit, now_ms};
 use torus_volume::{BlockLayout, Builder, PAGE, StoredReader};
 
-use super::Task;
 use crate::cache::Cache;
 use crate::error::Result;
 use crate::pace::Rate;
 use crate::segment::{SEGMENT_PAGES, pages_of};
 use crate::source::{BackupSource, Image, Source};
 use crate::store::IN_FLIGHT;
+use crate::task::Task;
 use crate::{Error, Origin, Row, Secret};
 
 /// The snapshot that keeps the blocks until all are there.

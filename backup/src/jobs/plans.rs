@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use torus_metadata::{Feed, RecordEdit, Snapshot, Volume, now_ms};
 
-use super::Task;
 use crate::error::Result;
 use crate::schedule::stamp;
 use crate::tables::insert;
+use crate::task::Task;
 use crate::{Agent, Job, Plan, Row, Series, Tables, Work};
 
 /// Records in one transaction.

@@ -11,10 +11,11 @@ use torus_volume::{Builder, PAGE};
 use super::{Mirror, Outgoing, Role, Step};
 use crate::agent::find_snapshot;
 use crate::error::Result;
-use crate::jobs::Task;
+use crate::ids::ObjectId;
 use crate::segment::SEGMENT_PAGES;
 use crate::send::Sender;
-use crate::store::{IN_FLIGHT, ObjectId, Store};
+use crate::store::{IN_FLIGHT, Store};
+use crate::task::Task;
 use crate::{Agent, Description, Error, Point, Row};
 
 /// The limits of the time between two looks at the other side.

@@ -11,10 +11,10 @@ use super::driver::note_name;
 use super::{Mirror, Role};
 use crate::agent::find_snapshot;
 use crate::error::Result;
-use crate::jobs::REPORT_INTERVAL;
+use crate::ids::random;
 use crate::orders::{check_group, check_name};
-use crate::records::random;
 use crate::tables::insert;
+use crate::task::REPORT_INTERVAL;
 use crate::{Agent, Description, Error, Job, Point, Row, Work};
 
 /// How long an order waits for a store that it can do without.

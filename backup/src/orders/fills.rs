@@ -7,11 +7,11 @@ use torus_metadata::{Feed, Queries, RecordEdit, now_ms};
 
 use super::{Answer, Choice};
 use crate::error::Result;
+use crate::ids::{random, random_name};
 use crate::manifest::newest;
-use crate::records::{random, random_name};
 use crate::source::Image;
 use crate::store::Store;
-use crate::tables::{despite_races, insert};
+use crate::tables::{insert, retry_on_conflict};
 use crate::{Agent, Description, Error, Job, Manifest, Origin, Plan, Secret, Work};
 
 fn job_key(id: u64) -> String {
@@ -83,7 +83,7 @@ impl Agent {
                 records.push(insert(&job_key(id), &job));
                 self.tables.commit_with(records, edits).await
             };
-            let created = despite_races(create).await;
+            let created = retry_on_conflict(create).await;
             // After other errors, the job may exist.
             if created
                 .as_ref()

@@ -7,7 +7,7 @@ use torus_metadata::{Feed, RecordEdit, Refusal, VolumeEdit, now_ms};
 
 use super::{check_group, check_name};
 use crate::error::Result;
-use crate::records::random_name;
+use crate::ids::random_name;
 use crate::store::Store;
 use crate::tables::insert;
 use crate::{Agent, Error, Job, Plan, Point, Row, Schedule, Secret, Series, StoreSettings, Work};

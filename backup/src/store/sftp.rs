@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::backend::{Backend, REQUEST_TIMEOUT};
 use super::object::SIZE_MAX;
 use crate::error::Cause;
-use crate::records::random_name;
+use crate::ids::random_name;
 
 const RENAME: &str = "posix-rename@openssh.com";
 /// Bytes of one read or write: the default of sftp(1).

@@ -3,6 +3,7 @@
 mod backups;
 mod cluster;
 mod disks;
+mod limits;
 mod metadata;
 mod monitoring;
 mod peers;

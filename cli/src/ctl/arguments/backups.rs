@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use torus_backup::{Schedule, ScheduleError};
 use torus_client::clock::duration;
 
-use super::monitoring::bytes_per_second;
+use super::limits::bytes_per_second;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:

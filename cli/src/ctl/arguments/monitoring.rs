@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use torus_client::clock::duration;
-use torus_client::size::Bytes;
 use torus_metadata::{Volume, VolumeSetting};
 
 use super::backups::{Destination, NewSchedule};
+use super::limits::{bytes_per_second, or_off};
 
 /// The options of `volume set`, of which it needs at least one.
 const CHANGES: [&str; 6] = ["iops", "bandwidth", "burst", "label", "snapshots", "backups"];
@@ -96,10 +96,6 @@ impl LabelFilter {
     }
 }
 
-fn or_off(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<u64, String> {
-    if matches!(text.trim(), "off" | "0") { Ok(0) } else { parse(text.trim()) }
-}
-
 fn iops(text: &str) -> Result<VolumeSetting, String> {
     or_off(text, |text| text.parse().map_err(|_| "write a number like 2000, or 'off'".into()))
         .map(VolumeSetting::Iops)
@@ -107,12 +103,6 @@ fn iops(text: &str) -> Result<VolumeSetting, String> {
 
 fn bandwidth(text: &str) -> Result<VolumeSetting, String> {
     bytes_per_second(text).map(VolumeSetting::BytesPerSecond)
-}
-
-pub(super) fn bytes_per_second(text: &str) -> Result<u64, String> {
-    or_off(text, |text| {
-        Ok(text.trim_end_matches("/s").parse::<Bytes>().map_err(|it| it.to_string())?.0)
-    })
 }
 
 fn burst(text: &str) -> Result<VolumeSetting, String> {

@@ -30,20 +30,26 @@ pub(super) fn of_members(group: &Group) -> Vec<Problem> {
         disk: None,
         has_left: false,
     });
-    of_all(group, None, &seen.collect::<Vec<_>>())
+    of_all(group, None, false, &seen.collect::<Vec<_>>())
 }
 
-pub(super) fn of_peers(group: &Group, store: &Store) -> Vec<Problem> {
+/// `writes_wait`: too few peers are up for volumes to be written.
+pub(super) fn of_peers(group: &Group, store: &Store, writes_wait: bool) -> Vec<Problem> {
     let seen = store.peers.peers.iter().map(|row| Seen {
         daemon: row.daemon.clone(),
         state: &row.state,
         disk: row.disk(),
         has_left: row.has_left(),
     });
-    of_all(group, Some(store), &seen.collect::<Vec<_>>())
+    of_all(group, Some(store), writes_wait, &seen.collect::<Vec<_>>())
 }
 
-fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem> {
+fn of_all(
+    group: &Group,
+    store: Option<&Store>,
+    writes_wait: bool,
+    all: &[Seen<'_>],
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     let hosts = store.map(|store| Hosts::of(&store.metadata));
     for seen in all {
@@ -73,7 +79,7 @@ fn of_all(group: &Group, store: Option<&Store>, all: &[Seen<'_>]) -> Vec<Problem
         let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
         let resolves = group.members.iter().all(|it| it.resolves || !is_own(&it.address));
         let problem = match store {
-            Some(store) if has_left && *state == State::Down => Some(of_left(store, &name, &handle)),
+            Some(_) if has_left && *state == State::Down => Some(of_left(&name, &handle, writes_wait)),
             _ if *state == State::Unreachable && !resolves => Some(ProblemCode::PeerUnreachable.problem(format!(
                 "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
             ))),
@@ -96,10 +102,10 @@ fn name_of(seen: &Seen<'_>) -> String {
 }
 
 /// Peers that were removed, and are still registered because the log of a volume may end on them.
-fn of_left(store: &Store, name: &str, handle: &str) -> Problem {
-    let task = match super::store::of_writes(store) {
-        Some(_) => "it can be forgotten when volumes can be written again".to_owned(),
-        None => format!(
+fn of_left(name: &str, handle: &str, writes_wait: bool) -> Problem {
+    let task = match writes_wait {
+        true => "it can be forgotten when volumes can be written again".to_owned(),
+        false => format!(
             "run 'torusctl peer remove {handle} --force' again to forget it; if it stays, a volume may have its last \
              writes only there, and --lose-data gives them up"
         ),

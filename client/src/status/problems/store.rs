@@ -22,7 +22,7 @@ const SLOW_MICROS: u64 = 20_000;
 
 pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     let mut problems: Vec<Problem> = of_ring(store).into_iter().collect();
-    problems.extend(absent::of_peers(group, store));
+    problems.extend(absent::of_peers(group, store, of_writes(store).is_some()));
     problems.extend(
         store.peers.peers.iter().filter(|row| row.is_up()).filter_map(|row| of_peer(store, row)),
     );
@@ -72,7 +72,7 @@ fn of_ring(store: &Store) -> Option<Problem> {
 }
 
 /// Why volumes cannot be opened or written. They need two copies of three, and one of two.
-pub(super) fn of_writes(store: &Store) -> Option<Problem> {
+fn of_writes(store: &Store) -> Option<Problem> {
     let Metadata { ring, volumes, .. } = &store.metadata;
     let (domains, running) = (Domains::of(ring), store.peers.running());
     let waits = |copies: &u32| !domains.suffice(&running, *copies as usize);

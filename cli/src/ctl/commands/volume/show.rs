@@ -13,11 +13,11 @@ use torus_client::metadata::Metadata;
 use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::status::backups::BackupStatus;
+use torus_client::volumes::deletion;
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
 use torus_metadata::{Snapshot, Volume};
 
-use torus_client::volumes::deletion;
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::tables;
 use crate::report::{Report, cell, table};

@@ -1,22 +1,19 @@
 //! A part of a job while this peer does it.
 
 use std::cell::{Cell, OnceCell};
-use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use tokio::time::sleep;
 use torus_blockstore::VolumeId;
 use torus_metadata::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
 use torus_volume::{Services, StoredReader};
 
-use super::{backup, fill, plans};
 use crate::agent::find_snapshot;
 use crate::error::Result;
 use crate::pace::Rate;
-use crate::tables::despite_races;
-use crate::{Agent, Error, Job, Row, Series, Work, mirror};
+use crate::tables::retry_on_conflict;
+use crate::{Agent, Error, Job, Row, Series, Work};
 
 /// How often a task reports its progress, and learns whether it must stop.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +30,7 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(agent: Rc<Agent>, job: Row<Job>, part: usize, rate: Rc<Rate>) -> Self {
+    pub(crate) fn new(agent: Rc<Agent>, job: Row<Job>, part: usize, rate: Rc<Rate>) -> Self {
         Self {
             bytes: Cell::new(job.value.parts[part].bytes),
             agent,
@@ -44,30 +41,8 @@ impl Task {
         }
     }
 
-    /// Returns whether it has ended well.
-    pub(super) async fn run(self) -> bool {
-        let work = async {
-            match &self.job.value.work {
-                Work::Snapshots => plans::take_snapshots(&self).await,
-                Work::Backup { is_full, begun: None } => backup::begin(&self, *is_full).await,
-                Work::Backup { begun: Some(begun), .. } => backup::send(&self, begun).await,
-                Work::Fill { origin, rate } => fill::run(&self, origin, *rate).await,
-                Work::Mirror(name) => mirror::run(&self, name).await,
-            }
-        };
-        let result = tokio::select! {
-            result = AssertUnwindSafe(Box::pin(work)).catch_unwind() => result.unwrap_or(Err(Error::Panicked)),
-            () = self.report() => return true,
-        };
-        let Err(error) = result else { return true };
-        if let Err(error) = self.give_back(error).await {
-            tracing::debug!(error = error.line(), "cannot give a job back");
-        }
-        false
-    }
-
     /// Returns when the part is no longer that of this peer.
-    async fn report(&self) {
+    pub(crate) async fn report(&self) {
         let mut reported = self.bytes.get();
         loop {
             sleep(REPORT_INTERVAL).await;
@@ -81,7 +56,7 @@ impl Task {
         }
     }
 
-    async fn give_back(&self, error: Error) -> Result<()> {
+    pub(crate) async fn give_back(&self, error: Error) -> Result<()> {
         let (agent, job) = (&self.agent, &self.job.value);
         let mut is_hopeless = matches!(
             error,
@@ -162,7 +137,7 @@ impl Task {
     }
 
     pub(crate) async fn update(&self, change: impl Fn(&mut Job)) -> Result<()> {
-        despite_races(async || {
+        retry_on_conflict(async || {
             let mut row = self.own().await?;
             let before = row.value.clone();
             row.value.parts[self.part].bytes = self.bytes.get();
@@ -192,7 +167,7 @@ impl Task {
         records: Vec<RecordEdit>,
         volumes: Vec<(VolumeId, VolumeEdit)>,
     ) -> Result<()> {
-        despite_races(async || {
+        retry_on_conflict(async || {
             let records = [&records[..], &[self.own().await?.delete()]].concat();
             self.agent.tables.commit_with(records, volumes.clone()).await.map(drop)
         })

@@ -1,0 +1,35 @@
+//! The IDs of objects in a store, and random ones.
+
+use minicbor::{Decode, Encode};
+use uuid::Uuid;
+
+/// An object that never changes, in the folder of its series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ObjectId {
+    /// The backup that has added it. So a later backup never writes a name that is about to be deleted.
+    #[n(0)]
+    pub(crate) number: u64,
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub(crate) hash: [u8; 32],
+}
+
+impl ObjectId {
+    pub(crate) fn name(&self, folder: &str) -> String {
+        let hash: String = self.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("data/{folder}/{}/{hash}", self.number)
+    }
+
+    /// The number in the name of an object below `data/`.
+    pub(crate) fn number_in(name: &str) -> Option<u64> {
+        name.rsplit('/').nth(1)?.parse().ok()
+    }
+}
+
+pub(crate) fn random() -> u64 {
+    let (high, low) = Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
+pub(crate) fn random_name() -> String {
+    Uuid::new_v4().simple().to_string()
+}
