@@ -5,11 +5,12 @@ use std::ffi::OsString;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use clap::Args;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use torus_dial::small_file;
 use torus_metadata::ProtectedKey;
@@ -56,7 +57,7 @@ impl KeyArguments {
 
 /// Opens an encrypted volume.
 pub fn unlock(volume: String, key: ProtectedKey) -> BoxFuture<'static, io::Result<VolumeKey>> {
-    let opened = || OPENED.lock().unwrap_or_else(PoisonError::into_inner);
+    let opened = || OPENED.lock();
     if let Some((_, known)) = opened().iter().find(|(protected, _)| *protected == key) {
         return ready(Ok(known.clone())).boxed();
     }
@@ -141,7 +142,7 @@ fn get(
     if let Some(command) = arguments.key_command {
         return run(&command, volume, output_max);
     }
-    let mut typed = TYPED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut typed = TYPED.lock();
     match &*typed {
         Some(typed) => Ok(typed.clone()),
         None => Ok(typed.insert(ask()?).clone()),

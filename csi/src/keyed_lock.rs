@@ -1,8 +1,9 @@
 //! Runs calls about the same thing one after another.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// A lock for each name that is in use.
@@ -20,7 +21,7 @@ impl KeyedLock {
     }
 
     fn lock_of(&self, name: String) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(&name).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(name, Arc::downgrade(&lock));

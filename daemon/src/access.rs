@@ -8,9 +8,10 @@ use std::fs;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use torus_blockstore::PeerIdentity;
@@ -266,7 +267,7 @@ impl Access {
             Command::CreateToken(Token { id, created_ms, expires_ms, uses: FIRST_TOKEN_USES })
         };
         self.register(token).await;
-        *self.first_secret.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.first_secret.lock() = None;
     }
 
     /// Executes a command as soon as there is a cluster.
@@ -325,7 +326,7 @@ impl Access {
     }
 
     async fn admit_peer(&self, secret: Uuid) -> Answer {
-        let first = *self.first_secret.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = *self.first_secret.lock();
         if first != Some(secret) {
             let command = Command::UseToken { token: id_of(secret), now_ms: now_ms() };
             match self.metadata.execute(command).await {

@@ -5,9 +5,10 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use torus_blockstore::PeerIdentity;
 use torus_client::Failure;
 use torus_client::credentials::request::Answer;
@@ -56,7 +57,7 @@ impl Authorities {
     }
 
     fn current(&self) -> RwLockReadGuard<'_, Current> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner)
+        self.current.read()
     }
 
     pub(crate) fn tls(&self) -> TlsServer {
@@ -108,7 +109,7 @@ impl Authorities {
             all.iter().map(|authority| authority.fingerprint().to_string()).collect()
         };
         let new = fingerprints(&all);
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         if new == fingerprints(&current.all) {
             return Ok(None);
         }

@@ -3,8 +3,8 @@
 //! The metadata knows which credentials were renewed, but not that a file was copied: each copy has to be renewed.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use torus_client::credentials::QUIET;
 use torus_client::credentials::request::Answer;
@@ -23,14 +23,14 @@ impl Outdated {
 
     /// A user has connected with such credentials.
     pub(crate) fn note(&self, user: String) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         seen.retain(|_, last| last.elapsed() < QUIET);
         seen.insert(user, Instant::now());
     }
 
     /// Who was seen during the last [`QUIET`].
     pub(crate) fn answer(&self) -> Answer {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         seen.retain(|_, last| last.elapsed() < QUIET);
         if seen.is_empty() && self.since.elapsed() < QUIET {
             return Answer::Later("programs may not have noticed the new key yet".to_owned());

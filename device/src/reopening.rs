@@ -12,9 +12,10 @@
 //!
 //! A volume that is [shared](super::handover) is also closed for another client, and opened again at the next request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -239,7 +240,7 @@ impl ReopeningVolume {
 
     /// Stores everything and frees the lock. Returns the error if the volume has failed.
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let keeper = self.keeper.lock().take();
         self.closing.token().cancel();
         let Some(keeper) = keeper else { return Ok(()) };
         let closed = keeper.await.unwrap_or(Err(Error::Closed));

@@ -1,7 +1,9 @@
 //! The volumes and snapshots that a process has open, by name.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use crate::reopening::ReopeningVolume;
 use crate::space::SpaceWait;
@@ -12,7 +14,7 @@ pub(crate) struct Slots(Mutex<BTreeMap<String, Weak<Slot>>>);
 
 impl Slots {
     pub(crate) fn get(&self, name: &str) -> Arc<Slot> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         slots.retain(|_, slot| slot.strong_count() > 0);
         let found = slots.get(name).and_then(Weak::upgrade);
         found.unwrap_or_else(|| {
@@ -49,7 +51,7 @@ mod tests {
         for number in 0..1000 {
             slots.get(&format!("made up {number}"));
         }
-        assert!(slots.0.lock().unwrap().len() <= 2);
+        assert!(slots.0.lock().len() <= 2);
         assert!(Arc::ptr_eq(&used, &slots.get("disk")));
     }
 }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 use tonic::Status;
@@ -38,7 +38,7 @@ pub(super) struct Processes(Mutex<BTreeMap<Folder, Child>>);
 
 impl Processes {
     fn running(&self) -> MutexGuard<'_, BTreeMap<Folder, Child>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, child| matches!(child.try_wait(), Ok(None)));
         all
     }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// For all addresses together. Fewer than the files that a process may usually open.
 const TOTAL_MAX: usize = 512;
@@ -24,7 +26,7 @@ pub(super) struct Newcomer {
 impl Newcomers {
     /// Counts a new connection from `address`. `None` if there are too many.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Newcomer> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let own = counts.get(&address).copied().unwrap_or_default();
         if own >= ADDRESS_MAX || counts.values().sum::<usize>() >= TOTAL_MAX {
             return None;
@@ -36,7 +38,7 @@ impl Newcomers {
 
 impl Drop for Newcomer {
     fn drop(&mut self) {
-        let mut counts = self.all.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.all.counts.lock();
         if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -67,6 +69,6 @@ mod tests {
         drop(first);
         assert_eq!(admit(5).len(), ADDRESS_MAX);
         drop((second, third, fourth));
-        assert!(all.counts.lock().unwrap().is_empty());
+        assert!(all.counts.lock().is_empty());
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
@@ -72,8 +72,7 @@ impl Lines {
         event.metadata().callsite().hash(&mut hasher);
         let place = hasher.finish();
         event.record(&mut |_: &Field, value: &dyn Debug| format!("{value:?}").hash(&mut hasher));
-        let (mut repeats, now) =
-            (self.repeats.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut repeats, now) = (self.repeats.lock(), Instant::now());
         let equal = repeats.admit(hasher.finish(), EQUAL, now)?;
         let similar = if level == Level::INFO { 0 } else { repeats.admit(place, SIMILAR, now)? };
         Some(if equal > EQUAL || similar > SIMILAR { equal.max(similar) } else { 0 })
