@@ -20,6 +20,7 @@ use torus_metadata::{Presence, Revision, SessionId};
 
 use crate::error::Result;
 use crate::pace::Rate;
+use crate::records::JobKind;
 use crate::task::Task;
 use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
 
@@ -34,7 +35,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 type Known<T> = (Revision, BTreeMap<String, Row<T>>);
 
 /// Parts of one class share the places of a peer. So a store that hangs holds up no other, and no snapshot.
-type Class = (&'static str, Option<String>, bool);
+type Class = (JobKind, Option<String>, bool);
 
 fn class(job: &Job, part: usize) -> (Class, usize) {
     let places = match job.work {
@@ -42,7 +43,7 @@ fn class(job: &Job, part: usize) -> (Class, usize) {
         Work::Backup { .. } | Work::Snapshots => 8,
         Work::Fill { .. } | Work::Mirror(_) => usize::MAX,
     };
-    ((job.kind(), job.store.clone(), part > 0), places)
+    ((job.work.kind(), job.store.clone(), part > 0), places)
 }
 
 /// Does the work of a task. Returns whether it has ended well.
@@ -209,7 +210,7 @@ impl Runner {
     }
 
     fn ended(&mut self, agent: &Agent, id: u64, is_ok: bool) {
-        if let Some(("restore", ..)) = self.running.remove(&id) {
+        if let Some((JobKind::Restore, ..)) = self.running.remove(&id) {
             agent.packs.clear();
         }
         let pause =

@@ -222,6 +222,29 @@ impl Series {
     }
 }
 
+/// What a job does, as users call it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+pub(crate) enum JobKind {
+    Snapshot,
+    Backup,
+    Restore,
+    Import,
+    Mirror,
+}
+
+impl Work {
+    pub(crate) fn kind(&self) -> JobKind {
+        match self {
+            Self::Snapshots => JobKind::Snapshot,
+            Self::Backup { .. } => JobKind::Backup,
+            Self::Fill { origin: Origin::Backup { .. }, .. } => JobKind::Restore,
+            Self::Fill { origin: Origin::Address { .. }, .. } => JobKind::Import,
+            Self::Mirror(_) => JobKind::Mirror,
+        }
+    }
+}
+
 impl Job {
     pub(crate) fn new(work: Work, volumes: Vec<VolumeId>, store: Option<&str>) -> Self {
         Self {
@@ -236,13 +259,7 @@ impl Job {
 
     /// What users call it.
     pub fn kind(&self) -> &'static str {
-        match self.work {
-            Work::Snapshots => "snapshot",
-            Work::Backup { .. } => "backup",
-            Work::Fill { origin: Origin::Backup { .. }, .. } => "restore",
-            Work::Fill { origin: Origin::Address { .. }, .. } => "import",
-            Work::Mirror(_) => "mirror",
-        }
+        self.work.kind().into()
     }
 
     pub fn bytes(&self) -> u64 {

@@ -19,6 +19,8 @@ const WRAPPED_MIN: u16 = 16;
 pub(crate) struct Report {
     pub(crate) text: String,
     pub(crate) json: Value,
+    /// What the user may want to do next. Only a terminal gets it.
+    pub(crate) next_steps: Vec<String>,
     /// Whether to print to standard error, because standard output contains data.
     pub(crate) aside: bool,
     pub(crate) exit_code: u8,
@@ -29,7 +31,14 @@ pub(crate) struct Report {
 impl Report {
     /// `text` ends with a line break.
     pub(crate) fn new(text: impl Into<String>, json: Value) -> Self {
-        Self { text: text.into(), json, aside: false, exit_code: 0, failure: None }
+        Self {
+            text: text.into(),
+            json,
+            next_steps: Vec::new(),
+            aside: false,
+            exit_code: 0,
+            failure: None,
+        }
     }
 
     /// Adds a warning, if there is one, to the text and to the JSON object.
@@ -41,14 +50,18 @@ impl Report {
         self
     }
 
-    /// Lines that begin with "Next: " are hints, which only a terminal gets.
+    pub(crate) fn with_next_step(mut self, step: impl Into<String>) -> Self {
+        self.next_steps.push(step.into());
+        self
+    }
+
     pub(crate) fn print(self, json: bool) -> Result<ExitCode, Failure> {
         let text = if json {
             format!("{:#}\n", self.json)
         } else if stdout().is_terminal() {
-            self.text
+            self.next_steps.iter().fold(self.text, |text, step| format!("{text}Next: {step}\n"))
         } else {
-            self.text.split_inclusive('\n').filter(|line| !line.starts_with("Next: ")).collect()
+            self.text
         };
         if self.aside {
             output::print_error(&text);

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_client::volumes::selection::is_pattern;
 
@@ -19,19 +19,21 @@ pub(crate) async fn each<T>(
     {
         return job(one).await;
     }
-    let (mut text, mut results, mut failure) = (String::new(), Vec::new(), None);
+    let mut all = Report::new("", Value::Null);
+    let mut results = Vec::new();
     for one in chosen {
         match job(one).await {
             Ok(report) => {
-                text += &report.text;
+                all.text += &report.text;
+                all.next_steps.extend(report.next_steps);
                 results.push(report.json);
             }
             Err(error) => {
                 let done = format!("stopped after {} of {}", results.len(), chosen.len());
-                failure = Some(error.context(done));
+                all.failure = Some(error.context(done));
                 break;
             }
         }
     }
-    Ok(Report { failure, ..Report::new(text, json!({ "results": results })) })
+    Ok(Report { json: json!({ "results": results }), ..all })
 }

@@ -58,12 +58,9 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
     json["cluster"] = created.cluster.to_string().into();
     json["peers"] = created.peers.into();
     if arguments.no_ring {
-        let text = format!(
-            "Created cluster {} of {}.\nNext: torusctl peer add --all-peers\n",
-            created.cluster,
-            count(created.peers, "peer")
-        );
-        return Ok(Report::new(text, json));
+        let text =
+            format!("Created cluster {} of {}.\n", created.cluster, count(created.peers, "peer"));
+        return Ok(Report::new(text, json).with_next_step("torusctl peer add --all-peers"));
     }
     let (ring, warnings) = add_peers(cluster, asked).await.map_err(|failure| {
         Failure::failed(format!(
@@ -80,11 +77,10 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
         count(copies(&ring), "copy"),
     );
     text.extend(warnings.iter().map(|warning| format!("Warning: {warning}\n")));
-    text.push_str("Next: torusctl volume create NAME SIZE\n");
     json["replication"] = ring.replication.into();
     json["peers"] = ring.members.len().into();
     json["warnings"] = warnings.into();
-    Ok(Report::new(text, json))
+    Ok(Report::new(text, json).with_next_step("torusctl volume create NAME SIZE"))
 }
 
 /// Waits until a daemon listens.

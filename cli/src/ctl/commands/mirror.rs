@@ -46,12 +46,9 @@ pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Re
                     store: cluster.store_name(from.as_ref()).await?,
                 })
                 .await?;
-            (
-                mirror.clone(),
-                format!(
-                    "This cluster is the standby of mirror {mirror}.\nNext: 'torusctl mirror list' shows how old its copy is.\n"
-                ),
-            )
+            let text = format!("This cluster is the standby of mirror {mirror}.\n");
+            let report = Report::new(text, json!({ "name": mirror }));
+            return Ok(report.with_next_step("'torusctl mirror list' shows how old its copy is."));
         }
         MirrorCommand::Demote { mirror, discard } => {
             (mirror.clone(), demote(cluster, mirror, *discard).await?)

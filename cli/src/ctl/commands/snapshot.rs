@@ -125,14 +125,17 @@ async fn create(
 ) -> Result<Report, Failure> {
     snapshots::create(cluster, names, limit, &Progress::idle()).await?;
     let list: Vec<String> = names.iter().map(SnapshotName::to_string).collect();
-    let text = match names {
-        [name] => format!(
-            "Created snapshot {name}.\nNext: 'torusctl volume clone {name} NAME' makes a writable copy, \
-             'torusblk nbdserve {name}' serves it read-only.\n"
+    let json = json!({ "created": list });
+    Ok(match names {
+        [name] => Report::new(format!("Created snapshot {name}.\n"), json).with_next_step(format!(
+            "'torusctl volume clone {name} NAME' makes a writable copy, 'torusblk nbdserve {name}' \
+             serves it read-only."
+        )),
+        _ => Report::new(
+            format!("Created snapshots {}, all of the same moment.\n", list.join(", ")),
+            json,
         ),
-        _ => format!("Created snapshots {}, all of the same moment.\n", list.join(", ")),
-    };
-    Ok(Report::new(text, json!({ "created": list })))
+    })
 }
 
 fn describe(space: Space) -> &'static str {

@@ -100,11 +100,10 @@ async fn issue(
     let file = path.display();
     let json =
         json!({ "id": id, "user": text, "file": file.to_string(), "expires_ms": expires_ms });
-    let text = format!(
-        "The credentials of {text} are in {file}.\nNext: copy the file to its host, and use it with \
-         --credentials {file}.\n"
-    );
-    Ok(Report::new(text, json))
+    let text = format!("The credentials of {text} are in {file}.\n");
+    Ok(Report::new(text, json).with_next_step(format!(
+        "copy the file to its host, and use it with --credentials {file}."
+    )))
 }
 
 /// Allows daemons to issue credentials. A cluster that was created just now does so after a moment.
@@ -166,10 +165,9 @@ fn rights(all: &[Volume], granted: &[Grant]) -> Result<BTreeMap<u64, Access>, Fa
 pub(super) async fn login(cluster: &Cluster) -> Result<Report, Failure> {
     cluster.stale().check_monitoring().await?;
     let password = cluster.obtain(&Request::Login).await?;
-    let text = format!(
-        "{password}\nNext: paste it into the page of any daemon. It is valid for 12 hours.\n"
-    );
-    Ok(Report::new(text, json!({ "password": password })))
+    let text = format!("{password}\n");
+    Ok(Report::new(text, json!({ "password": password }))
+        .with_next_step("paste it into the page of any daemon. It is valid for 12 hours."))
 }
 
 pub(super) async fn manage(

@@ -82,14 +82,11 @@ async fn create(cluster: &Cluster, arguments: &CreateVolume) -> Result<Report, F
         settings: settings.all(),
     };
     let volume = creation::create(cluster, new, layers).await?;
-    let text = format!(
-        "Created volume {name} of {size}.\n\
-         Next: 'torusblk nbdserve {name}' serves it to NBD clients, 'sudo torusblk attach \
-         {name}' makes it a disk of this host.\n",
-        name = volume.name,
-        size = Bytes(volume.size),
-    );
-    Ok(Report::new(text, records::volume(&volume, &[])))
+    let text = format!("Created volume {name} of {}.\n", Bytes(volume.size));
+    Ok(Report::new(text, records::volume(&volume, &[])).with_next_step(format!(
+        "'torusblk nbdserve {name}' serves it to NBD clients, 'sudo torusblk attach {name}' makes it a \
+         disk of this host."
+    )))
 }
 
 async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<Report, Failure> {

@@ -82,16 +82,19 @@ async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
     } else {
         "address and keys"
     };
-    let text = match is_new {
-        true => format!(
-            "Created the new, empty store {name}. Keep its {secrets} outside of this building.\n\
-             Next: 'torusctl volume set VOLUME --backups \"daily:7 weekly:4\"' backs a volume up from now on.\n"
+    let (text, next_step) = match is_new {
+        true => (
+            format!(
+                "Created the new, empty store {name}. Keep its {secrets} outside of this building.\n"
+            ),
+            "'torusctl volume set VOLUME --backups \"daily:7 weekly:4\"' backs a volume up from now on.",
         ),
-        false => format!(
-            "Added the existing store {name}.\nNext: 'torusctl backup list' shows its backups.\n"
+        false => (
+            format!("Added the existing store {name}.\n"),
+            "'torusctl backup list' shows its backups.",
         ),
     };
-    Ok(Report::new(text, json!({ "name": name, "created": is_new })))
+    Ok(Report::new(text, json!({ "name": name, "created": is_new })).with_next_step(next_step))
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {

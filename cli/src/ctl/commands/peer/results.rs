@@ -32,19 +32,18 @@ pub(super) fn added(result: Added) -> Report {
 pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
     let uuids = uuids(&peers);
     let peers = names(peers);
-    let text = match wait {
-        true => format!(
-            "Drained peer {peers}: no blocks are left there.\n{}\n\
-             Next: 'torusctl peer add' to use it again, or 'torusctl peer remove' to remove it for good\n",
-            summary(&ring)
-        ),
-        false => format!(
+    let json = json!({ "drained": uuids, "is_empty": wait, "ring": records::ring(&ring) });
+    if !wait {
+        let text = format!(
             "The blocks of peer {peers} are moving. Keep it running until 'torusctl peer list' shows \
              that it is empty.\n"
-        ),
-    };
-    let ring = records::ring(&ring);
-    Report::new(text, json!({ "drained": uuids, "is_empty": wait, "ring": ring }))
+        );
+        return Report::new(text, json);
+    }
+    let text = format!("Drained peer {peers}: no blocks are left there.\n{}\n", summary(&ring));
+    Report::new(text, json).with_next_step(
+        "'torusctl peer add' to use it again, or 'torusctl peer remove' to remove it for good",
+    )
 }
 
 pub(super) fn removed(result: Removed) -> Report {

@@ -49,8 +49,9 @@ pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Fa
         ))
     })?;
     let file = file.display().to_string();
-    let text = format!("Your credentials are in {file}.\nNext: torusctl credentials list\n");
-    Ok(Report::new(text, json!({ "id": id, "file": file })))
+    let text = format!("Your credentials are in {file}.\n");
+    Ok(Report::new(text, json!({ "id": id, "file": file }))
+        .with_next_step("torusctl credentials list"))
 }
 
 /// The authority that signs, from the data directory of a peer.

@@ -19,16 +19,21 @@ pub(super) async fn delete(
     now: bool,
 ) -> Result<Report, Failure> {
     let name = &volume.name;
-    let freed = "Its space is freed in the background.";
-    let outlook = match deletion::delete(cluster, volume, force, now).await? {
-        Deleted::InTrash => format!(
-            "It is kept for a week, or until its space is needed.\n\
-             Next: 'torusctl volume undelete {name}' brings it back."
-        ),
-        Deleted::ForGood => freed.to_owned(),
-        Deleted::WithoutTrash => format!("{freed} There is no undo until all peers are upgraded."),
+    let report = |outlook| {
+        Report::new(format!("Deleted volume {name}. {outlook}\n"), json!({ "deleted": name }))
     };
-    Ok(Report::new(format!("Deleted volume {name}. {outlook}\n"), json!({ "deleted": name })))
+    Ok(match deletion::delete(cluster, volume, force, now).await? {
+        Deleted::InTrash => report("It is kept for a week, or until its space is needed.")
+            .with_next_step(undo(name)),
+        Deleted::ForGood => report("Its space is freed in the background."),
+        Deleted::WithoutTrash => report(
+            "Its space is freed in the background. There is no undo until all peers are upgraded.",
+        ),
+    })
+}
+
+fn undo(name: &str) -> String {
+    format!("'torusctl volume undelete {name}' brings it back.")
 }
 
 pub(super) async fn retire(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
@@ -38,10 +43,8 @@ pub(super) async fn retire(cluster: &Cluster, volume: &Volume) -> Result<Report,
     let stay =
         kept.iter().map(|it| format!(" It stays as {it} until its clones and readers are gone."));
     let stay: String = stay.collect();
-    let text = format!(
-        "Deleted volume {name}.{stay}\nNext: 'torusctl volume undelete {name}' brings it back.\n"
-    );
-    Ok(Report::new(text, json!({ "deleted": name, "kept_as": kept })))
+    let text = format!("Deleted volume {name}.{stay}\n");
+    Ok(Report::new(text, json!({ "deleted": name, "kept_as": kept })).with_next_step(undo(name)))
 }
 
 pub(super) async fn undelete(
