@@ -59,7 +59,34 @@ pub struct Manifest {
 
 impl Description {
     pub(crate) fn of(volume: Volume) -> Self {
-        let Volume { name, size, block_spec, key, limits, labels, .. } = volume;
+        // Without `..`, so that a new field has to be either described or left out on purpose.
+        let Volume {
+            name,
+            size,
+            block_spec,
+            key,
+            limits,
+            labels,
+            // These belong to the volume in its own cluster.
+            id: _,
+            inode_index: _,
+            head: _,
+            windows: _,
+            epoch: _,
+            lock: _,
+            last_snapshot_id: _,
+            snapshots: _,
+            parent: _,
+            requests: _,
+            answers: _,
+            is_clean: _,
+            writer: _,
+            trashed: _,
+            feed: _,
+            has_copied_pages: _,
+            retired: _,
+            tenancy: _,
+        } = volume;
         Self { name, size, block_spec, key, limits, labels }
     }
 
