@@ -24,6 +24,18 @@ const WAITING: usize = 1000;
 /// How long to wait for the log at the end.
 const FINISH: Duration = Duration::from_secs(1);
 
+/// The modules of version 0.1 that have moved to other crates, with their old and new paths.
+const MOVED: [(&str, &str); 8] = [
+    ("torus_cli::blk", "torus_frontend"),
+    ("torus_cli::credentials", "torus_client::credentials"),
+    ("torus_cli::csi", "torus_csi"),
+    ("torus_cli::daemon", "torus_daemon"),
+    ("torus_cli::exports", "torus_device"),
+    ("torus_cli::exports", "torus_frontend::export"),
+    ("torus_cli::interrupt", "torus_host::interrupt"),
+    ("torus_cli::logging", "torus_host::logging"),
+];
+
 /// Whether the filter lets anything through, or says that nothing should be. A misspelt level is valid too:
 /// it is taken for the name of a module, and nothing would ever be logged.
 fn names_a_level(filter: &str) -> bool {
@@ -44,7 +56,7 @@ pub fn start(filter: &str, format: LogFormat) -> Result<(), InvalidFilter> {
         filter = format!("info,{filter}").trim_end_matches([',', ' ']).to_owned();
     }
     let first = parse(&filter)?;
-    let (filter, handle) = reload::Layer::new(without_heartbeats(first.clone()));
+    let (filter, handle) = reload::Layer::new(effective(first.clone()));
     FILTER.get_or_init(|| (first, handle));
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| Output)
@@ -86,6 +98,29 @@ pub fn parse(filter: &str) -> Result<Targets, InvalidFilter> {
     Err(InvalidFilter { filter: filter.to_owned(), why })
 }
 
+/// What a filter of the user means.
+fn effective(filter: Targets) -> Targets {
+    without_heartbeats(with_moved_modules(filter))
+}
+
+/// A filter that was written for version 0.1 still selects the same lines.
+fn with_moved_modules(filter: Targets) -> Targets {
+    let mut moved = Vec::new();
+    for (target, level) in &filter {
+        for (old, new) in MOVED {
+            match target.strip_prefix(old) {
+                Some(rest) => moved.push((format!("{new}{rest}"), level)),
+                None if target.starts_with("torus_cli") && old.starts_with(target) => {
+                    moved.push((new.to_owned(), level))
+                }
+                None => {}
+            }
+        }
+    }
+    // For the same target, the last level counts: that of the most specific part of the filter.
+    filter.clone().with_targets(moved.into_iter().rev()).with_targets(filter)
+}
+
 /// openraft warns of each heartbeat that a learner is spared. Only a filter that names openraft shows that.
 fn without_heartbeats(filter: Targets) -> Targets {
     const TARGET: &str = "openraft::core::heartbeat";
@@ -100,7 +135,7 @@ fn without_heartbeats(filter: Targets) -> Targets {
 pub fn change(filter: &str) {
     let Some((first, handle)) = FILTER.get() else { return };
     let new = if filter.is_empty() { Ok(first.clone()) } else { parse(filter) };
-    match new.map(|new| (new.to_string(), handle.reload(without_heartbeats(new)))) {
+    match new.map(|new| (new.to_string(), handle.reload(effective(new)))) {
         Ok((filter, Ok(()))) => tracing::info!(filter, "changed the log filter"),
         Ok((_, Err(error))) => tracing::warn!(%error, "cannot change the log filter"),
         Err(error) => tracing::warn!(%error, "cannot change the log filter"),
@@ -190,7 +225,21 @@ impl Write for Output {
 
 #[cfg(test)]
 mod tests {
-    use super::names_a_level;
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn filters_with_old_paths_select_the_modules_that_have_moved() {
+        let selects =
+            |filter, target| effective(parse(filter).unwrap()).would_enable(target, &Level::DEBUG);
+        assert!(selects("info,torus_cli=debug", "torus_csi::node"));
+        assert!(selects("info,torus_cli::daemon::access=debug", "torus_daemon::access"));
+        assert!(!selects("info,torus_cli::daemon::access=debug", "torus_daemon::storage"));
+        assert!(!selects("torus_cli=debug,torus_cli::daemon=info", "torus_daemon::access"));
+        assert!(!selects("torus_cli=debug,torus_daemon=info", "torus_daemon::access"));
+        assert!(!selects("info,torus_cli=debug", "torus_volume"));
+    }
 
     #[test]
     fn a_misspelt_level_is_no_filter() {
