@@ -3,6 +3,7 @@
 mod backups;
 mod cluster;
 mod disks;
+mod help;
 mod limits;
 mod metadata;
 mod monitoring;
@@ -49,6 +50,7 @@ pub(crate) use volumes::{
     name = "torusctl",
     version,
     disable_help_subcommand = true,
+    help_template = help::template::<Command>(),
     after_help = "PEER in a command is the ID or the address of a peer, as 'torusctl peer list' shows them."
 )]
 pub struct Arguments {
@@ -134,7 +136,7 @@ fn no_etcd(_: &str) -> Result<Infallible, &'static str> {
 pub(crate) enum Command {
     /// Create a cluster of the daemons that are running
     Init(InitArguments),
-    /// Show how the cluster is, and what to do about problems
+    /// Show the health of the cluster, and what to do about problems
     Status(StatusArguments),
     /// Check the cluster in scripts: exit code 0 healthy, 1 degraded, 2 unavailable
     Health,
@@ -166,7 +168,7 @@ pub(crate) enum Command {
     /// Keep a current copy of volumes in a second cluster
     #[command(subcommand)]
     Mirror(MirrorCommand),
-    /// Settings of the cluster: when the blocks of a dead peer are copied, and maintenance
+    /// Set when the blocks of a dead peer are rebuilt, and begin or end maintenance
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Verify the copies of all blocks now, and repair damaged ones
@@ -197,17 +199,17 @@ pub(crate) enum Command {
     /// Create, list and revoke the credentials of users; the same as 'client'
     #[command(subcommand)]
     Credentials(CredentialsCommand),
-    /// Replace the key that signs all credentials, after a disk or a host got into wrong hands
+    /// Replace the key that signs all credentials, as after the theft of a disk or a host
     #[command(subcommand)]
     Authority(AuthorityCommand),
     /// Show the changes that users have made; by default the last thousand
     Audit(AuditArguments),
     /// Restart the metadata from one peer when most peers are lost for good
     Recover(RecoverArguments),
-    /// Set the number of copies; advanced: the ring, which places blocks on peers
+    /// Set the number of copies, and inspect the ring, which places blocks on peers
     #[command(subcommand)]
     Ring(RingCommand),
-    /// Advanced: the Raft group that keeps the metadata
+    /// Inspect and change the Raft group that keeps the metadata
     ///
     /// For everyday work use 'torusctl peer': it takes care of the Raft group too.
     #[command(subcommand)]

@@ -1,6 +1,7 @@
 //! Each problem, with what to do about it.
 
 use expect_test::{Expect, expect};
+use strum::IntoEnumIterator;
 use torus_metadata::{Healing, Presence, SessionId};
 
 use super::*;
@@ -395,4 +396,12 @@ fn the_last_peer_names_the_way_out() {
         peer-down: peer 2 (b:40002) has left the cluster, but is still listed: it can be forgotten when volumes can be written again"#]].assert_eq(&lines(&find(&group, Some(&store))));
     store.metadata.ring.replication = 1;
     expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove 2 --force' again to forget it; if it stays, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
+}
+
+#[test]
+fn each_code_has_a_section_in_the_guide() {
+    let guide = include_str!("../../../../docs/troubleshooting.md");
+    let headings = guide.lines().filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
+    let codes: Vec<_> = ProblemCode::iter().collect();
+    assert_eq!(serde_json::json!(headings.collect::<Vec<_>>()), serde_json::json!(codes));
 }

@@ -1,0 +1,50 @@
+//! The help of `torusctl` itself, which lists its commands in groups. clap has headings only for options.
+
+use clap::Subcommand;
+use clap::builder::StyledStr;
+
+/// The headings, and the commands below each.
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Volumes", &["volume", "snapshot", "backup", "mirror"]),
+    ("Cluster", &["init", "peer", "disk", "cluster", "wait", "scrub"]),
+    ("Monitoring", &["status", "health", "top", "iostat", "events", "watch", "login"]),
+    ("Security", &["token", "client", "credentials", "authority", "audit"]),
+    ("Advanced", &["ring", "member", "metadata", "recover"]),
+    ("Other", &["completion", "version"]),
+];
+
+/// The template for the help of a program with these commands.
+pub(super) fn template<Commands: Subcommand>() -> StyledStr {
+    let all = Commands::augment_subcommands(clap::Command::new("torusctl"));
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
+    for (heading, names) in GROUPS {
+        template += &format!("{heading}:\n");
+        for name in names {
+            let about = all.find_subcommand(name).and_then(clap::Command::get_about);
+            template += &format!("  {name:<11}  {}\n", about.cloned().unwrap_or_default());
+        }
+        template += "\n";
+    }
+    (template + "Options:\n{options}{after-help}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::ctl::Arguments;
+
+    #[test]
+    fn each_command_is_in_a_group() {
+        let program = Arguments::command();
+        let visible = program.get_subcommands().filter(|command| !command.is_hide_set());
+        let grouped = GROUPS.iter().flat_map(|(_, names)| names.iter().copied());
+        assert_eq!(
+            visible.map(clap::Command::get_name).collect::<BTreeSet<_>>(),
+            grouped.collect()
+        );
+    }
+}
