@@ -49,7 +49,7 @@ the volume is attached again.";
 
 /// Serve Torus volumes as block devices.
 #[derive(Debug, Parser)]
-#[command(name = "torusblk", version, disable_help_subcommand = true, after_help = EXAMPLES)]
+#[command(name = "torusblk", version = crate::VERSION, disable_help_subcommand = true, after_help = EXAMPLES)]
 pub struct Arguments {
     /// Addresses of one or more torusd daemons; one that answers is enough.
     #[arg(

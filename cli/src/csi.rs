@@ -16,7 +16,7 @@ use crate::blk;
 
 /// Create and mount Torus volumes for Kubernetes, by the Container Storage Interface.
 #[derive(Debug, Parser)]
-#[command(name = "torus-csi", version, disable_help_subcommand = true)]
+#[command(name = "torus-csi", version = crate::VERSION, disable_help_subcommand = true)]
 pub struct Arguments {
     #[command(subcommand)]
     mode: Mode,

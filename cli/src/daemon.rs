@@ -12,7 +12,7 @@ use crate::logging;
 
 /// The Torus storage daemon. Run one for each disk of the cluster.
 #[derive(Debug, Parser)]
-#[command(name = "torusd", version)]
+#[command(name = "torusd", version = crate::VERSION)]
 pub struct Arguments {
     #[command(flatten)]
     options: Options,

@@ -48,7 +48,7 @@ pub(crate) use volumes::{
 #[derive(Debug, Parser)]
 #[command(
     name = "torusctl",
-    version,
+    version = crate::VERSION,
     disable_help_subcommand = true,
     help_template = help::template::<Command>(),
     after_help = "PEER in a command is the ID or the address of a peer, as 'torusctl peer list' shows them."
