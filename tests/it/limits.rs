@@ -61,6 +61,28 @@ fn labels_filter_lists_and_a_bad_setting_changes_nothing() {
 }
 
 #[test]
+fn volumes_and_clones_are_created_with_their_settings() {
+    let cluster = single();
+    let key = cluster.folder().join("key");
+    std::fs::write(&key, "a long passphrase").unwrap();
+    let encrypted = format!("create sealed 1MiB --encrypt --key-file {}", key.display());
+    cluster.create_volume("disk", "1MiB");
+    cluster.snapshot(&["disk@a"]);
+    for (name, command) in [
+        ("plain", "create plain 1MiB --replication 1"),
+        ("sealed", &encrypted),
+        ("of-snapshot", "clone disk@a of-snapshot"),
+        ("of-volume", "clone disk of-volume"),
+    ] {
+        assert_refused(&cluster.ctl_line(&format!("volume {command} --burst 2h")), USAGE, "hour");
+        cluster.ctl_line(&format!("volume {command} --iops 50 --label team=web")).success();
+        let info = cluster.info(name);
+        assert!(info["limits"]["iops"] == 50 && info["labels"]["team"] == "web", "{info}");
+        assert_eq!(info["encrypted"], name == "sealed");
+    }
+}
+
+#[test]
 fn a_client_creates_and_uses_volumes_up_to_its_size() {
     let mut cluster = single();
     cluster.create_volume("foreign", "1MiB");
