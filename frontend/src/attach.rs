@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use futures::future::LocalBoxFuture;
 use sd_notify::NotifyState;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
@@ -113,7 +114,17 @@ fn sector_size(text: &str) -> Result<u32, &'static str> {
 }
 
 /// Attaches a volume and serves it until it is detached or the process is stopped.
-pub async fn run(
+pub fn run(
+    addresses: Vec<String>,
+    options: Options,
+    memory: Memory,
+    background: Option<Ready>,
+) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    // An `async fn` would be compiled in the crate of its caller, which is optimised less, and the data path with it.
+    Box::pin(attach(addresses, options, memory, background))
+}
+
+async fn attach(
     addresses: Vec<String>,
     options: Options,
     memory: Memory,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, stream};
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
@@ -58,7 +59,18 @@ impl Sockets {
 }
 
 /// Serves until the process is stopped. Volumes that are named stay open, and so locked, all the time.
-pub async fn run(
+pub fn run(
+    addresses: Vec<String>,
+    volumes: Vec<String>,
+    sockets: Sockets,
+    memory: Memory,
+    connections_per_address: usize,
+) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    // An `async fn` would be compiled in the crate of its caller, which is optimised less, and the data path with it.
+    Box::pin(serve(addresses, volumes, sockets, memory, connections_per_address))
+}
+
+async fn serve(
     addresses: Vec<String>,
     volumes: Vec<String>,
     sockets: Sockets,
