@@ -56,7 +56,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
       - name: driver
-        image: torus:0.1.0
+        image: torus:0.2.0
         # kubelet finds the driver by this socket. It sends the escaped path as the authority of HTTP/2 (grpc-go, encodeAuthority).
         # The crate http allows escapes there only before an @.
         args: [node, --socket, /var/lib/kubelet/plugins_registry/csi@torus.sock]
@@ -104,7 +104,7 @@ spec:
       - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
       containers:
       - name: driver
-        image: torus:0.1.0
+        image: torus:0.2.0
         args: [controller, --socket, /csi/socket]
         env:
         - {name: TORUS_CLUSTER, value: "TORUS_PEERS"}

@@ -2,7 +2,7 @@
 peers: []
 
 # 'make image' builds it. Push it to your registry, or load it on each node.
-image: torus:0.1.0
+image: torus:0.2.0
 
 # The files of 'torusctl credentials create NAME --role controller' and '--role node', by --set-file.
 # Without them, the secrets torus-controller and torus-node must have the key credentials.pem.
