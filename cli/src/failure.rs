@@ -27,7 +27,7 @@ struct JsonError<'a> {
 /// Parses the arguments, runs the program, and turns the result into an exit code.
 pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>) -> ExitCode {
     unset_empty_variables();
-    // For `tests/bench`.
+    // For `bench/compare`.
     if env::var_os("TORUS_NO_COUNTERS").is_some() {
         torus_metadata::Stopwatch::switch_off();
     }
