@@ -42,17 +42,17 @@ pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>
         Err(error) => Err(Failure::usage(usage_line(&error).trim_start_matches("error: "))),
     };
     result.unwrap_or_else(|failure| {
-        let code = failure.code();
+        let exit_code = failure.exit_code();
         // The arguments may be invalid, so clap cannot say it.
         let is_json = env::args_os().take_while(|word| word != "--").any(|word| word == "--json");
         output::print_error(&match is_json {
             true => {
                 let (error, hint) = (failure.line(), failure.hint());
-                format!("{}\n", json!(JsonError { code, error, exit_code: code.exit_code(), hint }))
+                format!("{}\n", json!(JsonError { code: failure.code(), error, exit_code, hint }))
             }
             false => format!("error: {}\n", failure.line()),
         });
-        ExitCode::from(code.exit_code())
+        ExitCode::from(exit_code)
     })
 }
 

@@ -9,6 +9,7 @@ const NO_MAJORITY: &str = "more than half of the voting peers must be up: see 't
 /// The metadata has refused a command.
 pub fn refused(refusal: &Refusal) -> Failure {
     Failure::from(refusal.clone()).with_hint(match refusal {
+        Refusal::Invalid(_) => return Failure::usage(refusal.clone()),
         Refusal::AlreadyInitialised => "'torusctl status' shows it",
         Refusal::VolumeExists { .. } | Refusal::SnapshotExists { .. } => "choose another name",
         Refusal::NoSuchVolume { .. } => "'torusctl volume list' lists the volumes",

@@ -1,10 +1,9 @@
 //! Checks arguments before anything is sent, by the rules of the metadata state machine: each command is
 //! executed on an empty state machine of this process.
 
-use torus_blockstore::{BlockSpec, VolumeId};
+use torus_blockstore::BlockSpec;
 use torus_metadata::{
-    Command, GlobalMetadata, Outcome, ReasonKind, Refusal, Ring, RingKind, RingVersion, State,
-    Task, VolumeSetting,
+    Command, GlobalMetadata, Outcome, ReasonKind, Refusal, Ring, RingKind, RingVersion, State, Task,
 };
 use uuid::Uuid;
 
@@ -64,33 +63,17 @@ pub fn snapshot_name(name: &str) -> Result<(), Failure> {
     ask_for_snapshot(name).map_err(refuse)
 }
 
-/// Checks the settings of a new volume.
-pub(crate) fn settings(settings: &[VolumeSetting]) -> Result<(), Failure> {
-    let (mut state, volume) = with_volume()?;
-    state.apply(Command::ChangeVolume { volume, settings: settings.to_vec() }).0?;
-    Ok(())
-}
-
 fn ask_for_snapshot(name: &str) -> Result<(), Refusal> {
-    let (mut state, volume) = with_volume()?;
+    let mut state = initialised(512 << 10, 1)?;
+    let create =
+        Command::CreateVolume { name: "disk".to_owned(), size: SIZE_UNIT, spec: None, key: None };
+    let Outcome::Volume(volume) = state.apply(create).0?.outcome else { return Ok(()) };
     let open = Command::OpenSession { owner: "torusctl".to_owned(), ttl_ms: 1000 };
     let Outcome::Session(session) = state.apply(open).0?.outcome else { return Ok(()) };
+    let volume = volume.id;
     state.apply(Command::LockVolume { volume, session, writer: None, former: None }).0?;
     let task = Task::Snapshot { name: name.to_owned(), created_ms: 0 };
     state.apply(Command::AskWriters { volumes: vec![volume], task }).0.map(drop)
-}
-
-fn with_volume() -> Result<(State, VolumeId), Refusal> {
-    let mut state = initialised(512 << 10, 1)?;
-    let name = "disk".to_owned();
-    match state
-        .apply(Command::CreateVolume { name: name.clone(), size: SIZE_UNIT, spec: None, key: None })
-        .0?
-        .outcome
-    {
-        Outcome::Volume(volume) => Ok((state, volume.id)),
-        _ => Err(Refusal::NoSuchVolume { name }),
-    }
 }
 
 fn initialised(block_size: u32, replication: u32) -> Result<State, Refusal> {

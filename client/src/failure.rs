@@ -16,24 +16,26 @@ type Cause = Box<dyn Error + Send + Sync>;
 /// Why an operation has failed. `?` converts any error, and those of Torus keep their [code](Self::code).
 #[derive(Debug)]
 pub enum Failure {
-    /// The arguments are invalid: exit code 2.
+    /// The request is invalid: exit code 2.
     Usage(Cause),
-    /// The operation failed.
+    /// The operation failed: exit code 1.
     Failed(Cause),
 }
 
-/// A failure whose code or hint does not follow from its cause.
+/// A failure whose code, message or hint does not follow from an error.
 #[derive(Debug)]
 struct Described {
     code: Code,
     message: String,
     hint: Option<String>,
+    /// The failure that this one describes. The message includes it.
+    original: Option<Failure>,
 }
 
 impl Failure {
     /// A failure of a known kind.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Described { code, message: message.into(), hint: None }.into_failure()
+        Self::failed(Described { code, message: message.into(), hint: None, original: None })
     }
 
     /// An error because of invalid arguments.
@@ -46,32 +48,41 @@ impl Failure {
         Self::Failed(error.into())
     }
 
-    /// Says what to do, in place of an earlier hint.
+    /// Says what to do. An earlier hint becomes a part of the message.
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
-        Described { code: self.code(), message: self.message(), hint: Some(hint.into()) }
-            .into_failure()
+        let message = self.line();
+        self.describe(message, Some(hint.into()))
     }
 
-    /// Puts words before the message. The code and the hint stay.
-    pub fn context(self, context: impl fmt::Display) -> Self {
-        let message = format!("{context}: {}", self.message());
-        Described { code: self.code(), message, hint: self.hint().map(str::to_owned) }
-            .into_failure()
+    /// Says which step has failed, before the message. That is a failure of the whole operation, also if the request of the step
+    /// was invalid.
+    pub fn context(self, step: impl fmt::Display) -> Self {
+        let message = self.described().map_or_else(|| self.line(), |known| known.message.clone());
+        let hint = self.hint().map(str::to_owned);
+        let (Self::Usage(error) | Self::Failed(error)) =
+            self.describe(format!("{step}: {message}"), hint);
+        Self::Failed(error)
     }
 
     pub fn code(&self) -> Code {
-        match (self, self.cause::<Described>()) {
-            (_, Some(described)) => described.code,
-            (Self::Usage(_), None) => Code::Usage,
-            (Self::Failed(error), None) => {
-                causes(&**error).find_map(classify::code_of).unwrap_or(Code::Failed)
-            }
+        let known = self.described().map(|described| described.code);
+        known.or_else(|| causes(self.error()).find_map(classify::code_of)).unwrap_or(match self {
+            Self::Usage(_) => Code::Usage,
+            Self::Failed(_) => Code::Failed,
+        })
+    }
+
+    /// The exit code of a program that ends with this failure.
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Self::Usage(_) => 2,
+            Self::Failed(_) => 1,
         }
     }
 
     /// What to do, if that is known apart from the message.
     pub fn hint(&self) -> Option<&str> {
-        self.cause::<Described>()?.hint.as_deref()
+        self.described()?.hint.as_deref()
     }
 
     /// The error, its causes and the hint in one line.
@@ -79,26 +90,24 @@ impl Failure {
         chain(self.error())
     }
 
-    /// The error that it was made from, if that has this type.
+    /// The error that it was first made from, if that has this type.
     pub fn cause<E: Error + 'static>(&self) -> Option<&E> {
-        self.error().downcast_ref()
+        self.error().downcast_ref().or_else(|| self.described()?.original.as_ref()?.cause())
     }
 
-    /// The error that it was made from.
+    /// The failure as an error, whose sources are its causes.
     pub fn error(&self) -> &(dyn Error + 'static) {
         let (Self::Usage(error) | Self::Failed(error)) = self;
         &**error
     }
 
-    /// The line without the hint.
-    fn message(&self) -> String {
-        self.cause::<Described>().map_or_else(|| self.line(), |described| described.message.clone())
+    fn described(&self) -> Option<&Described> {
+        self.error().downcast_ref()
     }
-}
 
-impl Described {
-    fn into_failure(self) -> Failure {
-        if self.code == Code::Usage { Failure::usage(self) } else { Failure::failed(self) }
+    fn describe(self, message: String, hint: Option<String>) -> Self {
+        let variant = if matches!(self, Self::Usage(_)) { Self::Usage } else { Self::Failed };
+        variant(Box::new(Described { code: self.code(), message, hint, original: Some(self) }))
     }
 }
 
@@ -154,5 +163,6 @@ mod tests {
         let failure = Failure::from(Refusal::NoSuchPeer).with_hint("look").context("step 2");
         assert_eq!(failure.line(), "step 2: there is no such peer; look");
         assert_eq!((failure.code(), failure.hint()), (Code::NotFound, Some("look")));
+        assert_eq!(failure.cause(), Some(&Refusal::NoSuchPeer));
     }
 }

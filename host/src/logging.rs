@@ -25,15 +25,19 @@ const WAITING: usize = 1000;
 const FINISH: Duration = Duration::from_secs(1);
 
 /// The modules of version 0.1 that have moved to other crates, with their old and new paths.
-const MOVED: [(&str, &str); 8] = [
+const MOVED: [(&str, &str); 12] = [
     ("torus_cli::blk", "torus_frontend"),
     ("torus_cli::credentials", "torus_client::credentials"),
     ("torus_cli::csi", "torus_csi"),
     ("torus_cli::daemon", "torus_daemon"),
     ("torus_cli::exports", "torus_device"),
     ("torus_cli::exports", "torus_frontend::export"),
+    ("torus_cli::exports::lasting", "torus_device::reopening"),
+    ("torus_cli::heap", "torus_host::heap"),
     ("torus_cli::interrupt", "torus_host::interrupt"),
     ("torus_cli::logging", "torus_host::logging"),
+    ("torus_cli::open_files", "torus_host::open_files"),
+    ("torus_cli::output", "torus_host::output"),
 ];
 
 /// Whether the filter lets anything through, or says that nothing should be. A misspelt level is valid too:

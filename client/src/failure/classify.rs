@@ -26,7 +26,11 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
         Invalid(reason) => match reason.kind() {
             ReasonKind::Quota => Code::QuotaExceeded,
             ReasonKind::Protected => Code::Protected,
-            _ => Code::Usage,
+            ReasonKind::Conflict => Code::Conflict,
+            ReasonKind::WrongState => Code::WrongState,
+            ReasonKind::Unsafe => Code::Unsafe,
+            ReasonKind::ZeroSize | ReasonKind::SizeLimit | ReasonKind::BadValue => Code::Usage,
+            _ => Code::Failed,
         },
         NoSuchVolume { .. }
         | NoSuchVolumeId { .. }
@@ -51,7 +55,7 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
         | OnlyWriterShrinks
         | NoSuchRequest
         | Conflict => Code::Conflict,
-        NoSuchToken => Code::Forbidden,
+        NoSuchToken => Code::NotFound,
         NotInitialised => Code::NotInitialised,
         Level { .. } => Code::UpgradeNeeded,
         _ => return None,

@@ -1,4 +1,4 @@
-//! The kinds of failures, and what each means for exit codes and for gRPC. `docs/reference/errors.md` is generated
+//! The kinds of failures, and what each means for gRPC. `docs/reference/errors.md` is generated
 //! from this file.
 
 use serde::Serialize;
@@ -52,23 +52,17 @@ pub enum Code {
     TimedOut,
     /// A signal has interrupted the command.
     Interrupted,
-    /// Any other failure. A later version may report it with a more specific code.
+    /// Any other failure, also a refusal by the program that has a volume open. A later version may report it with a more specific code.
     Failed,
 }
 
 impl Code {
-    /// The exit code of a program that ends with such a failure.
-    pub fn exit_code(self) -> u8 {
-        match self {
-            Self::Usage | Self::QuotaExceeded => 2,
-            _ => 1,
-        }
-    }
-
     /// The status of a gRPC call that fails in this way.
     ///
     /// After `Unavailable`, `Aborted` and `DeadlineExceeded`, Kubernetes assumes that the call may have had an effect,
-    /// and cleans up after it (`isFinalError` in `pkg/volume/csi/csi_client.go`). So an unknown failure is one of those.
+    /// and cleans up after it (`isFinalError` in kubelet's `pkg/volume/csi/csi_client.go`, and `checkError` in the
+    /// external provisioner). So a failure that can come after the first step of a call is one of those. `Forbidden` is
+    /// the exception: a driver without rights could not clean up either.
     pub fn grpc(self) -> tonic::Code {
         use tonic::Code as Grpc;
         match self {
@@ -76,7 +70,7 @@ impl Code {
             Self::NotFound => Grpc::NotFound,
             Self::AlreadyExists => Grpc::AlreadyExists,
             Self::Forbidden | Self::BadKey => Grpc::PermissionDenied,
-            Self::QuotaExceeded | Self::NoSpace => Grpc::ResourceExhausted,
+            Self::QuotaExceeded => Grpc::ResourceExhausted,
             Self::InUse
             | Self::Protected
             | Self::HasDependents
@@ -87,7 +81,7 @@ impl Code {
             Self::Damaged => Grpc::DataLoss,
             Self::Conflict | Self::Interrupted => Grpc::Aborted,
             Self::TimedOut => Grpc::DeadlineExceeded,
-            Self::Unavailable | Self::Failed => Grpc::Unavailable,
+            Self::Unavailable | Self::NoSpace | Self::Failed => Grpc::Unavailable,
         }
     }
 }
@@ -114,13 +108,13 @@ A command that fails prints one line to standard error. With `--json`, the line 
 | `code` | The kind of failure, from the table below. Scripts should test this field. Later versions may add codes. |
 | `error` | The complete message. Its wording may change. |
 | `hint` | The part of the message that says what to do, if the message has a separate one. |
-| `exit_code` | The exit code of the program. |
+| `exit_code` | The exit code of the program: 2 if the arguments are invalid or break a rule of the cluster, such as a quota, and otherwise 1. |
 
 The CSI driver reports the same failures with the gRPC status in the table. `torusctl health` has
 [exit codes and problem codes](../troubleshooting.md) of its own.
 
-| code | exit code | gRPC status | meaning |
-|---|---:|---|---|
+| code | gRPC status | meaning |
+|---|---|---|
 "#;
 
     #[test]
@@ -128,7 +122,7 @@ The CSI driver reports the same failures with the gRPC status in the table. `tor
         let row = |code: Code| {
             let meaning =
                 code.get_documentation().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-            format!("| `{code}` | {} | {:?} | {meaning} |\n", code.exit_code(), code.grpc())
+            format!("| `{code}` | {:?} | {meaning} |\n", code.grpc())
         };
         let page = INTRODUCTION.to_owned() + &Code::iter().map(row).collect::<String>();
         expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md")]

@@ -126,6 +126,11 @@ pub struct Problem {
 }
 
 impl ProblemCode {
+    /// Whether it is about a job, a backup or a mirror, and not about the cluster itself.
+    pub fn is_about_backups(self) -> bool {
+        (Self::JobFailing..=Self::MirrorSuperseded).contains(&self)
+    }
+
     pub fn problem(self, message: impl Into<String>) -> Problem {
         let severity = match self {
             code if code <= Self::PeersLost => Severity::Critical,

@@ -37,7 +37,6 @@ pub struct NewVolume {
 
 /// Creates an empty volume.
 pub async fn create(cluster: &Cluster, new: NewVolume, layers: &Layers) -> Result<Volume, Failure> {
-    checks::settings(&new.settings)?;
     if !layers.encrypt {
         volume_key::check_unused()?;
     }
@@ -54,9 +53,11 @@ pub async fn create(cluster: &Cluster, new: NewVolume, layers: &Layers) -> Resul
         cluster.execute_for_volume(Command::CreateVolume { name, size, spec, key }).await?;
     // No command has both a key and settings.
     let changed = change_settings(cluster, &volume, settings).await;
-    changed.map_err(|failure| {
-        failure.context(format!("volume {} was created without its settings", volume.name))
-    })
+    if changed.is_err() {
+        // The first error is the one to report.
+        let _ = cluster.attempt(Command::DeleteVolume { volume: volume.id, force: false }).await;
+    }
+    changed
 }
 
 /// Creates a clone of a snapshot, or of the present content of a volume.
@@ -67,7 +68,6 @@ pub async fn clone(
     observer: &dyn Observer,
 ) -> Result<Volume, Failure> {
     checks::volume_name(&new.name)?;
-    checks::settings(&new.settings)?;
     match source {
         Source::Volume(volume) => clone_volume(cluster, new, volume, observer).await,
         Source::Snapshot(name) => {

@@ -71,7 +71,7 @@ pub async fn retire(
 /// Closes the log of a dead client before its volume goes to the trash, as an open log cannot move to other peers. If it
 /// stays open, the command that moves blocks says so.
 async fn close_log(cluster: &Cluster, volume: &Volume) {
-    if !volume.windows.is_empty() && volume.key.is_none() {
+    if volume.lock.is_none() && !volume.windows.is_empty() && volume.key.is_none() {
         let _ = recover_left(cluster, slice::from_ref(volume)).await;
     }
 }

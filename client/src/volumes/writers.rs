@@ -201,7 +201,7 @@ async fn ask_writers(
     };
     let _ = timeout(limit, stop.run_until_cancelled(answered)).await;
     if replies.contains(&Reply::Waiting) {
-        // A writer that acts after we gave up could not be error. Earlier answers count.
+        // A writer that acts after we gave up could not be undone. Earlier answers count.
         cluster.execute(Command::WithdrawRequest { request }).await?;
         look(cluster, request, volumes, &mut replies).await?;
     }

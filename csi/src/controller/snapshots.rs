@@ -58,7 +58,7 @@ impl Controller {
         snapshot: SnapshotId,
     ) -> Result<(), Status> {
         let outcome = snapshots::retire(&self.cluster, volume, snapshot).await?;
-        tracing::info!(%volume, %snapshot, ?outcome, "deleted a snapshot");
+        tracing::info!(volume_id = %volume, %snapshot, ?outcome, "deleted a snapshot");
         Ok(())
     }
 

@@ -77,11 +77,13 @@ impl Node {
         };
         folder.write(&staged)?;
         let result = self.set_up(folder, &staged).await;
-        if result.is_err()
+        if let Err(first) = &result
             && staged.pods.is_empty()
             && let Err(status) = self.tear_down(folder).await
         {
             tracing::warn!(volume = %folder, error = status.message(), "cannot undo the staging");
+            // After a final status, kubelet would not unstage what is left.
+            return Err(Status::unavailable(first.message()));
         }
         result.map(|()| staged)
     }

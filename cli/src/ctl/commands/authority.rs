@@ -180,7 +180,7 @@ async fn outdated(peers: &[String], is_over: bool) -> Result<Option<String>, Fai
                 return Ok(Some(format!("these still use old credentials: {who}")));
             }
             Ok(Granted::Later(why)) => return Ok(Some(why)),
-            Ok(Granted::Refused(why)) => return Err(Failure::failed(why)),
+            Ok(Granted::Refused(why)) => return Err(Failure::new(Code::Forbidden, why)),
             Err(_) if is_over => {}
             Err(error) => {
                 return Ok(Some(format!("{peer} does not say who uses old credentials ({error})")));
@@ -195,7 +195,8 @@ async fn exchange_keys(peer: &str, replacement: Option<String>) -> Result<String
     let advice = "start it, or remove it with 'torusctl peer remove', and try again";
     match request::ask_as_user(peer, &Request::Authorities { replacement }).await {
         Ok(Granted::Granted(keys)) => Ok(keys),
-        Ok(Granted::Refused(why) | Granted::Later(why)) => Err(Failure::failed(why)),
+        Ok(Granted::Refused(why)) => Err(Failure::new(Code::Forbidden, why)),
+        Ok(Granted::Later(why)) => Err(Failure::new(Code::Unavailable, why)),
         Err(error) => {
             Err(Failure::new(Code::Unavailable, format!("cannot reach peer {peer}: {error}"))
                 .with_hint(advice))

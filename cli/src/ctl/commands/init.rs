@@ -63,12 +63,9 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
         return Ok(Report::new(text, json).with_next_step("torusctl peer add --all-peers"));
     }
     let (ring, warnings) = add_peers(cluster, asked).await.map_err(|failure| {
-        Failure::failed(format!(
-            "cluster {} is created, but its peers are not added yet: {}; continue with 'torusctl peer \
-             add --all-peers'",
-            created.cluster,
-            failure.line()
-        ))
+        let step =
+            format!("cluster {} is created, but its peers are not added yet", created.cluster);
+        failure.context(step).with_hint("continue with 'torusctl peer add --all-peers'")
     })?;
     let mut text = format!(
         "Created cluster {} of {}, with {} of each block.\n",

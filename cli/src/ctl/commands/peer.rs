@@ -12,7 +12,6 @@ use torus_client::peers::leave::{self, Force};
 use torus_client::peers::{add, stop};
 use torus_client::status::overview::Overview;
 use torus_client::{Code, Failure};
-use torus_host::chain;
 use torus_host::logging;
 use torus_metadata::AdminClient;
 
@@ -81,10 +80,7 @@ async fn set_log_filter(
     for daemon in &daemons {
         let set = AdminClient::new(daemon.address.clone()).set_log_filter(sent.clone()).await;
         set.map_err(|error| {
-            Failure::new(
-                Code::Unavailable,
-                format!("peer {daemon} keeps its log filter: {}", chain(&error)),
-            )
+            Failure::from(error).context(format!("peer {daemon} keeps its log filter"))
         })?;
     }
     let ids: Vec<_> = daemons.iter().map(|daemon| daemon.id).collect();

@@ -219,16 +219,14 @@ fn id_of(all: &[IssuedCredentials], name: &str) -> Result<Uuid, Failure> {
         .map(|it| it.id)
         .collect();
     // A name may look like an ID, such as that of a virtual machine.
-    let problem = match (name.parse(), &ids[..]) {
+    let (code, problem, wanted) = match (name.parse(), &ids[..]) {
         (Ok(id), _) if ids.is_empty() || all.iter().any(|it| it.id == id) => return Ok(id),
         (_, [id]) => return Ok(*id),
-        (_, []) => "no valid credentials; give the user or the ID",
-        _ => "several credentials; give the ID",
+        (_, []) => (Code::NotFound, "no valid credentials", "the user or the ID"),
+        _ => (Code::Ambiguous, "several credentials", "the ID"),
     };
-    Err(Failure::failed(format!(
-        "{} has {problem} as 'torusctl credentials list' shows it",
-        shown(name)
-    )))
+    Err(Failure::new(code, format!("{} has {problem}", shown(name)))
+        .with_hint(format!("give {wanted} as 'torusctl credentials list' shows it")))
 }
 
 /// The credentials that are neither revoked nor expired.

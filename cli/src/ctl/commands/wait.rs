@@ -93,9 +93,7 @@ fn obstacle(overview: &Overview) -> Option<String> {
     // Hosts are restarted one by one during maintenance, and scripts wait for the copies in between.
     problems.retain(|problem| problem.code != ProblemCode::Maintenance);
     // Nor do they depend on a backup store or on another cluster.
-    problems.retain(|problem| {
-        !(ProblemCode::JobFailing..=ProblemCode::MirrorSuperseded).contains(&problem.code)
-    });
+    problems.retain(|problem| !problem.code.is_about_backups());
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }

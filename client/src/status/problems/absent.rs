@@ -122,61 +122,62 @@ fn of_absent(
     daemon: &Daemon,
     state: &State,
 ) -> Option<Problem> {
+    use ProblemCode::{AddressTaken, PeerDown, PeerStarting, PeerUnreachable, StoreFailed};
+
     // Without a majority no peer can be removed or replaced.
     let or = |text: String| if group.has_quorum() { text } else { String::new() };
     let remove =
         or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
     let (code, message) = match state {
         State::Up => return None,
-        State::Down => (ProblemCode::PeerDown, format!("{name} is down: start it{remove}")),
+        State::Down => (PeerDown, format!("{name} is down: start it{remove}")),
         State::Unresolved => (
-            ProblemCode::PeerDown,
+            PeerDown,
             format!(
                 "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be running"
             ),
         ),
         State::Failed => (
-            ProblemCode::StoreFailed,
+            StoreFailed,
             format!(
                 "the store of {name} failed, so the peer counts as down: check its disk and its log, then \
                  restart its daemon{remove}"
             ),
         ),
         State::Unreachable => (
-            ProblemCode::PeerUnreachable,
+            PeerUnreachable,
             format!(
                 "{name} is up, but cannot be reached from this host: check the network between them"
             ),
         ),
         // No advice to restart or remove it, because it may be fine.
         State::Silent => (
-            ProblemCode::PeerDown,
+            PeerDown,
             format!(
                 "{name} does not answer this host, but the cluster heard from it just now: try again in some \
                  seconds; if this stays, check the network between this host and the peer"
             ),
         ),
         State::Isolated => (
-            ProblemCode::PeerDown,
+            PeerDown,
             format!(
                 "{name} answers, but does not reach the metadata, so the others do without it: see its log, \
                  and check the network between it and the other peers"
             ),
         ),
-        State::Slow => (
-            ProblemCode::PeerDown,
-            format!("{name} answers too slowly: check its disk and its network"),
-        ),
-        State::Starting => (ProblemCode::PeerStarting, format!("{name} is opening its store")),
-        State::Missing => (ProblemCode::PeerDown, format!("{name} is not known: start it{remove}")),
+        State::Slow => {
+            (PeerDown, format!("{name} answers too slowly: check its disk and its network"))
+        }
+        State::Starting => (PeerStarting, format!("{name} is opening its store")),
+        State::Missing => (PeerDown, format!("{name} is not known: start it{remove}")),
         State::OtherCluster => (
-            ProblemCode::AddressTaken,
+            AddressTaken,
             format!(
                 "a daemon of another cluster has the address of {name}: start the right one{remove}"
             ),
         ),
         State::OtherMember | State::OtherPeer => (
-            ProblemCode::AddressTaken,
+            AddressTaken,
             format!("another peer has the address of {name}: give each its own address{remove}"),
         ),
         State::NoMember => {
@@ -185,14 +186,9 @@ fn of_absent(
                 ", or if that is lost, run 'torusctl peer replace {handle} {address} --force'"
             ));
             let message = "has no metadata: start it with the peer's data directory";
-            (
-                ProblemCode::AddressTaken,
-                format!("the daemon at the address of {name} {message}{replace}"),
-            )
+            (AddressTaken, format!("the daemon at the address of {name} {message}{replace}"))
         }
-        State::Refusing(refusal) => {
-            (ProblemCode::PeerDown, format!("{name} refuses requests: {refusal}"))
-        }
+        State::Refusing(refusal) => (PeerDown, format!("{name} refuses requests: {refusal}")),
     };
     Some(code.problem(message))
 }

@@ -28,7 +28,16 @@ pub enum ReasonKind {
     Quota,
     /// A protected snapshot would be deleted.
     Protected,
-    Other,
+    /// Another command is in the way. Repeating this one may succeed.
+    Conflict,
+    /// The volume is not in a state that allows the command.
+    WrongState,
+    /// The cluster would survive fewer failures.
+    Unsafe,
+    /// This version does not know the reason.
+    Unknown,
+    /// Any other value is invalid.
+    BadValue,
 }
 
 impl Reason {
@@ -38,7 +47,13 @@ impl Reason {
             Refusal::SIZE_LIMIT => ReasonKind::SizeLimit,
             Refusal::QUOTA | Refusal::QUOTA_COUNT => ReasonKind::Quota,
             Refusal::PROTECTED => ReasonKind::Protected,
-            _ => ReasonKind::Other,
+            Refusal::KEY_CHANGED | Refusal::REQUEST_LIMIT => ReasonKind::Conflict,
+            Refusal::PARENT_DELETED | Refusal::FLATTEN_HEAD | Refusal::SNAPSHOT_LIMIT => {
+                ReasonKind::WrongState
+            }
+            Refusal::VOTES_GATHER => ReasonKind::Unsafe,
+            Refusal::Invalid(LATER) => ReasonKind::Unknown,
+            _ => ReasonKind::BadValue,
         }
     }
 }

@@ -85,10 +85,9 @@ async fn replace_failed(
         plan.add_peer().await
     };
     finish.await.map_err(|failure| {
-        Failure::failed(format!(
-            "the old disk has left the cluster, so continue with 'torusctl disk add' for {}: {}",
-            dir.display(),
-            failure.line()
+        let dir = dir.display();
+        failure.context(format!(
+            "the old disk has left the cluster, so continue with 'torusctl disk add' for {dir}"
         ))
     })?;
     Ok(report(old, Some(dir), to_do, plan.report().await?))

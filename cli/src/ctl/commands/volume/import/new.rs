@@ -109,9 +109,8 @@ impl<'a> New<'a> {
             return failure;
         }
         let name = &self.temporary;
-        Failure::failed(format!(
-            "{}; the incomplete volume {name} is left: 'torusctl volume delete --force {name}' deletes it",
-            failure.line()
+        failure.with_hint(format!(
+            "the incomplete volume {name} is left: 'torusctl volume delete --force {name}' deletes it"
         ))
     }
 }

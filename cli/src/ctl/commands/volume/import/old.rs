@@ -122,9 +122,8 @@ impl<'a> Old<'a> {
             return failure;
         }
         let SnapshotName { volume, .. } = &self.base_name;
-        Failure::failed(format!(
-            "{}; volume {volume} is incomplete and could not be restored: run 'torusctl snapshot restore {}'",
-            failure.line(),
+        failure.with_hint(format!(
+            "volume {volume} is incomplete and could not be restored: run 'torusctl snapshot restore {}'",
             self.base_name
         ))
     }
