@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_host::output;
 
@@ -30,10 +31,10 @@ pub(crate) struct Report {
 
 impl Report {
     /// `text` ends with a line break.
-    pub(crate) fn new(text: impl Into<String>, json: Value) -> Self {
+    pub(crate) fn new(text: impl Into<String>, record: impl Serialize) -> Self {
         Self {
             text: text.into(),
-            json,
+            json: json!(record),
             next_steps: Vec::new(),
             aside: false,
             exit_code: 0,

@@ -1,131 +1,170 @@
-//! The objects of the metadata as JSON: what `--json`, `watch` and `metadata dump` print.
+//! The objects of the metadata as programs get them: what `--json`, `watch` and `metadata dump` print. The names of the
+//! fields never change; `docs/reference/json.md` lists them.
 
+mod declare;
+pub mod status;
+
+use std::collections::BTreeMap;
 use std::num::NonZero;
 
-use serde_json::{Value, json};
 use torus_metadata::{
-    Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Limits, Peer, Ring, RingMember,
-    Session, Snapshot, Volume, Window,
+    Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Limits, LogPosition, Peer, Ring,
+    RingMember, Session, Snapshot, Volume, Window,
 };
+use uuid::Uuid;
 
+use self::declare::record;
 use crate::clock::utc;
+use crate::status::state::Role;
 use crate::volumes::lineage::{clones, clones_of, is_leftover, parent};
 
-pub fn cluster(global: &GlobalMetadata) -> Value {
-    json!({
-        "id": global.cluster,
-        "block_size": global.block_size,
-        "block_spec": global.block_spec.to_string(),
-    })
+record! {
+    pub fn cluster(global: &GlobalMetadata) -> ClusterRecord {
+        id: Uuid = global.cluster,
+        block_size: u32 = global.block_size,
+        block_spec: String = global.block_spec.to_string(),
+    }
 }
 
-pub fn healing(healing: &Healing) -> Value {
-    json!({
-        "heal_after_ms": healing.after_ms,
-        "maintenance": healing.is_in_maintenance,
-        "rebuild_rate": healing.rebuild_rate,
-    })
+record! {
+    pub fn healing(healing: &Healing) -> HealingRecord {
+        heal_after_ms: Option<u64> = healing.after_ms,
+        maintenance: bool = healing.is_in_maintenance,
+        rebuild_rate: Option<u64> = healing.rebuild_rate,
+    }
 }
 
-pub fn ring(ring: &Ring) -> Value {
-    let member = |it: &RingMember| json!({ "uuid": it.peer.0, "weight": it.weight, "zone": it.zone, "away": it.is_away });
-    json!({
-        "version": ring.version.0,
-        "kind": ring.kind.to_string(),
-        "replication": ring.replication,
-        "members": ring.members.iter().map(member).collect::<Vec<_>>(),
-    })
+record! {
+    pub fn ring(ring: &Ring) -> RingRecord {
+        version: u64 = ring.version.0,
+        kind: String = ring.kind.to_string(),
+        replication: u32 = ring.replication,
+        members: Vec<RingMemberRecord> = ring.members.iter().map(ring_member).collect(),
+    }
 }
 
-pub fn group(group: &Group) -> Value {
-    let member = |it: &GroupMember| {
-        let role = if it.votes { "voter" } else { "learner" };
-        json!({ "id": it.node.0, "address": it.address, "role": role })
-    };
-    json!({
-        "voters_max": group.voters_max,
-        "joint": group.joint,
-        "members": group.members.iter().map(member).collect::<Vec<_>>(),
-    })
+record! {
+    pub fn ring_member(member: &RingMember) -> RingMemberRecord {
+        uuid: Uuid = member.peer.0,
+        weight: u64 = member.weight,
+        zone: String = member.zone.clone(),
+        away: bool = member.is_away,
+    }
 }
 
-pub fn peer(peer: &Peer) -> Value {
-    json!({
-        "uuid": peer.id.0,
-        "id": peer.node.map(|node| node.0),
-        "address": peer.address,
-        "zone": peer.zone,
-        "size_blocks": peer.size_blocks,
-        "presence": peer.presence.to_string(),
-    })
+record! {
+    pub fn group(group: &Group) -> GroupRecord {
+        voters_max: u32 = group.voters_max,
+        joint: bool = group.joint,
+        members: Vec<GroupMemberRecord> = group.members.iter().map(group_member).collect(),
+    }
 }
 
-pub fn session(session: &Session) -> Value {
-    json!({ "id": session.id.0, "owner": session.owner, "ttl_ms": session.ttl_ms })
+record! {
+    pub fn group_member(member: &GroupMember) -> GroupMemberRecord {
+        id: u64 = member.node.0,
+        address: String = member.address.clone(),
+        role: Role = if member.votes { Role::Voter } else { Role::Learner },
+    }
 }
 
-/// A volume; `volumes` are those that may be its parent or its clones.
-pub fn volume(volume: &Volume, volumes: &[Volume]) -> Value {
-    let snapshots = volume.snapshots.iter().map(|it| snapshot(volume, it, volumes));
-    json!({
-        "name": volume.name,
-        "id": volume.id.get(),
-        "size": volume.size,
-        "block_spec": volume.block_spec.to_string(),
-        "in_use_by": volume.lock.as_ref().map(|lock| &lock.owner),
-        "epoch": volume.epoch.0,
-        "inode_index": volume.inode_index.0,
-        "head": volume.head.as_ref().map(head),
-        "windows": volume.windows.iter().map(window).collect::<Vec<_>>(),
-        "parent": parent(volume, volumes),
-        "snapshots": snapshots.collect::<Vec<_>>(),
-        "clones": clones(volume, volumes),
-        "requests": volume.requests.iter().map(|request| request.id.0).collect::<Vec<_>>(),
-        "left_by_import": is_leftover(volume),
-        "encrypted": volume.key.is_some(),
-        "limits": limits(volume.limits),
-        "labels": volume.labels,
-        "feed": feed(volume),
-    })
+record! {
+    pub fn peer(peer: &Peer) -> PeerRecord {
+        uuid: Uuid = peer.id.0,
+        id: Option<u64> = peer.node.map(|node| node.0),
+        address: String = peer.address.clone(),
+        zone: String = peer.zone.clone(),
+        size_blocks: u64 = peer.size_blocks,
+        presence: String = peer.presence.to_string(),
+    }
 }
 
-pub fn snapshot(volume: &Volume, snapshot: &Snapshot, volumes: &[Volume]) -> Value {
-    json!({
-        "name": snapshot.name,
-        "id": snapshot.id.0,
-        "size": snapshot.size,
-        "created_ms": snapshot.created_ms,
-        "created": utc(snapshot.created_ms),
-        "head": head(&snapshot.head),
-        "readers": snapshot.readers.len(),
-        "protected": snapshot.is_protected,
-        "clones": clones_of(volume, snapshot, volumes),
-    })
+record! {
+    pub fn session(session: &Session) -> SessionRecord {
+        id: u64 = session.id.0,
+        owner: String = session.owner.clone(),
+        ttl_ms: u32 = session.ttl_ms,
+    }
 }
 
-pub fn head(head: &Head) -> Value {
-    json!({
-        "volume": head.volume.get(),
-        "inode": head.inode.0,
-        "blocks": head.blocks,
-        "epoch": head.epoch.0,
-        "position": {
-            "inode": head.position.inode.0,
-            "block": head.position.block.0,
-            "offset": head.position.offset,
-        },
-    })
+record! {
+    /// `volumes` are those that may be its parent or its clones.
+    pub fn volume(volume: &Volume, volumes: &[Volume]) -> VolumeRecord {
+        name: String = volume.name.clone(),
+        id: u64 = volume.id.get(),
+        size: u64 = volume.size,
+        block_spec: String = volume.block_spec.to_string(),
+        in_use_by: Option<String> = volume.lock.as_ref().map(|lock| lock.owner.clone()),
+        epoch: u64 = volume.epoch.0,
+        inode_index: u64 = volume.inode_index.0,
+        head: Option<HeadRecord> = volume.head.as_ref().map(head),
+        windows: Vec<WindowRecord> = volume.windows.iter().map(window).collect(),
+        parent: Option<String> = parent(volume, volumes),
+        snapshots: Vec<SnapshotRecord> =
+            volume.snapshots.iter().map(|it| snapshot(volume, it, volumes)).collect(),
+        clones: Vec<String> = owned(clones(volume, volumes)),
+        requests: Vec<u64> = volume.requests.iter().map(|request| request.id.0).collect(),
+        left_by_import: bool = is_leftover(volume),
+        encrypted: bool = volume.key.is_some(),
+        limits: LimitsRecord = limits(volume.limits),
+        labels: BTreeMap<String, String> = volume.labels.clone(),
+        feed: Option<&'static str> = feed(volume),
+    }
 }
 
-fn window(window: &Window) -> Value {
-    json!({
-        "epoch": window.epoch.0,
-        "inode": window.inode.0,
-        "ring": window.ring.0,
-        "first": window.first.0,
-        "count": window.count,
-        "excluded": window.excluded.iter().map(|peer| peer.0).collect::<Vec<_>>(),
-    })
+record! {
+    pub fn snapshot(volume: &Volume, snapshot: &Snapshot, volumes: &[Volume]) -> SnapshotRecord {
+        name: String = snapshot.name.clone(),
+        id: u64 = snapshot.id.0,
+        size: u64 = snapshot.size,
+        created_ms: u64 = snapshot.created_ms,
+        created: String = utc(snapshot.created_ms),
+        head: HeadRecord = head(&snapshot.head),
+        readers: usize = snapshot.readers.len(),
+        protected: bool = snapshot.is_protected,
+        clones: Vec<String> = owned(clones_of(volume, snapshot, volumes)),
+    }
+}
+
+record! {
+    pub fn head(head: &Head) -> HeadRecord {
+        volume: u64 = head.volume.get(),
+        inode: u64 = head.inode.0,
+        blocks: u64 = head.blocks,
+        epoch: u64 = head.epoch.0,
+        position: PositionRecord = position(head.position),
+    }
+}
+
+record! {
+    pub fn position(position: LogPosition) -> PositionRecord {
+        inode: u64 = position.inode.0,
+        block: u64 = position.block.0,
+        offset: u32 = position.offset,
+    }
+}
+
+record! {
+    pub fn window(window: &Window) -> WindowRecord {
+        epoch: u64 = window.epoch.0,
+        inode: u64 = window.inode.0,
+        ring: u64 = window.ring.0,
+        first: u64 = window.first.0,
+        count: u64 = window.count,
+        excluded: Vec<Uuid> = window.excluded.iter().map(|peer| peer.0).collect(),
+    }
+}
+
+record! {
+    pub fn limits(limits: Limits) -> LimitsRecord {
+        iops: Option<NonZero<u64>> = NonZero::new(limits.iops),
+        bytes_per_second: Option<NonZero<u64>> = NonZero::new(limits.bytes_per_second),
+        burst_ms: Option<NonZero<u64>> = NonZero::new(limits.burst_ms),
+    }
+}
+
+fn owned(names: Vec<&str>) -> Vec<String> {
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// What peers do to bring data into a volume.
@@ -135,12 +174,6 @@ pub fn feed(volume: &Volume) -> Option<&'static str> {
         Feed::Filling { .. } => "filling",
         Feed::Standby => "standby",
     })
-}
-
-pub fn limits(limits: Limits) -> Value {
-    let [iops, bytes, burst] =
-        [limits.iops, limits.bytes_per_second, limits.burst_ms].map(NonZero::new);
-    json!({ "iops": iops, "bytes_per_second": bytes, "burst_ms": burst })
 }
 
 /// `team=web tier=gold`

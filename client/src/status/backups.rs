@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
 use torus_backup::{Error, Job, LastBackup, Mirror, Plan, Row, Schedule, Series, Tables};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Error as MetadataError, FeatureLevel, Volume};
@@ -58,30 +57,6 @@ impl BackupStatus {
     /// The time since `ms`, as of when the records were read.
     pub fn age_ms(&self, ms: u64) -> u64 {
         self.at_ms.saturating_sub(ms)
-    }
-
-    pub fn json(&self) -> Value {
-        let target = |it: &Target| {
-            json!({
-                "volume": it.volume,
-                "store": it.store,
-                "schedule": it.schedule.as_ref().map(Schedule::to_string),
-                "last": it.last.as_ref().map(|last| &last.point.name),
-                "last_ms": it.last_ms,
-                "overdue": it.is_overdue,
-            })
-        };
-        let job = |Row { value: job, .. }: &Row<Job>| {
-            json!({
-                "kind": job.kind(),
-                "volumes": self.names(&job.volumes),
-                "store": job.store,
-                "bytes": job.bytes(),
-                "peers": peers(job),
-                "error": job.failure.as_ref().map(|it| &it.1),
-            })
-        };
-        json!({ "volumes": self.targets.iter().map(target).collect::<Value>(), "jobs": self.jobs.iter().map(job).collect::<Value>() })
     }
 }
 

@@ -1,6 +1,5 @@
 //! How many copies blocks have, for `torusctl status`.
 
-use serde_json::{Value, json};
 use torus_distributor::Redundancy;
 use torus_metadata::Ring;
 
@@ -45,7 +44,7 @@ impl Safety {
     }
 
     /// Time until all copies are made at the present speed; `None` if none are being made.
-    fn seconds_left(&self) -> Option<u64> {
+    pub(crate) fn seconds_left(&self) -> Option<u64> {
         self.redundancy.missing_bytes.checked_div(self.bytes_per_second)
     }
 
@@ -80,19 +79,6 @@ impl Safety {
             }
         }
         line
-    }
-
-    pub fn json(&self) -> Value {
-        let Redundancy { blocks, incomplete, missing_bytes } = self.redundancy;
-        let [one, two, three, more] = blocks;
-        json!({
-            "blocks": { "1": one, "2": two, "3": three, "4_or_more": more },
-            "incomplete_blocks": incomplete,
-            "blocks_on_one_host": self.on_one_host,
-            "missing_bytes": missing_bytes,
-            "bytes_per_second": self.bytes_per_second,
-            "seconds_left": self.seconds_left(),
-        })
     }
 }
 

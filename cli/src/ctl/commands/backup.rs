@@ -9,6 +9,7 @@ use torus_backup::{Answer, Choice, Error, Job, Manifest, Order, Row, Schedule, S
 use torus_client::checks;
 use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
+use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::status::backups::BackupStatus;
 use torus_client::status::problems::of_backups;
@@ -173,7 +174,7 @@ async fn status(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> 
     if !copies.jobs.is_empty() {
         text += &format!("\n{}", tables::backups::jobs(&copies));
     }
-    let (mut json, problems) = (copies.json(), of_backups(&copies));
+    let (mut json, problems) = (json!(records::status::backups(&copies)), of_backups(&copies));
     json["problems"] = json!(problems);
     Ok(Report::new(text + &tables::problems(&problems), json))
 }

@@ -153,25 +153,26 @@ fn dump(backup: &Backup) -> Value {
     for answer in queries.map(|query| backup.state().answer(&query)) {
         match answer {
             Answer::Cluster { global, healing, .. } => {
-                json["healing"] = records::healing(&healing);
-                json["settings"] = global.as_ref().map(records::cluster).into();
+                json["healing"] = json!(records::healing(&healing));
+                json["settings"] = json!(global.as_ref().map(records::cluster));
             }
-            Answer::Ring { ring, .. } => json["ring"] = ring.as_ref().map(records::ring).into(),
-            Answer::Group { group, .. } => json["group"] = records::group(&group),
+            Answer::Ring { ring, .. } => json["ring"] = json!(ring.as_ref().map(records::ring)),
+            Answer::Group { group, .. } => json["group"] = json!(records::group(&group)),
             Answer::Peers { peers, .. } => {
-                json["peers"] = peers.iter().map(records::peer).collect()
+                json["peers"] = peers.iter().map(|peer| json!(records::peer(peer))).collect()
             }
             Answer::Sessions { sessions, .. } => {
-                json["sessions"] = sessions.iter().map(records::session).collect();
+                json["sessions"] =
+                    sessions.iter().map(|session| json!(records::session(session))).collect();
             }
             Answer::Volumes { volumes, lost, last_volume_id, trash, .. } => {
                 json["deleted_volumes"] =
-                    trash.iter().map(|volume| records::volume(volume, &volumes)).collect();
+                    trash.iter().map(|volume| json!(records::volume(volume, &volumes))).collect();
                 json["last_volume_id"] = last_volume_id.into();
                 json["lost_volumes"] =
                     lost.iter().map(|ids| json!([ids.start(), ids.end()])).collect();
                 json["volumes"] =
-                    volumes.iter().map(|volume| records::volume(volume, &volumes)).collect();
+                    volumes.iter().map(|volume| json!(records::volume(volume, &volumes))).collect();
             }
             Answer::Volume { .. }
             | Answer::VolumePage { .. }

@@ -2,7 +2,6 @@
 
 mod placement;
 
-use serde_json::json;
 use torus_client::checks;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
@@ -26,7 +25,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             checks::replication(*replication)?;
             let before = cluster.ring().await?;
             let ring = cluster.change_ring(|ring| with_replication(ring, *replication)).await?;
-            let report = Report::new(format!("{}\n", summary(&ring)), json!(records::ring(&ring)));
+            let report = Report::new(format!("{}\n", summary(&ring)), records::ring(&ring));
             Ok(report.with_warning(shortage_warning(cluster, &before).await?))
         }
         RingCommand::SetWeight { weights } => {
@@ -99,6 +98,6 @@ mod tests {
         "#]]
         .assert_eq(&describe(&metadata));
         expect![[r#"{"kind":"ketama","members":[{"away":false,"uuid":"00000000-0000-0000-0000-000000000001","weight":40960,"zone":""},{"away":false,"uuid":"00000000-0000-0000-0000-000000000002","weight":40960,"zone":""}],"replication":2,"version":2}"#]]
-        .assert_eq(&records::ring(&metadata.ring).to_string());
+        .assert_eq(&serde_json::json!(records::ring(&metadata.ring)).to_string());
     }
 }

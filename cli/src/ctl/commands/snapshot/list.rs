@@ -72,7 +72,7 @@ pub(super) async fn run(
         SnapshotOrder::Frees => rows.sort_by_key(|row| Reverse(row.frees)),
     }
     let record = |row: &Row<'_>| {
-        let mut json = records::snapshot(row.volume, row.snapshot, &volumes);
+        let mut json = json!(records::snapshot(row.volume, row.snapshot, &volumes));
         json["volume"] = row.volume.name.clone().into();
         json["frees"] = row.frees.into();
         json
@@ -136,6 +136,6 @@ mod tests {
             disk@tue  10.0 GiB  2023-11-14T22:13:20Z        1
         "#]]
         .assert_eq(&text(&rows, &volumes));
-        expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","protected":false,"readers":0,"size":10737418240}"#]].assert_eq(&records::snapshot(&disk, &disk.snapshots[0], &volumes).to_string());
+        expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","protected":false,"readers":0,"size":10737418240}"#]].assert_eq(&json!(records::snapshot(&disk, &disk.snapshots[0], &volumes)).to_string());
     }
 }

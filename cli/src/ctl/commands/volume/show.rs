@@ -28,7 +28,7 @@ fn replication(volume: &Volume, metadata: &Metadata) -> u32 {
 }
 
 fn record(volume: &Volume, metadata: &Metadata) -> Value {
-    let mut json = records::volume(volume, &metadata.volumes);
+    let mut json = json!(records::volume(volume, &metadata.volumes));
     json["used"] = metadata.used(volume).into();
     json["replication"] = replication(volume, metadata).into();
     if let Some(at_ms) = deletion::deleted_ms(volume) {
@@ -90,7 +90,7 @@ pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failur
     if !copies.targets.is_empty() {
         text += &format!("\n{}", tables::backups::list(&copies, &copies.targets));
     }
-    json["backups"] = copies.json();
+    json["backups"] = json!(records::status::backups(&copies));
     Ok(Report::new(text, json))
 }
 

@@ -209,19 +209,19 @@ fn things(event: Event) -> Vec<(Key, Option<Item>)> {
         Event::Initialised(global) => {
             let (cluster, size) = (global.cluster, Bytes(global.block_size.into()));
             let text = format!("{cluster}, blocks of {size}, {}", global.block_spec);
-            one(Kind::Cluster, String::new(), text, records::cluster(&global))
+            one(Kind::Cluster, String::new(), text, json!(records::cluster(&global)))
         }
         Event::HealingChanged(healing) => {
             let after = healing.after_ms.map_or("off".to_owned(), span);
             let state = if healing.is_in_maintenance { "on" } else { "off" };
             let text = format!("heal-after {after}, maintenance {state}");
-            one(Kind::Cluster, "settings".to_owned(), text, records::healing(&healing))
+            one(Kind::Cluster, "settings".to_owned(), text, json!(records::healing(&healing)))
         }
         Event::RingChanged(ring) => {
             let (copies, peers) = (ring.replication, count(ring.members.len(), "peer"));
             let text =
                 format!("version {}, {}, replication {copies}, {peers}", ring.version, ring.kind);
-            one(Kind::Ring, String::new(), text, records::ring(&ring))
+            one(Kind::Ring, String::new(), text, json!(records::ring(&ring)))
         }
         Event::GroupChanged(group) => {
             let members = group.members.iter().map(|member| {
@@ -231,16 +231,16 @@ fn things(event: Event) -> Vec<(Key, Option<Item>)> {
             let members = members.collect::<Vec<_>>().join(", ");
             let change = if group.joint { "; a change is in progress" } else { "" };
             let text = format!("{members}{change}");
-            one(Kind::Members, String::new(), text, records::group(&group))
+            one(Kind::Members, String::new(), text, json!(records::group(&group)))
         }
         Event::PeerChanged(peer) => {
-            one(Kind::Peers, peer.id.to_string(), peer_text(&peer), records::peer(&peer))
+            one(Kind::Peers, peer.id.to_string(), peer_text(&peer), json!(records::peer(&peer)))
         }
         Event::PeerRemoved(id) => vec![((Kind::Peers, id.to_string()), None)],
         Event::SessionOpened(session) => {
             let Session { id, owner, ttl_ms } = &session;
             let text = format!("{id}: {owner}, {ttl_ms} ms");
-            one(Kind::Sessions, id.to_string(), text, records::session(&session))
+            one(Kind::Sessions, id.to_string(), text, json!(records::session(&session)))
         }
         Event::SessionEnded(id) => vec![((Kind::Sessions, id.to_string()), None)],
         Event::VolumeChanged(Volume { id, trashed: Some(_), .. }) => {
@@ -259,7 +259,7 @@ fn peer_text(peer: &Peer) -> String {
 /// A volume, its head and its lock.
 fn parts(volume: &Volume) -> Vec<(Key, Option<Item>)> {
     let (id, name) = (volume.id.to_string(), &volume.name);
-    let mut json = records::volume(volume, &[]);
+    let mut json = json!(records::volume(volume, &[]));
     if let Some(fields) = json.as_object_mut() {
         fields.retain(|field, _| !["epoch", "head", "in_use_by"].contains(&&**field));
     }
@@ -267,7 +267,7 @@ fn parts(volume: &Volume) -> Vec<(Key, Option<Item>)> {
     let head = volume.head.as_ref().map(|head| {
         let blocks = count(head.blocks, "block");
         let text = format!("{name}: INode {}, {blocks} (epoch {})", head.inode.0, head.epoch);
-        let mut json = records::head(head);
+        let mut json = json!(records::head(head));
         json["name"] = (**name).into();
         Item { text, json }
     });

@@ -1,0 +1,22 @@
+//! The macro that declares records.
+
+/// Declares a record, and the function that makes one. Each field stands once, with its type and its value.
+macro_rules! record {
+    (
+        $(#[$doc:meta])*
+        pub fn $function:ident($($parameter:ident: $source:ty),*) -> $record:ident {
+            $($(#[$attribute:meta])* $field:ident: $type:ty = $value:expr,)*
+        }
+    ) => {
+        #[derive(Debug, serde::Serialize)]
+        pub struct $record {
+            $($(#[$attribute])* pub $field: $type,)*
+        }
+
+        $(#[$doc])*
+        pub fn $function($($parameter: $source),*) -> $record {
+            $record { $($field: $value,)* }
+        }
+    };
+}
+pub(super) use record;
