@@ -21,7 +21,7 @@ use crate::report::{Report, cell, table};
 const EXAMPLES: &str = "\
 Examples:
   sudo torusblk attach disk      make volume disk a disk of this host, /dev/nbdN
-  sudo torusblk detach disk      end that
+  sudo torusblk detach disk      detach it again
   torusblk nbdserve disk         serve it to NBD clients at nbd://127.0.0.1:10809/disk
 
 'torusctl volume create NAME SIZE' creates a volume.";
@@ -70,7 +70,7 @@ pub struct Arguments {
     /// info,torus_distributor::peers=warn; attach: warn]
     #[arg(long, value_name = "FILTER", env = "TORUS_LOG", global = true)]
     log: Option<String>,
-    /// The form of the lines of the log.
+    /// The format of log lines.
     #[arg(
         long,
         value_name = "FORMAT",
@@ -89,7 +89,8 @@ pub struct Arguments {
         global = true
     )]
     threads: u16,
-    /// Further threads, for busy clients and for transfers to peers [default: the processors less two, at most 12]
+    /// Additional threads, for busy clients and for transfers to peers [default: the number of processors minus
+    /// two, at most 12]
     #[arg(long, value_name = "COUNT", env = "TORUS_HELPERS", global = true)]
     helpers: Option<u8>,
     #[command(flatten)]
@@ -111,7 +112,7 @@ enum Command {
         volumes: Vec<Source>,
         #[command(flatten)]
         sockets: Sockets,
-        /// Connections that one address may have; all together may have eight times as many.
+        /// The most connections from one address; the total limit is eight times as high.
         #[arg(
             long,
             value_name = "COUNT",

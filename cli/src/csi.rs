@@ -67,7 +67,7 @@ struct Common {
         default_value = "info,torus_distributor::peers=warn"
     )]
     log: String,
-    /// The form of the lines of the log.
+    /// The format of log lines.
     #[arg(long, value_name = "FORMAT", env = "TORUS_LOG_FORMAT", default_value = "text")]
     log_format: logging::LogFormat,
 }

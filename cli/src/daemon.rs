@@ -25,7 +25,7 @@ pub struct Arguments {
         default_value_if("dev", "true", "warn")
     )]
     log: String,
-    /// The form of the lines of the log.
+    /// The format of log lines.
     #[arg(long, value_name = "FORMAT", env = "TORUS_LOG_FORMAT", default_value = "text")]
     log_format: logging::LogFormat,
     /// Configuration file [default: /etc/torus/torusd.toml, if it exists]

@@ -52,7 +52,7 @@ pub struct Options {
     /// the cluster need this option.
     #[arg(long, env = "TORUS_INSECURE", value_parser = clap::builder::BoolishValueParser::new())]
     pub insecure: bool,
-    /// Like --insecure, and let other hosts connect. Everyone who can reach them owns all data.
+    /// Like --insecure, and let other hosts connect. Anyone who can reach the daemons has full access to all data.
     #[arg(long, env = "TORUS_INSECURE_NETWORK", value_parser = clap::builder::BoolishValueParser::new())]
     pub insecure_network: bool,
     #[command(flatten)]
@@ -68,8 +68,8 @@ pub struct Options {
     /// Store blocks as soon as the daemon has joined, without 'torusctl peer add'.
     #[arg(long, env = "TORUS_AUTO_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     pub auto_join: bool,
-    /// What fails together with this host, such as rack-7 or room-1/rack-7. Copies of a block are stored in
-    /// different zones. Blocks move when it is changed.
+    /// The failure domain of this host, such as rack-7 or room-1/rack-7. Copies of a block are stored in different
+    /// zones. Blocks move when it is changed.
     #[arg(long, value_name = "ZONE", env = "TORUS_ZONE")]
     pub zone: Option<String>,
     /// The physical machine, such as the hypervisor of this host. Votes are spread over machines, and 'torusctl status'

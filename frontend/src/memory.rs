@@ -32,9 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Limits of each open volume.
 #[derive(Clone, Debug, Args)]
 pub struct Memory {
-    /// Memory for data that was read or written lately, shared by all volumes. The kernel takes it back when
-    /// less than an eighth of the memory is available [default: an eighth of the memory of this host, container
-    /// or service; none for a disk of this host, which the kernel caches itself]
+    /// Memory for data that was read or written recently, shared by all volumes. The kernel takes it back when less
+    /// than an eighth of the memory is available [default: an eighth of the memory of this host, container or
+    /// service; none for a disk of this host, which the kernel caches itself]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     cache: Option<usize>,
     /// Memory per volume for its map, and a quarter more (at least 4MiB) for the index of that. Changes since the last checkpoint are kept in addition [default:
@@ -46,8 +46,8 @@ pub struct Memory {
     /// 8MiB for a disk of this host]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     write_buffer: Option<usize>,
-    /// Directory in memory for acknowledged writes that are not yet stored. They survive a restart of
-    /// torusblk there, and its clients go on [default: /dev/shm/torus-UID]
+    /// Directory in memory for acknowledged writes that are not yet stored. They survive a restart of torusblk, so
+    /// that its clients can continue [default: /dev/shm/torus-UID]
     #[arg(long, value_name = "DIRECTORY", env = "TORUS_JOURNAL", global = true)]
     journal: Option<PathBuf>,
     /// Take turns with other hosts that use this option, as for the migration of a virtual machine. Users of the volume

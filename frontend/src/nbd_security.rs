@@ -14,7 +14,7 @@ pub struct NbdSecurity {
     /// ca-cert.pem, which signs the clients' certificates.
     #[arg(long, value_name = "DIR", env = "TORUS_NBD_TLS")]
     nbd_tls: Option<PathBuf>,
-    /// Let other hosts use NBD without TLS. Whoever reaches the port can read and write the volumes.
+    /// Let other hosts use NBD without TLS. Anyone who can reach the port can read and write the volumes.
     #[arg(long, env = "TORUS_INSECURE_NBD", value_parser = clap::builder::BoolishValueParser::new())]
     insecure_nbd: bool,
 }

@@ -181,7 +181,7 @@ pub(crate) enum Command {
         /// Only the blocks of this volume
         #[arg(long, value_name = "NAME")]
         volume: Option<String>,
-        /// Verify nothing; show how far the peers are by themselves
+        /// Only show the progress of the background scrub
         #[arg(long, conflicts_with_all = ["peers", "volume"])]
         status: bool,
     },
@@ -202,7 +202,7 @@ pub(crate) enum Command {
     /// Replace the key that signs all credentials, as after the theft of a disk or a host
     #[command(subcommand)]
     Authority(AuthorityCommand),
-    /// Show the changes that users have made; by default the last thousand
+    /// Show the audit trail of changes by users; by default the last thousand
     Audit(AuditArguments),
     /// Restart the metadata from one peer when most peers are lost for good
     Recover(RecoverArguments),
@@ -312,7 +312,7 @@ pub(crate) enum RingCommand {
         #[arg(value_name = "PEER=SIZE", required = true)]
         weights: Vec<Weight>,
     },
-    /// Show what would move if peers came, went or changed their weight; nothing is changed
+    /// Show what would move if peers were added, removed or reweighted; this changes nothing
     Plan {
         /// A peer that would be added
         #[arg(long, value_name = "PEER")]
@@ -324,7 +324,7 @@ pub(crate) enum RingCommand {
         #[arg(long, value_name = "PEER=SIZE")]
         weight: Vec<Weight>,
     },
-    /// Say why a part of a volume is on its peers
+    /// Show which peers store a part of a volume, and why
     Explain {
         #[arg(value_name = "VOLUME")]
         volume: String,

@@ -93,7 +93,7 @@ pub(crate) enum BackupCommand {
         /// Names, or patterns like 'db-*'.
         #[arg(value_name = "VOLUME", required = true)]
         names: Vec<String>,
-        /// Give up the data that a restore or an import has not copied. Reads of it fail from then on.
+        /// Give up the data that a restore or an import has not copied yet. Reading it will fail.
         #[arg(long)]
         force: bool,
     },
@@ -155,7 +155,7 @@ pub(crate) struct StoreAccess {
     /// File with the key of the SSH server, as ssh-keyscan prints it.
     #[arg(long, value_name = "FILE", requires = "ssh_key")]
     pub(crate) known_hosts: Option<PathBuf>,
-    /// The most bytes a second that the cluster sends to it, like 50MiB, or 'off'.
+    /// Limit the bytes per second that the cluster sends to the store, like 50MiB, or 'off'.
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub(crate) rate: Option<u64>,
 }
@@ -165,7 +165,7 @@ pub(crate) struct Destination {
     /// The backup store [default: the only one]
     #[arg(long)]
     pub(crate) store: Option<String>,
-    /// Take all these volumes at the same moment. One program must serve those that are in use.
+    /// Snapshot all these volumes at the same moment. One program must serve those that are in use.
     #[arg(long)]
     pub(crate) together: bool,
 }
@@ -189,7 +189,7 @@ pub(crate) struct Fill {
     /// Return only when the peers have copied all data.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// The most bytes a second that peers copy to a volume, apart from what is read, like 50MiB.
+    /// Limit the bytes per second that peers copy to a volume in the background, like 50MiB.
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub(crate) rate: Option<u64>,
 }
@@ -225,17 +225,17 @@ pub(crate) enum MirrorCommand {
         #[arg(value_name = "MIRROR|VOLUME")]
         names: Vec<String>,
     },
-    /// Stop writing here, and send the last changes.
+    /// Make this side the standby, after sending its last changes.
     Demote {
         mirror: String,
         /// After the other side was promoted by force: drop the writes that it lacks.
         #[arg(long)]
         discard: bool,
     },
-    /// Write here from now on. The other side must be demoted.
+    /// Make this side the primary. The other side must have been demoted.
     Promote {
         mirror: String,
-        /// The other side is lost: go on from the last complete copy.
+        /// The other side is lost: continue from the last complete copy.
         #[arg(long)]
         force: bool,
     },

@@ -13,7 +13,7 @@ pub(crate) enum ClusterCommand {
     /// Change a setting
     #[command(subcommand)]
     Set(Setting),
-    /// Keep the blocks of absent peers where they are, while hosts are stopped on purpose
+    /// Do not rebuild the blocks of absent peers, while hosts are stopped on purpose
     Maintenance { state: Switch },
 }
 
@@ -25,9 +25,9 @@ pub(crate) enum Setting {
         #[arg(value_name = "TIME")]
         time: HealAfter,
     },
-    /// How fast each peer copies blocks to others, when peers have come, gone or died
+    /// How fast each peer copies blocks to others, after peers were added, removed or lost
     RebuildRate {
-        /// Bytes a second, such as 50MiB; 'auto': as fast as clients do not notice
+        /// Bytes a second, such as 50MiB; 'auto': as fast as possible without slowing down clients
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },

@@ -68,7 +68,7 @@ pub(crate) struct Loss {
     /// The disk has failed: copy its blocks from the other copies
     #[arg(long)]
     pub(crate) force: bool,
-    /// Also if only this disk had a copy of some data, which is lost then
+    /// Proceed even if this disk held the only copy of some data; that data is lost
     #[arg(long, requires = "force")]
     pub(crate) lose_data: bool,
 }

@@ -15,13 +15,13 @@ const CHANGES: [&str; 6] = ["iops", "bandwidth", "burst", "label", "snapshots", 
 /// What `volume create`, `clone` and `set` can all set.
 #[derive(Debug, Args)]
 pub(crate) struct Settings {
-    /// The most reads, writes and trims a second, or 'off'.
+    /// Limit the reads, writes and trims per second, or 'off'.
     #[arg(long, value_name = "NUMBER", value_parser = iops)]
     iops: Option<VolumeSetting>,
-    /// The most bytes a second, like 100MiB, or 'off'.
+    /// Limit the bytes per second, like 100MiB, or 'off'.
     #[arg(long, value_name = "SIZE", value_parser = bandwidth)]
     bandwidth: Option<VolumeSetting>,
-    /// A quiet volume saves up what its limits allow in this time, like 10s, or 'off'.
+    /// Let an idle volume accumulate up to this much burst credit, like 10s, or 'off'.
     #[arg(long, value_name = "TIME", value_parser = burst)]
     burst: Option<VolumeSetting>,
     /// Add or change a label; KEY= removes it.
@@ -40,7 +40,7 @@ pub(crate) struct VolumeSettings {
     /// When to take snapshots and how many to keep, like "hourly:24 daily:7 weekly:4", or 'off'.
     #[arg(long, value_name = "SCHEDULE")]
     pub(crate) snapshots: Option<NewSchedule>,
-    /// The same for backups.
+    /// When to make backups and how many to keep, in the same form.
     #[arg(long, value_name = "SCHEDULE")]
     pub(crate) backups: Option<NewSchedule>,
     #[command(flatten)]
@@ -72,7 +72,7 @@ pub(crate) struct IostatArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArguments {
-    /// Only those of this last time, like 2h
+    /// Only events within this period, like 2h
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print one line for each event, and wait for more

@@ -41,11 +41,11 @@ pub(crate) enum PeerCommand {
     Remove {
         #[arg(value_name = "PEER", required = true)]
         peers: Vec<PeerName>,
-        /// Remove peers that are down: the other copies of their blocks are copied again. Also if
-        /// too few peers are left for all copies
+        /// Remove peers that are down: their blocks are rebuilt from the other copies. Proceed even if too few
+        /// peers are left for all copies
         #[arg(long)]
         force: bool,
-        /// Also if only these peers had a copy of some data, which is lost then
+        /// Proceed even if these peers held the only copy of some data; that data is lost
         #[arg(long, requires = "force")]
         lose_data: bool,
     },
@@ -58,7 +58,7 @@ pub(crate) enum PeerCommand {
         /// The old peer is down: copy its blocks from the other copies
         #[arg(long)]
         force: bool,
-        /// Also if only the old peer had a copy of some data, which is lost then
+        /// Proceed even if the old peer held the only copy of some data; that data is lost
         #[arg(long, requires = "force")]
         lose_data: bool,
     },

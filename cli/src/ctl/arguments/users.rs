@@ -18,7 +18,7 @@ pub(crate) struct NewCredentials {
     /// A volume that may be used: V:ro to read it, V:rw or V also to write
     #[arg(long = "volume", value_name = "VOLUME[:ro|:rw]")]
     pub(crate) volumes: Vec<Grant>,
-    /// Let the client create, use and delete volumes of its own, of this size in all
+    /// Let the client create, use and delete volumes of its own, up to this total size
     #[arg(long, value_name = "SIZE")]
     pub(crate) max_size: Option<Bytes>,
     /// What the credentials allow
@@ -34,7 +34,7 @@ pub(crate) struct NewCredentials {
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditArguments {
-    /// All changes of this last time, like 30days
+    /// All changes within this period, like 30days
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// All changes after the one with this number in the JSON; 0 shows all
@@ -63,7 +63,7 @@ pub(crate) enum CredentialsCommand {
         #[arg(value_name = "NAME|ID")]
         name: String,
     },
-    /// Create credentials for an admin who has none that are valid, on the host of a peer
+    /// Issue new admin credentials when all are lost or expired; run it on the host of a peer
     ///
     /// Run it with sudo: it needs the key of the cluster, from the data directory of the peer.
     Recover {
@@ -103,7 +103,7 @@ pub(crate) enum RoleName {
     Controller,
     /// For torus-csi: use a volume of a controller, if Kubernetes shows its ticket
     Node,
-    /// Everything, except to delete data and to manage credentials
+    /// Everything except deleting data and managing credentials
     Operator,
     /// Everything
     Admin,

@@ -81,7 +81,7 @@ pub(crate) enum VolumeCommand {
         #[arg(long, conflicts_with_all = ["force", "now"])]
         when_unused: bool,
     },
-    /// Take a volume from the program that has it open. That program gets errors, and loses what it has not flushed.
+    /// Disconnect the program that has a volume open. It gets errors, and loses what it has not flushed.
     Evict {
         #[arg(value_name = "VOLUME")]
         name: String,
@@ -94,7 +94,7 @@ pub(crate) enum VolumeCommand {
         /// Give it another name.
         #[arg(long = "as", value_name = "NEW_NAME")]
         to: Option<String>,
-        /// Which of several with this name: see 'volume list --deleted' [default: the last one deleted]
+        /// Choose among several volumes with this name: see 'volume list --deleted' [default: the last one deleted]
         #[arg(long)]
         id: Option<u64>,
     },
@@ -168,7 +168,7 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         limit: RequestLimit,
     },
-    /// List snapshots. For all, or for a pattern, also the space per copy that each deletion would free.
+    /// List snapshots. For all volumes or a pattern, also show the space per copy that deleting each would free.
     List {
         /// Names, or patterns like 'db-*' or '*@monday' [default: all]
         #[arg(value_name = "VOLUME[@SNAPSHOT]")]
@@ -179,13 +179,13 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         labels: LabelFilter,
     },
-    /// Forbid the deletion of snapshots and of their volumes.
+    /// Protect snapshots, and their volumes, against deletion.
     Protect {
         /// Names, or patterns like 'disk@night-*'.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
         names: Vec<SnapshotName>,
     },
-    /// Allow their deletion again.
+    /// Remove the protection against deletion.
     Unprotect {
         /// Names, or patterns like 'disk@night-*'.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
