@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempPath;
-use torus_client::Failure;
+use torus_client::{Code, Failure};
 
 /// Why nothing was written.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +26,16 @@ pub(crate) enum OutputError {
     File { path: PathBuf, source: io::Error },
     #[error("cannot write to standard output")]
     Output(#[source] io::Error),
+}
+
+impl OutputError {
+    /// Like `Failure::from`, which does not know the code for a file that exists.
+    pub(crate) fn into_failure(self) -> Failure {
+        match self {
+            Self::Exists(_) => Failure::new(Code::AlreadyExists, self.to_string()),
+            other => other.into(),
+        }
+    }
 }
 
 /// Where to write, before it begins.

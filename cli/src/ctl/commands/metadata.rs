@@ -15,7 +15,7 @@ use torus_dial::small_file;
 use torus_metadata::{Answer, Backup, BackupError, Command, Queries, Query};
 
 use crate::ctl::arguments::MetadataCommand;
-use crate::ctl::output_file::{OutputPath, is_standard};
+use crate::ctl::output_file::{OutputError, OutputPath, is_standard};
 use crate::report::Report;
 
 /// How much of a file is read to see whether it is a backup, in bytes.
@@ -48,7 +48,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MetadataCommand) -> Result<
 
 async fn backup(cluster: &Cluster, path: &Path, force: bool) -> Result<Report, Failure> {
     // Checked first: perhaps the file cannot be written at all.
-    let place = OutputPath::check(path, force)?;
+    let place = OutputPath::check(path, force).map_err(OutputError::into_failure)?;
     let bytes = cluster.administer(cluster.admin.backup()).await?;
     // A damaged backup must not be kept.
     let backup = Backup::decode(&bytes)?;

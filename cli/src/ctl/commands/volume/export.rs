@@ -25,7 +25,7 @@ use torus_metadata::Snapshot;
 use torus_volume::{OpenError, Volume};
 
 use crate::ctl::arguments::{Export, Format};
-use crate::ctl::output_file::{NewFile, OutputPath, is_standard};
+use crate::ctl::output_file::{NewFile, OutputError, OutputPath, is_standard};
 use crate::ctl::progress::Progress;
 use crate::report::Report;
 
@@ -36,7 +36,8 @@ pub(super) async fn run(cluster: &Cluster, arguments: &Export) -> Result<Report,
     let mut plan = Plan::check(arguments).map_err(Failure::usage)?;
     let stop = interrupt::token()?;
     // Checked before anything is opened.
-    let place = OutputPath::check(&arguments.file, arguments.force)?;
+    let place =
+        OutputPath::check(&arguments.file, arguments.force).map_err(OutputError::into_failure)?;
     plan.set_volume(cluster.volume_name(plan.source.volume()).await?);
     let header = plan.header(cluster).await?;
     let connection = cluster.connect_for_blocks().await?;
@@ -60,7 +61,7 @@ pub(super) async fn run(cluster: &Cluster, arguments: &Export) -> Result<Report,
     }
     let (file, tally) = written.ok_or_else(interrupted)??;
     if let Some(file) = file {
-        file.keep()?;
+        file.keep().map_err(OutputError::into_failure)?;
     }
     let report = report(arguments, to.size(), tally, progress.end());
     Ok(Report { aside: is_standard(&arguments.file), ..report })
