@@ -138,7 +138,7 @@ func TestEachPartHasOnlyItsRights(t *testing.T) {
 
 	own, other := controller.create("own", mib, raw, nil), controller.create("other", mib, raw, nil)
 	refused(t, node.stage(&csi.Volume{VolumeId: own.VolumeId}, raw), codes.NotFound, "may use")
-	refused(t, node.stage(&csi.Volume{VolumeId: own.VolumeId, VolumeContext: other.VolumeContext}, raw), codes.Unavailable, "ticket")
+	refused(t, node.stage(&csi.Volume{VolumeId: own.VolumeId, VolumeContext: other.VolumeContext}, raw), codes.PermissionDenied, "ticket")
 	_, unmount := node.mount(own, raw)
 	sh(t, "cp "+node.dir+"/notes/*/credentials.pem "+node.dir)
 	list := "torusctl --credentials " + node.dir + "/credentials.pem --json volume list 2>&1 | jq -r '.error // .volumes[].name'"
