@@ -302,13 +302,13 @@ mod tests {
         assert_eq!(found(&metadata, "a"), "1\n1\n1");
         expect![[r#"
             2, 3
-            b is a host: write b:all for all its peers (2, 3), or an address like b:40001 for one
+            b is a host; write b:all for all its peers (2, 3), or an address like b:40001 for one
             b has several peers; name one by its ID: 2, 3"#]]
         .assert_eq(&found(&metadata, "b"));
         metadata.peers[2].address = "b:40000".to_owned();
         expect![[r#"
             2, 3
-            b is a host: write b:all for all its peers (2, 3), or an address like b:40000 for one
+            b is a host; write b:all for all its peers (2, 3), or an address like b:40000 for one
             3"#]]
         .assert_eq(&found(&metadata, "b"));
         assert!(found(&metadata, "B:all").starts_with("2, 3\n2, 3\n"));

@@ -232,7 +232,7 @@ mod tests {
             &["2", "3"],
             &[1, 2, 3],
             expect![
-                "blocks have 2 copies, and 1 peer would be left: add a peer first, or lower the number of copies with 'torusctl ring set-replication'"
+                "blocks have 2 copies, and 1 peer would be left; add a peer first, or lower the number of copies with 'torusctl ring set-replication'"
             ],
         );
     }
@@ -246,7 +246,7 @@ mod tests {
             let leaving = metadata.find_all(&[name.parse().unwrap()]).unwrap();
             check(&metadata, &leaving, &[], &statuses).unwrap_err().line()
         };
-        expect!["blocks have copies on 3 hosts, and 2 hosts would be left: add a host first, or lower the number of copies with 'torusctl ring set-replication'"]
+        expect!["blocks have copies on 3 hosts, and 2 hosts would be left; add a host first, or lower the number of copies with 'torusctl ring set-replication'"]
             .assert_eq(&check("a* a b* b c*", "c"));
         expect!["volumes store 19.5 GiB, and the hosts would have room for 19.0 GiB: add a disk to the smallest host first"]
             .assert_eq(&check("a* a b* b c* c", "5"));
@@ -264,7 +264,7 @@ mod tests {
             &["3"],
             &[1, 2],
             expect![
-                "peer 3 (127.0.0.1:40003) does not answer, so its blocks cannot be moved: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'"
+                "peer 3 (127.0.0.1:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove 3 --force'"
             ],
         );
     }
@@ -279,7 +279,7 @@ mod tests {
         let metadata = metadata(&[1, 2, 3]);
         let leaving = metadata.find_all(&["3".parse().unwrap()]).unwrap();
         let failure = check(&metadata, &leaving, &[], &statuses).unwrap_err();
-        expect!["5.0 GiB must move, and the other peers have room for 0 B: add a peer first"]
+        expect!["5.0 GiB must move, and the other peers have room for 0 B; add a peer first"]
             .assert_eq(&failure.line());
     }
 

@@ -282,7 +282,7 @@ fn a_dead_host_is_one_problem() {
     );
     check_hosts(
         2,
-        "a* b* m/c@m*! m/d@m!",
+        "a@k* b@l* m/c@m*! m/d@m!",
         expect![
             "peer-down: the machine of c and d (peers 3, 4) is down: start it, or if it is gone for good, run 'torusctl peer remove c:all d:all --force'"
         ],
