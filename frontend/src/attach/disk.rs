@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use torus_nbd::kernel::{self, AttachOptions, Device, KernelError};
 use torus_nbd::{Export, ExportInfo, Progress, Scratch, Server, ServerOptions, Siblings};
 
 use super::choice::backend;
-use super::open::Outdated;
 use super::{Options, WhenFull};
 use crate::export::VolumeExport;
 use crate::exports::info_of;
@@ -31,6 +31,18 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for a moment without requests before the device is left.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The device waits, but the volume has changed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another client has opened {name} since {} lost its process, or --scratch was used, so what is mounted \
+     from it is outdated: unmount it, run 'torusblk detach --force {name}', and attach it again",
+    .device.display()
+)]
+pub(super) struct Outdated {
+    pub(super) name: String,
+    pub(super) device: PathBuf,
+}
 
 /// A volume that is served as a device.
 pub(super) struct Disk {

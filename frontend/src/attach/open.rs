@@ -15,25 +15,13 @@ use torus_volume::OpenError;
 use super::Options;
 use super::choice::{existing, renamed};
 use super::claim::{self, Claim, Identity};
-use super::disk::Disk;
+use super::disk::{Disk, Outdated};
 use crate::memory::Memory;
 
 /// The pause between attempts to open the volume.
 const RETRY: Duration = Duration::from_millis(250);
 /// How long a process that was killed may take to end.
 const ENDING: Duration = Duration::from_secs(2);
-
-/// The device waits, but the volume has changed.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "another client has opened {name} since {} lost its process, or --scratch was used, so what is mounted \
-     from it is outdated: unmount it, run 'torusblk detach --force {name}', and attach it again",
-    .device.display()
-)]
-pub(super) struct Outdated {
-    pub(super) name: String,
-    pub(super) device: PathBuf,
-}
 
 /// The device waits, but its volume has another name now, and another volume has this one.
 #[derive(Debug, thiserror::Error)]
