@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
+use torus_base::{Pace, Pacer};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{
     Command, Feed, GlobalMetadata, Incident, MetadataService, Queries, Refusal, Snapshot, View,
@@ -17,11 +18,16 @@ use torus_metadata::{
 use torus_volume::{Options, Services};
 
 use crate::error::{Cause, Result};
-use crate::pace::Pacer;
 use crate::source::Packs;
 use crate::store::Store;
 use crate::{Description, Error, Row, Secret, StoreSettings, Tables};
 
+/// Only flushes count as requests of clients.
+const PACE: Pace = Pace {
+    active_for: Duration::from_millis(500),
+    rest_factor: 8,
+    rest_max: Duration::from_secs(1),
+};
 /// Volumes that one peer fills in the background at the same time.
 const FILLS: usize = 2;
 /// 64 MiB.
@@ -66,7 +72,8 @@ impl Agent {
         global: GlobalMetadata,
         options: Options,
     ) -> Rc<Self> {
-        let (pacer, wake, services) = Default::default();
+        let pacer = Pacer::new(PACE);
+        let (wake, services) = Default::default();
         let (tables, packs, fills) = (Tables(metadata), Packs::new(PACKS), Semaphore::new(FILLS));
         Rc::new(Self { host, tables, global, options, pacer, packs, fills, wake, services })
     }

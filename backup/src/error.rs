@@ -1,7 +1,5 @@
 //! Errors of backups, mirrors and imports.
 
-use std::iter::successors;
-
 use torus_metadata::Refusal;
 
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -122,18 +120,8 @@ impl Error {
         self.refusal() == Some(&Refusal::Conflict)
     }
 
-    /// The error and its causes in one line of limited length. `object_store` repeats its causes in its texts.
+    /// The error and its causes in one line of limited length.
     pub fn line(&self) -> String {
-        let causes =
-            successors(std::error::Error::source(self), |it| it.source()).map(ToString::to_string);
-        let add = |line: String, cause: String| {
-            if line.contains(&cause) { line } else { format!("{line}: {cause}") }
-        };
-        causes
-            .fold(self.to_string(), add)
-            .replace(char::is_control, " ")
-            .chars()
-            .take(LINE_MAX)
-            .collect()
+        torus_base::chain(self).replace(char::is_control, " ").chars().take(LINE_MAX).collect()
     }
 }

@@ -16,10 +16,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use torus_base::RateLimit;
 use torus_metadata::{Presence, Revision, SessionId};
 
 use crate::error::Result;
-use crate::pace::Rate;
 use crate::records::JobKind;
 use crate::task::Task;
 use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
@@ -78,7 +78,7 @@ struct Runner {
     running: BTreeMap<u64, Class>,
     /// When the jobs failed here, and how long they pause.
     failed: BTreeMap<u64, (Instant, Duration)>,
-    rates: BTreeMap<Option<String>, Rc<Rate>>,
+    rates: BTreeMap<Option<String>, Rc<RateLimit>>,
     /// How many volumes were deleted when their records were last removed.
     deleted: u64,
 }
@@ -204,7 +204,6 @@ impl Runner {
             self.rates
                 .entry(Some(key.clone()))
                 .or_default()
-                .bytes_per_second
                 .set(store.rate.div_ceil(peers.len() as u64));
         }
     }

@@ -15,7 +15,6 @@ mod series;
 mod store;
 
 mod cache;
-mod pace;
 mod send;
 mod source;
 

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use torus_base::RateLimit;
 use torus_blockstore::VolumeId;
 use torus_metadata::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
 use torus_volume::{Services, StoredReader};
 
 use crate::agent::find_snapshot;
 use crate::error::Result;
-use crate::pace::Rate;
 use crate::tables::retry_on_conflict;
 use crate::{Agent, Error, Job, Row, Series, Work};
 
@@ -24,13 +24,13 @@ pub(crate) struct Task {
     pub(crate) job: Row<Job>,
     pub(crate) part: usize,
     /// This peer's share of the rate of the store.
-    pub(crate) rate: Rc<Rate>,
+    pub(crate) rate: Rc<RateLimit>,
     bytes: Cell<u64>,
     services: OnceCell<Rc<Services>>,
 }
 
 impl Task {
-    pub(crate) fn new(agent: Rc<Agent>, job: Row<Job>, part: usize, rate: Rc<Rate>) -> Self {
+    pub(crate) fn new(agent: Rc<Agent>, job: Row<Job>, part: usize, rate: Rc<RateLimit>) -> Self {
         Self {
             bytes: Cell::new(job.value.parts[part].bytes),
             agent,

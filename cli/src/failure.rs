@@ -9,9 +9,9 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use serde::Serialize;
 use serde_json::json;
+pub use torus_base::chain;
 use torus_client::Code;
 pub use torus_client::Failure;
-pub use torus_host::chain;
 use torus_host::output;
 
 /// A failure as `--json` prints it.

@@ -13,9 +13,9 @@ use futures::stream::FuturesUnordered;
 use tokio::net::lookup_host;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
+use torus_base::chain;
 use torus_blockstore::VolumeId;
 use torus_dial::Dial;
-use torus_host::chain;
 use torus_metadata::{
     Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
     MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of,

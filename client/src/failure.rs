@@ -7,7 +7,7 @@ mod code;
 use std::error::Error;
 use std::fmt;
 
-use torus_host::{causes, chain};
+use torus_base::{causes, chain};
 
 pub use self::code::Code;
 

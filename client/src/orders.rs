@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_backup::{Answer, Job, Order, StoreSettings, Tables};
-use torus_host::chain;
+use torus_base::chain;
 use torus_metadata::{FeatureLevel, Feed, send_order};
 
 use crate::advice::refused;

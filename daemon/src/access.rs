@@ -14,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
+use torus_base::{retry, until_ok};
 use torus_blockstore::PeerIdentity;
 use torus_client::address::Address;
 use torus_client::clock::{now_ms, utc};
@@ -277,10 +278,8 @@ impl Access {
         if member.wait_for(is_running).await.is_err() {
             return;
         }
-        while let Err(error) = self.metadata.execute(command()).await {
-            tracing::debug!(%error, "cannot register the first credentials yet");
-            tokio::time::sleep(RETRY).await;
-        }
+        let report = |error| tracing::debug!(%error, "cannot register the first credentials yet");
+        until_ok(RETRY, || self.metadata.execute(command()), report).await;
     }
 
     /// Answers one request for credentials. `is_local`: the caller is on this host.
@@ -370,17 +369,12 @@ impl Access {
 
     /// Adds a change to the audit trail. The metadata may have no leader until all peers have the same authorities.
     async fn record(self: Arc<Self>, entry: AuditEntry) {
-        for _ in 0..RECORD_ATTEMPTS {
-            match self.metadata.execute(Command::RecordChange(entry.clone())).await {
-                Ok(_) => return,
-                Err(error) => tracing::debug!(%error, "cannot record a change yet"),
-            }
-            tokio::time::sleep(RETRY).await;
+        let mut attempts = 1..RECORD_ATTEMPTS;
+        let record = || self.metadata.execute(Command::RecordChange(entry.clone()));
+        if let Err(error) = retry(RETRY, record, |_| attempts.next().is_some()).await {
+            let user = &entry.user;
+            tracing::warn!(%error, user, "the audit trail does not say who has replaced the authority");
         }
-        tracing::warn!(
-            user = entry.user,
-            "the audit trail does not say who has replaced the authority"
-        );
     }
 
     /// Signs credentials that are in the metadata, for as long as they were valid at first.

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use torus_base::causes;
 use torus_blockstore::Error as BlockError;
 use torus_client::Failure;
-use torus_host::causes;
 use torus_raft::{Error as RaftError, Failure as RaftFailure, SnapshotError};
 
 /// An error that is shared with the member's state.

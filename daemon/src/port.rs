@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket};
+use torus_base::retry;
 use torus_client::Failure;
 use torus_client::address::Address;
 
@@ -60,23 +61,21 @@ pub(crate) async fn bind(address: &Address) -> Result<TcpSocket, Failure> {
 /// it, as the default port is in the range for them (`ip_local_port_range` in the kernel's
 /// Documentation/networking/ip-sysctl.rst). They keep it until a minute after their end.
 pub(crate) async fn bind_when_free(address: &Address) -> Result<TcpSocket, Failure> {
-    let mut is_new = true;
-    loop {
-        let port = address.port();
-        match try_bind(address).await {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && !is_listened_on(port) => {
-                if std::mem::take(&mut is_new) {
-                    tracing::warn!(
-                        "waiting for port {port}: a connection of another program uses it, which \
-                         'ss -tanp sport = :{port}' shows; to keep the port free, add it to the sysctl \
-                         net.ipv4.ip_local_reserved_ports"
-                    );
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-            result => return result.map_err(|error| cannot_listen(address, &error)),
+    let (port, mut is_new) = (address.port(), true);
+    let is_borrowed = |error: &io::Error| {
+        let is_borrowed = error.kind() == ErrorKind::AddrInUse && !is_listened_on(port);
+        if is_borrowed && std::mem::take(&mut is_new) {
+            tracing::warn!(
+                "waiting for port {port}: a connection of another program uses it, which \
+                 'ss -tanp sport = :{port}' shows; to keep the port free, add it to the sysctl \
+                 net.ipv4.ip_local_reserved_ports"
+            );
         }
-    }
+        is_borrowed
+    };
+    retry(PAUSE, || try_bind(address), is_borrowed)
+        .await
+        .map_err(|error| cannot_listen(address, &error))
 }
 
 async fn try_bind(address: &Address) -> io::Result<TcpSocket> {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use torus_base::{Backoff, retry};
 use torus_blockstore::PeerId;
 use torus_metadata::{Command, Error, MetadataService, Refusal, Site};
 
@@ -13,9 +14,8 @@ use crate::mounted::device_of;
 /// Random, and the same for all namespaces of a running kernel (random(4)), unless a container hides it, as
 /// systemd-nspawn does. `/etc/machine-id` differs between all containers, and is the same on cloned hosts.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// The first and the longest pause between two attempts to record the site.
-const FIRST_RETRY: Duration = Duration::from_millis(200);
-const MAX_RETRY: Duration = Duration::from_secs(10);
+/// The pauses between attempts to record the site.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// The site of a daemon. `machine` is what the operator calls its machine.
 pub(crate) fn find(machine: Option<&str>, data_dir: &Path) -> Site {
@@ -32,16 +32,13 @@ pub(crate) fn find(machine: Option<&str>, data_dir: &Path) -> Site {
 
 /// Records the site of a registered peer, as soon as all members have a version that knows sites.
 pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, site: Site) {
-    let mut pause = FIRST_RETRY;
-    loop {
-        match metadata.execute(Command::DescribePeer { peer, site: site.clone() }).await {
-            Ok(_) => return,
-            Err(Error::Refused(refusal)) if !matches!(refusal, Refusal::Level { .. }) => {
-                return tracing::warn!(%refusal, "cannot record the machine and the disk of this peer");
-            }
-            Err(error) => tracing::debug!(%error, "cannot record where this peer runs yet"),
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_RETRY);
+    let describe = || metadata.execute(Command::DescribePeer { peer, site: site.clone() });
+    let should_retry = |error: &Error| {
+        tracing::debug!(%error, "cannot record where this peer runs yet");
+        matches!(error, Error::Refused(Refusal::Level { .. }))
+            || !matches!(error, Error::Refused(_))
+    };
+    if let Err(refusal) = retry(RETRY, describe, should_retry).await {
+        tracing::warn!(%refusal, "cannot record the machine and the disk of this peer");
     }
 }

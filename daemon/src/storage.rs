@@ -7,6 +7,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
+use torus_base::chain;
+use torus_base::until_ok;
 use torus_blockstore::{
     BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
 };
@@ -15,7 +17,6 @@ use torus_distributor::{
     Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
     Status, TcpPeers, refuse,
 };
-use torus_host::chain;
 use torus_metadata::{
     ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View,
 };
@@ -263,13 +264,8 @@ async fn open_blocks(
 
 /// The settings that `torusctl init` has fixed. Waits until the metadata service answers.
 pub(crate) async fn settings(metadata: &Arc<dyn MetadataService>) -> GlobalMetadata {
-    loop {
-        let error = match metadata.settings().await {
-            Ok(Some((global, _))) => return global,
-            Ok(None) => Refusal::NotInitialised.into(),
-            Err(error) => error,
-        };
-        tracing::info!(%error, "waiting for the metadata service");
-        tokio::time::sleep(RETRY).await;
-    }
+    let read = || async { Ok(metadata.settings().await?.ok_or(Refusal::NotInitialised)?.0) };
+    let report =
+        |error: torus_metadata::Error| tracing::info!(%error, "waiting for the metadata service");
+    until_ok(RETRY, read, report).await
 }

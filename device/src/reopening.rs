@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use torus_base::chain;
 use torus_client::name::{SnapshotName, Source};
-use torus_host::chain;
 use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries, Refusal};
 use torus_volume::{Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot};
 

@@ -7,7 +7,6 @@
 mod context;
 mod driver;
 mod drop;
-mod pace;
 mod pass;
 mod plan;
 mod push;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use torus_base::chain;
 use torus_device::{Device, Run};
-use torus_host::{chain, heap};
+use torus_host::heap;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Content, Error};
 

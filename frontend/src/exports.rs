@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use torus_base::retry;
 use torus_client::clock::utc;
 use torus_client::name::Source;
 use torus_client::size::Bytes;
@@ -146,12 +147,10 @@ impl Exports for VolumeExports {
         // If another server had the volume open and has died, its session ends soon. Its clients may be
         // the ones that connect here.
         let deadline = Instant::now() + 2 * self.devices.options().session_ttl;
-        let taken = loop {
-            match self.export(name, contexts).await {
-                Err(VolumeError::InUse { .. }) if Instant::now() < deadline => sleep(RETRY).await,
-                taken => break taken,
-            }
+        let is_held = |error: &VolumeError| {
+            matches!(error, VolumeError::InUse { .. }) && Instant::now() < deadline
         };
+        let taken = retry(RETRY, || self.export(name, contexts), is_held).await;
         match taken {
             Ok(export) => Ok(Arc::new(export)),
             Err(VolumeError::NoSuchVolume { .. } | VolumeError::NoSuchSnapshot { .. }) => {

@@ -1,7 +1,6 @@
 //! What every program of Torus needs from its host and its own process: threads, memory, mounts, signals, the log and
 //! the standard streams. It knows nothing of clusters or volumes.
 
-mod chain;
 pub mod heap;
 pub mod helpers;
 pub mod interrupt;
@@ -11,5 +10,3 @@ pub mod mounts;
 pub mod open_files;
 pub mod output;
 pub mod threads;
-
-pub use chain::{causes, chain};

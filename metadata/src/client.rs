@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use torus_base::Backoff;
 use torus_dial::Dial;
 
 use self::attempts::{AttemptError, Round};
@@ -155,7 +156,7 @@ impl Client {
     async fn call(&self, call: Call) -> Result<Reply, Error> {
         let begin = Instant::now();
         let end = begin + self.deadline;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut patience = match call {
             Call::KeepAlive(..) | Call::Activity => KEEP_ALIVE_TIMEOUT,
             Call::Execute(..) | Call::Query(..) => ATTEMPT_TIMEOUT,
@@ -189,8 +190,7 @@ impl Client {
             patience = (patience * 2).min(ATTEMPT_TIMEOUT);
             // Jitter keeps many clients from retrying at the same time.
             let jitter = rand::random_range(0.5..1.0);
-            tokio::time::sleep(pause.mul_f64(jitter).min(left)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.pause().mul_f64(jitter).min(left)).await;
         }
     }
 

@@ -39,11 +39,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+pub use observer::Observer;
+#[cfg(feature = "raft")]
+pub use recovery::{OfflineMember, RecoverError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use torus_blockstore::PeerId;
 use torus_dial::{Dial, Socket};
 use torus_raft::RaftNode;
+pub use torus_raft::{Change, DiskLatency, Entries, PeekedStream, Records, Storage, Timing};
 use uuid::Uuid;
 
 use self::core::Core;
@@ -55,11 +59,6 @@ use crate::rpc::admin::AdminServer;
 use crate::server;
 use crate::server::access::Users;
 use crate::service::MetadataService;
-
-pub use observer::Observer;
-#[cfg(feature = "raft")]
-pub use recovery::{OfflineMember, RecoverError};
-pub use torus_raft::{Change, DiskLatency, Entries, PeekedStream, Records, Storage, Timing};
 
 /// How long a node may take after its start until its status contains the stored membership.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -326,15 +325,4 @@ async fn changed_address(node: &RaftNode, address: &str) -> Option<String> {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-}
-
-/// An error and its causes, in one line.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut line = error.to_string();
-    let mut cause = error.source();
-    while let Some(deeper) = cause {
-        line = format!("{line}: {deeper}");
-        cause = deeper.source();
-    }
-    line
 }

@@ -191,11 +191,7 @@ impl std::error::Error for CallFailed {}
 
 impl std::fmt::Display for CallFailed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut cause = std::error::Error::source(&self.0);
-        while let Some(deeper) = cause.and_then(|cause| cause.source()) {
-            cause = Some(deeper);
-        }
-        match cause {
+        match torus_base::causes(&self.0).skip(1).last() {
             Some(cause) => write!(f, "{cause}"),
             None => f.write_str(self.0.message()),
         }

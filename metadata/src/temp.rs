@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use torus_base::retry;
 use torus_dial::Dial;
 
 use crate::machine::{Machine, Proposal};
@@ -139,16 +140,9 @@ impl TempService {
 
 impl MetadataService for TempService {
     fn execute_until_answered(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
-        async move {
-            loop {
-                match self.execute(command.clone()).await {
-                    // A command without an answer was not applied.
-                    Err(Error::Unavailable { .. }) => tokio::time::sleep(PAUSE).await,
-                    answer => return answer,
-                }
-            }
-        }
-        .boxed()
+        // A command without an answer was not applied.
+        let is_unanswered = |error: &Error| matches!(error, Error::Unavailable { .. });
+        retry(PAUSE, move || self.execute(command.clone()), is_unanswered).boxed()
     }
 
     fn execute(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {

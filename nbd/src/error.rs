@@ -100,18 +100,3 @@ pub enum OpenError {
     #[error("the export cannot be opened now; the log of the server says why")]
     Failed(#[source] Box<dyn Error + Send + Sync>),
 }
-
-/// Prints an error with all its causes, for the log.
-pub(crate) struct Chain<'a>(pub(crate) &'a (dyn Error + 'a));
-
-impl fmt::Display for Chain<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)?;
-        let mut cause = self.0.source();
-        while let Some(error) = cause {
-            write!(f, ": {error}")?;
-            cause = error.source();
-        }
-        Ok(())
-    }
-}

@@ -8,9 +8,9 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
+use torus_base::chain;
 use tracing::{debug, warn};
 
-use crate::error::Chain;
 use crate::handshake::{Agreement, Answer, Close, Found, Handshake, Question, Step};
 use crate::{Export, ExportInfo, Exports, Memo, OpenError};
 
@@ -196,7 +196,7 @@ fn bounded(mut info: ExportInfo) -> ExportInfo {
 
 fn report(name: &str, error: &OpenError) {
     match error {
-        OpenError::Failed(_) => warn!(name, error = %Chain(error), "refused a client"),
+        OpenError::Failed(_) => warn!(name, error = %chain(error), "refused a client"),
         _ => debug!(name, %error, "rejected a request for an export"),
     }
 }

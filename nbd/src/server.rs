@@ -11,10 +11,10 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use torus_base::chain;
 use tracing::{Instrument, Span, debug, debug_span, warn};
 
 use crate::check::ConnectionParams;
-use crate::error::Chain;
 use crate::handshake::{Encryption, Handshake};
 use crate::listener::{Connection, Listener};
 use crate::negotiate::{Negotiated, Next, negotiate};
@@ -202,7 +202,7 @@ impl Server {
 
 fn reap(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended {
-        warn!(error = %Chain(&error), "the task of a connection panicked");
+        warn!(error = %chain(&error), "the task of a connection panicked");
     }
 }
 
@@ -211,7 +211,7 @@ async fn accept_failed(error: &io::Error, shutdown: &CancellationToken) {
     if error.kind() == io::ErrorKind::ConnectionAborted {
         return;
     }
-    warn!(error = %Chain(error), "cannot accept a connection");
+    warn!(error = %chain(error), "cannot accept a connection");
     let _ = timeout(ACCEPT_RETRY_DELAY, shutdown.cancelled()).await;
 }
 
@@ -250,7 +250,7 @@ impl ConnectionContext {
                     self.negotiate_and_serve(stream, handshake, BytesMut::new()).await;
                 }
                 Ok(Err(error)) => {
-                    warn!(error = %Chain(&error), "a client could not start TLS");
+                    warn!(error = %chain(&error), "a client could not start TLS");
                     tls.check_dates();
                 }
                 Err(_) => debug!("the client took too long to start TLS"),
@@ -288,7 +288,7 @@ impl ConnectionContext {
                 serve_requests(stream, input, export, params, settings).await;
             }
             Err(error) => {
-                debug!(error = %Chain(&error), "the handshake failed");
+                debug!(error = %chain(&error), "the handshake failed");
                 close_gracefully(&mut stream).await;
             }
         }
@@ -312,7 +312,7 @@ where
             debug!(%end, "connection closed");
         }
         End::Abandoned | End::Stalled | End::Protocol(_) | End::Broken(_) => {
-            warn!(error = %Chain(&end), "connection closed");
+            warn!(error = %chain(&end), "connection closed");
         }
     }
     // Close the export before the connection. A client may wait for the end of the connection and

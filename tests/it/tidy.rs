@@ -9,8 +9,9 @@ use std::time::Duration;
 use serde_json::Value;
 use torus_tests::run;
 
-/// Which of our crates each may use; `ARCHITECTURE.md` says why.
+/// Which of our crates each may use besides `torus-base`; `ARCHITECTURE.md` says why.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("torus-base", &[]),
     ("torus-blockstore", &[]),
     ("torus-dial", &[]),
     ("base2histogram", &[]),
@@ -209,7 +210,7 @@ fn crates_know_only_those_that_the_architecture_names() {
     let mut found = Vec::new();
     for (name, allowed) in ARROWS {
         for dependency in &dependencies[*name] {
-            let ours = known.contains(&dependency.as_str());
+            let ours = known.contains(&dependency.as_str()) && dependency != "torus-base";
             if ours && dependency != name && !allowed.contains(&dependency.as_str()) {
                 found.push(format!("{name} -> {dependency}"));
             }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use torus_base::until_ok;
 use torus_blockstore::{
     BlockIndex, BlockPool, BlockRef, Epoch, INodeIndex, INodeRef, PeerId, Placement, PoolError,
     Protection, ReplicationError, Seal, Spread,
@@ -149,15 +150,7 @@ impl Cluster {
     /// Deletes blocks on all peers and returns those that failed. All peers are asked even if only
     /// one has a block, as a copy may be on its way to another.
     pub(crate) async fn free(&self, blocks: Vec<BlockRef>) -> Result<Vec<PeerId>, Error> {
-        let peers = loop {
-            match self.pool.all_peers().await {
-                Ok(peers) => break peers,
-                Err(error) => {
-                    tracing::warn!(volume = %self.identity.volume, %error, "cannot delete blocks yet; retrying");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            }
-        };
+        let peers = self.until_ok("cannot delete blocks yet", || self.pool.all_peers()).await;
         failed_peers(self.pool.delete(peers, blocks, self.identity.epoch).await)
     }
 
@@ -188,20 +181,12 @@ impl Cluster {
     }
 
     async fn place(&self, avoid: &BTreeSet<PeerId>) -> Placement {
-        loop {
-            match self.pool.current_placement(self.identity.volume).await {
-                Ok(mut placement) => {
-                    placement.excluded.extend(avoid.iter().copied());
-                    placement.excluded.sort_unstable();
-                    placement.excluded.dedup();
-                    return placement;
-                }
-                Err(error) => {
-                    tracing::warn!(volume = %self.identity.volume, %error, "no peers to write to; retrying");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            }
-        }
+        let current = || self.pool.current_placement(self.identity.volume);
+        let mut placement = self.until_ok("no peers to write to", current).await;
+        placement.excluded.extend(avoid.iter().copied());
+        placement.excluded.sort_unstable();
+        placement.excluded.dedup();
+        placement
     }
 
     /// The protection that a new window would give.
@@ -315,6 +300,15 @@ impl Cluster {
         }
         let data = Bytes::from(block.data.concat());
         failed_peers(self.pool.put(without, block.block, epoch, data).await)
+    }
+
+    async fn until_ok<T, F>(&self, problem: &str, attempt: impl FnMut() -> F) -> T
+    where
+        F: Future<Output = Result<T, PoolError>>,
+    {
+        let warn =
+            |error| tracing::warn!(volume = %self.identity.volume, %error, "{problem}; retrying");
+        until_ok(RETRY_DELAY, attempt, warn).await
     }
 
     async fn wait_for_metadata(&self, error: &MetadataError) {

@@ -12,13 +12,13 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
+use torus_base::RateLimit;
 use torus_blockstore::{BlockRef, Epoch};
 use torus_metadata::{Feed, Volume, VolumeEdit, now_ms};
 use torus_volume::{BlockLayout, Builder, PAGE, StoredReader};
 
 use crate::cache::Cache;
 use crate::error::Result;
-use crate::pace::Rate;
 use crate::segment::{SEGMENT_PAGES, pages_of};
 use crate::source::{BackupSource, Image, Source};
 use crate::store::IN_FLIGHT;
@@ -190,8 +190,8 @@ impl Filler<'_> {
 
     /// A damaged object does not keep the rest from being stored.
     async fn fill_all(&self, bytes_per_second: u64) -> Result<()> {
-        let (task, rate, mut left) = (self.task, Rate::default(), self.source.segments());
-        rate.bytes_per_second.set(bytes_per_second);
+        let (task, rate, mut left) = (self.task, RateLimit::default(), self.source.segments());
+        rate.set(bytes_per_second);
         left.retain(|segment| *segment >= task.job.value.parts[0].segment);
         while !left.is_empty() {
             let mut damage = None;
@@ -212,13 +212,10 @@ impl Filler<'_> {
     }
 
     /// Returns the damage that it has found.
-    async fn fill_segment(&self, segment: u64, rate: &Rate) -> Result<Option<Error>> {
+    async fn fill_segment(&self, segment: u64, rate: &RateLimit) -> Result<Option<Error>> {
         // A slow fill needs little memory, and must not hold up the others.
-        let _place = if rate.bytes_per_second.get() == 0 {
-            Some(self.task.agent.fills.acquire().await)
-        } else {
-            None
-        };
+        let _place =
+            if rate.get() == 0 { Some(self.task.agent.fills.acquire().await) } else { None };
         let (blocks, mut damage) = (self.blocks(segment).await?, None);
         let is_missing = |it: &&Reserved| {
             !self.stored.borrow().get(&it.0).is_some_and(|once| once.initialized())

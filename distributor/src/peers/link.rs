@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use torus_base::Backoff;
 
 use super::connection::{Connection, LinkError, Reply, Target, fail};
 use super::{Health, HealthMap};
@@ -125,7 +126,7 @@ impl Drop for Link {
 
 impl Connector {
     async fn run(self, mut address: watch::Receiver<String>) {
-        let mut delay = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let current = address.borrow_and_update().clone();
             let began = Instant::now();
@@ -147,13 +148,12 @@ impl Connector {
             self.log(&current, &error, was_up);
             // Reconnect quickly if the connection was stable.
             if began.elapsed() > MAX_RETRY_DELAY {
-                delay = MIN_RETRY_DELAY;
+                backoff.reset();
             }
-            let delayed = tokio::time::sleep(delay.mul_f64(rand::random_range(0.5..1.0)));
-            delay = (delay * 2).min(MAX_RETRY_DELAY);
+            let delayed = tokio::time::sleep(backoff.pause().mul_f64(rand::random_range(0.5..1.0)));
             tokio::select! {
                 () = delayed => {}
-                _ = address.changed() => delay = MIN_RETRY_DELAY,
+                _ = address.changed() => backoff.reset(),
             }
         }
     }

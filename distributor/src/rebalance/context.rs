@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use torus_base::{Pacer, RateLimit};
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 use torus_metadata::{MetadataService, Ring, View};
 
-use super::pace::Pace;
 use super::plan::RemoteCopy;
 use crate::keeper::Keeper;
 use crate::rings::Rings;
@@ -36,7 +36,9 @@ pub(super) struct Context {
     pub(super) view: View,
     pub(super) rings: Arc<Rings>,
     pub(super) work: StoreWork,
-    pub(super) pace: Arc<Pace>,
+    pub(super) pacer: Arc<Pacer>,
+    /// The limit that the user has set.
+    pub(super) rate: Arc<RateLimit>,
 }
 
 impl Context {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
+use torus_base::{Backoff, Pace, Pacer};
 use torus_blockstore::{BlockRef, PeerId};
 use torus_metadata::{Known, MetadataService, Presence, Revision, RingVersion, View};
 
@@ -34,8 +35,14 @@ const RECOUNT_SHARE: u32 = 20;
 
 /// The delay before another pass if the last one was not complete. It doubles after each pass that
 /// made no progress.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+
+/// While clients use this peer, copies take a third of the time, also on a slow disk.
+const PACE: Pace = Pace {
+    active_for: Duration::from_millis(200),
+    rest_factor: 2,
+    rest_max: Duration::from_secs(10),
+};
 
 /// The delay after a change before a pass starts, because changes often come in groups.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -70,8 +77,10 @@ impl Rebalancer {
         work: StoreWork,
         seed: u64,
     ) -> Self {
-        let (pace, rings) = (Arc::default(), Arc::new(Rings::new(view.clone())));
-        let context = Context { this_peer, keeper, peers, metadata, view, rings, work, pace };
+        let rings = Arc::new(Rings::new(view.clone()));
+        let (pacer, rate) = (Arc::new(Pacer::new(PACE)), Arc::default());
+        let context =
+            Context { this_peer, keeper, peers, metadata, view, rings, work, pacer, rate };
         let trigger = Arc::new(Notify::new());
         let tasks = [
             tokio::spawn(follow_ring(context.clone())),
@@ -110,7 +119,7 @@ async fn repair_suspects(context: Context) {
 
 async fn rebalance(context: Context, trigger: Arc<Notify>) {
     let mut changes = Changes::new(context.view.clone(), context.peers.health());
-    let mut delay = MIN_RETRY_DELAY;
+    let mut backoff = RETRY;
     let (mut survey, mut surveyed) = (None, (Instant::now(), (0, 0)));
     loop {
         let is_same = changes.record();
@@ -127,10 +136,10 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         }
         tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
         let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
-        delay = match outcome.made_progress || is_done {
-            true => MIN_RETRY_DELAY,
-            false => (delay * 2).min(MAX_RETRY_DELAY),
-        };
+        if outcome.made_progress || is_done {
+            backoff.reset();
+        }
+        let delay = backoff.pause();
         let soonest = if outcome.found_gaps { delay } else { MIN_RECOUNT };
         // More than a millisecond for each block was not work, but a wait for a slow peer.
         let work = outcome.counting.min(Duration::from_millis(blocks.0));
@@ -153,9 +162,9 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         let due = async {
             tokio::select! {
                 biased;
-                () = trigger.notified() => delay = MIN_RETRY_DELAY,
+                () = trigger.notified() => backoff.reset(),
                 () = changes.wait_for_volumes(&outcome) => {
-                    delay = MIN_RETRY_DELAY;
+                    backoff.reset();
                     sleep(DEBOUNCE).await;
                 }
                 () = next => survey = repeated,
@@ -167,7 +176,7 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         };
         tokio::select! {
             biased;
-            () = outdated => delay = MIN_RETRY_DELAY,
+            () = outdated => backoff.reset(),
             () = due => {}
         }
     }
@@ -275,9 +284,10 @@ impl Changes {
 
 #[cfg(test)]
 mod tests {
+    use torus_metadata::{Scope, TempService};
+
     use super::*;
     use crate::Health;
-    use torus_metadata::{Scope, TempService};
 
     #[tokio::test(start_paused = true)]
     async fn a_peer_that_reconnected_or_went_down_outdates_the_count() {

@@ -39,9 +39,12 @@ async fn push(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> b
 }
 
 async fn send(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
-    let limit = context.view.read().healing.rebuild_rate;
-    let copy = send_now(context, block, seal, peer);
-    context.pace.run(&context.keeper, seal.length, limit, copy).await
+    context.rate.set(context.view.read().healing.rebuild_rate.unwrap_or(0));
+    context.rate.admit(seal.length.into(), || true).await;
+    context
+        .pacer
+        .run(|| context.keeper.client_requests(), send_now(context, block, seal, peer))
+        .await
 }
 
 async fn send_now(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {

@@ -10,10 +10,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response as Reply, Status, Streaming};
+use torus_base::chain;
 use torus_blockstore::PeerId;
 
 use super::core::Core;
-use super::error_chain;
 use super::operator::OperatorRequest;
 use super::{audit, backup, group, joining, leadership, moving};
 use crate::client::admin::AdminClient;
@@ -121,7 +121,7 @@ impl Admin {
         if let Some(node) = self.0.node() {
             return Err(Denied::AlreadyMember(self.0.cluster(&node)));
         }
-        let unusable = |why: &dyn std::error::Error| Denied::UnusableBackup(error_chain(why));
+        let unusable = |why: &dyn std::error::Error| Denied::UnusableBackup(chain(why));
         let mut bytes = Vec::new();
         loop {
             let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await;

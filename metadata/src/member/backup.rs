@@ -4,11 +4,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc;
+use torus_base::chain;
 use torus_raft::{Identity, Position, RaftNode};
 use uuid::Uuid;
 
 use super::core::{Core, linearize};
-use super::error_chain;
 use crate::clock::now_ms;
 use crate::machine::Machine;
 use crate::machine::backup::{Backup, BackupInfo};
@@ -87,7 +87,7 @@ pub(super) async fn create_group(core: &Core, backup: Backup) -> Result<Restored
     let identity = Identity { cluster: cluster_id, group, node: node.0 };
     // If this fails, nothing has changed yet.
     let created = create_folder(&core.raft_options(), identity, last, machine).await;
-    created.map_err(|err| Denied::UnusableBackup(error_chain(&err)))?;
+    created.map_err(|err| Denied::UnusableBackup(chain(&err)))?;
     Ok(Restored { cluster, generation, node })
 }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use torus_base::chain;
 use torus_raft::{Identity, RaftNode};
 
 use super::core::Core;
-use super::error_chain;
 use super::operator::{Answer, OperatorRequest};
 use super::{
     MemberState, backup, connectivity, group, healing, leadership, level, moving, sessions,
@@ -234,12 +234,12 @@ async fn try_join(core: &Core, targets: &[String]) -> JoinResult {
         Ok(Err(denied)) if is_permanent(&denied) => JoinResult::Refused(denied),
         Ok(Err(denied)) => JoinResult::NotYet(denied.at(&targets.join(", ")).to_string()),
         Err(err @ (AdminError::Unavailable { .. } | AdminError::NotInitialised { .. })) => {
-            JoinResult::NotYet(error_chain(&err))
+            JoinResult::NotYet(chain(&err))
         }
         Err(err) => {
             tracing::warn!(error = %err, "the cluster rejected this daemon");
             tokio::time::sleep(RETRY_AFTER_REJECTION).await;
-            JoinResult::NotYet(error_chain(&err))
+            JoinResult::NotYet(chain(&err))
         }
     }
 }

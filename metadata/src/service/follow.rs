@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use async_stream::stream;
 use futures::StreamExt;
+use torus_base::Backoff;
 
 use crate::model::Revision;
 use crate::service::error::Error;
 use crate::service::{Filter, MetadataService, Watch, WatchItem};
 
-/// The first pause after a failure; it doubles, up to the last.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-const PAUSE_LAST: Duration = Duration::from_secs(1);
+/// The pauses after a failure. Without jitter: the client adds it to its attempts, and a simulation must be deterministic.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Follows the changes after `from`, or begins with lists. The stream never ends. An error says that the service
 /// does not answer and is tried again, or that changes were missed ([`Error::Compacted`]), so that lists follow.
@@ -23,7 +23,7 @@ pub fn follow(
     filter: Filter,
 ) -> Watch {
     stream! {
-        let mut pause = PAUSE_FIRST;
+        let mut backoff = RETRY;
         let wanted = filter.kinds().count();
         loop {
             let mut items = service.watch(from, filter.clone());
@@ -40,7 +40,7 @@ pub fn follow(
                         // This member may be behind the one that was watched before.
                         *revision = from.map_or(*revision, |from| from.max(*revision));
                         from = Some(*revision);
-                        pause = PAUSE_FIRST;
+                        backoff.reset();
                     }
                     Err(Error::Compacted { .. }) => from = None,
                     Err(_) => {}
@@ -51,14 +51,8 @@ pub fn follow(
                     break;
                 }
             }
-            wait(&mut pause).await;
+            tokio::time::sleep(backoff.pause()).await;
         }
     }
     .boxed()
-}
-
-/// Without jitter: the client adds it to its attempts, and a simulation must be deterministic.
-async fn wait(pause: &mut Duration) {
-    tokio::time::sleep(*pause).await;
-    *pause = (*pause * 2).min(PAUSE_LAST);
 }

@@ -1,10 +1,10 @@
 //! Encodes the results of requests as simple or structured replies.
 
 use bytes::Bytes;
+use torus_base::chain;
 use tracing::warn;
 
 use crate::check::{Command, ConnectionParams};
-use crate::error::Chain;
 use crate::outbox::Outbox;
 use crate::pending::{Finished, Outcome, RequestInfo};
 use crate::wire::Headers;
@@ -73,7 +73,7 @@ fn report(error: &ExportError, command: &Command) -> Errno {
     match error.errno() {
         // These are expected.
         Errno::NotSupported | Errno::ShuttingDown => {}
-        _ => warn!(?command, error = %Chain(error), "a request failed"),
+        _ => warn!(?command, error = %chain(error), "a request failed"),
     }
     error.errno()
 }

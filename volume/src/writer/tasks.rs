@@ -95,12 +95,7 @@ impl Writer {
     }
 
     fn reject(&self, request: WriterRequestId, error: &Error) {
-        let mut text = error.to_string();
-        let mut cause = std::error::Error::source(error);
-        while let Some(deeper) = cause {
-            text = format!("{text}: {deeper}");
-            cause = deeper.source();
-        }
+        let text = torus_base::chain(error);
         let (volume, epoch) = (self.cluster.identity.volume, self.cluster.identity.epoch);
         tracing::warn!(%volume, error = text, "cannot do what was asked");
         let command = Command::RejectRequest { volume, epoch, request, error: text };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::json;
 use tokio::time::timeout;
+use torus_base::chain;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_client::cluster::{Cluster, wait_for};
 use torus_client::metadata::{Daemon, Metadata};
@@ -17,7 +18,6 @@ use torus_client::size::Bytes;
 use torus_client::text::count;
 use torus_client::{Code, Failure};
 use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_host::chain;
 use torus_metadata::{Peer, Volume};
 use torus_volume::{PAGE, stored_pages};
 

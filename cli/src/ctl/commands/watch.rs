@@ -3,9 +3,9 @@
 mod view;
 
 use futures::StreamExt;
+use torus_base::chain;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
-use torus_host::chain;
 use torus_host::{interrupt, output};
 use torus_metadata::{Error, EventKind, Revision, follow};
 use view::View;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::sync::watch;
 use tonic::transport::Server;
+use torus_base::chain;
 use torus_blockstore::PeerId;
 use torus_metadata::{
     Command, Member, MemberOptions, MemberState, MetadataService, Peer, Revision, Site, Tuning,
@@ -131,15 +132,4 @@ async fn follow(world: Arc<World>, number: usize, service: Arc<dyn MetadataServi
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-}
-
-/// An error and its causes.
-fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

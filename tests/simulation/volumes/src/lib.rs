@@ -42,15 +42,14 @@ mod workload;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use torus_distributor::Request;
-use torus_metadata::Command;
-use torus_simulation::{Isolation, Simulation, Trace};
-
 pub use enumeration::{Enumerated, enumerate_crashes};
 pub use mutation::Mutation;
 pub use run::simulate;
-
 use swarm::Swarm;
+use torus_base::chain;
+use torus_distributor::Request;
+use torus_metadata::Command;
+use torus_simulation::{Isolation, Simulation, Trace};
 
 /// This simulation, for batches and the command line.
 pub const SIMULATION: Simulation<Mutation> = Simulation {
@@ -96,17 +95,6 @@ impl Context {
     fn planted(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
     }
-}
-
-/// An error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }
 
 /// The number of a request in the trace.

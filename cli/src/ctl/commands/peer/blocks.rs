@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::json;
+use torus_base::chain;
 use torus_blockstore::{BlockKind, BlockRef, BlockState, PeerId};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
@@ -13,7 +14,6 @@ use torus_client::peers::rings::copies_of;
 use torus_client::text::count;
 use torus_client::{Code, Failure};
 use torus_distributor::{Peers, Placer, Request, Response};
-use torus_host::chain;
 use torus_metadata::{Error, Volume};
 use uuid::Uuid;
 
