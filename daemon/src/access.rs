@@ -26,8 +26,8 @@ use torus_client::{Code, Failure};
 use torus_dial::{Authority, Identity, Name, Role, Security, User, secure_process, small_file};
 use torus_host::output;
 use torus_metadata::{
-    AuditEntry, Command, Error, IssuedCredentials, Member, MemberState, MetadataService, Queries,
-    Refusal, Token, Users,
+    AuditEntry, Command, Error, IssuedCredentials, Member, MemberState, MetadataService, Privilege,
+    Queries, Refusal, Token, Users,
 };
 use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
@@ -290,7 +290,7 @@ impl Access {
         address: IpAddr,
         is_local: bool,
     ) -> io::Result<()> {
-        let is_admin = self.is_admin(caller.as_ref());
+        let is_admin = self.privileged(caller.as_ref(), Privilege::Admin).is_some();
         let answer = match (request::receive(&mut stream).await?, caller) {
             (Request::Join { secret }, _) => self.admit_peer(secret).await,
             (Request::Administer { name }, _) => self.admit_admin(&name, is_local),
@@ -314,7 +314,10 @@ impl Access {
                 }
             }
             (Request::Redeem { .. }, _) => tickets::not_a_node(),
-            (Request::Login, caller) => login::issue(&self.authorities, caller),
+            (Request::Login, caller) => login::issue(
+                &self.authorities,
+                self.privileged(caller.as_ref(), Privilege::Operator),
+            ),
             (Request::Outdated, _) if is_admin => self.authorities.outdated(),
             (Request::Authorities { .. } | Request::Outdated, _) => {
                 Answer::Refused("only an admin can replace the authority".to_owned())
@@ -338,14 +341,10 @@ impl Access {
         Answer::Granted(self.authorities.keys())
     }
 
-    fn is_admin(&self, caller: Option<&Identity>) -> bool {
-        match caller {
-            Some(Identity::User(id, user)) => {
-                let user = Arc::new((*id, user.clone()));
-                user.1.role == Role::Admin && !self.users.connected(user).is_revoked()
-            }
-            _ => false,
-        }
+    /// The credentials of the caller, if it is a user with this privilege.
+    fn privileged(&self, caller: Option<&Identity>, needs: Privilege) -> Option<Uuid> {
+        let Some(Identity::User(id, user)) = caller else { return None };
+        self.users.check(*id, user, needs).is_ok().then_some(*id)
     }
 
     fn give_authorities(

@@ -19,12 +19,12 @@ use torus_client::address::Address;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
 use torus_client::connection::{Connection, owner};
-use torus_client::volumes::writers::perform;
+use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
-use torus_dial::{Caller, Role};
+use torus_dial::Caller;
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
-    ReceivedOrder, Scope, Task, Users, View, Volume, receive_orders,
+    Privilege, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
 };
 use torus_volume::{Options, Services};
 
@@ -122,10 +122,8 @@ impl Host for Daemon {
         created_ms: u64,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let names: Vec<_> = volumes.iter().map(|it| it.name.clone()).collect();
-        let task = Task::Snapshot { name: name.to_owned(), created_ms };
         let taken =
-            perform(&self.cluster, &names, &task, SNAPSHOT_TIMEOUT, &CancellationToken::new())
-                .await;
+            snapshots::take(&self.cluster, &names, name, created_ms, SNAPSHOT_TIMEOUT, &()).await;
         taken.map_err(|failure| failure.line().into())
     }
 }
@@ -169,20 +167,11 @@ impl OrderServer {
     }
 
     fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), Failure> {
-        let Some(credentials) = caller.and_then(|it| it.user.as_ref()) else { return Ok(()) };
-        let user = &credentials.1;
-        if self.users.as_ref().is_none_or(|it| it.connected(Arc::clone(credentials)).is_revoked()) {
-            return Err(Failure::new(
-                Code::Forbidden,
-                format!("the credentials of {user} were revoked"),
-            ));
-        }
-        match user.role {
-            Role::Admin => Ok(()),
-            Role::Operator if !order.needs_admin() => Ok(()),
-            _ => Err(Failure::new(Code::Forbidden, format!("{user} may not do this"))
-                .with_hint("ask an admin of the cluster")),
-        }
+        let Some((id, user)) = caller.and_then(|it| it.user.as_deref()) else { return Ok(()) };
+        let no_users = || Failure::new(Code::Forbidden, "this daemon accepts no credentials");
+        let needs = if order.needs_admin() { Privilege::Admin } else { Privilege::Operator };
+        let checked = self.users.as_ref().ok_or_else(no_users)?.check(*id, user, needs);
+        checked.map_err(|forbidden| Failure::new(Code::Forbidden, forbidden.to_string()))
     }
 }
 

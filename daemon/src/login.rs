@@ -2,19 +2,18 @@
 
 use torus_client::clock::now_ms;
 use torus_client::credentials::request::Answer;
-use torus_dial::{Authority, Identity, Role};
+use torus_dial::Authority;
 use uuid::Uuid;
 
 use crate::authorities::Authorities;
 
 const VALID_MS: u64 = 12 * 3_600_000;
 
-pub(crate) fn issue(authorities: &Authorities, caller: Option<Identity>) -> Answer {
-    match caller {
-        Some(Identity::User(id, user)) if !matches!(user.role, Role::Client(_)) => {
-            Answer::Granted(password(&authorities.all()[0], id, now_ms()))
-        }
-        _ => Answer::Refused("only an operator or an admin can see the page".to_owned()),
+/// `operator`: the credentials of the caller, if it is an operator or an admin.
+pub(crate) fn issue(authorities: &Authorities, operator: Option<Uuid>) -> Answer {
+    match operator {
+        Some(id) => Answer::Granted(password(&authorities.all()[0], id, now_ms())),
+        None => Answer::Refused("only an operator or an admin can see the page".to_owned()),
     }
 }
 

@@ -79,7 +79,7 @@ pub use planted::{InjectedBug, plant};
 pub use rpc::admin::{AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored};
 pub use rpc::channel::is_loopback;
 pub use rpc::orders::{ReceivedOrder, receive_orders, send_order};
-pub use server::access::{ConnectedUser, Users};
+pub use server::access::{ConnectedUser, Forbidden, Privilege, Users};
 pub use service::error::Error;
 pub use service::follow::follow;
 pub use service::queries::Queries;

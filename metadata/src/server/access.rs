@@ -52,6 +52,11 @@ impl Users {
             .is_some_and(|it| !it.is_revoked && it.expires_ms > now_ms())
     }
 
+    /// Fails if the user with these credentials lacks a privilege. All services of a daemon ask here.
+    pub fn check(&self, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
+        check_user(&self.0.read().state, id, user, needs)
+    }
+
     /// A user who has connected with these credentials.
     pub fn connected(&self, credentials: Arc<(Uuid, User)>) -> ConnectedUser {
         ConnectedUser { credentials, users: self.clone(), valid_at: AtomicU64::new(u64::MAX) }
@@ -99,12 +104,27 @@ impl ConnectedUser {
 
 /// What a call needs that is not about a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Privilege {
+pub enum Privilege {
     Any,
     Operator,
     Admin,
     /// Only daemons make this call.
     Peer,
+}
+
+/// Why a user may not do something.
+#[derive(Debug, thiserror::Error)]
+pub enum Forbidden {
+    #[error("the credentials of {user} were revoked")]
+    Revoked { user: String },
+    #[error("{user} may not do this; ask an admin of the cluster")]
+    NotAllowed { user: String },
+}
+
+impl From<Forbidden> for Status {
+    fn from(forbidden: Forbidden) -> Self {
+        Self::permission_denied(forbidden.to_string())
+    }
 }
 
 /// The caller with its quota, its duty and the volumes that it has created. Its certificate has none of these.
@@ -138,8 +158,12 @@ pub(crate) fn check(
     needs: Privilege,
 ) -> Result<(), Status> {
     let Some((id, user)) = caller.and_then(|caller| caller.user.as_deref()) else { return Ok(()) };
-    if is_revoked(state, *id) {
-        return Err(Status::permission_denied(format!("the credentials of {user} were revoked")));
+    Ok(check_user(state, *id, user, needs)?)
+}
+
+fn check_user(state: &State, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
+    if is_revoked(state, id) {
+        return Err(Forbidden::Revoked { user: user.to_string() });
     }
     let given = match user.role {
         Role::Admin => Privilege::Admin,
@@ -154,7 +178,7 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
     check(state, Some(caller), Privilege::Any)?;
     let user = caller.user.as_deref().map(|(_, user)| user);
     if let Some((_, user)) = caller.user.as_deref().filter(|user| !allows(state, user, call)) {
-        return Err(forbidden(user));
+        return Err(forbidden(user).into());
     }
     if let (Call::KeepAlive(_, reports), Some(user)) = (&mut *call, limited(caller)) {
         reports
@@ -193,8 +217,8 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
     Ok(())
 }
 
-fn forbidden(user: &User) -> Status {
-    Status::permission_denied(format!("{user} may not do this; ask an admin of the cluster"))
+fn forbidden(user: &User) -> Forbidden {
+    Forbidden::NotAllowed { user: user.to_string() }
 }
 
 fn is_revoked(state: &State, id: Uuid) -> bool {
