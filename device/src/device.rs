@@ -1,6 +1,7 @@
 //! One user of an open volume or snapshot, and its requests.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::future::try_join3;
@@ -32,6 +33,7 @@ pub struct Device {
     /// Whether writes wait while the cluster is full, in place of failing.
     pub waits_when_full: bool,
     is_connection: bool,
+    is_released: AtomicBool,
 }
 
 /// A range in a map of a device. The ranges of a map follow each other, and may end before the bytes that were asked for.
@@ -58,6 +60,7 @@ impl Device {
             slot,
             waits_when_full: false,
             is_connection: false,
+            is_released: AtomicBool::new(false),
         }
     }
 
@@ -90,6 +93,7 @@ impl Device {
             volume: Arc::clone(&self.volume),
             slot: Arc::clone(&self.slot),
             is_connection: false,
+            is_released: AtomicBool::new(false),
             ..*self
         }
     }
@@ -177,8 +181,11 @@ impl Device {
         Ok(changes.into_iter().map(run).collect())
     }
 
-    /// Ends this use; the last user closes the volume.
+    /// Ends this use; the last user closes the volume. Further calls do nothing.
     pub async fn release(&self) -> Result<(), Error> {
+        if self.is_released.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
         if let Some(meter) = &self.volume.gate.meter {
             meter.lock().connections -= u64::from(self.is_connection);
         }

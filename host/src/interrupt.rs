@@ -3,14 +3,23 @@
 
 use std::io;
 
+use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::logging;
 
-/// Returns a token that the first SIGTERM or SIGINT cancels. The second one exits with code 130.
-/// Must be called on a tokio runtime.
+/// Returns a token that the first SIGTERM or SIGINT cancels. The second one exits with code 130. A signal between two calls
+/// cancels the second token too. Must be called on a tokio runtime.
 pub fn token() -> io::Result<CancellationToken> {
+    static TOKEN: Mutex<Option<CancellationToken>> = Mutex::new(None);
+    match &mut *TOKEN.lock() {
+        Some(token) => Ok(token.child_token()),
+        none => Ok(none.insert(listen()?).child_token()),
+    }
+}
+
+fn listen() -> io::Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let token = CancellationToken::new();

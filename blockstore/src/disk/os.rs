@@ -15,8 +15,8 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
 use super::direct::Direct;
 use super::{DirLock, Disk, DiskFile, Mapping};
 
-/// The unit of the page cache, in bytes.
-const PAGE: u64 = 4096;
+/// The largest page of the page cache, in bytes. Kernels for arm64 can have it (Documentation/arch/arm64/memory.rst).
+const PAGE_MAX: u64 = 64 << 10;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -140,7 +140,7 @@ impl DiskFile for OsFile {
         }
         // Only pages that are wholly inside the range are dropped (posix_fadvise(2)).
         let end = offset + buffer.len() as u64;
-        self.evict(offset - offset % PAGE..end.next_multiple_of(PAGE))?;
+        self.evict(offset - offset % PAGE_MAX..end.next_multiple_of(PAGE_MAX))?;
         self.read_at(offset, buffer)
     }
 

@@ -50,7 +50,7 @@ pub(crate) use volumes::{
     name = "torusctl",
     version = crate::VERSION,
     disable_help_subcommand = true,
-    help_template = help::template::<Command>(),
+    defer = help::with_groups,
     after_help = "PEER in a command is the ID or the address of a peer, as 'torusctl peer list' shows them."
 )]
 pub struct Arguments {

@@ -1,7 +1,6 @@
 //! A progress bar on standard error, if that is a terminal.
 
 use std::io;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -77,10 +76,7 @@ impl Observer for Progress {
     }
 
     fn stop(&self) -> io::Result<CancellationToken> {
-        // One for the process: a signal between two operations of a command stops the second one.
-        static STOP: OnceLock<CancellationToken> = OnceLock::new();
-        let token = STOP.get().cloned().map_or_else(interrupt::token, Ok)?;
-        Ok(STOP.get_or_init(|| token).clone())
+        interrupt::token()
     }
 
     fn warn(&self, warning: &str) {

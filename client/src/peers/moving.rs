@@ -30,7 +30,7 @@ const WRITERS: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The identities of these daemons as peers.
-pub(super) fn ids(daemons: &[Daemon]) -> Vec<PeerId> {
+pub fn ids(daemons: &[Daemon]) -> Vec<PeerId> {
     daemons.iter().filter_map(Daemon::peer).collect()
 }
 

@@ -58,16 +58,17 @@ pub async fn resize(
 /// Copies the data that a clone shares with its parent. Returns whether there was any.
 pub async fn flatten(
     cluster: &Cluster,
-    name: &str,
+    volume: &Volume,
     observer: &dyn Observer,
 ) -> Result<bool, Failure> {
-    let volume = cluster.volume(name).await?;
+    let name = &volume.name;
     if !volume.parent.is_some_and(|parent| parent.needed_by_head) {
         return Ok(false);
     }
     observer.step(format!("flattening {name}"));
     // Copying takes as long as it takes.
-    perform(cluster, &[volume.name], &Task::Flatten, Duration::MAX, &observer.stop()?).await?;
+    perform(cluster, slice::from_ref(name), &Task::Flatten, Duration::MAX, &observer.stop()?)
+        .await?;
     Ok(true)
 }
 

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use torus_blockstore::VolumeId;
 use torus_metadata::{
-    Command, FeatureLevel, Provision, Refusal, Snapshot, SnapshotId, Task, Volume, VolumeSetting,
+    Command, FeatureLevel, Provision, Refusal, Snapshot, SnapshotId, Volume, VolumeSetting,
 };
 use torus_volume::{KeyCost, new_key};
 
 use super::changes::change_settings;
 use super::layers::{Layers, block_spec};
 use super::snapshots;
-use super::writers::perform;
 use crate::advice::refused;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
@@ -106,8 +105,15 @@ async fn clone_volume(
     let volume = cluster.volume(volume).await?.name;
     let created_ms = now_ms();
     let snapshot = format!("{}{created_ms}-{}", Snapshot::FOR_CLONE, std::process::id());
-    let task = Task::Snapshot { name: snapshot.clone(), created_ms };
-    perform(cluster, slice::from_ref(&volume), &task, WRITER_TIMEOUT, &observer.stop()?).await?;
+    snapshots::take(
+        cluster,
+        slice::from_ref(&volume),
+        &snapshot,
+        created_ms,
+        WRITER_TIMEOUT,
+        observer,
+    )
+    .await?;
     let (volume, snapshot) = snapshots::find(cluster, &SnapshotName { volume, snapshot }).await?;
     let cloned =
         provision(cluster, Provision { source: Some((volume.id, snapshot.id)), ..new.into() })

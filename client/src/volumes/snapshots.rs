@@ -13,6 +13,7 @@ use super::writers::perform;
 use crate::advice::refused;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
+use crate::connection::Connection;
 use crate::name::{SnapshotName, shown};
 use crate::observer::Observer;
 use crate::{Code, Failure, checks};
@@ -42,7 +43,6 @@ pub async fn create(
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
     let snapshot = check(names)?;
-    let stop = observer.stop()?;
     for name in names {
         // Checked before anything is opened.
         let volume = cluster.volume(&name.volume).await?;
@@ -51,9 +51,21 @@ pub async fn create(
             return Err(refused(&Refusal::SnapshotExists { volume, snapshot }));
         }
     }
-    let task = Task::Snapshot { name: snapshot.to_owned(), created_ms: now_ms() };
     let volumes: Vec<String> = names.iter().map(|name| name.volume.clone()).collect();
-    perform(cluster, &volumes, &task, limit, &stop).await
+    take(cluster, &volumes, snapshot, now_ms(), limit, observer).await
+}
+
+/// Like [`create`], for a name that a program has chosen.
+pub async fn take(
+    cluster: &Cluster,
+    volumes: &[String],
+    name: &str,
+    created_ms: u64,
+    limit: Duration,
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let task = Task::Snapshot { name: name.to_owned(), created_ms };
+    perform(cluster, volumes, &task, limit, &observer.stop()?).await
 }
 
 /// Checks the names; returns the name that all the snapshots get.
@@ -85,12 +97,12 @@ pub async fn protect(
 /// Gives a volume the content of its snapshot. Fails if the volume is open.
 pub async fn restore(
     cluster: &Cluster,
+    connection: &Connection,
     name: &SnapshotName,
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
     let stop = observer.stop()?;
-    let connection = cluster.connect_for_blocks().await?;
-    let restoring = stop.run_until_cancelled(opening::restore(&connection, name));
+    let restoring = stop.run_until_cancelled(opening::restore(connection, name));
     restoring.await.ok_or_else(interrupted)?.map_err(cannot_open)?;
     // Frees the data that was replaced.
     reclaim(cluster, &name.volume).await.map(drop)
@@ -119,9 +131,11 @@ pub enum Retired {
 /// Deletes a snapshot as soon as no clone and no reader needs it.
 pub async fn retire(
     cluster: &Cluster,
-    volume: VolumeId,
-    snapshot: SnapshotId,
+    volume: &Volume,
+    snapshot: &Snapshot,
 ) -> Result<Retired, Failure> {
+    check_unprotected(volume, snapshot)?;
+    let (volume, snapshot) = (volume.id, snapshot.id);
     cluster.execute(Command::RetireSnapshot { volume, snapshot }).await?;
     let Some(volume) = cluster.find_volume(volume).await? else {
         return Ok(Retired::Deleted(Space::InTrash));
@@ -170,7 +184,7 @@ pub async fn reclaim(cluster: &Cluster, name: &str) -> Result<Space, Failure> {
 }
 
 /// Fails if a snapshot is protected. The metadata checks it too, but does not say which one.
-pub fn check_unprotected(volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
+pub(crate) fn check_unprotected(volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
     if !snapshot.is_protected {
         return Ok(());
     }

@@ -29,7 +29,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Performs `task` on these volumes. Snapshots are taken of all of them or of none. `limit` is how long to
 /// wait for the programs that have volumes in use.
-pub async fn perform(
+pub(super) async fn perform(
     cluster: &Cluster,
     names: &[String],
     task: &Task,

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 
 use tonic::Status;
-use torus_blockstore::VolumeId;
 use torus_metadata::Snapshot;
+use torus_metadata::Volume;
 
 use super::snapshots::describe;
 use super::{Controller, deleted};
 use crate::{missing, names, required, wire};
 
-type Members = Vec<(VolumeId, Snapshot)>;
+type Members = Vec<(Volume, Snapshot)>;
 
 impl Controller {
     pub(super) async fn create_group(
@@ -34,7 +34,7 @@ impl Controller {
             found.len() == ids.len()
                 && found.iter().all(|(_, it)| it.created_ms == found[0].1.created_ms)
         };
-        let mut found = self.named(|it| it.starts_with(&start)).await?;
+        let mut found = self.snapshots_named(|it| it.starts_with(&start)).await?;
         if found.iter().any(|(_, snapshot)| snapshot.name != name) {
             return Err(Status::already_exists(format!(
                 "group {} exists, of other volumes",
@@ -48,10 +48,10 @@ impl Controller {
             }
             // What an interrupted request has left.
             for (volume, snapshot) in found {
-                self.retire(volume, snapshot.id).await?;
+                self.retire(&volume, &snapshot).await?;
             }
             self.take(&volumes, &name).await?;
-            found = self.named(|it| it == name).await?;
+            found = self.snapshots_named(|it| it == name).await?;
         }
         if !is_complete(&found) {
             return Err(Status::aborted(format!("somebody has changed the snapshots {name}")));
@@ -79,8 +79,8 @@ impl Controller {
     ) -> Result<wire::Nothing, Status> {
         let delete = async {
             for (volume, snapshot) in self.members(&request).await? {
-                let _guard = self.volumes.lock(volume).await;
-                deleted(self.retire(volume, snapshot.id).await)?;
+                let _guard = self.volumes.lock(volume.id).await;
+                deleted(self.retire(&volume, &snapshot).await)?;
             }
             Ok(())
         };
@@ -94,9 +94,9 @@ impl Controller {
     ) -> Result<Members, Status> {
         required("group snapshot ID", id)?;
         let handles = self.handles().await?;
-        let found = self.named(|name| name == id && names::is_of_group(name)).await?;
-        let is_named = |(volume, it): &(VolumeId, Snapshot)| {
-            snapshots.contains(&handles.of_snapshot(*volume, it.id))
+        let found = self.snapshots_named(|name| name == id && names::is_of_group(name)).await?;
+        let is_named = |(volume, it): &(Volume, Snapshot)| {
+            snapshots.contains(&handles.of_snapshot(volume.id, it.id))
         };
         match found.is_empty() {
             true => Err(Status::not_found(format!("this controller has no group {id}"))),
@@ -110,7 +110,7 @@ impl Controller {
     async fn entry(&self, members: &Members) -> Result<wire::GroupEntry, Status> {
         let handles = self.handles().await?;
         let snapshots: Vec<_> =
-            members.iter().map(|(volume, it)| describe(handles, *volume, it)).collect();
+            members.iter().map(|(volume, it)| describe(handles, volume.id, it)).collect();
         let (id, created) = (snapshots[0].group.clone(), snapshots[0].created);
         Ok(wire::GroupEntry { group: Some(wire::Group { id, snapshots, created, is_ready: true }) })
     }

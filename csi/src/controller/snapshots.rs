@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use torus_blockstore::VolumeId;
 use torus_client::clock::now_ms;
 use torus_client::volumes::snapshots;
-use torus_client::volumes::writers::perform;
-use torus_metadata::{Snapshot, SnapshotId, Task, Volume};
+use torus_metadata::{Snapshot, Volume};
 
 use super::{Controller, deleted};
 use crate::{Handles, names, required, signed, wire};
@@ -25,8 +23,8 @@ impl Controller {
         let (id, handles) = (self.id_of(&request.volume).await?, self.handles().await?);
         let _name = self.names.lock(&name).await;
         let _volume = self.volumes.lock(id).await;
-        let snapshot = match self.named(|it| it == name).await?.pop() {
-            Some((volume, snapshot)) if volume == id => snapshot,
+        let snapshot = match self.snapshots_named(|it| it == name).await?.pop() {
+            Some((volume, snapshot)) if volume.id == id => snapshot,
             Some(_) => {
                 return Err(Status::already_exists(format!(
                     "snapshot {name} exists, of another volume"
@@ -46,19 +44,15 @@ impl Controller {
                 ));
             }
             let _guard = self.volumes.lock(volume.id).await;
-            self.retire(volume.id, snapshot.id).await
+            self.retire(&volume, &snapshot).await
         };
         deleted(delete.await)
     }
 
     /// The snapshot stays under another name for its clones.
-    pub(super) async fn retire(
-        &self,
-        volume: VolumeId,
-        snapshot: SnapshotId,
-    ) -> Result<(), Status> {
+    pub(super) async fn retire(&self, volume: &Volume, snapshot: &Snapshot) -> Result<(), Status> {
         let outcome = snapshots::retire(&self.cluster, volume, snapshot).await?;
-        tracing::info!(volume_id = %volume, %snapshot, ?outcome, "deleted a snapshot");
+        tracing::info!(volume_id = %volume.id, snapshot = %snapshot.id, ?outcome, "deleted a snapshot");
         Ok(())
     }
 
@@ -73,14 +67,16 @@ impl Controller {
     }
 
     /// The snapshots of all volumes with such a name, in the order of the volumes.
-    pub(super) async fn named(
+    pub(super) async fn snapshots_named(
         &self,
         is_meant: impl Fn(&str) -> bool,
-    ) -> Result<Vec<(VolumeId, Snapshot)>, Status> {
-        let volumes = self.cluster.volumes().await?.into_iter();
-        let all =
-            volumes.flat_map(|volume| volume.snapshots.into_iter().map(move |it| (volume.id, it)));
-        Ok(all.filter(|(_, snapshot)| is_meant(&snapshot.name)).collect())
+    ) -> Result<Vec<(Volume, Snapshot)>, Status> {
+        let mut found = Vec::new();
+        for volume in self.cluster.volumes().await? {
+            let meant = volume.snapshots.iter().filter(|it| is_meant(&it.name));
+            found.extend(meant.map(|snapshot| (volume.clone(), snapshot.clone())));
+        }
+        Ok(found)
     }
 
     /// Takes a snapshot unless the volume has it.
@@ -101,8 +97,7 @@ impl Controller {
 
     /// Takes snapshots of the same moment.
     pub(super) async fn take(&self, volumes: &[String], name: &str) -> Result<(), Status> {
-        let task = Task::Snapshot { name: name.to_owned(), created_ms: now_ms() };
-        perform(&self.cluster, volumes, &task, WRITER_TIMEOUT, &CancellationToken::new()).await?;
+        snapshots::take(&self.cluster, volumes, name, now_ms(), WRITER_TIMEOUT, &()).await?;
         tracing::info!(volumes = volumes.join(" "), name, "took a snapshot");
         Ok(())
     }

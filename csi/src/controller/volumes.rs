@@ -4,11 +4,10 @@
 //! never half a volume, and a repeated request is told from another one with the same name.
 
 use tonic::Status;
-use torus_blockstore::VolumeId;
 use torus_client::volumes::creation::{self, NewVolume};
 use torus_client::volumes::deletion;
 use torus_client::volumes::layers::Layers;
-use torus_metadata::{Command, Queries, Snapshot, Volume, VolumeSetting};
+use torus_metadata::{Command, Queries, Volume, VolumeSetting};
 
 use super::parameters::Parameters;
 use super::{Controller, deleted};
@@ -80,9 +79,13 @@ impl Controller {
                 Some((volume.id, snapshot))
             }
             Some(Kind::Volume(handle)) => {
-                let volume = self.volume(self.id_of(&handle.id).await?).await?;
+                let id = self.id_of(&handle.id).await?;
+                let _guard = self.volumes.lock(id).await;
+                let volume = self.volume(id).await?;
                 self.check_copies(&volume, replication).await?;
-                Some(self.snapshot_for_clone(&handle.id, name, sizes).await?)
+                sizes.choose(Some(volume.size))?;
+                // An interrupted request may have taken it already.
+                Some((id, self.take_once(&volume, &names::for_clone(name)).await?))
             }
         };
         let new = NewVolume {
@@ -114,20 +117,6 @@ impl Controller {
             ))),
             None => Ok(()),
         }
-    }
-
-    /// An interrupted request may have taken it already.
-    async fn snapshot_for_clone(
-        &self,
-        handle: &str,
-        name: &str,
-        sizes: Sizes,
-    ) -> Result<(VolumeId, Snapshot), Status> {
-        let id = self.id_of(handle).await?;
-        let _guard = self.volumes.lock(id).await;
-        let volume = self.volume(id).await?;
-        sizes.choose(Some(volume.size))?;
-        Ok((id, self.take_once(&volume, &names::for_clone(name)).await?))
     }
 
     /// The volume stays under another name for its snapshots and clones. Then it goes to the trash.

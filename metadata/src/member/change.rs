@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use torus_base::retry;
 use torus_raft::{MemberError, RaftNode};
 
 use super::core::not_leader;
@@ -26,21 +27,16 @@ pub(super) async fn retry_on_conflict<F>(change: impl Fn() -> F) -> Result<(), D
 where
     F: Future<Output = Result<(), MemberError>>,
 {
-    let mut attempts = 0;
-    loop {
-        match change().await {
-            Ok(()) => return Ok(()),
-            Err(MemberError::InProgress | MemberError::Changed) if attempts < ATTEMPTS => {
-                attempts += 1;
-                tokio::time::sleep(PAUSE).await;
-            }
-            Err(MemberError::NotLeader { leader }) => {
-                let leader = leader.map(|leader| leader.address);
-                return Err(Failure::NotLeader { leader }.into());
-            }
-            Err(err) => return Err(reason(&err)),
+    let mut attempts = 0..ATTEMPTS;
+    let is_conflict = |err: &MemberError| {
+        matches!(err, MemberError::InProgress | MemberError::Changed) && attempts.next().is_some()
+    };
+    retry(PAUSE, change, is_conflict).await.map_err(|err| match err {
+        MemberError::NotLeader { leader } => {
+            Failure::NotLeader { leader: leader.map(|leader| leader.address) }.into()
         }
-    }
+        err => reason(&err),
+    })
 }
 
 pub(super) fn denied(node: &RaftNode, err: MemberError) -> Denied {

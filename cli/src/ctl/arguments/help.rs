@@ -1,8 +1,5 @@
 //! The help of `torusctl` itself, which lists its commands in groups. clap has headings only for options.
 
-use clap::Subcommand;
-use clap::builder::StyledStr;
-
 /// The headings, and the commands below each.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Volumes", &["volume", "snapshot", "backup", "mirror"]),
@@ -13,19 +10,18 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Other", &["completion", "version"]),
 ];
 
-/// The template for the help of a program with these commands.
-pub(super) fn template<Commands: Subcommand>() -> StyledStr {
-    let all = Commands::augment_subcommands(clap::Command::new("torusctl"));
+/// Sets the template for the help of the program.
+pub(super) fn with_groups(program: clap::Command) -> clap::Command {
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
     for (heading, names) in GROUPS {
         template += &format!("{heading}:\n");
         for name in names {
-            let about = all.find_subcommand(name).and_then(clap::Command::get_about);
+            let about = program.find_subcommand(name).and_then(clap::Command::get_about);
             template += &format!("  {name:<11}  {}\n", about.cloned().unwrap_or_default());
         }
         template += "\n";
     }
-    (template + "Options:\n{options}{after-help}").into()
+    program.help_template(template + "Options:\n{options}{after-help}")
 }
 
 #[cfg(test)]

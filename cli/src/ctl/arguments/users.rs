@@ -13,7 +13,7 @@ use torus_metadata::Volume;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewCredentials {
-    /// Who gets them, such as the host that mounts the volume: up to 63 of a-z, 0-9 and '-'
+    /// Who gets them, such as the host that mounts the volume: up to 63 letters, digits, '-', '.', '_' and '@'
     pub(crate) name: String,
     /// A volume that may be used: V:ro to read it, V:rw or V also to write
     #[arg(long = "volume", value_name = "VOLUME[:ro|:rw]")]

@@ -43,9 +43,10 @@ async fn restore_all(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report
             "several snapshots of volume {volume} match; name one"
         )));
     }
+    let connection = cluster.connect_for_blocks().await?;
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
         let name = SnapshotName { volume: volume.name.clone(), snapshot: snapshot.name.clone() };
-        snapshots::restore(cluster, &name, &Progress::idle()).await?;
+        snapshots::restore(cluster, &connection, &name, &Progress::idle()).await?;
         let text = format!("Restored volume {} to {name}.\n", name.volume);
         Ok(Report::new(text, json!({ "restored": name.to_string(), "size": snapshot.size })))
     };
@@ -87,9 +88,8 @@ async fn delete_all(
 
 async fn retire(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Failure> {
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
-        snapshots::check_unprotected(volume, snapshot)?;
         let name = format!("{}@{}", volume.name, snapshot.name);
-        let (sentence, kept) = match snapshots::retire(cluster, volume.id, snapshot.id).await? {
+        let (sentence, kept) = match snapshots::retire(cluster, volume, snapshot).await? {
             Retired::KeptAs(kept) => {
                 (format!("It stays as {kept} until its clones and readers are gone."), Some(kept))
             }

@@ -137,7 +137,7 @@ async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
 async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
     let name = &volume.name;
     let progress = Progress::idle();
-    if !changes::flatten(cluster, name, &progress).await? {
+    if !changes::flatten(cluster, volume, &progress).await? {
         let text = sharing_text(volume)
             .unwrap_or_else(|| format!("Volume {name} shares no data with another volume.\n"));
         return Ok(Report::new(text, json!({ "flattened": name, "seconds": 0 })));

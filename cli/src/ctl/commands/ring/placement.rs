@@ -36,17 +36,18 @@ pub(super) async fn plan(
         Ok(peers.cloned().collect())
     };
     let (joining, leaving) = (peers(add)?, peers(remove)?);
-    let ids: Vec<PeerId> = leaving.iter().map(|peer| peer.id).collect();
+    let leaving: Vec<Daemon> = leaving.iter().map(Daemon::from).collect();
     let before = &metadata.ring;
-    let mut after = change(before, &joining, &ids).unwrap_or_else(|| before.clone());
+    let mut after =
+        change(before, &joining, &moving::ids(&leaving)).unwrap_or_else(|| before.clone());
     after = with_weights(&after, &in_blocks(&metadata, &after, weights)?).unwrap_or(after);
     let statuses = statuses(&metadata).await;
     let used: u64 = statuses.values().flatten().map(|it| it.used_blocks).sum();
     let report = report(&metadata, &after, used * u64::from(metadata.global.block_size));
-    let leaving: Vec<Daemon> = leaving.iter().map(Daemon::from).collect();
-    let refusal = moving::check(&metadata, &leaving, &joining, &statuses)
-        .err()
-        .filter(|_| !leaving.is_empty());
+    if leaving.is_empty() {
+        return Ok(report);
+    }
+    let refusal = moving::check(&metadata, &leaving, &joining, &statuses).err();
     Ok(report.with_warning(
         refusal.map(|it| format!("this change would be refused, because {}", it.line())),
     ))
