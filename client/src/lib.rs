@@ -7,6 +7,7 @@
 pub mod address;
 pub mod advice;
 pub mod clock;
+mod declare;
 mod failure;
 pub mod name;
 pub mod observer;

@@ -1,22 +1,19 @@
 //! The objects of the metadata as programs get them: what `--json`, `watch` and `metadata dump` print. The names of the
 //! fields never change; `docs/reference/json.md` lists them.
 
-mod declare;
 pub mod status;
 
-use std::collections::BTreeMap;
-use std::num::NonZero;
-
 use torus_metadata::{
-    Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Limits, LogPosition, Peer, Ring,
-    RingMember, Session, Snapshot, Volume, Window,
+    Feed, GlobalMetadata, Group, GroupMember, Head, Healing, LogPosition, Peer, Ring, RingMember,
+    Session, Snapshot, Volume, Window,
 };
 use uuid::Uuid;
 
-use self::declare::record;
 use crate::clock::utc;
+use crate::declare::record;
 use crate::status::state::Role;
 use crate::volumes::lineage::{clones, clones_of, is_leftover, parent};
+use crate::volumes::settings::{self, SettingsRecord};
 
 record! {
     pub fn cluster(global: &GlobalMetadata) -> ClusterRecord {
@@ -106,8 +103,8 @@ record! {
         requests: Vec<u64> = volume.requests.iter().map(|request| request.id.0).collect(),
         left_by_import: bool = is_leftover(volume),
         encrypted: bool = volume.key.is_some(),
-        limits: LimitsRecord = limits(volume.limits),
-        labels: BTreeMap<String, String> = volume.labels.clone(),
+        #[serde(flatten)]
+        settings: SettingsRecord = settings::record(volume),
         feed: Option<&'static str> = feed(volume),
     }
 }
@@ -155,14 +152,6 @@ record! {
     }
 }
 
-record! {
-    pub fn limits(limits: Limits) -> LimitsRecord {
-        iops: Option<NonZero<u64>> = NonZero::new(limits.iops),
-        bytes_per_second: Option<NonZero<u64>> = NonZero::new(limits.bytes_per_second),
-        burst_ms: Option<NonZero<u64>> = NonZero::new(limits.burst_ms),
-    }
-}
-
 fn owned(names: Vec<&str>) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
@@ -174,9 +163,4 @@ pub fn feed(volume: &Volume) -> Option<&'static str> {
         Feed::Filling { .. } => "filling",
         Feed::Standby => "standby",
     })
-}
-
-/// `team=web tier=gold`
-pub fn labels(volume: &Volume) -> String {
-    volume.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }

@@ -8,5 +8,6 @@ pub mod layers;
 pub mod lineage;
 pub mod opening;
 pub mod selection;
+pub mod settings;
 pub mod snapshots;
 pub mod writers;

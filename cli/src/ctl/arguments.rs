@@ -4,7 +4,6 @@ mod backups;
 mod cluster;
 mod disks;
 mod help;
-mod limits;
 mod metadata;
 mod monitoring;
 mod peers;
@@ -24,9 +23,7 @@ use clap_complete::Shell;
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
-pub(crate) use monitoring::{
-    EventsArguments, IostatArguments, LabelFilter, Settings, VolumeSettings,
-};
+pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
 pub(crate) use peers::{MemberCommand, PeerCommand};
 pub(crate) use tokens::TokenCommand;
 use torus_blockstore::BlockSpec;

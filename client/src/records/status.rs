@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use torus_backup::{Job, Schedule};
 
-use super::declare::record;
 use super::owned;
+use crate::declare::record;
 use crate::status::backups::{self, BackupStatus, Target};
 use crate::status::group::Group;
 use crate::status::hosts::Hosts;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tonic::Status;
-use torus_client::size::Bytes;
+use torus_client::volumes::settings::{PARAMETERS, as_parameter};
 use torus_metadata::VolumeSetting;
 
 use crate::names;
@@ -40,24 +40,10 @@ impl Parameters {
                             .ok_or_else(|| wrong("3"))?,
                     );
                 }
-                ("iops", _) => found
-                    .limits
-                    .push(VolumeSetting::Iops(value.parse().map_err(|_| wrong("2000"))?)),
-                ("bandwidth", _) => {
-                    // Kubernetes writes 100Mi.
-                    let size =
-                        if value.ends_with('i') { format!("{value}B") } else { value.to_owned() };
-                    let Bytes(bytes) = size.parse().map_err(|_| wrong("100MiB"))?;
-                    found.limits.push(VolumeSetting::BytesPerSecond(bytes));
-                }
                 (_, Some("pvc/name")) => found.labels.push(label("claim")),
                 (_, Some("pvc/namespace")) => found.labels.push(label("namespace")),
                 (_, Some(_)) => {}
-                (_, None) => {
-                    return Err(Status::invalid_argument(format!(
-                        "there is no parameter {key:?}; a storage class can have replication, iops and bandwidth"
-                    )));
-                }
+                (_, None) => found.limits.push(setting(key, value)?),
             }
         }
         Ok(found)
@@ -65,17 +51,21 @@ impl Parameters {
 
     /// What two requests for the same volume have in common.
     pub(super) fn essence(&self) -> String {
-        let number = |setting: &VolumeSetting| match setting {
-            VolumeSetting::Iops(iops) => format!(" iops={iops}"),
-            VolumeSetting::BytesPerSecond(bytes) => format!(" bandwidth={bytes}"),
-            VolumeSetting::BurstMs(_) | VolumeSetting::Label(..) => String::new(),
-        };
-        format!(
-            "replication={}{}",
-            self.replication.unwrap_or(0),
-            self.limits.iter().map(number).collect::<String>()
-        )
+        let limits = self.limits.iter().filter_map(as_parameter);
+        let replication = format!("replication={}", self.replication.unwrap_or(0));
+        limits.fold(replication, |all, limit| format!("{all} {limit}"))
     }
+}
+
+fn setting(key: &str, value: &str) -> Result<VolumeSetting, Status> {
+    let Some((_, parse)) = PARAMETERS.iter().find(|(name, _)| *name == key) else {
+        let known = PARAMETERS.map(|(name, _)| name).join(", ");
+        return Err(Status::invalid_argument(format!(
+            "there is no parameter {key:?}; a storage class can have replication, {known}"
+        )));
+    };
+    parse(value)
+        .map_err(|why| Status::invalid_argument(format!("the parameter {key} is {value:?}: {why}")))
 }
 
 #[cfg(test)]
@@ -98,6 +88,7 @@ mod tests {
         let all = [
             "",
             "replication= 2,iops=100,bandwidth=1Mi",
+            "burst=2s",
             "csi.storage.k8s.io/pvc/name=db,csi.storage.k8s.io/pv/name=pvc-1",
             "replicas=2",
             "replication=0",

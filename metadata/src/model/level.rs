@@ -21,9 +21,9 @@
 
 use std::fmt;
 
-use crate::model::FeatureLevel;
 use crate::model::command::Command;
 use crate::model::healing::Healing;
+use crate::model::{FeatureLevel, VolumeSetting};
 
 impl FeatureLevel {
     /// The level of this version.
@@ -112,11 +112,10 @@ impl Command {
             Self::Transact(_) | Self::WantPage { .. } | Self::LockFedVolume { .. } => {
                 FeatureLevel(7)
             }
-            Self::ChangeVolume { .. } | Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => {
-                FeatureLevel(6)
-            }
-            Self::Provision(_)
-            | Self::RetireVolume { .. }
+            Self::ChangeVolume { settings, .. } => with_settings(FeatureLevel(6), settings),
+            Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => FeatureLevel(6),
+            Self::Provision(new) => with_settings(FeatureLevel(8), &new.settings),
+            Self::RetireVolume { .. }
             | Self::RetireSnapshot { .. }
             | Self::EvictWriter { .. }
             | Self::WantLock(_)
@@ -125,4 +124,15 @@ impl Command {
             Self::DescribePeer { .. } => FeatureLevel(9),
         }
     }
+}
+
+/// The level of a command with these settings. There is no default, as a new setting needs a new one.
+fn with_settings(command: FeatureLevel, settings: &[VolumeSetting]) -> FeatureLevel {
+    let level = |setting: &VolumeSetting| match setting {
+        VolumeSetting::Iops(_)
+        | VolumeSetting::BytesPerSecond(_)
+        | VolumeSetting::BurstMs(_)
+        | VolumeSetting::Label(..) => FeatureLevel(6),
+    };
+    settings.iter().map(level).fold(command, FeatureLevel::max)
 }

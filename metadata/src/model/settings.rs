@@ -6,6 +6,13 @@ use std::time::Duration;
 use minicbor::{Decode, Encode};
 use torus_blockstore::Size;
 
+use super::{Refusal, Volume};
+
+const LABELS_MAX: usize = 32;
+/// With less, one large request would hold up a volume for hours.
+const BANDWIDTH_MIN: u64 = 64 << 10;
+const BURST_MAX_MS: u64 = 3_600_000;
+
 /// How fast NBD clients may use a volume. 0 is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Limits {
@@ -30,6 +37,34 @@ pub enum VolumeSetting {
     /// A key and its value. An empty value removes the label.
     #[n(3)]
     Label(#[n(0)] String, #[n(1)] String),
+}
+
+impl Volume {
+    /// Checks settings, and applies them in their order.
+    pub(crate) fn apply(&mut self, settings: Vec<VolumeSetting>) -> Result<(), Refusal> {
+        for setting in settings {
+            match setting {
+                VolumeSetting::Iops(iops) => self.limits.iops = iops,
+                VolumeSetting::BytesPerSecond(1..BANDWIDTH_MIN) => return Err(Refusal::BANDWIDTH),
+                VolumeSetting::BytesPerSecond(bytes) => self.limits.bytes_per_second = bytes,
+                VolumeSetting::BurstMs(ms @ ..=BURST_MAX_MS) => self.limits.burst_ms = ms,
+                VolumeSetting::BurstMs(_) => return Err(Refusal::BURST),
+                VolumeSetting::Label(key, value)
+                    if key.is_empty() || !is_word(&key) || !is_word(&value) =>
+                {
+                    return Err(Refusal::LABEL);
+                }
+                VolumeSetting::Label(key, value) if value.is_empty() => {
+                    _ = self.labels.remove(&key)
+                }
+                VolumeSetting::Label(key, value) => _ = self.labels.insert(key, value),
+            }
+        }
+        if self.labels.len() > LABELS_MAX {
+            return Err(Refusal::LABEL_LIMIT);
+        }
+        Ok(())
+    }
 }
 
 impl Limits {
@@ -60,4 +95,9 @@ impl fmt::Display for VolumeSetting {
             Self::Label(key, value) => write!(f, "label {key}={value}"),
         }
     }
+}
+
+fn is_word(text: &str) -> bool {
+    text.len() <= 63
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte))
 }

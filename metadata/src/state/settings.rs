@@ -4,12 +4,8 @@ use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
 use super::{Change, State};
-use crate::model::{Event, Outcome, ProtectedKey, Refusal, Volume, VolumeSetting};
+use crate::model::{Event, Outcome, ProtectedKey, Refusal, VolumeSetting};
 
-const LABELS_MAX: usize = 32;
-/// With less, one large request would hold up a volume for hours.
-const BANDWIDTH_MIN: u64 = 64 << 10;
-const BURST_MAX_MS: u64 = 3_600_000;
 const CREATED_MAX: usize = 1000;
 
 impl State {
@@ -19,7 +15,7 @@ impl State {
         settings: Vec<VolumeSetting>,
     ) -> Result<Change, Refusal> {
         let mut volume = self.volume(id)?.clone();
-        apply(&mut volume, settings)?;
+        volume.apply(settings)?;
         self.volumes.insert(id, volume.clone());
         Change::with(Outcome::Volume(volume.clone()), vec![Event::VolumeChanged(volume)])
     }
@@ -48,32 +44,4 @@ impl State {
         self.credentials[at].user.quota = Some(quota);
         Ok(change)
     }
-}
-
-pub(super) fn apply(volume: &mut Volume, settings: Vec<VolumeSetting>) -> Result<(), Refusal> {
-    for setting in settings {
-        match setting {
-            VolumeSetting::Iops(iops) => volume.limits.iops = iops,
-            VolumeSetting::BytesPerSecond(1..BANDWIDTH_MIN) => return Err(Refusal::BANDWIDTH),
-            VolumeSetting::BytesPerSecond(bytes) => volume.limits.bytes_per_second = bytes,
-            VolumeSetting::BurstMs(ms @ ..=BURST_MAX_MS) => volume.limits.burst_ms = ms,
-            VolumeSetting::BurstMs(_) => return Err(Refusal::BURST),
-            VolumeSetting::Label(key, value)
-                if key.is_empty() || !is_word(&key) || !is_word(&value) =>
-            {
-                return Err(Refusal::LABEL);
-            }
-            VolumeSetting::Label(key, value) if value.is_empty() => _ = volume.labels.remove(&key),
-            VolumeSetting::Label(key, value) => _ = volume.labels.insert(key, value),
-        }
-    }
-    if volume.labels.len() > LABELS_MAX {
-        return Err(Refusal::LABEL_LIMIT);
-    }
-    Ok(())
-}
-
-fn is_word(text: &str) -> bool {
-    text.len() <= 63
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte))
 }

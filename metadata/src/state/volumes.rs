@@ -3,7 +3,7 @@
 use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 
 use super::checks::{NameError, check_size, in_use, name_error};
-use super::{Change, State, requests, settings};
+use super::{Change, State, requests};
 use crate::model::{
     Event, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Snapshot, Volume,
     WriterRequestId,
@@ -55,7 +55,7 @@ impl State {
             None => NewVolume { name, size, block_spec, head: None, parent: None, key: None },
         };
         let mut volume = Volume { tenancy, ..self.next_volume(new)? };
-        settings::apply(&mut volume, settings)?;
+        volume.apply(settings)?;
         let mut events = Vec::new();
         if let Some((parent, snapshot)) = source
             && self.volume(parent)?.snapshot(snapshot)?.name.starts_with(Snapshot::FOR_CLONE)

@@ -7,8 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use torus_backup::{Schedule, ScheduleError};
 use torus_client::clock::duration;
-
-use super::limits::bytes_per_second;
+use torus_client::volumes::settings::bytes_per_second;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:

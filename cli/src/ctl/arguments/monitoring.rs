@@ -4,33 +4,19 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use torus_client::clock::duration;
-use torus_metadata::{Volume, VolumeSetting};
+use torus_client::volumes::settings::Settings;
+use torus_metadata::Volume;
 
 use super::backups::{Destination, NewSchedule};
-use super::limits::{bytes_per_second, or_off};
 
 /// The options of `volume set`, of which it needs at least one.
-const CHANGES: [&str; 6] = ["iops", "bandwidth", "burst", "label", "snapshots", "backups"];
-
-/// What `volume create`, `clone` and `set` can all set.
-#[derive(Debug, Args)]
-pub(crate) struct Settings {
-    /// Limit the reads, writes and trims per second, or 'off'.
-    #[arg(long, value_name = "NUMBER", value_parser = iops)]
-    iops: Option<VolumeSetting>,
-    /// Limit the bytes per second, like 100MiB, or 'off'.
-    #[arg(long, value_name = "SIZE", value_parser = bandwidth)]
-    bandwidth: Option<VolumeSetting>,
-    /// Let an idle volume accumulate up to this much burst credit, like 10s, or 'off'.
-    #[arg(long, value_name = "TIME", value_parser = burst)]
-    burst: Option<VolumeSetting>,
-    /// Add or change a label; KEY= removes it.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
-    label: Vec<VolumeSetting>,
+fn changes() -> ArgGroup {
+    let all = Settings::OPTIONS.into_iter().chain(["snapshots", "backups"]);
+    ArgGroup::new("setting").args(all).required(true).multiple(true)
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("setting").args(CHANGES).required(true).multiple(true)))]
+#[command(group(changes()))]
 pub(crate) struct VolumeSettings {
     /// Names, or patterns like 'test-*'.
     #[arg(value_name = "VOLUME", required = true)]
@@ -80,13 +66,6 @@ pub(crate) struct EventsArguments {
     pub(crate) follow: bool,
 }
 
-impl Settings {
-    pub(crate) fn all(&self) -> Vec<VolumeSetting> {
-        let Self { iops, bandwidth, burst, label } = self;
-        [iops, bandwidth, burst].into_iter().flatten().chain(label).cloned().collect()
-    }
-}
-
 impl LabelFilter {
     pub(crate) fn matches(&self, volume: &Volume) -> bool {
         self.label.iter().all(|label| match label.split_once('=') {
@@ -94,23 +73,4 @@ impl LabelFilter {
             None => volume.labels.contains_key(label.trim()),
         })
     }
-}
-
-fn iops(text: &str) -> Result<VolumeSetting, String> {
-    or_off(text, |text| text.parse().map_err(|_| "write a number like 2000, or 'off'".into()))
-        .map(VolumeSetting::Iops)
-}
-
-fn bandwidth(text: &str) -> Result<VolumeSetting, String> {
-    bytes_per_second(text).map(VolumeSetting::BytesPerSecond)
-}
-
-fn burst(text: &str) -> Result<VolumeSetting, String> {
-    or_off(text, |text| Ok(u64::try_from(duration(text)?.as_millis()).unwrap_or(u64::MAX)))
-        .map(VolumeSetting::BurstMs)
-}
-
-fn label(text: &str) -> Result<VolumeSetting, &'static str> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, like team=web")?;
-    Ok(VolumeSetting::Label(key.trim().to_owned(), value.trim().to_owned()))
 }

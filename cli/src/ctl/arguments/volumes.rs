@@ -8,8 +8,8 @@ use torus_client::clock::duration;
 use torus_client::name::{SnapshotName, Source};
 use torus_client::size::Bytes;
 use torus_client::volumes::layers::Layers;
+use torus_client::volumes::settings::Settings;
 
-use super::Settings;
 use super::backups::Fill;
 use super::monitoring::{LabelFilter, VolumeSettings};
 

@@ -17,10 +17,11 @@ use torus_client::volumes::changes::{self, Evicted};
 use torus_client::volumes::creation::{self, NewVolume};
 use torus_client::volumes::lineage::sharing_snapshots;
 use torus_client::volumes::selection;
+use torus_client::volumes::settings::Settings;
 use torus_client::{Failure, checks, records};
 use torus_metadata::Volume;
 
-use crate::ctl::arguments::{CreateVolume, Settings, VolumeCommand};
+use crate::ctl::arguments::{CreateVolume, VolumeCommand};
 use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
 use crate::report::Report;

@@ -4,9 +4,9 @@ use serde_json::json;
 use torus_backup::{Order, Schedule};
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
-use torus_client::records;
 use torus_client::volumes::changes::change_settings;
 use torus_client::volumes::selection;
+use torus_client::volumes::settings;
 use torus_metadata::Volume;
 
 use crate::ctl::arguments::VolumeSettings;
@@ -32,11 +32,12 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         let volume = change_settings(cluster, volume, changes).await?;
         let mut text = format!("Changed volume {}.", volume.name);
         if has_changes {
-            let labels =
-                if volume.labels.is_empty() { "none".to_owned() } else { records::labels(&volume) };
-            text += &format!(" Limits: {}. Labels: {labels}.", volume.limits);
+            for (name, value) in settings::describe(&volume) {
+                text += &format!(" {name}: {}.", cell(value, "none"));
+            }
         }
-        let mut json = json!({ "name": volume.name, "limits": records::limits(volume.limits), "labels": volume.labels });
+        let mut json = json!(settings::record(&volume));
+        json["name"] = volume.name.clone().into();
         // A group gets its schedules with the first of its volumes.
         let group = if target.together { &volumes[..] } else { std::slice::from_ref(&volume) };
         for (what, store, schedule) in &schedules {

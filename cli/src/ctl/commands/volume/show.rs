@@ -16,6 +16,7 @@ use torus_client::status::backups::BackupStatus;
 use torus_client::volumes::deletion;
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
+use torus_client::volumes::settings;
 use torus_metadata::{Snapshot, Volume};
 
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
@@ -137,8 +138,9 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         ("In use by", cell(volume.lock.as_ref().map(|lock| &lock.owner), "nobody")),
     ];
     lines.extend(records::feed(volume).map(|feed| ("State", feed.to_owned())));
-    lines.extend(volume.limits.are_set().then(|| ("Limits", volume.limits.to_string())));
-    lines.extend((!volume.labels.is_empty()).then(|| ("Labels", records::labels(volume))));
+    lines.extend(
+        settings::describe(volume).into_iter().filter_map(|(name, value)| Some((name, value?))),
+    );
     lines.extend(volume.key.is_some().then(|| ("Encrypted", "yes".to_owned())));
     lines.extend(parent(volume, &metadata.volumes).map(|parent| ("Clone of", parent)));
     let clones = clones(volume, &metadata.volumes);

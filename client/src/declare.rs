@@ -4,11 +4,11 @@
 macro_rules! record {
     (
         $(#[$doc:meta])*
-        pub fn $function:ident($($parameter:ident: $source:ty),*) -> $record:ident {
+        pub fn $function:ident($($parameter:ident: $source:ty),* $(,)?) -> $record:ident {
             $($(#[$attribute:meta])* $field:ident: $type:ty = $value:expr,)*
         }
     ) => {
-        #[derive(Debug, serde::Serialize)]
+        #[derive(Clone, Debug, serde::Serialize)]
         pub struct $record {
             $($(#[$attribute])* pub $field: $type,)*
         }
@@ -19,4 +19,4 @@ macro_rules! record {
         }
     };
 }
-pub(super) use record;
+pub(crate) use record;
