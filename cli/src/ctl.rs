@@ -8,7 +8,6 @@ mod arguments;
 mod batch;
 mod commands;
 mod first_admin;
-mod output_file;
 mod polling;
 mod progress;
 mod tables;

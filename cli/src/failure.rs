@@ -8,10 +8,10 @@ use std::process::{ExitCode, Termination};
 use clap::Parser;
 use clap::error::ErrorKind;
 use serde::Serialize;
-use serde_json::json;
 pub use torus_base::chain;
 use torus_client::Code;
 pub use torus_client::Failure;
+use torus_client::records::to_json;
 use torus_host::output;
 
 /// A failure as `--json` prints it.
@@ -48,7 +48,7 @@ pub fn main<A: Parser, T: Termination>(run: impl FnOnce(A) -> Result<T, Failure>
         output::print_error(&match is_json {
             true => {
                 let (error, hint) = (failure.line(), failure.hint());
-                format!("{}\n", json!(JsonError { code: failure.code(), error, exit_code, hint }))
+                format!("{}\n", to_json(JsonError { code: failure.code(), error, exit_code, hint }))
             }
             false => format!("error: {}\n", failure.line()),
         });

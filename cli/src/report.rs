@@ -7,8 +7,9 @@ use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use torus_client::Failure;
+use torus_client::records::to_json;
 use torus_host::output;
 
 /// The width of the terminal that tables must fit. Scripts get one line for each row.
@@ -34,7 +35,7 @@ impl Report {
     pub(crate) fn new(text: impl Into<String>, record: impl Serialize) -> Self {
         Self {
             text: text.into(),
-            json: json!(record),
+            json: to_json(record),
             next_steps: Vec::new(),
             aside: false,
             exit_code: 0,

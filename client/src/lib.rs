@@ -26,10 +26,15 @@ pub mod metadata;
 pub mod volume_key;
 
 // Operations.
+pub mod authority;
+pub mod backups;
 pub mod orders;
 pub mod peers;
 pub mod records;
+pub mod scrub;
 pub mod status;
+pub mod transfer;
+pub mod users;
 pub mod volumes;
 
 #[doc(hidden)]

@@ -1,8 +1,15 @@
 //! The objects of the metadata as programs get them: what `--json`, `watch` and `metadata dump` print. The names of the
 //! fields never change; `docs/reference/json.md` lists them.
 
+pub mod backups;
+pub mod cluster;
+pub mod peers;
 pub mod status;
+pub mod users;
+pub mod volumes;
 
+use serde::Serialize;
+use serde_json::Value;
 use torus_metadata::{
     Feed, GlobalMetadata, Group, GroupMember, Head, Healing, LogPosition, Peer, Ring, RingMember,
     Session, Snapshot, Volume, Window,
@@ -14,6 +21,11 @@ use crate::declare::record;
 use crate::status::state::Role;
 use crate::volumes::lineage::{clones, clones_of, is_leftover, parent};
 use crate::volumes::settings::{self, SettingsRecord};
+
+/// A record as a tree, to print it or to compare its fields.
+pub fn to_json(record: impl Serialize) -> Value {
+    serde_json::json!(record)
+}
 
 record! {
     pub fn cluster(global: &GlobalMetadata) -> ClusterRecord {

@@ -238,6 +238,7 @@ mod tests {
         let selects =
             |filter, target| effective(parse(filter).unwrap()).would_enable(target, &Level::DEBUG);
         assert!(selects("info,torus_cli=debug", "torus_csi::node"));
+        assert!(selects("info,torus_cli=debug", "torus_host::heap"));
         assert!(selects("info,torus_cli::daemon::access=debug", "torus_daemon::access"));
         assert!(!selects("info,torus_cli::daemon::access=debug", "torus_daemon::storage"));
         assert!(!selects("torus_cli=debug,torus_cli::daemon=info", "torus_daemon::access"));

@@ -15,9 +15,7 @@ use std::convert::Infallible;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub(crate) use backups::{
-    BackupCommand, Backups, Destination, Fill, MirrorCommand, NewStore, StoreAccess, StoreCommand,
-};
+pub(crate) use backups::{BackupCommand, Destination, MirrorCommand, StoreCommand};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
@@ -33,12 +31,9 @@ use torus_client::credentials::SecurityArguments;
 use torus_client::peer_name::PeerName;
 use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
-pub(crate) use users::{
-    AuditArguments, AuthorityCommand, CredentialsCommand, Grant, NewCredentials, RoleName,
-};
+pub(crate) use users::{AuditArguments, AuthorityCommand, CredentialsCommand};
 pub(crate) use volumes::{
-    CreateVolume, Export, Format, Import, SnapshotCommand, SnapshotOrder, VolumeCommand,
-    VolumeFilter, VolumeOrder,
+    CreateVolume, SnapshotCommand, SnapshotOrder, VolumeCommand, VolumeFilter, VolumeOrder,
 };
 
 /// Manage a Torus cluster.
@@ -47,7 +42,7 @@ pub(crate) use volumes::{
     name = "torusctl",
     version = crate::VERSION,
     disable_help_subcommand = true,
-    defer = help::with_groups,
+    defer(help::with_groups),
     after_help = "PEER in a command is the ID or the address of a peer, as 'torusctl peer list' shows them."
 )]
 pub struct Arguments {

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_client::volumes::selection::is_pattern;
 
@@ -19,7 +18,7 @@ pub(crate) async fn each<T>(
     {
         return job(one).await;
     }
-    let mut all = Report::new("", Value::Null);
+    let mut all = Report::new("", ());
     let mut results = Vec::new();
     for one in chosen {
         match job(one).await {
@@ -35,5 +34,6 @@ pub(crate) async fn each<T>(
             }
         }
     }
-    Ok(Report { json: json!({ "results": results }), ..all })
+    all.json["results"] = results.into();
+    Ok(all)
 }

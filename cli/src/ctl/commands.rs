@@ -28,7 +28,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use serde_json::json;
+use serde::Serialize;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::RENEWAL;
@@ -136,15 +136,23 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
     report.map(Some)
 }
 
+/// What `torusctl` says about itself.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ProgramResult<'a> {
+    Version { version: &'a str },
+    Completion { shell: String, script: &'a str },
+}
+
 fn version() -> Report {
     let version = env!("CARGO_PKG_VERSION");
-    Report::new(format!("torusctl {version}\n"), json!({ "version": version }))
+    Report::new(format!("torusctl {version}\n"), ProgramResult::Version { version })
 }
 
 fn completion(shell: Shell) -> Report {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "torusctl", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
-    let json = json!({ "shell": shell.to_string(), "script": script });
-    Report::new(script, json)
+    let json = ProgramResult::Completion { shell: shell.to_string(), script: &script };
+    Report::new(&script, json)
 }

@@ -1,6 +1,7 @@
 //! A progress bar on standard error, if that is a terminal.
 
 use std::io;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -19,7 +20,8 @@ const SPINNER: &str = "{spinner} {msg}, {elapsed}";
 #[derive(Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
-    began: Instant,
+    /// When the first step began.
+    began: OnceLock<Instant>,
 }
 
 impl Progress {
@@ -33,46 +35,32 @@ impl Progress {
     /// Shows nothing until an operation reports a step.
     pub(crate) fn idle() -> Self {
         let bar = ProgressBar::no_length().with_style(style(SPINNER));
-        Self { bar, began: now().into_std() }
-    }
-
-    /// The transfer has this many bytes; shows a bar.
-    pub(crate) fn expect(&self, total: u64) {
-        self.bar.set_style(style(BAR));
-        self.bar.set_length(total);
-        // The rate and the time left count from here.
-        self.bar.reset();
-    }
-
-    /// Everything up to this byte was transferred.
-    pub(crate) fn reach(&self, position: u64) {
-        if position > self.bar.position() {
-            self.bar.set_position(position);
-        }
-    }
-
-    /// The time since the beginning.
-    pub(crate) fn elapsed(&self) -> Duration {
-        self.began.elapsed()
+        Self { bar, began: OnceLock::new() }
     }
 
     /// Removes the bar; returns how long it took.
     pub(crate) fn end(self) -> Duration {
-        self.elapsed()
+        self.began.get().map_or(Duration::ZERO, Instant::elapsed)
     }
 }
 
 impl Observer for Progress {
     fn step(&self, description: String) {
+        self.began.get_or_init(|| now().into_std());
         self.bar.set_message(description);
         self.bar.enable_steady_tick(TICK);
     }
 
     fn advance(&self, done: u64, total: u64) {
         if total > self.bar.length().unwrap_or(0) {
-            self.expect(total);
+            self.bar.set_style(style(BAR));
+            self.bar.set_length(total);
+            // The rate and the time left count from here.
+            self.bar.reset();
         }
-        self.reach(done);
+        if done > self.bar.position() {
+            self.bar.set_position(done);
+        }
     }
 
     fn stop(&self) -> io::Result<CancellationToken> {
@@ -109,8 +97,7 @@ mod tests {
     #[test]
     fn progress_never_goes_back() {
         let progress = Progress::begin("importing disk".to_owned());
-        progress.expect(100);
-        [10, 50, 20].iter().for_each(|position| progress.reach(*position));
+        [10, 50, 20].iter().for_each(|position| progress.advance(*position, 100));
         assert_eq!(progress.bar.position(), 50);
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, TryStreamExt, stream};
-use serde_json::{Value, json};
 use torus_volume::{Change, Error, PAGE, Volume, changes};
 
 use crate::size::Bytes as Size;
@@ -172,16 +171,6 @@ impl Tally {
         }
     }
 
-    /// The JSON fields that import and export have in common. `size` is that of the volume.
-    pub fn facts(self, size: u64, elapsed: Duration) -> Value {
-        json!({
-            "size": size,
-            "bytes": self.0,
-            "holes": size.saturating_sub(self.0),
-            "seconds": (elapsed.as_secs_f64() * 1000.0).round() / 1000.0,
-        })
-    }
-
     /// `1.2 GiB of data in 3.4 s, 360 MiB/s`.
     pub fn sentence(self, elapsed: Duration) -> String {
         let seconds = elapsed.as_secs_f64();
@@ -248,11 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_is_reported_as_text_and_json() {
+    fn a_transfer_is_reported_with_its_rate() {
         let tally = Tally(3 << 20);
         let elapsed = Duration::from_millis(1500);
         expect!["3.0 MiB of data in 1.5 s, 2.0 MiB/s"].assert_eq(&tally.sentence(elapsed));
-        expect![[r#"{"bytes":3145728,"holes":1048576,"seconds":1.5,"size":4194304}"#]]
-            .assert_eq(&tally.facts(4 << 20, elapsed).to_string());
     }
 }

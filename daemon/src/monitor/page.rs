@@ -1,61 +1,108 @@
 //! The figures that `page.js` draws. They are no interface for other programs, which use `torusctl --json`.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde::Serialize;
+use torus_client::records::to_json;
+use torus_client::status::events::Event;
+use torus_client::status::group::Group;
 use torus_client::status::load::Load;
 use torus_client::status::overview::Store;
-use torus_client::status::problems::Severity;
+use torus_client::status::peers::Row;
+use torus_client::status::problems::{Problem, Severity};
 use torus_metadata::{Activity, Volume};
+use uuid::Uuid;
 
 use super::sample::Sample;
 
-pub(super) fn json(sample: &Sample) -> Bytes {
-    let activity = sample.activity.clone().unwrap_or_default();
-    let mut json = json!({
-        "at_ms": sample.at_ms,
-        "health": Severity::of(&sample.problems).health(),
-        "problems": sample.problems,
-        "group": sample.overview.as_ref().map(|it| &it.group),
-        "quorum": sample.overview.as_ref().map(|it| it.quorum()),
-        "events": sample.events,
-    });
-    if let Some(store) = sample.store() {
-        json["peers"] = json!(store.peers.peers);
-        let hosts = sample.hosts(|hosts, group| hosts.line(group, store)).unwrap_or_default();
-        json["space"] = format!(
-            "{}. Free: {}. Hosts: {hosts}.",
-            store.peers.summary(),
-            store.peers.free.line()
-        )
-        .into();
-        json["copies"] = store.peers.safety.line().into();
-        let scrubs = activity.scrubs.iter();
-        json["scrubs"] = scrubs
-            .map(|(peer, it)| (peer.0.to_string(), json!([it.ended_ms, it.left_ms])))
-            .collect();
-        json["volumes"] =
-            store.metadata.volumes.iter().map(|it| volume(it, store, &activity)).collect();
-    }
-    json.to_string().into()
+#[derive(Serialize)]
+struct Page<'a> {
+    at_ms: u64,
+    health: &'static str,
+    problems: &'a [Problem],
+    group: Option<&'a Group>,
+    quorum: Option<String>,
+    events: &'a [Event],
+    #[serde(flatten)]
+    storage: Option<Storage<'a>>,
 }
 
-fn volume(volume: &Volume, store: &Store, activity: &Activity) -> Value {
+/// What is known only while the metadata answers.
+#[derive(Serialize)]
+struct Storage<'a> {
+    peers: &'a [Row],
+    space: String,
+    copies: String,
+    /// For each peer, when its last scrub ended and how long the next one will take.
+    scrubs: BTreeMap<Uuid, [Option<u64>; 2]>,
+    volumes: Vec<VolumeRow<'a>>,
+}
+
+#[derive(Serialize)]
+struct VolumeRow<'a> {
+    name: &'a str,
+    labels: &'a BTreeMap<String, String>,
+    size: u64,
+    used: u64,
+    client: Option<&'a str>,
+    connections: u64,
+    iops: Option<f64>,
+    throughput: Option<u64>,
+    latency: Option<u64>,
+    limits: Option<String>,
+    held: u64,
+    written: u64,
+    minutes: Vec<u64>,
+}
+
+pub(super) fn json(sample: &Sample) -> Bytes {
+    let activity = sample.activity.clone().unwrap_or_default();
+    let page = Page {
+        at_ms: sample.at_ms,
+        health: Severity::of(&sample.problems).health(),
+        problems: &sample.problems,
+        group: sample.overview.as_ref().map(|it| &it.group),
+        quorum: sample.overview.as_ref().map(|it| it.quorum()),
+        events: &sample.events,
+        storage: sample.store().map(|store| storage(sample, store, &activity)),
+    };
+    to_json(page).to_string().into()
+}
+
+fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storage<'a> {
+    let hosts = sample.hosts(|hosts, group| hosts.line(group, store)).unwrap_or_default();
+    let peers = &store.peers;
+    Storage {
+        peers: &peers.peers,
+        space: format!("{}. Free: {}. Hosts: {hosts}.", peers.summary(), peers.free.line()),
+        copies: peers.safety.line(),
+        scrubs: activity
+            .scrubs
+            .iter()
+            .map(|(peer, it)| (peer.0, [it.ended_ms, it.left_ms]))
+            .collect(),
+        volumes: store.metadata.volumes.iter().map(|it| volume(it, store, activity)).collect(),
+    }
+}
+
+fn volume<'a>(volume: &'a Volume, store: &Store, activity: &Activity) -> VolumeRow<'a> {
     let load = Load::of(volume, activity, None);
     let minutes =
         activity.last_hour(volume.id).map(|it| it.read_bytes.saturating_add(it.written_bytes));
-    json!({
-        "name": volume.name,
-        "labels": volume.labels,
-        "size": volume.size,
-        "used": store.metadata.used(volume),
-        "client": load.in_use_by,
-        "connections": load.connections,
-        "iops": load.is_reported.then_some(load.iops),
-        "throughput": load.is_reported.then_some(load.bytes_per_second),
-        "latency": load.latency_micros,
-        "limits": volume.limits.are_set().then(|| volume.limits.to_string()),
-        "held": load.throttled_percent,
-        "written": load.last_hour.written_bytes,
-        "minutes": minutes.skip_while(|bytes| *bytes == 0).collect::<Value>(),
-    })
+    VolumeRow {
+        name: &volume.name,
+        labels: &volume.labels,
+        size: volume.size,
+        used: store.metadata.used(volume),
+        client: load.in_use_by,
+        connections: load.connections,
+        iops: load.is_reported.then_some(load.iops),
+        throughput: load.is_reported.then_some(load.bytes_per_second),
+        latency: load.latency_micros,
+        limits: volume.limits.are_set().then(|| volume.limits.to_string()),
+        held: load.throttled_percent,
+        written: load.last_hour.written_bytes,
+        minutes: minutes.skip_while(|bytes| *bytes == 0).collect(),
+    }
 }

@@ -1,13 +1,13 @@
 //! The arguments of the commands for schedules, backups and mirrors.
 
-use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use torus_backup::{Schedule, ScheduleError};
+use torus_client::backups::stores::{NewStore, StoreAccess};
+use torus_client::backups::{Backups, Fill};
 use torus_client::clock::duration;
-use torus_client::volumes::settings::bytes_per_second;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:
@@ -121,45 +121,6 @@ pub(crate) enum StoreCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct NewStore {
-    /// s3://BUCKET/PATH, ssh://USER@HOST/PATH, or file:///PATH if all peers have mounted it.
-    pub(crate) url: String,
-    /// Its name in this cluster [default: the last part of the URL]
-    #[arg(long)]
-    pub(crate) name: Option<String>,
-    /// The S3 server, like https://HOST:PORT [default: that of Amazon in --region]
-    #[arg(long, value_name = "URL")]
-    pub(crate) endpoint: Option<String>,
-    /// The S3 region [default: us-east-1]
-    #[arg(long)]
-    pub(crate) region: Option<String>,
-    /// Encrypt the store with the passphrase in this file. Without it, nothing can be restored.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) passphrase_file: Option<PathBuf>,
-    /// Only list, verify and restore.
-    #[arg(long)]
-    pub(crate) read_only: bool,
-    #[command(flatten)]
-    pub(crate) access: StoreAccess,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct StoreAccess {
-    /// File with the lines aws_access_key_id=… and aws_secret_access_key=…
-    #[arg(long, value_name = "FILE", conflicts_with = "ssh_key")]
-    pub(crate) s3_keys: Option<PathBuf>,
-    /// File with a private SSH key that has no passphrase.
-    #[arg(long, value_name = "FILE", requires = "known_hosts")]
-    pub(crate) ssh_key: Option<PathBuf>,
-    /// File with the key of the SSH server, as ssh-keyscan prints it.
-    #[arg(long, value_name = "FILE", requires = "ssh_key")]
-    pub(crate) known_hosts: Option<PathBuf>,
-    /// Limit the bytes per second that the cluster sends to the store, like 50MiB, or 'off'.
-    #[arg(long, value_name = "SIZE", value_parser = rate)]
-    pub(crate) rate: Option<u64>,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct Destination {
     /// The backup store [default: the only one]
     #[arg(long)]
@@ -167,30 +128,6 @@ pub(crate) struct Destination {
     /// Snapshot all these volumes at the same moment. One program must serve those that are in use.
     #[arg(long)]
     pub(crate) together: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Backups {
-    /// Names as 'torusctl backup list' shows them, or patterns like 'db-*' or 'db@2026*'.
-    #[arg(value_name = "VOLUME[@BACKUP]")]
-    pub(crate) names: Vec<String>,
-    /// The backup store [default: the only one]
-    #[arg(long)]
-    pub(crate) store: Option<String>,
-    /// Only those that this cluster has made, as 'torusctl backup list' shows it.
-    #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(crate) origin: Option<String>,
-}
-
-/// How peers fill a volume in the background.
-#[derive(Debug, Args)]
-pub(crate) struct Fill {
-    /// Return only when the peers have copied all data.
-    #[arg(long)]
-    pub(crate) wait: bool,
-    /// Limit the bytes per second that peers copy to a volume in the background, like 50MiB.
-    #[arg(long, value_name = "SIZE", value_parser = rate)]
-    pub(crate) rate: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -255,12 +192,5 @@ impl FromStr for NewSchedule {
 
     fn from_str(text: &str) -> Result<Self, ScheduleError> {
         (text.trim() != "off").then(|| text.parse()).transpose().map(Self)
-    }
-}
-
-fn rate(text: &str) -> Result<u64, String> {
-    match bytes_per_second(text)? {
-        1..65_536 => Err("it must be at least 64KiB".to_owned()),
-        rate => Ok(rate),
     }
 }

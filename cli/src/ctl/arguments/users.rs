@@ -1,36 +1,11 @@
 //! The arguments about users and their credentials.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use torus_client::clock::duration;
-use torus_client::name::id_in;
-use torus_client::size::Bytes;
-use torus_dial::Access;
-use torus_metadata::Volume;
-
-#[derive(Debug, Args)]
-pub(crate) struct NewCredentials {
-    /// Who gets them, such as the host that mounts the volume: up to 63 letters, digits, '-', '.', '_' and '@'
-    pub(crate) name: String,
-    /// A volume that may be used: V:ro to read it, V:rw or V also to write
-    #[arg(long = "volume", value_name = "VOLUME[:ro|:rw]")]
-    pub(crate) volumes: Vec<Grant>,
-    /// Let the client create, use and delete volumes of its own, up to this total size
-    #[arg(long, value_name = "SIZE")]
-    pub(crate) max_size: Option<Bytes>,
-    /// What the credentials allow
-    #[arg(long, value_name = "ROLE", default_value = "client")]
-    pub(crate) role: RoleName,
-    /// How long they are valid, like 90days
-    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10years")]
-    pub(crate) ttl: Duration,
-    /// The file [default: NAME.pem]
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) output: Option<PathBuf>,
-}
+use torus_client::users::NewCredentials;
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditArguments {
@@ -90,65 +65,4 @@ pub(crate) enum AuthorityCommand {
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "150s")]
         timeout: Duration,
     },
-}
-
-/// What credentials allow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RoleName {
-    /// Use the given volumes
-    Client,
-    /// Read the given volumes; create, read and delete their snapshots
-    Backup,
-    /// For torus-csi: create volumes, and use and delete those that were created under this name
-    Controller,
-    /// For torus-csi: use a volume of a controller, if Kubernetes shows its ticket
-    Node,
-    /// Everything except deleting data and managing credentials
-    Operator,
-    /// Everything
-    Admin,
-}
-
-/// A volume that a client may use.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Grant {
-    pub(crate) volume: String,
-    pub(crate) access: Access,
-}
-
-impl Grant {
-    /// Takes no pattern: users would expect it to cover volumes that are created later.
-    pub(crate) fn is_for(&self, volume: &Volume) -> bool {
-        self.volume == volume.name || id_in(&self.volume) == Some(volume.id)
-    }
-}
-
-impl FromStr for Grant {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (volume, access) = match text.rsplit_once(':').filter(|_| id_in(text).is_none()) {
-            None => (text, Access::Write),
-            Some((volume, "rw")) => (volume, Access::Write),
-            Some((volume, "ro")) => (volume, Access::Read),
-            Some(_) => return Err("write VOLUME:ro to allow reading, or VOLUME:rw"),
-        };
-        Ok(Self { volume: volume.to_owned(), access })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn grants_may_be_read_only() {
-        let parse = |text: &str| text.parse::<Grant>().map(|grant| (grant.volume, grant.access));
-        assert_eq!(parse("disk"), Ok(("disk".to_owned(), Access::Write)));
-        assert_eq!(parse("disk:rw"), Ok(("disk".to_owned(), Access::Write)));
-        assert_eq!(parse("disk:ro"), Ok(("disk".to_owned(), Access::Read)));
-        assert_eq!(parse("id:7"), Ok(("id:7".to_owned(), Access::Write)));
-        assert_eq!(parse("id:7:ro"), Ok(("id:7".to_owned(), Access::Read)));
-        assert!(parse("disk:x").is_err());
-    }
 }

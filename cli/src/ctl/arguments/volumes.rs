@@ -7,10 +7,11 @@ use clap::{Args, Subcommand, ValueEnum};
 use torus_client::clock::duration;
 use torus_client::name::{SnapshotName, Source};
 use torus_client::size::Bytes;
+use torus_client::transfer::export::Export;
+use torus_client::transfer::import::Import;
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::settings::Settings;
 
-use super::backups::Fill;
 use super::monitoring::{LabelFilter, VolumeSettings};
 
 const VOLUME_EXAMPLES: &str = "\
@@ -263,56 +264,6 @@ pub(crate) struct CreateVolume {
     pub(crate) layers: Layers,
     #[command(flatten)]
     pub(crate) settings: Settings,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Import {
-    /// A raw, qcow2, VMDK, VHD, VHDX or VDI image, a block device, or a stream of 'volume export'; - is
-    /// standard input. Peers copy a raw image at an nbd://, http:// or https:// address while the volume is in use.
-    pub(crate) file: PathBuf,
-    /// The new volume; for a stream of changes, the volume to update.
-    #[arg(value_name = "VOLUME")]
-    pub(crate) name: String,
-    /// The size of the volume, rounded up to a multiple of 4 KiB [default: that of the image]
-    #[arg(long)]
-    pub(crate) size: Option<Bytes>,
-    /// The format of the file; raw imports any file as it is [default: detected]
-    #[arg(long, value_enum)]
-    pub(crate) format: Option<Format>,
-    #[command(flatten)]
-    pub(crate) layers: Layers,
-    /// For a stream of changes: first reset the volume to the snapshot that they are based on.
-    #[arg(long)]
-    pub(crate) force: bool,
-    #[command(flatten, next_help_heading = "Options for an address")]
-    pub(crate) fill: Fill,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Export {
-    #[arg(value_name = "VOLUME[@SNAPSHOT]")]
-    pub(crate) source: Source,
-    /// The file to write; - is standard output.
-    pub(crate) file: PathBuf,
-    /// An image, or a stream for 'volume import' [default: raw, or stream with --since]
-    #[arg(long, value_enum)]
-    pub(crate) format: Option<Format>,
-    /// Write only what changed since this older snapshot, as a stream for 'volume import'.
-    #[arg(long, value_name = "SNAPSHOT")]
-    pub(crate) since: Option<String>,
-    /// Replace the file if it exists.
-    #[arg(long)]
-    pub(crate) force: bool,
-}
-
-/// The format of a file that is imported or exported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    // These are no doc comments, which would make the help of every option longer.
-    // The bytes of the volume.
-    Raw,
-    // A checksummed stream with the name and time of the snapshot.
-    Stream,
 }
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {

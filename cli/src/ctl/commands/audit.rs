@@ -1,19 +1,17 @@
 //! `torusctl audit`: who has changed the cluster.
 
-use serde_json::{Value, json};
 use torus_client::advice::failed;
 use torus_client::clock::{now_ms, utc};
 use torus_client::cluster::Cluster;
+use torus_client::records::to_json;
+use torus_client::records::users::{ChangeRecord, UserResult, change};
 use torus_client::{Code, Failure};
 use torus_host::output;
-use torus_metadata::{AuditEntry, Error, Queries};
+use torus_metadata::{Error, Queries};
 
 use crate::ctl::arguments::AuditArguments;
 use crate::ctl::polling;
 use crate::report::{Report, table};
-
-/// An entry with its number.
-type Numbered = (u64, AuditEntry);
 
 /// Reads the trail page by page.
 struct Reader {
@@ -39,7 +37,7 @@ impl Reader {
     }
 
     /// `None` at the present end of the trail.
-    async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<Numbered>>, Error> {
+    async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<ChangeRecord>>, Error> {
         let (before, entries) = cluster.meta().audit(self.after).await?;
         if let Some(wanted) = self.after.filter(|wanted| (1..before).contains(wanted)) {
             output::print_error(&format!(
@@ -48,8 +46,14 @@ impl Reader {
             ));
         }
         self.after = Some(before + entries.len() as u64);
-        let is_recent = |(_, entry): &Numbered| u128::from(entry.at_ms) >= self.since_ms;
-        Ok((!entries.is_empty()).then(|| (before + 1..).zip(entries).filter(is_recent).collect()))
+        let is_recent = |entry: &ChangeRecord| u128::from(entry.at_ms) >= self.since_ms;
+        Ok((!entries.is_empty()).then(|| {
+            (before + 1..)
+                .zip(&entries)
+                .map(|(number, entry)| change(number, entry))
+                .filter(is_recent)
+                .collect()
+        }))
     }
 }
 
@@ -63,7 +67,7 @@ pub(super) async fn list(cluster: &Cluster, options: &AuditArguments) -> Result<
         }
     }
     let text = table(&["TIME", "USER", "HOST", "CHANGE"], entries.iter().map(cells));
-    Ok(Report::new(text, json!({ "changes": entries.iter().map(record).collect::<Value>() })))
+    Ok(Report::new(text, UserResult::Changes { changes: entries }))
 }
 
 pub(super) async fn follow(
@@ -72,8 +76,8 @@ pub(super) async fn follow(
     json: bool,
 ) -> Result<(), Failure> {
     let mut reader = Reader::new(cluster, options).await?;
-    let line = |it: &Numbered| {
-        if json { format!("{}\n", record(it)) } else { cells(it).join("  ") + "\n" }
+    let line = |it: &ChangeRecord| {
+        if json { format!("{}\n", to_json(it)) } else { cells(it).join("  ") + "\n" }
     };
     polling::print(async || {
         Ok(reader.next(cluster).await?.map(|page| page.iter().map(line).collect()))
@@ -81,10 +85,6 @@ pub(super) async fn follow(
     .await
 }
 
-fn cells((_, entry): &Numbered) -> Vec<String> {
+fn cells(entry: &ChangeRecord) -> Vec<String> {
     vec![utc(entry.at_ms), entry.user.clone(), entry.host.clone(), entry.change.clone()]
-}
-
-fn record((number, it): &Numbered) -> Value {
-    json!({ "number": number, "at_ms": it.at_ms, "user": it.user, "host": it.host, "change": it.change })
 }

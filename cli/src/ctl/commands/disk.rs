@@ -10,6 +10,7 @@ mod host;
 mod leave;
 mod list;
 mod ports;
+mod records;
 mod service;
 
 use std::fs::{File, TryLockError};

@@ -1,10 +1,11 @@
 //! `torusctl events`: what has happened.
 
-use serde_json::json;
 use torus_client::Failure;
 use torus_client::advice::failed;
 use torus_client::clock::{now_ms, utc};
 use torus_client::cluster::Cluster;
+use torus_client::records::to_json;
+use torus_client::records::users::UserResult;
 use torus_client::status::events::{Event, Events};
 use torus_metadata::Error;
 
@@ -29,12 +30,12 @@ pub(super) async fn run(
     let cells = |it: &Event| vec![utc(it.at_ms), it.kind.clone(), it.message.clone()];
     if options.follow {
         let line = |it: &Event| {
-            if json { format!("{}\n", json!(it)) } else { cells(it).join("  ") + "\n" }
+            if json { format!("{}\n", to_json(it)) } else { cells(it).join("  ") + "\n" }
         };
         let lines = async || Ok(next().await?.iter().map(line).reduce(|all, line| all + &line));
         return polling::print(lines).await.map(|()| None);
     }
     let events = next().await.map_err(|error| failed(&error))?;
     let text = table(&["TIME", "KIND", "WHAT"], events.iter().map(cells));
-    Ok(Some(Report::new(text, json!({ "events": events }))))
+    Ok(Some(Report::new(text, UserResult::Events { events })))
 }

@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::advice::failed;
-use torus_client::checks;
 use torus_client::cluster::{Cluster, STATUS_TIMEOUT, wait_for};
 use torus_client::metadata::Metadata;
 use torus_client::peers::rings::{change, copies, with_replication};
 use torus_client::peers::startup::gather;
+use torus_client::records::cluster::{self, ClusterResult, CreatedRecord};
 use torus_client::status::problems::{no_spare_voter, of_placement};
 use torus_client::text::count;
 use torus_client::volumes::layers::copies_wanted;
+use torus_client::{Failure, checks};
 use torus_metadata::{Domains, Error, Group, InitOptions, Queries, Ring, RingKind, is_loopback};
 
 use crate::ctl::arguments::InitArguments;
@@ -41,26 +40,22 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
     if let Some(voters) = arguments.voters {
         checks::voters(voters)?;
     }
-    let mut json = json!({
-        "block_size": options.block_size,
-        "block_spec": options.block_spec.to_string(),
-        "replication": options.replication,
-        "voters_max": options.voters_max.unwrap_or(Group::VOTERS_MAX),
-    });
     if arguments.unattended && is_initialised(cluster).await? {
         // The first run may have ended before it added the peers.
         if cluster.ring().await?.members.is_empty() {
             add_peers(cluster, asked).await?;
         }
-        return Ok(Report::new("The cluster exists already.\n", json!({ "existed": true })));
+        return Ok(Report::new(
+            "The cluster exists already.\n",
+            ClusterResult::Existed { existed: true },
+        ));
     }
-    let created = cluster.administer(cluster.admin.init(options)).await?;
-    json["cluster"] = created.cluster.to_string().into();
-    json["peers"] = created.peers.into();
+    let created = cluster.administer(cluster.admin.init(options.clone())).await?;
+    let record = cluster::created(&options, created.cluster, created.peers.into());
     if arguments.no_ring {
         let text =
             format!("Created cluster {} of {}.\n", created.cluster, count(created.peers, "peer"));
-        return Ok(Report::new(text, json).with_next_step("torusctl peer add --all-peers"));
+        return Ok(Report::new(text, record).with_next_step("torusctl peer add --all-peers"));
     }
     let (ring, warnings) = add_peers(cluster, asked).await.map_err(|failure| {
         let step =
@@ -74,10 +69,9 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
         count(copies(&ring), "copy"),
     );
     text.extend(warnings.iter().map(|warning| format!("Warning: {warning}\n")));
-    json["replication"] = ring.replication.into();
-    json["peers"] = ring.members.len().into();
-    json["warnings"] = warnings.into();
-    Ok(Report::new(text, json).with_next_step("torusctl volume create NAME SIZE"))
+    let (replication, peers) = (ring.replication, ring.members.len() as u64);
+    let record = CreatedRecord { replication, peers, warnings: Some(warnings), ..record };
+    Ok(Report::new(text, record).with_next_step("torusctl volume create NAME SIZE"))
 }
 
 /// Waits until a daemon listens.

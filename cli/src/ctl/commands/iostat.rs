@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use serde_json::json;
 use tokio::time::sleep;
 use torus_client::Failure;
 use torus_client::clock::{duration, now_ms};
 use torus_client::cluster::Cluster;
+use torus_client::records::to_json;
+use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
 use torus_client::status::load::{Load, milliseconds};
 use torus_client::volumes::selection;
@@ -54,7 +55,9 @@ async fn repeat(cluster: &Cluster, options: &IostatArguments, json: bool) -> Res
             (Reverse(options.last_hour.then_some(it.last_hour.written_bytes)), it.name)
         });
         let text = match (json, options.last_hour) {
-            (true, _) => format!("{}\n", json!({ "at_ms": now_ms(), "volumes": loads })),
+            (true, _) => {
+                format!("{}\n", to_json(VolumeResult::Loads { at_ms: now_ms(), volumes: &loads }))
+            }
             (false, true) => sums(&loads),
             (false, false) => rates(&loads),
         };

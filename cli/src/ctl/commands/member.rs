@@ -1,9 +1,9 @@
 //! `torusctl member`: the Raft group alone. `torusctl peer` takes care of it as well.
 
-use serde_json::json;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
+use torus_client::records::peers::PeerResult;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Overview;
 use torus_client::status::problems::problems;
@@ -17,21 +17,22 @@ pub(super) async fn run(cluster: &Cluster, command: &MemberCommand) -> Result<Re
     match command {
         MemberCommand::List => {
             let group = Group::read(cluster).await?;
-            Ok(Report::new(tables::members::list(&group), json!(group)))
+            Ok(Report::new(tables::members::list(&group), group))
         }
         MemberCommand::Status => {
             let overview = Overview::read(cluster).await?;
             let problems = problems(&overview);
             let text = tables::members::describe(&overview.group) + &tables::problems(&problems);
-            let mut json = json!(overview.group);
-            json["problems"] = json!(problems);
-            Ok(Report::new(text, json))
+            Ok(Report::new(
+                text,
+                PeerResult::Members { group: &overview.group, problems: &problems },
+            ))
         }
         MemberCommand::Voters { number } => {
             cluster.execute(Command::SetVotersMax(*number)).await?;
             let text =
                 format!("Up to {number} members may vote. The votes change within seconds.\n");
-            Ok(Report::new(text, json!({ "voters_max": number })))
+            Ok(Report::new(text, PeerResult::Voters { voters_max: *number }))
         }
         MemberCommand::Remove { member } => {
             let named =
@@ -42,14 +43,17 @@ pub(super) async fn run(cluster: &Cluster, command: &MemberCommand) -> Result<Re
                 text += &format!("Member {id} left the Raft group. Its blocks are still there.\n");
                 ids.push(id.0);
             }
-            Ok(Report::new(text, json!({ "id": ids.first(), "ids": ids })))
+            Ok(Report::new(
+                text,
+                PeerResult::MembersRemoved { id: ids.first().copied(), ids: &ids },
+            ))
         }
         MemberCommand::TransferLeader { member } => {
             let metadata = Metadata::read(cluster).await?;
             let to = member.as_ref().map(|member| metadata.member(member)).transpose()?;
             let leader = cluster.administer(cluster.admin.transfer_leader(to)).await?.node;
             let text = format!("Member {leader} is the leader now.\n");
-            Ok(Report::new(text, json!({ "leader": leader.0 })))
+            Ok(Report::new(text, PeerResult::Leader { leader: leader.0 }))
         }
     }
 }

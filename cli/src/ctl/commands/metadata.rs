@@ -4,18 +4,18 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_client::clock::{age, utc};
 use torus_client::cluster::Cluster;
-use torus_client::records;
+use torus_client::records::cluster::{ClusterResult, OriginRecord, dump, origin};
+use torus_client::records::to_json;
 use torus_client::size::Bytes;
 use torus_client::text::count;
+use torus_client::transfer::output_file::{OutputError, OutputPath, is_standard};
 use torus_dial::small_file;
-use torus_metadata::{Answer, Backup, BackupError, Command, Queries, Query};
+use torus_metadata::{Backup, BackupError, Command, Queries};
 
 use crate::ctl::arguments::MetadataCommand;
-use crate::ctl::output_file::{OutputError, OutputPath, is_standard};
 use crate::report::Report;
 
 /// How much of a file is read to see whether it is a backup, in bytes.
@@ -39,7 +39,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MetadataCommand) -> Result<
                 Some(path) => read(path)?.1,
                 None => Backup::decode(&cluster.administer(cluster.admin.backup()).await?)?,
             };
-            let json = dump(&backup);
+            let json = to_json(dump(&backup));
             Ok(Report::new(format!("{json:#}\n"), json))
         }
         MetadataCommand::ForgetLost => forget_lost(cluster).await,
@@ -53,9 +53,11 @@ async fn backup(cluster: &Cluster, path: &Path, force: bool) -> Result<Report, F
     // A damaged backup must not be kept.
     let backup = Backup::decode(&bytes)?;
     place.write_whole(&bytes)?;
-    let mut json = about(&backup);
-    json["file"] = json!(path);
-    json["bytes"] = bytes.len().into();
+    let json = ClusterResult::BackedUp {
+        backup: origin(&backup),
+        file: path.display().to_string(),
+        bytes: bytes.len(),
+    };
     let text = format!(
         "Wrote {}: {} of cluster {}, generation {}, at revision {}.\n",
         Bytes(bytes.len() as u64),
@@ -88,10 +90,8 @@ async fn restore(cluster: &Cluster, path: &Path) -> Result<Report, Failure> {
         volumes(&backup),
         restored.node,
     );
-    let mut json = about(&backup);
-    json["generation"] = restored.generation.into();
-    json["member"] = restored.node.0.into();
-    json["warning"] = warning.into();
+    let backup = OriginRecord { generation: restored.generation, ..origin(&backup) };
+    let json = ClusterResult::Restored { backup, member: restored.node.0, warning };
     Ok(Report::new(text, json))
 }
 
@@ -103,7 +103,7 @@ async fn forget_lost(cluster: &Cluster) -> Result<Report, Failure> {
     } else {
         "No volumes are lost: there is nothing to forget.\n"
     };
-    Ok(Report::new(text, json!({ "forgotten": lost })))
+    Ok(Report::new(text, ClusterResult::LostForgotten { forgotten: lost }))
 }
 
 fn read(path: &Path) -> Result<(Vec<u8>, Backup), FileError> {
@@ -125,64 +125,4 @@ fn read(path: &Path) -> Result<(Vec<u8>, Backup), FileError> {
 /// The number of volumes, as text.
 fn volumes(backup: &Backup) -> String {
     count(backup.state().volume_count(), "volume")
-}
-
-fn about(backup: &Backup) -> Value {
-    let info = &backup.info;
-    json!({
-        "cluster": info.cluster.to_string(),
-        "generation": info.generation,
-        "revision": info.revision.0,
-        "feature_level": info.level.0,
-        "created_ms": info.created_ms,
-        "created": utc(info.created_ms),
-    })
-}
-
-/// All metadata as JSON.
-fn dump(backup: &Backup) -> Value {
-    let mut json = about(backup);
-    let queries = [
-        Query::Cluster,
-        Query::Ring(None),
-        Query::Group,
-        Query::Peers,
-        Query::Sessions,
-        Query::Volumes,
-    ];
-    for answer in queries.map(|query| backup.state().answer(&query)) {
-        match answer {
-            Answer::Cluster { global, healing, .. } => {
-                json["healing"] = json!(records::healing(&healing));
-                json["settings"] = json!(global.as_ref().map(records::cluster));
-            }
-            Answer::Ring { ring, .. } => json["ring"] = json!(ring.as_ref().map(records::ring)),
-            Answer::Group { group, .. } => json["group"] = json!(records::group(&group)),
-            Answer::Peers { peers, .. } => {
-                json["peers"] = peers.iter().map(|peer| json!(records::peer(peer))).collect()
-            }
-            Answer::Sessions { sessions, .. } => {
-                json["sessions"] =
-                    sessions.iter().map(|session| json!(records::session(session))).collect();
-            }
-            Answer::Volumes { volumes, lost, last_volume_id, trash, .. } => {
-                json["deleted_volumes"] =
-                    trash.iter().map(|volume| json!(records::volume(volume, &volumes))).collect();
-                json["last_volume_id"] = last_volume_id.into();
-                json["lost_volumes"] =
-                    lost.iter().map(|ids| json!([ids.start(), ids.end()])).collect();
-                json["volumes"] =
-                    volumes.iter().map(|volume| json!(records::volume(volume, &volumes))).collect();
-            }
-            Answer::Volume { .. }
-            | Answer::VolumePage { .. }
-            | Answer::Tokens { .. }
-            | Answer::Credentials { .. }
-            | Answer::Audit { .. }
-            | Answer::Incidents { .. }
-            | Answer::Record { .. }
-            | Answer::Records { .. } => {}
-        }
-    }
-    json
 }

@@ -3,13 +3,12 @@
 mod blocks;
 mod results;
 
-use serde_json::json;
 use torus_client::cluster::Cluster;
-use torus_client::metadata::Metadata;
-use torus_client::metadata::names;
+use torus_client::metadata::{Metadata, names};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::leave::{self, Force};
 use torus_client::peers::{add, stop};
+use torus_client::records::peers::PeerResult;
 use torus_client::status::overview::Overview;
 use torus_client::{Code, Failure};
 use torus_host::logging;
@@ -33,7 +32,7 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
                 tables::peers::list(&store.peers, Columns::WithDisks),
                 store.peers.summary()
             );
-            Ok(Report::new(text, json!(store.peers)))
+            Ok(Report::new(text, store.peers))
         }
         PeerCommand::Add { all_peers: true, .. } => add::all(cluster).await.map(results::added),
         PeerCommand::Add { peers, .. } => add::named(cluster, peers).await.map(results::added),
@@ -58,7 +57,7 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             let id = metadata.member(peer)?;
             let other = instead_of.as_ref().map(|other| metadata.member(other)).transpose()?;
             cluster.administer(cluster.admin.promote(id, other)).await?;
-            Ok(Report::new(format!("Peer {id} has a vote.\n"), json!({ "id": id.0 })))
+            Ok(Report::new(format!("Peer {id} has a vote.\n"), PeerResult::Promoted { id: id.0 }))
         }
         PeerCommand::Blocks { peer, with_places } => blocks::run(cluster, peer, *with_places).await,
     }
@@ -86,6 +85,6 @@ async fn set_log_filter(
     let ids: Vec<_> = daemons.iter().map(|daemon| daemon.id).collect();
     Ok(Report::new(
         format!("Peer {} logs with the filter {filter}.\n", names(daemons)),
-        json!({ "id": ids.first(), "ids": ids, "filter": filter }),
+        PeerResult::LogFilter { id: ids.first().copied().flatten(), ids: &ids, filter },
     ))
 }

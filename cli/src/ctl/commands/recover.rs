@@ -10,11 +10,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use serde_json::json;
 use tempfile::TempDir;
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::clock::{age, utc};
+use torus_client::records::cluster::ClusterResult;
 use torus_client::text::count;
 use torus_metadata::OfflineMember;
 use uuid::Uuid;
@@ -84,14 +84,14 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
         founded.node,
         kept.display(),
     );
-    let json = json!({
-        "cluster": founded.cluster.to_string(),
-        "generation": founded.generation,
-        "member": founded.node.0,
-        "address": address,
-        "last_change_ms": changed_ms,
-        "former_metadata": kept,
-    });
+    let json = ClusterResult::Recovered {
+        cluster: founded.cluster,
+        generation: founded.generation,
+        member: founded.node.0,
+        address,
+        last_change_ms: changed_ms,
+        former_metadata: kept.display().to_string(),
+    };
     Ok(Report::new(text, json))
 }
 

@@ -2,14 +2,12 @@
 
 mod placement;
 
-use torus_client::checks;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peers::rings::{summary, with_replication, with_weights};
 use torus_client::peers::space::shortage_warning;
-use torus_client::records;
 use torus_client::size::Bytes;
-use torus_client::{Code, Failure};
+use torus_client::{Code, Failure, checks, records};
 use torus_metadata::RingMember;
 
 use crate::ctl::arguments::RingCommand;
@@ -98,6 +96,6 @@ mod tests {
         "#]]
         .assert_eq(&describe(&metadata));
         expect![[r#"{"kind":"ketama","members":[{"away":false,"uuid":"00000000-0000-0000-0000-000000000001","weight":40960,"zone":""},{"away":false,"uuid":"00000000-0000-0000-0000-000000000002","weight":40960,"zone":""}],"replication":2,"version":2}"#]]
-        .assert_eq(&serde_json::json!(records::ring(&metadata.ring)).to_string());
+        .assert_eq(&records::to_json(records::ring(&metadata.ring)).to_string());
     }
 }

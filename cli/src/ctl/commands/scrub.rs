@@ -1,60 +1,22 @@
-//! `torusctl scrub`: verifies the copies of blocks on peers now, and waits until damaged ones are repaired.
+//! `torusctl scrub`.
 
-mod rounds;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-use futures::future::join_all;
-use serde_json::json;
-use tokio::time::timeout;
-use torus_base::chain;
-use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
-use torus_client::cluster::{Cluster, wait_for};
+use torus_blockstore::BlockRef;
+use torus_client::Failure;
+use torus_client::clock::{span, utc};
+use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
-use torus_client::peers::probe::{data_path, statuses};
+use torus_client::records::peers::{LostBlock, PeerResult, scrub_round};
+use torus_client::scrub::{self, Outcome};
 use torus_client::size::Bytes;
 use torus_client::text::count;
-use torus_client::{Code, Failure};
-use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::{Peer, Volume};
-use torus_volume::{PAGE, stored_pages};
+use torus_metadata::Peer;
 
-pub(super) use self::rounds::status;
 use crate::ctl::progress::Progress;
-use crate::report::Report;
+use crate::report::{Report, cell, table};
 
-/// Bytes of blocks that a peer verifies in one request. This takes much less time than the request timeout.
-const AT_ONCE: usize = 16 << 20;
-/// How long the repair of damaged copies may make no progress.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pages of a map that are read together: those of 1 GiB.
-const PAGES_AT_ONCE: u32 = 1 << 18;
 /// Number of damaged blocks that are named.
 const NAMED: usize = 20;
-
-/// The result of a scrub.
-#[derive(Debug, Default)]
-struct Outcome {
-    /// Number of copies.
-    verified: u64,
-    /// Number of copies that were damaged.
-    damaged: usize,
-    /// Number of copies that are still damaged, of blocks that others have intact.
-    unrepaired: BTreeMap<PeerId, usize>,
-    /// Blocks without an intact copy.
-    lost: BTreeSet<BlockRef>,
-    /// As [`locate`] returns them.
-    places: BTreeMap<BlockRef, (u64, u64)>,
-}
-
-/// What was found on one peer.
-#[derive(Debug, Default)]
-struct Found {
-    verified: u64,
-    damaged: BTreeSet<BlockRef>,
-}
 
 pub(super) async fn run(
     cluster: &Cluster,
@@ -66,185 +28,30 @@ pub(super) async fn run(
         None => None,
     };
     let metadata = Metadata::read(cluster).await?;
-    let chosen = metadata.find_all(names)?;
-    let is_chosen = |peer: &&Peer| chosen.is_empty() || chosen.contains(&Daemon::from(*peer));
-    let peers = metadata.peers.iter().filter(|peer| peer.stores_blocks()).filter(is_chosen);
-    let statuses = statuses(&metadata).await;
-    let (peers, silent): (Vec<&Peer>, Vec<&Peer>) =
-        peers.partition(|peer| !names.is_empty() || matches!(statuses.get(&peer.id), Some(Ok(_))));
-    let path = data_path(&metadata.global, &metadata.peers);
-    let at_once = (AT_ONCE / metadata.global.block_size as usize).max(1);
-    let progress = Progress::begin(format!("verifying {}", count(peers.len(), "peer")));
-    let results =
-        join_all(peers.iter().map(|peer| verify_all(&path, peer.id, volume, at_once))).await;
-    drop(progress);
-    let mut verified = 0;
-    let mut damaged = BTreeMap::new();
-    for (peer, result) in peers.iter().zip(results) {
-        let found = result.map_err(|error| {
-            Failure::new(
-                Code::Unavailable,
-                format!(
-                    "peer {} was not verified completely: {}",
-                    Daemon::from(*peer),
-                    chain(&error)
-                ),
-            )
-            .with_hint("see 'torusctl peer list'")
-        })?;
-        verified += found.verified;
-        damaged.insert(peer.id, found.damaged);
-        if volume.is_none() {
-            rounds::record_end(cluster, peer.id).await;
-        }
-    }
-    let total = total(&damaged);
-    wait_for_repair(&path, &mut damaged, at_once).await?;
-    let mut result = Outcome { verified, damaged: total, ..Outcome::default() };
-    result.lost = damaged.values().flatten().copied().collect();
-    // A peer that cannot repair its copies may be the only one with a problem.
-    for peer in metadata.peers.iter().filter(|peer| peer.stores_blocks()) {
-        result.lost = without_intact(&path, peer.id, result.lost, at_once).await;
-    }
-    damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
-    damaged.retain(|_, blocks| !blocks.is_empty());
-    result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
-    result.places = locate(cluster, &metadata, &result.lost).await;
-    let mut report = report(&metadata, &result);
-    for peer in silent {
-        let peer = Daemon::from(peer);
-        report.text.push_str(&format!("Not verified, as it does not answer: peer {peer}\n"));
-    }
-    Ok(report)
+    Ok(report(&metadata, &scrub::run(cluster, &metadata, names, volume, &Progress::idle()).await?))
 }
 
-fn total(damaged: &BTreeMap<PeerId, BTreeSet<BlockRef>>) -> usize {
-    damaged.values().map(BTreeSet::len).sum()
-}
-
-/// Verifies all sealed blocks of a peer, or of one volume there. The peer repairs damaged ones by itself.
-async fn verify_all(
-    path: &TcpPeers,
-    peer: PeerId,
-    volume: Option<VolumeId>,
-    at_once: usize,
-) -> Result<Found, PeerError> {
-    let mut found = Found::default();
-    let mut after = None;
-    loop {
-        let Response::Blocks(page) = path.request(peer, Request::List { volume, after }).await?
-        else {
-            return Err(PeerError::NoReply);
-        };
-        let Some((last, _)) = page.last() else { return Ok(found) };
-        after = Some(*last);
-        let is_sealed = |state: &BlockState| matches!(state, BlockState::Sealed(_));
-        let sealed = page.into_iter().filter(|(_, state)| is_sealed(state));
-        let sealed: Vec<BlockRef> = sealed.map(|(block, _)| block).collect();
-        found.verified += sealed.len() as u64;
-        found.damaged.extend(verify(path, peer, &sealed, at_once).await?);
-    }
-}
-
-/// Those of the blocks whose copy on the peer is damaged.
-async fn verify(
-    path: &TcpPeers,
-    peer: PeerId,
-    blocks: &[BlockRef],
-    at_once: usize,
-) -> Result<BTreeSet<BlockRef>, PeerError> {
-    let mut damaged = BTreeSet::new();
-    for chunk in blocks.chunks(at_once) {
-        let states = verified(path, peer, chunk).await?;
-        let bad = states.filter(|(_, state)| *state == Some(BlockState::Unsettled));
-        damaged.extend(bad.map(|(block, _)| block));
-    }
-    Ok(damaged)
-}
-
-/// Those of the blocks of which the peer shows no intact copy.
-async fn without_intact(
-    path: &TcpPeers,
-    peer: PeerId,
-    mut blocks: BTreeSet<BlockRef>,
-    at_once: usize,
-) -> BTreeSet<BlockRef> {
-    let all: Vec<BlockRef> = blocks.iter().copied().collect();
-    for chunk in all.chunks(at_once) {
-        let Ok(states) = verified(path, peer, chunk).await else { break };
-        let intact = states.filter(|(_, state)| matches!(state, Some(BlockState::Sealed(_))));
-        for (block, _) in intact {
-            blocks.remove(&block);
-        }
-    }
-    blocks
-}
-
-/// The copies of a peer, which verifies them first. Damaged ones are unsettled.
-async fn verified(
-    path: &TcpPeers,
-    peer: PeerId,
-    blocks: &[BlockRef],
-) -> Result<impl Iterator<Item = (BlockRef, Option<BlockState>)>, PeerError> {
-    let query = StateQuery { blocks: blocks.to_vec(), verify: true, ring: None };
-    match path.request(peer, Request::State(query)).await? {
-        Response::States(states) => Ok(blocks.iter().copied().zip(states)),
-        _ => Err(PeerError::NoReply),
-    }
-}
-
-/// Verifies damaged copies again until they are repaired, or no more are.
-async fn wait_for_repair(
-    path: &TcpPeers,
-    damaged: &mut BTreeMap<PeerId, BTreeSet<BlockRef>>,
-    at_once: usize,
-) -> Result<(), Failure> {
-    while total(damaged) > 0 {
-        let before = total(damaged);
-        let has_progress = wait_for(REPAIR_TIMEOUT, async || {
-            for (peer, blocks) in &mut *damaged {
-                let left: Vec<BlockRef> = blocks.iter().copied().collect();
-                // A peer that does not answer now has repaired nothing.
-                if let Ok(left) = verify(path, *peer, &left, at_once).await {
-                    *blocks = left;
-                }
-            }
-            Ok((total(damaged) < before).then_some(()))
-        });
-        if has_progress.await?.is_none() {
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// The first byte of its volume that each block stores, and how many, as of the newest checkpoints. Blocks that
-/// only snapshots or the map need are missing, and so are those of volumes whose map cannot be read.
-async fn locate(
-    cluster: &Cluster,
-    metadata: &Metadata,
-    lost: &BTreeSet<BlockRef>,
-) -> BTreeMap<BlockRef, (u64, u64)> {
-    let mut places = BTreeMap::new();
-    let Ok(connection) = cluster.connect_for_blocks().await else { return places };
-    let is_affected = |volume: &&Volume| lost.iter().any(|block| block.volume == volume.id);
-    for volume in metadata.volumes.iter().filter(is_affected) {
-        let pages = volume.size.div_ceil(PAGE.into());
-        for first in (0..pages).step_by(PAGES_AT_ONCE as usize) {
-            let stored = stored_pages(&connection.services, volume, first, PAGES_AT_ONCE);
-            let Ok(Ok(stored)) = timeout(REPAIR_TIMEOUT, stored).await else { break };
-            for pages in stored.into_iter().filter(|pages| lost.contains(&pages.block)) {
-                let offset = pages.page * u64::from(PAGE);
-                let (_, bytes) = places.entry(pages.block).or_insert((offset, 0));
-                *bytes += u64::from(pages.count * PAGE);
-            }
-        }
-    }
-    places
+/// When each peer has last verified all its copies.
+pub(super) async fn status(cluster: &Cluster) -> Result<Report, Failure> {
+    let (metadata, activity) = (Metadata::read(cluster).await?, cluster.activity().await?);
+    let scrub = |peer: &Peer| {
+        (Daemon::from(peer), activity.scrubs.get(&peer.id).copied().unwrap_or_default())
+    };
+    let mut peers: Vec<_> =
+        metadata.peers.iter().filter(|it| it.stores_blocks()).map(scrub).collect();
+    peers.sort_by_key(|(daemon, _)| daemon.id);
+    let rows = peers.iter().map(|(daemon, it)| {
+        vec![daemon.to_string(), cell(it.ended_ms.map(utc), "-"), cell(it.left_ms.map(span), "?")]
+    });
+    let peers = peers.iter().map(|(daemon, it)| scrub_round(daemon, it)).collect();
+    Ok(Report::new(
+        table(&["PEER", "LAST END", "NEXT END IN"], rows),
+        PeerResult::ScrubRounds { peers },
+    ))
 }
 
 fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
-    let Outcome { verified, damaged, unrepaired, lost, places } = outcome;
+    let Outcome { verified, damaged, unrepaired, lost, places, silent } = outcome;
     let left: usize = unrepaired.values().sum();
     let volume = |block: &BlockRef| {
         let known = metadata.volumes.iter().find(|volume| volume.id == block.volume);
@@ -285,23 +92,29 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
             copies(*number)
         ));
     }
-    let lost_json = lost.iter().map(|block| {
-        let offset = places.get(block).map(|(offset, _)| offset);
-        json!({ "volume": volume(block), "block": block.to_string(), "offset": offset })
-    });
-    let json = json!({
-        "verified_copies": verified,
-        "damaged_copies": damaged,
-        "lost_blocks": lost_json.collect::<Vec<_>>(),
-        "unrepaired_copies": left,
-    });
+    text.extend(
+        silent.iter().map(|peer| format!("Not verified, as it does not answer: peer {peer}\n")),
+    );
+    let lost_block = |block| LostBlock {
+        volume: volume(block),
+        block: block.to_string(),
+        offset: places.get(block).map(|(offset, _)| *offset),
+    };
+    let json = PeerResult::Scrubbed {
+        verified_copies: *verified,
+        damaged_copies: *damaged,
+        lost_blocks: lost.iter().map(lost_block).collect(),
+        unrepaired_copies: left,
+    };
     Report { exit_code: (!lost.is_empty() || left > 0).into(), ..Report::new(text, json) }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use expect_test::expect;
-    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
+    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex, PeerId, VolumeId};
     use torus_client::fixtures::{metadata, volume};
 
     use super::*;
@@ -324,6 +137,7 @@ mod tests {
                 unrepaired: unrepaired.iter().copied().collect(),
                 lost: lost.iter().copied().collect(),
                 places: BTreeMap::from([(block(1), (8192, 520_192))]),
+                silent: Vec::new(),
             };
             report(&metadata, &outcome)
         };

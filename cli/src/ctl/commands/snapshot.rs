@@ -6,10 +6,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::json;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
+use torus_client::records::volumes::VolumeResult;
 use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection;
 use torus_client::volumes::snapshots::{self, Retired, Space, reclaim};
@@ -48,7 +48,10 @@ async fn restore_all(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report
         let name = SnapshotName { volume: volume.name.clone(), snapshot: snapshot.name.clone() };
         snapshots::restore(cluster, &connection, &name, &Progress::idle()).await?;
         let text = format!("Restored volume {} to {name}.\n", name.volume);
-        Ok(Report::new(text, json!({ "restored": name.to_string(), "size": snapshot.size })))
+        Ok(Report::new(
+            text,
+            VolumeResult::Restored { restored: name.to_string(), size: snapshot.size },
+        ))
     };
     each(names, &chosen, job).await
 }
@@ -74,7 +77,7 @@ async fn delete_all(
         if is_last {
             text += &format!(" {}", describe(reclaim(cluster, &volume.name).await?));
         }
-        Ok(Report::new(text + "\n", json!({ "deleted": name })))
+        Ok(Report::new(text + "\n", VolumeResult::Deleted { deleted: &name }))
     };
     let mut report = each(names, &chosen, job).await?;
     // The command stopped halfway through a volume. The report has the failure that matters.
@@ -95,7 +98,7 @@ async fn retire(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Fai
             }
             Retired::Deleted(space) => (describe(space).to_owned(), None),
         };
-        let json = json!({ "deleted": name, "kept_as": kept });
+        let json = VolumeResult::Retired { deleted: &name, kept_as: kept };
         Ok(Report::new(format!("Deleted snapshot {name}. {sentence}\n"), json))
     };
     each(names, &selection::snapshots(&cluster.volumes().await?, names)?, job).await
@@ -113,7 +116,7 @@ async fn protect(
             "Snapshot {name} {}.\n",
             if is_protected { "is protected" } else { "can be deleted" }
         );
-        Ok(Report::new(text, json!({ "name": name, "protected": is_protected })))
+        Ok(Report::new(text, VolumeResult::Protected { name: &name, protected: is_protected }))
     };
     each(names, &selection::snapshots(&cluster.volumes().await?, names)?, job).await
 }
@@ -125,7 +128,7 @@ async fn create(
 ) -> Result<Report, Failure> {
     snapshots::create(cluster, names, limit, &Progress::idle()).await?;
     let list: Vec<String> = names.iter().map(SnapshotName::to_string).collect();
-    let json = json!({ "created": list });
+    let json = VolumeResult::SnapshotsCreated { created: &list };
     Ok(match names {
         [name] => Report::new(format!("Created snapshot {name}.\n"), json).with_next_step(format!(
             "'torusctl volume clone {name} NAME' makes a writable copy, 'torusblk nbdserve {name}' \

@@ -1,10 +1,10 @@
 //! `torusctl token`: tokens that let new peers join.
 
-use serde_json::json;
 use torus_client::Failure;
 use torus_client::clock::{now_ms, span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::credentials::token::{JoinToken, id_of};
+use torus_client::records::users::{UserResult, token};
 use torus_metadata::{Command, Queries, Token, TokenId};
 
 use crate::ctl::arguments::TokenCommand;
@@ -19,7 +19,7 @@ pub(super) async fn run(cluster: &Cluster, command: &TokenCommand) -> Result<Rep
         TokenCommand::List => list(cluster).await,
         TokenCommand::Revoke { id } => {
             cluster.execute(Command::RevokeToken(TokenId(*id))).await?;
-            Ok(Report::new("The token is no longer valid.\n", json!({ "id": id })))
+            Ok(Report::new("The token is no longer valid.\n", UserResult::TokenRevoked { id: *id }))
         }
     }
 }
@@ -30,9 +30,7 @@ async fn create(cluster: &Cluster, ttl_ms: u64, uses: u32) -> Result<Report, Fai
     let (id, created_ms) = (id_of(token.secret), now_ms());
     let expires_ms = created_ms.saturating_add(ttl_ms);
     cluster.execute(Command::CreateToken(Token { id, created_ms, expires_ms, uses })).await?;
-    let json = json!({
-        "token": token.to_string(), "id": id.0, "expires_ms": expires_ms, "uses": uses,
-    });
+    let json = UserResult::TokenCreated { token: token.to_string(), id: id.0, expires_ms, uses };
     // Only the token, so that scripts can pass it on.
     Ok(Report::new(format!("{token}\n"), json))
 }
@@ -41,10 +39,6 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
     let mut tokens = cluster.query(Queries::tokens).await?;
     let now = now_ms();
     tokens.retain(|token| token.expires_ms > now);
-    let json: Vec<_> = tokens
-        .iter()
-        .map(|it| json!({ "id": it.id.0, "expires_ms": it.expires_ms, "uses": it.uses }))
-        .collect();
     let rows = tokens.iter().map(|token| {
         let expiry = format!("{} (in {})", utc(token.expires_ms), span(token.expires_ms - now));
         vec![token.id.0.to_string(), token.uses.to_string(), expiry]
@@ -53,5 +47,5 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
         true => "There are no tokens. Create one with 'torusctl token create'.\n".to_owned(),
         false => table(&["ID", ">USES LEFT", "EXPIRES"], rows),
     };
-    Ok(Report::new(text, json!({ "tokens": json })))
+    Ok(Report::new(text, UserResult::Tokens { tokens: tokens.iter().map(token).collect() }))
 }

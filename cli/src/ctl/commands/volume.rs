@@ -1,17 +1,17 @@
 //! `torusctl volume`.
 
-mod export;
-mod import;
+mod convert;
 mod set;
 mod show;
+mod transfer;
 mod trash;
 
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
 use torus_client::cluster::Cluster;
 use torus_client::name::Source;
+use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
 use torus_client::volumes::changes::{self, Evicted};
 use torus_client::volumes::creation::{self, NewVolume};
@@ -51,7 +51,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             let text = format!(
                 "Renamed volume {name} to {to}. A program that has it open keeps using the old name.\n"
             );
-            Ok(Report::new(text, json!({ "renamed": name, "name": to })))
+            Ok(Report::new(text, VolumeResult::Renamed { renamed: &name, name: to }))
         }
         VolumeCommand::Resize { words, discard, limit } => {
             let (names, size) = names_and_size(words)?;
@@ -70,8 +70,8 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             let volumes = selection::volumes(cluster, names).await?;
             each(names, &volumes, async |volume| flatten(cluster, volume).await).await
         }
-        VolumeCommand::Import(arguments) => import::run(cluster, arguments).await,
-        VolumeCommand::Export(arguments) => export::run(cluster, arguments).await,
+        VolumeCommand::Import(arguments) => transfer::import(cluster, arguments).await,
+        VolumeCommand::Export(arguments) => transfer::export(cluster, arguments).await,
     }
 }
 
@@ -98,7 +98,7 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
         "Volume {name} has a new key. Programs that have it open go on.\n\
          Its clones and older backups of the metadata still have the old one.\n"
     );
-    Ok(Report::new(text, json!({ "name": name })))
+    Ok(Report::new(text, VolumeResult::KeyChanged { name }))
 }
 
 async fn clone(
@@ -132,7 +132,7 @@ async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
             why.line()
         ),
     };
-    Ok(Report::new(text, json!({ "name": name, "evicted": owner })))
+    Ok(Report::new(text, VolumeResult::Evicted { name, evicted: owner }))
 }
 
 async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
@@ -141,7 +141,7 @@ async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> 
     if !changes::flatten(cluster, volume, &progress).await? {
         let text = sharing_text(volume)
             .unwrap_or_else(|| format!("Volume {name} shares no data with another volume.\n"));
-        return Ok(Report::new(text, json!({ "flattened": name, "seconds": 0 })));
+        return Ok(Report::new(text, VolumeResult::WasFlat { flattened: name, seconds: 0 }));
     }
     let seconds = progress.end().as_secs_f64();
     let mut text =
@@ -149,7 +149,7 @@ async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> 
     let sharing = sharing_text(&cluster.volume(name).await?);
     let snapshots_share = sharing.is_some();
     text += &sharing.unwrap_or_default();
-    let json = json!({ "flattened": name, "seconds": seconds, "snapshots_share": snapshots_share });
+    let json = VolumeResult::Flattened { flattened: name, seconds, snapshots_share };
     Ok(Report::new(text, json))
 }
 
@@ -186,5 +186,5 @@ async fn resize(
         Bytes(former),
         Bytes(size),
     );
-    Ok(Report::new(text, json!({ "name": name, "size": size, "former_size": former })))
+    Ok(Report::new(text, VolumeResult::Resized { name, size, former_size: former }))
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::json;
 use tokio::time::sleep;
 use torus_client::cluster::{Cluster, wait_for};
+use torus_client::records::cluster::ClusterResult;
 use torus_client::status::exposure::exposed;
 use torus_client::status::overview::Overview;
 use torus_client::status::problems::{ProblemCode, Severity, problems};
@@ -31,7 +31,10 @@ pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<
         Ok(reason.is_empty().then_some(()))
     });
     match healthy.await? {
-        Some(()) => Ok(Report::new("The cluster is healthy.\n", json!({ "health": "healthy" }))),
+        Some(()) => Ok(Report::new(
+            "The cluster is healthy.\n",
+            ClusterResult::Healthy { health: "healthy" },
+        )),
         None => {
             Err(Failure::new(Code::TimedOut, format!("the cluster is not healthy yet: {reason}")))
         }

@@ -1,82 +1,33 @@
-//! `torusctl backup store`, and the files with its secrets.
+//! `torusctl backup store`.
 
-use std::io::ErrorKind;
-use std::path::Path;
-
-use serde_json::{Value, json};
-use torus_backup::{Order, Row, Secret, StoreSettings};
+use torus_backup::StoreSettings;
 use torus_client::Failure;
+use torus_client::backups::stores::{self, NewStore};
 use torus_client::cluster::Cluster;
+use torus_client::records::backups::{BackupResult, StoreRecord, store};
 use torus_client::size::Bytes;
-use torus_dial::small_file;
 
-use crate::ctl::arguments::{NewStore, StoreAccess, StoreCommand};
+use crate::ctl::arguments::StoreCommand;
 use crate::report::{Report, cell, table};
 
-/// The largest file with a secret.
-const FILE_MAX: u64 = 64 << 10;
-
 pub(super) async fn run(cluster: &Cluster, command: &StoreCommand) -> Result<Report, Failure> {
-    let (name, order, text) = match command {
-        StoreCommand::Add(new) => return add(cluster, new).await,
-        StoreCommand::List => return list(cluster).await,
-        StoreCommand::Set {
-            access: StoreAccess { s3_keys: None, ssh_key: None, rate: None, .. },
-            ..
-        } => {
-            return Err(Failure::usage("add --rate, --s3-keys or --ssh-key"));
-        }
+    match command {
+        StoreCommand::Add(new) => add(cluster, new).await,
+        StoreCommand::List => list(cluster).await,
         StoreCommand::Set { name, access } => {
-            let secret = secret(access)?;
-            let name = cluster.store_name(Some(name)).await?;
-            let text = format!("Changed store {name}.\n");
-            (name.clone(), Order::ChangeStore { name, rate: access.rate, secret }, text)
+            let name = &stores::change(cluster, name, access).await?;
+            Ok(Report::new(format!("Changed store {name}.\n"), BackupResult::Changed { name }))
         }
         StoreCommand::Remove { name } => {
-            let name = cluster.store_name(Some(name)).await?;
+            let name = &stores::remove(cluster, name).await?;
             let text = format!("Removed store {name}. Its backups are still in it.\n");
-            (name.clone(), Order::RemoveStore(name), text)
+            Ok(Report::new(text, BackupResult::Changed { name }))
         }
-    };
-    cluster.order(order).await?;
-    Ok(Report::new(text, json!({ "name": name })))
+    }
 }
 
 async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
-    let (url, secret) = (new.url.trim().trim_end_matches('/').to_owned(), secret(&new.access)?);
-    let is_s3 = url.starts_with("s3://");
-    if is_s3 != secret.s3.is_some() || (!is_s3 && (new.endpoint.is_some() || new.region.is_some()))
-    {
-        return Err(Failure::usage(
-            "a store at s3://BUCKET/PATH needs --s3-keys, and no other takes that, --endpoint or --region",
-        ));
-    }
-    if url.starts_with("ssh://") != secret.ssh.is_some() {
-        return Err(Failure::usage(
-            "a store at ssh://USER@HOST/PATH needs --ssh-key and --known-hosts, and no other takes them",
-        ));
-    }
-    if torus_client::volume_key::check_unused().is_err() {
-        return Err(Failure::usage(
-            "keys of volumes do not encrypt a store; use --passphrase-file",
-        ));
-    }
-    let name = new.name.clone().unwrap_or_else(|| url.rsplit('/').next().unwrap_or("").to_owned());
-    let passphrase = new.passphrase_file.as_deref().map(read).transpose()?.map(String::into_bytes);
-    let (endpoint, region, rate) =
-        (new.endpoint.clone(), new.region.clone(), new.access.rate.unwrap_or(0));
-    let settings = StoreSettings {
-        url,
-        endpoint,
-        region,
-        rate,
-        is_read_only: new.read_only,
-        ..StoreSettings::default()
-    };
-    let is_new = cluster
-        .order(Order::AddStore { name: name.clone(), settings, secret, passphrase })
-        .await?
-        .is_new_store;
+    let (name, is_new) = stores::add(cluster, new).await?;
     let secrets = if new.passphrase_file.is_some() {
         "address, keys and passphrase"
     } else {
@@ -94,98 +45,24 @@ async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
             "'torusctl backup list' shows its backups.",
         ),
     };
-    Ok(Report::new(text, json!({ "name": name, "created": is_new })).with_next_step(next_step))
+    Ok(Report::new(text, BackupResult::StoreAdded { name: &name, created: is_new })
+        .with_next_step(next_step))
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {
-    let stores = cluster.tables().await?.all::<StoreSettings>().await?;
-    let rate = |it: &StoreSettings| Some(it.rate).filter(|rate| *rate > 0);
-    let row = |Row { key, value: it, .. }: &Row<StoreSettings>| {
+    let stores: Vec<_> =
+        cluster.tables().await?.all::<StoreSettings>().await?.iter().map(store).collect();
+    let row = |it: &StoreRecord| {
         let [encrypted, read_only] =
-            [it.is_encrypted, it.is_read_only].map(|it| if it { "yes" } else { "no" }.to_owned());
+            [it.encrypted, it.read_only].map(|it| if it { "yes" } else { "no" }.to_owned());
         let url =
             it.endpoint.iter().fold(it.url.clone(), |url, endpoint| format!("{url} at {endpoint}"));
-        vec![
-            key.clone(),
-            encrypted,
-            read_only,
-            cell(rate(it).map(|it| format!("{}/s", Bytes(it))), "-"),
-            url,
-        ]
-    };
-    let record = |Row { key, value: it, .. }: &Row<StoreSettings>| {
-        json!({
-            "name": key,
-            "url": it.url,
-            "endpoint": it.endpoint,
-            "region": it.region,
-            "encrypted": it.is_encrypted,
-            "read_only": it.is_read_only,
-            "bytes_per_second": rate(it),
-        })
+        let rate = cell(it.bytes_per_second.map(|it| format!("{}/s", Bytes(it))), "-");
+        vec![it.name.clone(), encrypted, read_only, rate, url]
     };
     let text = match stores.is_empty() {
         true => "There are no stores; 'torusctl backup store add URL' adds one.\n".to_owned(),
         false => table(&["NAME", "ENCRYPTED", "READ-ONLY", ">RATE", "URL"], stores.iter().map(row)),
     };
-    Ok(Report::new(text, json!({ "stores": stores.iter().map(record).collect::<Value>() })))
-}
-
-fn secret(access: &StoreAccess) -> Result<Secret, Failure> {
-    let [s3, key, hosts] = [&access.s3_keys, &access.ssh_key, &access.known_hosts]
-        .map(|it| it.as_deref().map(read).transpose());
-    let form = "the file of --s3-keys must have one line aws_access_key_id=… and one line aws_secret_access_key=…";
-    let s3 = s3?.map(|text| s3_keys(&text).ok_or_else(|| Failure::usage(form))).transpose()?;
-    Ok(Secret { s3, ssh: key?.zip(hosts?), ..Secret::default() })
-}
-
-/// A text without what editors add: a passphrase may have to be typed again from paper.
-fn read(path: &Path) -> Result<String, Failure> {
-    let unusable = || {
-        Failure::usage(format!("{} must contain a text in UTF-8 of up to 64 KiB", path.display()))
-    };
-    let bytes = small_file::read(path, FILE_MAX).map_err(|error| match error.kind() {
-        ErrorKind::FileTooLarge => unusable(),
-        _ => Failure::failed(format!("cannot read {}: {error}", path.display())),
-    })?;
-    let text = str::from_utf8(&bytes).map_err(|_| unusable())?;
-    let text = text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n");
-    if text.is_empty() { Err(unusable()) } else { Ok(text) }
-}
-
-/// Reads a file of AWS credentials with one profile, or the same names as variables of a shell.
-fn s3_keys(text: &str) -> Option<(String, String, Option<String>)> {
-    let values = |name: &str| -> Vec<String> {
-        let pairs = text
-            .lines()
-            .filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-        let named = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(name));
-        named
-            .map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_owned())
-            .filter(|it| !it.is_empty())
-            .collect()
-    };
-    let ([id], [secret]) = (
-        values("aws_access_key_id").try_into().ok()?,
-        values("aws_secret_access_key").try_into().ok()?,
-    );
-    Some((id, secret, values("aws_session_token").pop()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_read_as_people_keep_them() {
-        let keys = Some(("id".to_owned(), "a/b=".to_owned(), None));
-        let profile = "[default]\n# aws_access_key_id = old\naws_access_key_id = id\n\naws_secret_access_key = a/b= \n";
-        assert_eq!(s3_keys(profile), keys);
-        assert_eq!(
-            s3_keys("export AWS_ACCESS_KEY_ID='id'\r\nAWS_SECRET_ACCESS_KEY=\"a/b=\""),
-            keys
-        );
-        assert_eq!(s3_keys(&profile.repeat(2)), None);
-        assert_eq!(s3_keys("aws_access_key_id=id\naws_secret_access_key="), None);
-    }
+    Ok(Report::new(text, BackupResult::Stores { stores }))
 }

@@ -20,6 +20,7 @@ use super::config::Settings;
 use super::directory::{self, Content, Mount};
 use super::host::{Disk, Host, is_member};
 use super::ports::{self, Ports};
+use super::records::DiskChange;
 use super::service::Service;
 use super::{cannot, list};
 use crate::ctl::arguments::NewDisk;
@@ -60,7 +61,7 @@ pub(super) async fn run(
     let plan = Plan::new(host, session, dir, new, None).await?;
     plan.start().await?;
     plan.add_peer().await?;
-    plan.report().await
+    Ok(plan.report().await?.into())
 }
 
 impl<'a> Plan<'a> {
@@ -153,7 +154,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Describes the new disk, and what is left to do for the administrator.
-    pub(super) async fn report(&self) -> Result<Report, Failure> {
+    pub(super) async fn report(&self) -> Result<DiskChange, Failure> {
         let Self { service, address, ports, mount, .. } = self;
         let mut host = Host::read().await?;
         host.find_peers(&Metadata::without_volumes(&self.session.cluster).await?)?;
@@ -176,8 +177,7 @@ impl<'a> Plan<'a> {
             to_do
                 .push(format!("add {} to the sysctl net.ipv4.ip_local_reserved_ports", ports.peer));
         }
-        text.extend(to_do.iter().map(|task| format!("To do: {task}\n")));
-        Ok(Report::new(text, serde_json::json!({ "added": list::record(disk), "to_do": to_do })))
+        Ok(DiskChange { text, added: Some(list::record(disk)), removed: None, to_do })
     }
 }
 

@@ -6,9 +6,10 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 use torus_client::address::{Address, AddressError, DEFAULT_PORT};
+use torus_client::records::to_json;
 use torus_client::size::StoreSize;
 
 use super::ports::{HTTP_PORT, Ports};
@@ -161,12 +162,12 @@ impl Settings<'_> {
         };
         let join: Vec<&str> = self.join.iter().map(Address::as_str).collect();
         let values = [
-            ("data-dir", json!(self.dir.to_string_lossy())),
-            ("size", json!(size)),
-            ("peer-address", json!(self.address.as_str())),
-            ("listen-address", json!(listen.map(Address::as_str))),
-            ("http-address", json!(http.map(Address::as_str))),
-            ("join", json!(join)),
+            ("data-dir", to_json(self.dir.to_string_lossy())),
+            ("size", to_json(size)),
+            ("peer-address", to_json(self.address.as_str())),
+            ("listen-address", to_json(listen.map(Address::as_str))),
+            ("http-address", to_json(http.map(Address::as_str))),
+            ("join", to_json(join)),
         ];
         // JSON strings without control characters are basic strings of TOML.
         let line = |(key, value): &(&str, Value)| format!("{key} = {value}\n");

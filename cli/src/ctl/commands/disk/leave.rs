@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use serde_json::json;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::leave::{self, Force};
@@ -14,6 +13,7 @@ use super::access::Session;
 use super::add::Plan;
 use super::host::{Disk, Host};
 use super::list;
+use super::records::DiskChange;
 use super::service::Service;
 use crate::ctl::arguments::{Loss, NewDisk};
 use crate::ctl::progress::Progress;
@@ -29,7 +29,7 @@ pub(super) async fn remove(
     remove_peer(session, disk, loss).await?;
     let mut to_do = check_forgotten(session, disk, is_up).await?;
     to_do.extend(remove_service(host, disk)?);
-    Ok(report(disk, None, to_do, Report::new("", json!({ "to_do": [] }))))
+    Ok(report(disk, None, to_do, DiskChange::default()))
 }
 
 pub(super) async fn replace(
@@ -165,19 +165,18 @@ fn remove_service(host: &Host, disk: &Disk) -> Result<Option<String>, Failure> {
 }
 
 /// Adds the removal of a disk to the report about the one in `successor`.
-fn report(old: &Disk, successor: Option<&Path>, mut to_do: Vec<String>, added: Report) -> Report {
+fn report(
+    old: &Disk,
+    successor: Option<&Path>,
+    mut to_do: Vec<String>,
+    added: DiskChange,
+) -> Report {
     let dir = old.dir.display();
     if successor != Some(&old.dir) {
         to_do.push(format!("erase what is left in {dir}, such as the key of the cluster"));
     }
     let peer = old.peer.as_ref().map(|peer| format!(", which was peer {peer}"));
-    let mut text =
-        format!("Removed the disk in {dir}{}.\n{}", peer.unwrap_or_default(), added.text);
-    text.extend(to_do.iter().map(|task| format!("To do: {task}\n")));
-    let mut json = added.json;
-    json["removed"] = list::record(old);
-    if let Some(tasks) = json["to_do"].as_array_mut() {
-        tasks.extend(to_do.into_iter().map(Into::into));
-    }
-    Report::new(text, json)
+    let text = format!("Removed the disk in {dir}{}.\n{}", peer.unwrap_or_default(), added.text);
+    let to_do = [added.to_do, to_do].concat();
+    DiskChange { text, added: added.added, removed: Some(list::record(old)), to_do }.into()
 }

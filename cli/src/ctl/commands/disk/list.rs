@@ -1,6 +1,5 @@
 //! `torusctl disk list`: the disks of this host, also while the cluster does not answer.
 
-use serde_json::{Value, json};
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::size::Bytes;
@@ -10,6 +9,7 @@ use torus_client::{Code, Failure};
 
 use super::access;
 use super::host::{Disk, Host};
+use super::records::{DiskList, DiskRecord, Listed};
 use crate::report::{Report, cell, table};
 
 const HEADING: [&str; 10] = [
@@ -28,7 +28,7 @@ const HEADING: [&str; 10] = [
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     let mut host = Host::read().await?;
     let peers = read_peers(cluster, &mut host).await;
-    let (mut rows, mut records) = (Vec::new(), Vec::new());
+    let (mut rows, mut disks) = (Vec::new(), Vec::new());
     for disk in &host.disks {
         let mut all = peers.iter().flat_map(|peers| &peers.peers);
         let row = all.find(|row| Some(&row.daemon) == disk.peer.as_ref());
@@ -49,18 +49,13 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             cell(used.zip(size).map(|(used, size)| share(used, size)), "?"),
             cell(http_address(disk), "-"),
         ]);
-        let mut record = record(disk);
-        record["service_state"] = json!(service_state);
-        record["state"] = json!(state);
-        record["size"] = json!(size);
-        record["used"] = json!(used);
-        records.push(record);
+        disks.push(Listed { disk: record(disk), service_state, state, size, used });
     }
     let text = match rows.is_empty() {
         true => "This host has no disks. Add one with 'torusctl disk add DIR'.\n".to_owned(),
         false => table(&HEADING, rows),
     };
-    Ok(Report { failure: peers.err(), ..Report::new(text, json!({ "disks": records })) })
+    Ok(Report { failure: peers.err(), ..Report::new(text, DiskList { disks }) })
 }
 
 async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<Peers, Failure> {
@@ -74,19 +69,18 @@ async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<Peers, Failure
     Ok(store.peers)
 }
 
-/// A disk in JSON.
-pub(super) fn record(disk: &Disk) -> Value {
+pub(super) fn record(disk: &Disk) -> DiskRecord {
     let peer = disk.peer.as_ref();
-    json!({
-        "data_dir": disk.dir.to_string_lossy(),
-        "device": device(disk),
-        "service": disk.service.to_string(),
-        "config": disk.service.config_file().to_string_lossy(),
-        "id": peer.and_then(|peer| peer.id),
-        "uuid": peer.and_then(|peer| peer.uuid),
-        "address": disk.address().map(|address| address.to_string()),
-        "http_address": http_address(disk).map(|address| address.to_string()),
-    })
+    DiskRecord {
+        data_dir: disk.dir.display().to_string(),
+        device: device(disk).map(str::to_owned),
+        service: disk.service.to_string(),
+        config: disk.service.config_file().display().to_string(),
+        id: peer.and_then(|peer| peer.id),
+        uuid: peer.and_then(|peer| peer.uuid),
+        address: disk.address().map(|address| address.to_string()),
+        http_address: http_address(disk).map(|address| address.to_string()),
+    }
 }
 
 pub(super) fn http_address(disk: &Disk) -> Option<Address> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use serde_json::json;
 use torus_base::chain;
 use torus_blockstore::{BlockKind, BlockRef, BlockState, PeerId};
 use torus_client::cluster::Cluster;
@@ -18,6 +17,12 @@ use torus_metadata::{Error, Volume};
 use uuid::Uuid;
 
 use crate::report::{Report, cell, table};
+
+#[derive(Serialize)]
+struct Listing {
+    peer: Uuid,
+    blocks: Vec<Row>,
+}
 
 #[derive(Serialize)]
 struct Row {
@@ -132,7 +137,7 @@ fn report(
         cells.into_iter().chain(places).collect()
     });
     let text = format!("{}\n{}\n", table(&heading, cells), count(rows.len(), "block"));
-    Report::new(text, json!({ "peer": peer.0, "blocks": rows }))
+    Report::new(text, Listing { peer: peer.0, blocks: rows })
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! The results of operations on peers, as text and as JSON.
 
-use serde_json::json;
 use torus_client::metadata::{Daemon, names};
 use torus_client::peers::add::Added;
 use torus_client::peers::leave::{Drained, Removed};
 use torus_client::peers::rings::{summary, too_small};
 use torus_client::peers::stop::Verdict;
 use torus_client::records;
+use torus_client::records::peers::PeerResult;
 use torus_client::text::count;
 use torus_metadata::Peer;
 
@@ -25,14 +25,13 @@ pub(super) fn added(result: Added) -> Report {
     let uuids = |peers: &[Peer]| peers.iter().map(|peer| peer.id.0).collect::<Vec<_>>();
     let (added, left_out) = (uuids(added), uuids(silent));
     let ring = records::ring(ring);
-    Report::new(text, json!({ "added": added, "left_out": left_out, "ring": ring }))
-        .with_warning(shortage.clone())
+    Report::new(text, PeerResult::Added { added, left_out, ring }).with_warning(shortage.clone())
 }
 
 pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
     let uuids = uuids(&peers);
     let peers = names(peers);
-    let json = json!({ "drained": uuids, "is_empty": wait, "ring": records::ring(&ring) });
+    let json = PeerResult::Drained { drained: uuids, is_empty: wait, ring: records::ring(&ring) };
     if !wait {
         let text = format!(
             "The blocks of peer {peers} are moving. Keep it running until 'torusctl peer list' shows \
@@ -48,11 +47,11 @@ pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
 
 pub(super) fn removed(result: Removed) -> Report {
     let Removed { peers, still_listed: listed, is_running, ring, other_address, shortage } = result;
-    let json = json!({
-        "removed": uuids(&peers),
-        "still_listed": uuids(&listed),
-        "ring": records::ring(&ring),
-    });
+    let json = PeerResult::Removed {
+        removed: uuids(&peers),
+        still_listed: uuids(&listed),
+        ring: records::ring(&ring),
+    };
     let mut text = format!("Removed peer {}.\n{}\n", names(peers), summary(&ring));
     if !listed.is_empty() {
         text.push_str(&format!(
@@ -78,7 +77,7 @@ pub(super) fn verdict(Verdict { peers, reasons }: Verdict) -> Report {
         [] => format!("Peer {peers} can be stopped: all volumes stay available.\n"),
         reasons => format!("Do not stop peer {peers} now:\n- {}\n", reasons.join("\n- ")),
     };
-    let json = json!({ "ok_to_stop": reasons.is_empty(), "reasons": reasons });
+    let json = PeerResult::Verdict { ok_to_stop: reasons.is_empty(), reasons: &reasons };
     Report { exit_code: (!reasons.is_empty()).into(), ..Report::new(text, json) }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, VolumeId};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
@@ -10,6 +9,7 @@ use torus_client::peer_name::PeerName;
 use torus_client::peers::moving;
 use torus_client::peers::probe::{data_path, statuses};
 use torus_client::peers::rings::{change, copies_of, with_weights};
+use torus_client::records::peers::{PeerResult, Share};
 use torus_client::size::Bytes;
 use torus_client::text::count;
 use torus_client::{Code, Failure};
@@ -110,10 +110,12 @@ fn report(metadata: &Metadata, after: &Ring, used: u64) -> Report {
         Bytes(bytes),
         Bytes(used),
     );
-    let shares = copies.iter().map(|(peer, copies)| {
-        json!({ "uuid": peer.0, "permille_now": share(copies, 0), "permille_then": share(copies, 1) })
+    let shares = copies.iter().map(|(peer, copies)| Share {
+        uuid: peer.0,
+        permille_now: share(copies, 0),
+        permille_then: share(copies, 1),
     });
-    let json = json!({ "peers": shares.collect::<Vec<_>>(), "bytes_to_copy": bytes });
+    let json = PeerResult::Planned { peers: shares.collect(), bytes_to_copy: bytes };
     Report::new(text, json)
 }
 
@@ -136,7 +138,7 @@ pub(super) async fn explain(
     let Some(block) = found.first().map(|pages| pages.block) else {
         let text =
             format!("There is no data at {offset} of volume {name}, as of its last checkpoint.\n");
-        return Ok(Report::new(text, json!({ "block": null })));
+        return Ok(Report::new(text, PeerResult::Unplaced { block: () }));
     };
     let ring = Placer::new(&metadata.ring);
     let own = copies_of(&metadata.volumes, block.volume);
@@ -162,7 +164,10 @@ pub(super) async fn explain(
         ));
     }
     rows.sort();
-    let json = json!({ "block": block.to_string(), "places": places.iter().map(|it| it.0).collect::<Vec<_>>() });
+    let json = PeerResult::Placed {
+        block: block.to_string(),
+        places: places.iter().map(|it| it.0).collect(),
+    };
     let rule = match metadata.ring.kind {
         RingKind::Ketama => {
             "Its places follow from a hash of its name and the weights of the peers, each in another zone as far \

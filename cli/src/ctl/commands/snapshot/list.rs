@@ -3,16 +3,15 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::timeout;
 use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
 use torus_client::name::Source;
-use torus_client::records;
+use torus_client::records::volumes::{ListedSnapshot, VolumeResult};
 use torus_client::size::Bytes;
 use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection::{is_pattern, matches, means};
-use torus_client::{Code, Failure};
+use torus_client::{Code, Failure, records};
 use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
 use torus_volume::snapshot_usage;
@@ -71,14 +70,13 @@ pub(super) async fn run(
         SnapshotOrder::Size => rows.sort_by_key(|row| Reverse(row.snapshot.size)),
         SnapshotOrder::Frees => rows.sort_by_key(|row| Reverse(row.frees)),
     }
-    let record = |row: &Row<'_>| {
-        let mut json = json!(records::snapshot(row.volume, row.snapshot, &volumes));
-        json["volume"] = row.volume.name.clone().into();
-        json["frees"] = row.frees.into();
-        json
-    };
+    let snapshots = rows.iter().map(|&Row { volume, snapshot, frees }| ListedSnapshot {
+        volume: &volume.name,
+        snapshot: records::snapshot(volume, snapshot, &volumes),
+        frees,
+    });
     let volume = if let [only] = patterns { only.volume() } else { "*" };
-    let json = json!({ "volume": volume, "snapshots": rows.iter().map(record).collect::<Value>() });
+    let json = VolumeResult::Snapshots { volume, snapshots: snapshots.collect() };
     Ok(Report::new(text(&rows, &volumes), json))
 }
 
@@ -136,6 +134,6 @@ mod tests {
             disk@tue  10.0 GiB  2023-11-14T22:13:20Z        1
         "#]]
         .assert_eq(&text(&rows, &volumes));
-        expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","protected":false,"readers":0,"size":10737418240}"#]].assert_eq(&json!(records::snapshot(&disk, &disk.snapshots[0], &volumes)).to_string());
+        expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","protected":false,"readers":0,"size":10737418240}"#]].assert_eq(&records::to_json(records::snapshot(&disk, &disk.snapshots[0], &volumes)).to_string());
     }
 }

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nix::unistd::{initgroups, setgid, setuid};
-use serde_json::json;
-use torus_client::Failure;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::{self, VALID, secret_file};
+use torus_client::records::users::UserResult;
+use torus_client::{Failure, users};
 use torus_dial::{
     Authority, Credentials, Identity, Name, Role, Security, TlsClient, User, secure_process,
 };
@@ -40,7 +40,7 @@ pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Fa
     let expires_ms = created_ms + VALID.as_secs() * 1000;
     let (is_revoked, authority) = (false, Some(AuthorityId(authority.fingerprint())));
     let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
-    super::add(cluster, new).await.map_err(|failure| {
+    users::add(cluster, new).await.map_err(|failure| {
         Failure::failed(format!(
             "new credentials are in {}, but the cluster does not list or renew them yet: {}; run the command again \
              when 'torusctl status' shows a leader",
@@ -50,7 +50,7 @@ pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Fa
     })?;
     let file = file.display().to_string();
     let text = format!("Your credentials are in {file}.\n");
-    Ok(Report::new(text, json!({ "id": id, "file": file }))
+    Ok(Report::new(text, UserResult::Recovered { id, file })
         .with_next_step("torusctl credentials list"))
 }
 

@@ -1,12 +1,11 @@
 //! `torusctl volume set`: limits, labels and schedules.
 
-use serde_json::json;
 use torus_backup::{Order, Schedule};
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
+use torus_client::records::volumes::{Schedules, VolumeResult};
 use torus_client::volumes::changes::change_settings;
-use torus_client::volumes::selection;
-use torus_client::volumes::settings;
+use torus_client::volumes::{selection, settings};
 use torus_metadata::Volume;
 
 use crate::ctl::arguments::VolumeSettings;
@@ -36,8 +35,6 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
                 text += &format!(" {name}: {}.", cell(value, "none"));
             }
         }
-        let mut json = json!(settings::record(&volume));
-        json["name"] = volume.name.clone().into();
         // A group gets its schedules with the first of its volumes.
         let group = if target.together { &volumes[..] } else { std::slice::from_ref(&volume) };
         for (what, store, schedule) in &schedules {
@@ -51,9 +48,14 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
                     .await?;
             }
             text += &format!(" {what}: {}.", cell(schedule.as_ref(), "off; those that exist stay"));
-            json[what.to_lowercase()] = json!(schedule.as_ref().map(Schedule::to_string));
         }
-        Ok(Report::new(text + "\n", json))
+        let [backups, snapshots] = [backups, snapshots]
+            .map(|new| new.as_ref().map(|new| new.0.as_ref().map(Schedule::to_string)));
+        let (settings, schedules) = (settings::record(&volume), Schedules { backups, snapshots });
+        Ok(Report::new(
+            text + "\n",
+            VolumeResult::Changed { name: &volume.name, settings, schedules },
+        ))
     };
     each(names, &volumes, job).await
 }

@@ -4,40 +4,22 @@ mod space;
 
 use std::cmp::Reverse;
 
-use serde_json::{Value, json};
 use space::Space;
-use torus_client::Failure;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
-use torus_client::records;
+use torus_client::records::volumes::{VolumeResult, listed};
 use torus_client::size::Bytes;
 use torus_client::status::backups::BackupStatus;
-use torus_client::volumes::deletion;
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
-use torus_client::volumes::settings;
+use torus_client::volumes::{deletion, settings};
+use torus_client::{Failure, records};
 use torus_metadata::{Snapshot, Volume};
 
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::tables;
 use crate::report::{Report, cell, table};
-
-/// The number of copies of each block.
-fn replication(volume: &Volume, metadata: &Metadata) -> u32 {
-    volume.copies(&metadata.ring)
-}
-
-fn record(volume: &Volume, metadata: &Metadata) -> Value {
-    let mut json = json!(records::volume(volume, &metadata.volumes));
-    json["used"] = metadata.used(volume).into();
-    json["replication"] = replication(volume, metadata).into();
-    if let Some(at_ms) = deletion::deleted_ms(volume) {
-        json["deleted_ms"] = at_ms.into();
-        json["left_ms"] = volume.trashed.map(|it| it.left_ms).into();
-    }
-    json
-}
 
 pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Report, Failure> {
     let metadata = Metadata::read(cluster).await?;
@@ -56,14 +38,14 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
     if let Some(order) = filter.sort {
         sort(&mut volumes, order);
     }
-    let records: Vec<_> = volumes.iter().map(|it| record(it, &metadata)).collect();
+    let records: Vec<_> = volumes.iter().map(|it| listed(it, &metadata)).collect();
     sort(&mut volumes, filter.sort.unwrap_or(VolumeOrder::Name));
     let text = if filter.deleted {
         trash_text(&volumes, &metadata)
     } else {
         list_text(&volumes, &metadata)
     };
-    Ok(Report::new(text, json!({ "volumes": records })))
+    Ok(Report::new(text, VolumeResult::Volumes { volumes: records }))
 }
 
 fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
@@ -84,14 +66,16 @@ fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
 pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let (volume, metadata) = (cluster.volume(name).await?, Metadata::read(cluster).await?);
     let space = Space::read(cluster, &volume).await;
-    let mut json = record(&volume, &metadata);
-    json["space"] = space.as_ref().map_or(Value::Null, |space| space.json(&volume));
     let mut text = info_text(&volume, &metadata, &space);
     let copies = BackupStatus::read(cluster, std::slice::from_ref(&volume)).await?;
     if !copies.targets.is_empty() {
         text += &format!("\n{}", tables::backups::list(&copies, &copies.targets));
     }
-    json["backups"] = json!(records::status::backups(&copies));
+    let json = VolumeResult::Info {
+        space: space.ok().map(|space| space.record(&volume)),
+        volume: Box::new(listed(&volume, &metadata)),
+        backups: records::status::backups(&copies),
+    };
     Ok(Report::new(text, json))
 }
 
@@ -107,7 +91,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
             volume.name.clone(),
             Bytes(volume.size).to_string(),
             Bytes(metadata.used(volume)).to_string(),
-            replication(volume, metadata).to_string(),
+            volume.copies(&metadata.ring).to_string(),
             volume.snapshots.len().to_string(),
         ];
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
@@ -134,7 +118,7 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         ("Name", volume.name.clone()),
         ("Size", Bytes(volume.size).to_string()),
         ("Used", Bytes(metadata.used(volume)).to_string()),
-        ("Replication", replication(volume, metadata).to_string()),
+        ("Replication", volume.copies(&metadata.ring).to_string()),
         ("In use by", cell(volume.lock.as_ref().map(|lock| &lock.owner), "nobody")),
     ];
     lines.extend(records::feed(volume).map(|feed| ("State", feed.to_owned())));
@@ -200,7 +184,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&record(&metadata.volumes[1], &metadata).to_string());
+        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
             Size:         10.0 GiB

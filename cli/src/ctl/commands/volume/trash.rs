@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
 use torus_client::cluster::Cluster;
+use torus_client::records::volumes::VolumeResult;
 use torus_client::volumes::deletion::{self, Deleted};
 use torus_client::volumes::selection::check_names;
 use torus_client::{Failure, checks};
@@ -20,7 +20,10 @@ pub(super) async fn delete(
 ) -> Result<Report, Failure> {
     let name = &volume.name;
     let report = |outlook| {
-        Report::new(format!("Deleted volume {name}. {outlook}\n"), json!({ "deleted": name }))
+        Report::new(
+            format!("Deleted volume {name}. {outlook}\n"),
+            VolumeResult::Deleted { deleted: name },
+        )
     };
     Ok(match deletion::delete(cluster, volume, force, now).await? {
         Deleted::InTrash => report("It is kept for a week, or until its space is needed.")
@@ -44,7 +47,8 @@ pub(super) async fn retire(cluster: &Cluster, volume: &Volume) -> Result<Report,
         kept.iter().map(|it| format!(" It stays as {it} until its clones and readers are gone."));
     let stay: String = stay.collect();
     let text = format!("Deleted volume {name}.{stay}\n");
-    Ok(Report::new(text, json!({ "deleted": name, "kept_as": kept })).with_next_step(undo(name)))
+    Ok(Report::new(text, VolumeResult::Retired { deleted: name, kept_as: kept })
+        .with_next_step(undo(name)))
 }
 
 pub(super) async fn undelete(
@@ -63,7 +67,7 @@ pub(super) async fn undelete(
         deletion::undelete(cluster, volume, to).await?;
         Ok(Report::new(
             format!("Volume {to} is back.\n"),
-            json!({ "undeleted": volume.name, "name": to }),
+            VolumeResult::Undeleted { undeleted: &volume.name, name: to },
         ))
     };
     each(names, &chosen, job).await
@@ -74,7 +78,7 @@ pub(super) async fn purge(cluster: &Cluster, names: &[String]) -> Result<Report,
         deletion::purge(cluster, volume).await?;
         let text =
             format!("Purged volume {}. Its space is freed in the background.\n", volume.name);
-        Ok(Report::new(text, json!({ "purged": volume.name })))
+        Ok(Report::new(text, VolumeResult::Purged { purged: &volume.name }))
     };
     each(names, &deletion::find_in_trash(cluster, names).await?, job).await
 }

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use torus_blockstore::VolumeId;
 use torus_client::clock::span;
 use torus_client::metadata::Daemon;
 use torus_client::records;
+use torus_client::records::to_json;
 use torus_client::size::Bytes;
 use torus_client::text::count;
 use torus_metadata::{Answer, Error, Event, EventKind, Peer, Revision, Session, Volume, WatchItem};
@@ -47,6 +49,34 @@ pub(super) struct Line {
     pub(super) json: Value,
 }
 
+/// A line about the watch itself.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Note {
+    Progress(u64),
+    Compacted(u64),
+    Interrupted(String),
+}
+
+/// A line about a thing.
+#[derive(Serialize)]
+struct Change {
+    revision: u64,
+    action: &'static str,
+    kind: &'static str,
+    /// Under the name of its kind.
+    #[serde(flatten)]
+    thing: BTreeMap<&'static str, Value>,
+}
+
+#[derive(Serialize)]
+struct LockRecord<'a> {
+    name: &'a str,
+    owner: &'a str,
+    session: u64,
+    epoch: u64,
+}
+
 /// A thing and its ID among those of its kind.
 type Key = (Kind, String);
 
@@ -79,7 +109,7 @@ impl View {
 
     /// Takes the next update; returns the lines to print.
     pub(super) fn take(&mut self, update: Result<WatchItem, Error>) -> Vec<Line> {
-        let note = |text, json| vec![Line { text, json }];
+        let note = |text, note: Note| vec![Line { text, json: to_json(note) }];
         match update {
             Ok(WatchItem::Listed(answer)) => {
                 self.is_complete = true;
@@ -95,16 +125,16 @@ impl View {
                 let items = events.into_iter().flat_map(things);
                 items.filter_map(|(key, item)| self.update(revision, key, item, false)).collect()
             }
-            Ok(WatchItem::Progress(revision)) => note(None, json!({ "progress": revision.0 })),
+            Ok(WatchItem::Progress(revision)) => note(None, Note::Progress(revision.0)),
             Err(Error::Compacted { compacted: revision }) => {
                 self.known.clear();
                 let text = format!(
                     "compacted: changes up to revision {revision} are no longer kept; everything that \
                      exists follows"
                 );
-                note(Some(text), json!({ "compacted": revision.0 }))
+                note(Some(text), Note::Compacted(revision.0))
             }
-            Err(error) => note(None, json!({ "interrupted": error.to_string() })),
+            Err(error) => note(None, Note::Interrupted(error.to_string())),
         }
     }
 
@@ -139,7 +169,7 @@ impl View {
         let is_part = matches!(kind, Kind::Heads | Kind::Locks);
         // Sessions never change.
         let is_new = kind == Kind::Sessions || self.is_complete && !is_part;
-        let (action, mut item) = match (former, item) {
+        let (action, item) = match (former, item) {
             (_, Some(item)) if is_list => ("is", item),
             (None, Some(item)) if is_new => ("new", item),
             (None, Some(item)) => ("changed", item),
@@ -157,15 +187,21 @@ impl View {
             }
             (Some(former), None) => ("gone", former),
             (None, None) if is_part => return None,
-            (None, None) => ("gone", Item { json: json!({ "id": id }), text: id }),
+            (None, None) => {
+                ("gone", Item { json: Value::from_iter([("id", id.clone())]), text: id })
+            }
         };
         if !self.kinds.is_empty() && !self.kinds.contains(&kind) {
             return None;
         }
         let name = name(kind);
         let text = format!("{:>8}  {action:<7}  {name:<7}  {}", at.0, item.text);
-        let json =
-            json!({ "revision": at.0, "action": action, "kind": name, (name): item.json.take() });
+        let json = to_json(Change {
+            revision: at.0,
+            action,
+            kind: name,
+            thing: BTreeMap::from([(name, item.json)]),
+        });
         Some(Line { text: Some(text), json })
     }
 }
@@ -209,38 +245,39 @@ fn things(event: Event) -> Vec<(Key, Option<Item>)> {
         Event::Initialised(global) => {
             let (cluster, size) = (global.cluster, Bytes(global.block_size.into()));
             let text = format!("{cluster}, blocks of {size}, {}", global.block_spec);
-            one(Kind::Cluster, String::new(), text, json!(records::cluster(&global)))
+            one(Kind::Cluster, String::new(), text, to_json(records::cluster(&global)))
         }
         Event::HealingChanged(healing) => {
             let after = healing.after_ms.map_or("off".to_owned(), span);
             let state = if healing.is_in_maintenance { "on" } else { "off" };
             let text = format!("heal-after {after}, maintenance {state}");
-            one(Kind::Cluster, "settings".to_owned(), text, json!(records::healing(&healing)))
+            one(Kind::Cluster, "settings".to_owned(), text, to_json(records::healing(&healing)))
         }
         Event::RingChanged(ring) => {
             let (copies, peers) = (ring.replication, count(ring.members.len(), "peer"));
             let text =
                 format!("version {}, {}, replication {copies}, {peers}", ring.version, ring.kind);
-            one(Kind::Ring, String::new(), text, json!(records::ring(&ring)))
+            one(Kind::Ring, String::new(), text, to_json(records::ring(&ring)))
         }
         Event::GroupChanged(group) => {
-            let members = group.members.iter().map(|member| {
-                let role = if member.votes { "voter" } else { "learner" };
-                format!("{} at {} ({role})", member.node, member.address)
-            });
+            let record = records::group(&group);
+            let members = record
+                .members
+                .iter()
+                .map(|it| format!("{} at {} ({})", it.id, it.address, it.role));
             let members = members.collect::<Vec<_>>().join(", ");
             let change = if group.joint { "; a change is in progress" } else { "" };
             let text = format!("{members}{change}");
-            one(Kind::Members, String::new(), text, json!(records::group(&group)))
+            one(Kind::Members, String::new(), text, to_json(record))
         }
         Event::PeerChanged(peer) => {
-            one(Kind::Peers, peer.id.to_string(), peer_text(&peer), json!(records::peer(&peer)))
+            one(Kind::Peers, peer.id.to_string(), peer_text(&peer), to_json(records::peer(&peer)))
         }
         Event::PeerRemoved(id) => vec![((Kind::Peers, id.to_string()), None)],
         Event::SessionOpened(session) => {
             let Session { id, owner, ttl_ms } = &session;
             let text = format!("{id}: {owner}, {ttl_ms} ms");
-            one(Kind::Sessions, id.to_string(), text, json!(records::session(&session)))
+            one(Kind::Sessions, id.to_string(), text, to_json(records::session(&session)))
         }
         Event::SessionEnded(id) => vec![((Kind::Sessions, id.to_string()), None)],
         Event::VolumeChanged(Volume { id, trashed: Some(_), .. }) => {
@@ -259,7 +296,7 @@ fn peer_text(peer: &Peer) -> String {
 /// A volume, its head and its lock.
 fn parts(volume: &Volume) -> Vec<(Key, Option<Item>)> {
     let (id, name) = (volume.id.to_string(), &volume.name);
-    let mut json = json!(records::volume(volume, &[]));
+    let mut json = to_json(records::volume(volume, &[]));
     if let Some(fields) = json.as_object_mut() {
         fields.retain(|field, _| !["epoch", "head", "in_use_by"].contains(&&**field));
     }
@@ -267,18 +304,18 @@ fn parts(volume: &Volume) -> Vec<(Key, Option<Item>)> {
     let head = volume.head.as_ref().map(|head| {
         let blocks = count(head.blocks, "block");
         let text = format!("{name}: INode {}, {blocks} (epoch {})", head.inode.0, head.epoch);
-        let mut json = json!(records::head(head));
+        let mut json = to_json(records::head(head));
         json["name"] = (**name).into();
         Item { text, json }
     });
     let lock = volume.lock.as_ref().map(|lock| {
         let text =
             format!("{name}: by {} (session {}, epoch {})", lock.owner, lock.session, lock.epoch);
-        let json = json!({
-            "name": name,
-            "owner": lock.owner,
-            "session": lock.session.0,
-            "epoch": lock.epoch.0,
+        let json = to_json(LockRecord {
+            name,
+            owner: &lock.owner,
+            session: lock.session.0,
+            epoch: lock.epoch.0,
         });
         Item { text, json }
     });

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::timeout;
 use torus_client::clock::age;
 use torus_client::cluster::Cluster;
+use torus_client::records::volumes::{SpaceRecord, space};
 use torus_client::size::Bytes;
 use torus_client::{Code, Failure};
 use torus_metadata::{SnapshotId, Volume};
@@ -69,25 +69,8 @@ impl Space {
         lines
     }
 
-    pub(super) fn json(&self, volume: &Volume) -> Value {
-        let usage = &self.volume;
-        let snapshots = volume.snapshots.iter();
-        let snapshots = snapshots
-            .map(|snapshot| json!({ "name": snapshot.name, "own": self.own(snapshot.id) }));
-        json!({
-            "mapped": usage.mapped,
-            "stored": usage.stored,
-            "garbage": usage.garbage,
-            "in_parents": usage.in_parents,
-            "inodes": usage.inodes,
-            "written": usage.written,
-            "amplified": usage.amplified,
-            "made_ms": usage.made_ms,
-            "open_log": usage.open_log,
-            "write_amplification": usage.write_amplification(),
-            "snapshots": snapshots.collect::<Vec<_>>(),
-            "only_for_snapshots": self.snapshots.all,
-        })
+    pub(super) fn record(&self, volume: &Volume) -> SpaceRecord {
+        space(volume, &self.volume, &self.snapshots)
     }
 }
 
@@ -122,6 +105,6 @@ mod tests {
             Only for snapshots: 7.0 MiB per copy
             Write amplification: 1.23"#]]
         .assert_eq(&lines.collect::<Vec<_>>().join("\n"));
-        expect![[r#"{"amplified":1234,"garbage":1073741824,"in_parents":0,"inodes":12582912,"made_ms":0,"mapped":3221225472,"only_for_snapshots":7340032,"open_log":0,"snapshots":[{"name":"mon","own":5242880},{"name":"tue","own":0}],"stored":4294967296,"write_amplification":1.234,"written":1000}"#]].assert_eq(&space.json(&disk).to_string());
+        expect![[r#"{"amplified":1234,"garbage":1073741824,"in_parents":0,"inodes":12582912,"made_ms":0,"mapped":3221225472,"only_for_snapshots":7340032,"open_log":0,"snapshots":[{"name":"mon","own":5242880},{"name":"tue","own":0}],"stored":4294967296,"write_amplification":1.234,"written":1000}"#]].assert_eq(&torus_client::records::to_json(space.record(&disk)).to_string());
     }
 }

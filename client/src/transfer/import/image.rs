@@ -14,13 +14,13 @@ use tokio::io::{AsyncReadExt, BufReader, Chain};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use torus_blockstore::Size;
-use torus_client::stream::{Chunk, StreamError, StreamReader};
-use torus_client::volumes::content::{PIECE, sift};
 use torus_volume::PAGE;
 
 use super::kind::{Archive, HEAD, Kind};
-use crate::ctl::arguments::Format;
-use crate::ctl::output_file::is_standard;
+use crate::stream::{Chunk, StreamError, StreamReader};
+use crate::transfer::Format;
+use crate::transfer::output_file::is_standard;
+use crate::volumes::content::{PIECE, sift};
 
 /// Pieces that are read ahead.
 const AHEAD: usize = 16;

@@ -2,31 +2,32 @@
 
 use std::path::Path;
 
-use serde_json::json;
 use torus_backup::Order;
-use torus_client::Failure;
-use torus_client::checks;
-use torus_client::cluster::Cluster;
-use torus_client::size::Bytes;
-use torus_client::volume_key;
-use torus_client::volumes::layers::block_spec;
 
 use super::kind::Kind;
 use super::size_of;
-use crate::ctl::arguments::{Format, Import};
-use crate::ctl::progress::Progress;
-use crate::report::Report;
+use crate::Failure;
+use crate::checks;
+use crate::cluster::Cluster;
+use crate::observer::Observer;
+use crate::size::Bytes;
+use crate::transfer::Format;
+use crate::transfer::import::Import;
+use crate::volume_key;
+use crate::volumes::layers::block_spec;
 
 /// The argument as an address, unless it names a file.
-pub(super) fn address(file: &Path) -> Option<&str> {
+pub fn address(file: &Path) -> Option<&str> {
     file.to_str().filter(|text| text.contains("://") && !file.exists())
 }
 
-pub(super) async fn run(
+/// Returns the size of the new volume.
+pub async fn run(
     cluster: &Cluster,
     url: &str,
     arguments: &Import,
-) -> Result<Report, Failure> {
+    observer: &dyn Observer,
+) -> Result<u64, Failure> {
     let Import { name, layers, format, fill, .. } = arguments;
     if layers.encrypt || arguments.force || *format == Some(Format::Stream) {
         return Err(Failure::usage(
@@ -60,12 +61,6 @@ pub(super) async fn run(
         spec,
         rate: fill.rate.unwrap_or(0),
     };
-    cluster.await_fills(&cluster.order(order).await?.jobs, fill.wait, &Progress::idle()).await?;
-    let mut text = format!("Volume {name} of {} can be used.\n", Bytes(size));
-    if !fill.wait {
-        text += &format!(
-            "The peers copy the image in the background. It must stay unchanged until 'torusctl backup wait {name}' returns.\n"
-        );
-    }
-    Ok(Report::new(text, json!({ "volume": name, "size": size, "filled": fill.wait })))
+    cluster.await_fills(&cluster.order(order).await?.jobs, fill.wait, observer).await?;
+    Ok(size)
 }

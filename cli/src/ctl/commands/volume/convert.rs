@@ -12,12 +12,11 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
+use torus_client::transfer::import::{Converter, DiskFormat};
 use torus_client::volumes::content::Tally;
 use torus_client::volumes::opening::options;
 use torus_frontend::exports::VolumeExports;
 use torus_nbd::{Listener, Server, ServerOptions};
-
-use super::kind::DiskFormat;
 
 /// Exit codes of `qemu-img check` for images that can be read: no errors, only unused space that is
 /// marked as used, and formats that it cannot check.
@@ -25,7 +24,7 @@ const USABLE: [i32; 3] = [0, 3, 63];
 
 /// Why an image was not converted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConvertError {
+enum ConvertError {
     #[error(
         "{} is a {format} image, and importing it needs qemu-img: install it (Debian: apt install \
          qemu-utils), or use --format raw to import the file as it is", .path.display()
@@ -46,14 +45,13 @@ pub(super) enum ConvertError {
 pub(super) struct DiskImage {
     path: PathBuf,
     format: DiskFormat,
-    /// Bytes of the disk in the image.
-    pub(super) size: u64,
+    size: u64,
 }
 
-impl DiskImage {
+impl Converter for DiskImage {
     /// Asks `qemu-img` for the size of the disk, and checks the image: the missing end of a file that was
     /// cut off would be read as zeroes.
-    pub(super) async fn open(path: &Path, format: DiskFormat) -> Result<Self, ConvertError> {
+    async fn open(path: &Path, format: DiskFormat) -> Result<Self, Failure> {
         // qemu-img would take a relative path with a colon for a URL.
         let path = std::path::absolute(path).map_err(ConvertError::Run)?;
         let run = async |arguments: [&str; 2]| {
@@ -68,19 +66,22 @@ impl DiskImage {
         };
         let output = run(["info", "--output=json"]).await?;
         if !output.status.success() {
-            return Err(failed(&output.stderr));
+            return Err(failed(&output.stderr).into());
         }
         let checked = run(["check", "-q"]).await?.status.code();
         if !checked.is_some_and(|code| USABLE.contains(&code)) {
-            return Err(ConvertError::Damaged { path });
+            return Err(ConvertError::Damaged { path }.into());
         }
         let info: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let size = info["virtual-size"].as_u64().ok_or(ConvertError::NoSize)?;
         Ok(Self { path, format, size })
     }
 
-    /// Copies the disk to a volume, which must be empty.
-    pub(super) async fn copy(&self, cluster: &Cluster, volume: &str) -> Result<Tally, Failure> {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    async fn copy(&self, cluster: &Cluster, volume: &str) -> Result<Tally, Failure> {
         let connection = cluster.connect_for_blocks().await?;
         let exports = VolumeExports::new(connection.services.clone(), &[], options());
         let exports = Arc::new(exports);

@@ -1,10 +1,11 @@
 //! Writes an import to an open volume.
 
 use tokio_util::sync::CancellationToken;
-use torus_client::Failure;
-use torus_client::stream::Moment;
-use torus_client::volumes::opening::{abandon, interrupted};
 use torus_volume::Volume;
+
+use crate::Failure;
+use crate::stream::Moment;
+use crate::volumes::opening::{abandon, interrupted};
 
 /// Runs `work`, takes the snapshot if one is wanted, and closes the volume.
 pub(super) async fn fill<T>(

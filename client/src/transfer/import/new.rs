@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::VolumeId;
-use torus_client::Failure;
-use torus_client::advice::refused;
-use torus_client::cluster::{Cluster, wait_for};
-use torus_client::name::temporary_name;
-use torus_client::stream::Moment;
-use torus_client::volumes::creation;
-use torus_client::volumes::layers::Layers;
-use torus_client::volumes::opening::{interrupted, open};
 use torus_metadata::{Command, Queries, Refusal};
 use torus_volume::Volume;
 
 use super::fill::fill;
+use crate::Failure;
+use crate::advice::refused;
+use crate::cluster::{Cluster, wait_for};
+use crate::name::temporary_name;
+use crate::stream::Moment;
+use crate::volumes::creation;
+use crate::volumes::layers::Layers;
+use crate::volumes::opening::{interrupted, open};
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);

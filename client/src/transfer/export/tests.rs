@@ -1,6 +1,4 @@
-//! Requests and reports.
-
-use std::path::PathBuf;
+//! The checks of requests.
 
 use expect_test::{Expect, expect};
 
@@ -92,16 +90,4 @@ fn changes_are_a_stream_between_snapshots() {
         Some(""),
         expect![[r#"--since "" (empty) is not a snapshot of volume disk"#]],
     );
-}
-
-#[test]
-fn an_export_is_reported_as_text_and_json() {
-    let tally = Tally(3 << 30);
-    let arguments = arguments("disk@tue", None, Some("mon"));
-    let report = report(&arguments, 10 << 30, tally, Duration::from_secs(2));
-    expect![[r#"
-        Exported disk@tue of 10.0 GiB: 3.0 GiB of data in 2.0 s, 1.5 GiB/s.
-    "#]]
-    .assert_eq(&report.text);
-    expect![[r#"{"bytes":3221225472,"exported":"disk@tue","file":"disk.img","holes":7516192768,"seconds":2.0,"since":"mon","size":10737418240}"#]].assert_eq(&report.json.to_string());
 }

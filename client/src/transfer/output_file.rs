@@ -9,11 +9,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempPath;
-use torus_client::{Code, Failure};
+
+use crate::{Code, Failure};
 
 /// Why nothing was written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OutputError {
+pub enum OutputError {
     #[error("standard output is a terminal; redirect it to a file or a pipe")]
     Terminal,
     #[error("{} exists; --force replaces it", .0.display())]
@@ -30,7 +31,7 @@ pub(crate) enum OutputError {
 
 impl OutputError {
     /// Like `Failure::from`, which does not know the code for a file that exists.
-    pub(crate) fn into_failure(self) -> Failure {
+    pub fn into_failure(self) -> Failure {
         match self {
             Self::Exists(_) => Failure::new(Code::AlreadyExists, self.to_string()),
             other => other.into(),
@@ -40,14 +41,14 @@ impl OutputError {
 
 /// Where to write, before it begins.
 #[derive(Debug)]
-pub(crate) enum OutputPath {
+pub enum OutputPath {
     Output,
     File { path: PathBuf, replace: bool },
 }
 
 impl OutputPath {
     /// Checks that this place can be written to.
-    pub(crate) fn check(path: &Path, replace: bool) -> Result<Self, OutputError> {
+    pub fn check(path: &Path, replace: bool) -> Result<Self, OutputError> {
         if is_standard(path) {
             return match io::stdout().is_terminal() {
                 true => Err(OutputError::Terminal),
@@ -69,7 +70,7 @@ impl OutputPath {
     }
 
     /// Opens the output; `None` instead of a new file is the standard output.
-    pub(crate) fn create(self) -> Result<(Option<NewFile>, File), OutputError> {
+    pub fn create(self) -> Result<(Option<NewFile>, File), OutputError> {
         match self {
             Self::Output => {
                 let output = io::stdout().as_fd().try_clone_to_owned();
@@ -92,7 +93,7 @@ impl OutputPath {
         }
     }
 
-    pub(crate) fn write_whole(self, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn write_whole(self, bytes: &[u8]) -> Result<(), Failure> {
         let (new, mut file) = self.create()?;
         let written = file.write_all(bytes);
         match new {
@@ -107,7 +108,7 @@ impl OutputPath {
 
 /// A file with a temporary name. It is deleted if this is dropped before [`keep`](Self::keep).
 #[derive(Debug)]
-pub(crate) struct NewFile {
+pub struct NewFile {
     path: PathBuf,
     temporary: TempPath,
     replace: bool,
@@ -115,7 +116,7 @@ pub(crate) struct NewFile {
 
 impl NewFile {
     /// Gives the file, which must be synced, its own name.
-    pub(crate) fn keep(self) -> Result<(), OutputError> {
+    pub fn keep(self) -> Result<(), OutputError> {
         let Self { path, temporary, replace } = self;
         let renamed = match replace {
             true => temporary.persist(&path),
@@ -133,7 +134,7 @@ impl NewFile {
         }
     }
 
-    pub(crate) fn error(&self, source: io::Error) -> OutputError {
+    pub fn error(&self, source: io::Error) -> OutputError {
         OutputError::File { path: self.path.clone(), source }
     }
 }
@@ -146,7 +147,7 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// Whether a path means standard input or output.
-pub(crate) fn is_standard(path: &Path) -> bool {
+pub fn is_standard(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 

@@ -1,40 +1,60 @@
-//! `torusctl volume export`: writes a volume or a snapshot to an image or a stream.
+//! Writes a volume or a snapshot to an image or a stream.
 
 mod destination;
 
 use std::error::Error;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
+use clap::Args;
 use destination::Destination;
 use futures::TryStreamExt;
-use serde_json::json;
 use tokio::time::sleep;
-use torus_client::clock::now_ms;
-use torus_client::cluster::Cluster;
-use torus_client::connection::Connection;
-use torus_client::name::{SnapshotName, Source, shown};
-use torus_client::size::Bytes;
-use torus_client::stream::{Header, Moment};
-use torus_client::volumes::content::{self, Tally};
-use torus_client::volumes::opening::{abandon, interrupted, maintain, open_snapshot};
-use torus_client::volumes::snapshots;
-use torus_client::{Code, Failure};
-use torus_host::interrupt;
 use torus_metadata::Snapshot;
 use torus_volume::{OpenError, Volume};
 
-use crate::ctl::arguments::{Export, Format};
-use crate::ctl::output_file::{NewFile, OutputError, OutputPath, is_standard};
-use crate::ctl::progress::Progress;
-use crate::report::Report;
+use crate::clock::now_ms;
+use crate::cluster::Cluster;
+use crate::connection::Connection;
+use crate::name::{SnapshotName, Source, shown};
+use crate::observer::Observer;
+use crate::stream::{Header, Moment};
+use crate::transfer::Format;
+use crate::transfer::output_file::{NewFile, OutputError, OutputPath};
+use crate::volumes::content::{self, Tally};
+use crate::volumes::opening::{abandon, interrupted, maintain, open_snapshot};
+use crate::volumes::snapshots;
+use crate::{Code, Failure};
 
 /// How often to check that the volume is still ours.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(cluster: &Cluster, arguments: &Export) -> Result<Report, Failure> {
+#[derive(Debug, Args)]
+pub struct Export {
+    #[arg(value_name = "VOLUME[@SNAPSHOT]")]
+    pub source: Source,
+    /// The file to write; - is standard output.
+    pub file: PathBuf,
+    /// An image, or a stream for 'volume import' [default: raw, or stream with --since]
+    #[arg(long, value_enum)]
+    pub format: Option<Format>,
+    /// Write only what changed since this older snapshot, as a stream for 'volume import'.
+    #[arg(long, value_name = "SNAPSHOT")]
+    pub since: Option<String>,
+    /// Replace the file if it exists.
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Returns the size of the volume, and how much data it has.
+pub async fn run(
+    cluster: &Cluster,
+    arguments: &Export,
+    observer: &dyn Observer,
+) -> Result<(u64, Tally), Failure> {
     let mut plan = Plan::check(arguments).map_err(Failure::usage)?;
-    let stop = interrupt::token()?;
+    let stop = observer.stop()?;
     // Checked before anything is opened.
     let place =
         OutputPath::check(&arguments.file, arguments.force).map_err(OutputError::into_failure)?;
@@ -43,10 +63,10 @@ pub(super) async fn run(cluster: &Cluster, arguments: &Export) -> Result<Report,
     let connection = cluster.connect_for_blocks().await?;
     let opened = stop.run_until_cancelled(plan.open(&connection));
     let (to, from) = opened.await.ok_or_else(interrupted)??;
-    let progress = Progress::begin(format!("exporting {}", plan.source));
+    observer.step(format!("exporting {}", plan.source));
     let writing = async {
         tokio::select! {
-            written = write(&to, from.as_ref(), &plan, header, place, &progress) => written,
+            written = write(&to, from.as_ref(), &plan, header, place, observer) => written,
             lost = lost(&to) => Err(match lost {
                 torus_volume::Error::TakenOver { .. } => plan.in_use(&lost),
                 lost => lost.into(),
@@ -63,18 +83,7 @@ pub(super) async fn run(cluster: &Cluster, arguments: &Export) -> Result<Report,
     if let Some(file) = file {
         file.keep().map_err(OutputError::into_failure)?;
     }
-    let report = report(arguments, to.size(), tally, progress.end());
-    Ok(Report { aside: is_standard(&arguments.file), ..report })
-}
-
-fn report(arguments: &Export, size: u64, tally: Tally, elapsed: Duration) -> Report {
-    let source = &arguments.source;
-    let mut json = tally.facts(size, elapsed);
-    json["exported"] = source.to_string().into();
-    json["since"] = json!(arguments.since);
-    json["file"] = json!(arguments.file);
-    let (size, sentence) = (Bytes(size), tally.sentence(elapsed));
-    Report::new(format!("Exported {source} of {size}: {sentence}.\n"), json)
+    Ok((to.size(), tally))
 }
 
 /// What to export.
@@ -189,10 +198,10 @@ async fn write(
     plan: &Plan,
     mut header: Header,
     place: OutputPath,
-    progress: &Progress,
+    observer: &dyn Observer,
 ) -> Result<(Option<NewFile>, Tally), Failure> {
     let size = to.size();
-    progress.expect(size);
+    observer.advance(0, size);
     header.to.size = size;
     let header = (plan.format == Format::Stream).then_some(header);
     let mut destination = Destination::begin(place, header, size).await?;
@@ -200,7 +209,7 @@ async fn write(
     let mut chunks = pin!(content::chunks(to, from));
     while let Some(batch) = chunks.try_next().await? {
         for chunk in batch {
-            progress.reach(chunk.end());
+            observer.advance(chunk.end(), size);
             if destination.write(&chunk).await? {
                 tally.count(&chunk);
             }

@@ -3,10 +3,10 @@
 use std::io::{self, SeekFrom};
 
 use tokio::io::{AsyncSeekExt, AsyncWriteExt, BufWriter, copy, repeat};
-use torus_client::Failure;
-use torus_client::stream::{Chunk, Header, StreamWriter};
 
-use crate::ctl::output_file::{NewFile, OutputError, OutputPath};
+use crate::Failure;
+use crate::stream::{Chunk, Header, StreamWriter};
+use crate::transfer::output_file::{NewFile, OutputError, OutputPath};
 
 /// Bytes that are buffered before they are written.
 const BUFFER: usize = 1 << 20;
@@ -115,9 +115,9 @@ mod tests {
     use std::path::Path;
 
     use bytes::Bytes;
-    use torus_client::stream::{Moment, StreamReader};
 
     use super::*;
+    use crate::stream::{Moment, StreamReader};
 
     const SIZE: u64 = 10 << 20;
 

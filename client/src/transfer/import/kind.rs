@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use torus_client::stream::has_magic;
+use crate::stream::has_magic;
 
 /// The magic bytes stand within so many bytes from the beginning.
 pub(super) const HEAD: u64 = 512;
@@ -34,10 +34,10 @@ pub(super) struct Archive {
 
 /// An image format of virtual machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct DiskFormat {
-    pub(super) name: &'static str,
+pub struct DiskFormat {
+    pub name: &'static str,
     /// What qemu-img calls it.
-    pub(super) driver: &'static str,
+    pub driver: &'static str,
 }
 
 const QCOW2: Kind = disk("qcow2", "qcow2");

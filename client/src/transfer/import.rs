@@ -1,91 +1,116 @@
-//! `torusctl volume import`: creates a volume from an image or a stream, or applies a stream of changes
+//! Creates a volume from an image or a stream, or applies a stream of changes
 //! to a volume.
 
-mod convert;
 mod fill;
 mod image;
 mod kind;
-mod live;
+pub mod live;
 mod new;
 mod old;
 
 use std::cell::Cell;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::time::Duration;
 
-use convert::DiskImage;
+use clap::Args;
 use futures::future::ready;
 use futures::{Stream, TryStreamExt, stream};
 use image::{Image, Incoming};
-use kind::{DiskFormat, Kind};
+pub use kind::DiskFormat;
+use kind::Kind;
 use new::New;
 use old::Old;
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
-use torus_client::Failure;
-use torus_client::checks;
-use torus_client::cluster::Cluster;
-use torus_client::size::Bytes;
-use torus_client::stream::{Chunk, Moment, StreamError};
-use torus_client::volumes::content::{IN_FLIGHT, Tally};
-use torus_client::volumes::layers::Layers;
-use torus_client::volumes::opening::interrupted;
-use torus_host::interrupt;
 use torus_volume::{Error, Volume};
 
-use crate::ctl::arguments::Import;
-use crate::ctl::progress::Progress;
-use crate::report::Report;
+use super::Format;
+use crate::Failure;
+use crate::backups::Fill;
+use crate::checks;
+use crate::cluster::Cluster;
+use crate::observer::Observer;
+use crate::size::Bytes;
+use crate::stream::{Chunk, Moment, StreamError};
+use crate::volumes::content::{IN_FLIGHT, Tally};
+use crate::volumes::layers::Layers;
+use crate::volumes::opening::interrupted;
 
 /// The first size of a volume if that of the image is not known.
 const FIRST_SIZE: Bytes = Bytes(1 << 30);
 
-/// The result of an import.
-struct Imported {
-    size: u64,
-    tally: Tally,
-    snapshot: Option<String>,
+#[derive(Debug, Args)]
+pub struct Import {
+    /// A raw, qcow2, VMDK, VHD, VHDX or VDI image, a block device, or a stream of 'volume export'; - is
+    /// standard input. Peers copy a raw image at an nbd://, http:// or https:// address while the volume is in use.
+    pub file: PathBuf,
+    /// The new volume; for a stream of changes, the volume to update.
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+    /// The size of the volume, rounded up to a multiple of 4 KiB [default: that of the image]
+    #[arg(long)]
+    pub size: Option<Bytes>,
+    /// The format of the file; raw imports any file as it is [default: detected]
+    #[arg(long, value_enum)]
+    pub format: Option<Format>,
+    #[command(flatten)]
+    pub layers: Layers,
+    /// For a stream of changes: first reset the volume to the snapshot that they are based on.
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten, next_help_heading = "Options for an address")]
+    pub fill: Fill,
 }
 
-pub(super) async fn run(cluster: &Cluster, arguments: &Import) -> Result<Report, Failure> {
-    if let Some(url) = live::address(&arguments.file) {
-        return live::run(cluster, url, arguments).await;
-    }
+/// The result of an import.
+#[derive(Debug)]
+pub struct Imported {
+    pub size: u64,
+    pub tally: Tally,
+    pub snapshot: Option<String>,
+}
+
+/// An image of a virtual machine that another program converts. It needs an NBD server, which this crate lacks.
+pub trait Converter: Sized {
+    fn open(path: &Path, format: DiskFormat) -> impl Future<Output = Result<Self, Failure>>;
+
+    /// Bytes of the disk in the image.
+    fn size(&self) -> u64;
+
+    /// Copies the disk to a volume, which must be empty.
+    fn copy(&self, cluster: &Cluster, volume: &str)
+    -> impl Future<Output = Result<Tally, Failure>>;
+}
+
+/// Imports a file or a pipe.
+pub async fn run<C: Converter>(
+    cluster: &Cluster,
+    arguments: &Import,
+    observer: &dyn Observer,
+) -> Result<Imported, Failure> {
     if arguments.fill.rate.is_some() {
         return Err(Failure::usage("--rate is only for imports from an address"));
     }
-    let stop = interrupt::token()?;
+    let stop = observer.stop()?;
     let (path, format) = (arguments.file.clone(), arguments.format);
     // Opening a pipe blocks until somebody writes to it.
     let opening = tokio::task::spawn_blocking(move || Image::open(&path, format));
     let (kind, image) = stop.run_until_cancelled(opening).await.ok_or_else(interrupted)???;
-    let progress = Progress::begin(format!("importing {}", arguments.name));
-    let import = Job { cluster, arguments, progress: &progress, stop: &stop };
-    let imported = match kind {
+    observer.step(format!("importing {}", arguments.name));
+    let import = Job { cluster, arguments, observer, stop: &stop };
+    match kind {
         Kind::Raw | Kind::Compressed { .. } | Kind::Archive(_) => import.image(image).await,
-        Kind::Disk(format) => import.disk(format).await,
+        Kind::Disk(format) => import.disk(C::open(&arguments.file, format).await?).await,
         Kind::Stream => {
             let stream = stop.run_until_cancelled(image.stream()).await;
             import.stream(stream.ok_or_else(interrupted)??).await
         }
-    }?;
-    Ok(report(&arguments.name, &imported, progress.end()))
-}
-
-fn report(name: &str, imported: &Imported, elapsed: Duration) -> Report {
-    let mut json = imported.tally.facts(imported.size, elapsed);
-    json["volume"] = name.into();
-    json["snapshot"] = json!(imported.snapshot);
-    let snapshot = imported.snapshot.as_ref().map(|snapshot| format!("@{snapshot}"));
-    let (size, sentence) = (Bytes(imported.size), imported.tally.sentence(elapsed));
-    let text = format!("Imported {name}{} of {size}: {sentence}.\n", snapshot.unwrap_or_default());
-    Report::new(text, json)
+    }
 }
 
 struct Job<'a> {
     cluster: &'a Cluster,
     arguments: &'a Import,
-    progress: &'a Progress,
+    observer: &'a dyn Observer,
     stop: &'a CancellationToken,
 }
 
@@ -104,20 +129,16 @@ impl<'a> Job<'a> {
         let new = self.create(size).await?;
         let chunks = image.chunks(known.map(|_| size));
         let work = async |volume: &Volume| match known {
-            Some(_) => {
-                self.progress.expect(size);
-                write(volume, chunks, self.progress).await.map(|tally| (size, tally))
-            }
-            None => write_and_grow(volume, chunks, self.progress).await,
+            Some(_) => write(volume, chunks, size, self.observer).await.map(|tally| (size, tally)),
+            None => write_and_grow(volume, chunks, self.observer).await,
         };
         let (size, tally) = new.fill(None, self.stop, work).await?;
         Ok(Imported { size, tally, snapshot: None })
     }
 
-    async fn disk(&self, format: DiskFormat) -> Result<Imported, Failure> {
-        let image = DiskImage::open(&self.arguments.file, format).await?;
-        let size = size_of(Some(image.size), self.arguments.size).map_err(Failure::usage)?;
-        let size = checks::volume(&self.arguments.name, size.unwrap_or(Bytes(image.size)))?;
+    async fn disk(&self, image: impl Converter) -> Result<Imported, Failure> {
+        let size = size_of(Some(image.size()), self.arguments.size).map_err(Failure::usage)?;
+        let size = checks::volume(&self.arguments.name, size.unwrap_or(Bytes(image.size())))?;
         let new = self.create(size).await?;
         let work = async |name: &str| image.copy(self.cluster, name).await;
         let tally = new.fill_by_name(self.stop, work).await?;
@@ -133,8 +154,7 @@ impl<'a> Job<'a> {
         let name = &self.cluster.volume_name(name).await?;
         let size = checks::volume(name, Bytes(header.to.size))?;
         let to = Moment { size, ..header.to.clone() };
-        self.progress.expect(size);
-        let work = async |volume: &Volume| write(volume, chunks(stream), self.progress).await;
+        let work = async |volume: &Volume| write(volume, chunks(stream), size, self.observer).await;
         let snapshot = (!to.name.is_empty()).then_some(&to);
         let tally = if header.from.is_none() {
             self.create(size).await?.fill(snapshot, self.stop, work).await?
@@ -176,7 +196,7 @@ fn chunks(stream: Incoming) -> impl Stream<Item = Result<Chunk, StreamError>> {
 async fn write_and_grow<E: Into<Failure>>(
     volume: &Volume,
     chunks: impl Stream<Item = Result<Chunk, E>>,
-    progress: &Progress,
+    observer: &dyn Observer,
 ) -> Result<(u64, Tally), Failure> {
     let size = Cell::new(0);
     let chunks = chunks.map_err(Into::into).and_then(async |chunk: Chunk| {
@@ -187,17 +207,19 @@ async fn write_and_grow<E: Into<Failure>>(
         Ok::<_, Failure>(chunk)
     });
     let data = chunks.try_filter(|chunk| ready(matches!(chunk, Chunk::Data { .. })));
-    let tally = write(volume, data, progress).await?;
+    let tally = write(volume, data, 0, observer).await?;
     volume.resize(size.get(), false).await?;
     Ok((size.get(), tally))
 }
 
-/// Writes chunks, many at once.
+/// Writes chunks, many at once. `total` is 0 if the size is not known.
 async fn write<E: Into<Failure>>(
     volume: &Volume,
     chunks: impl Stream<Item = Result<Chunk, E>>,
-    progress: &Progress,
+    total: u64,
+    observer: &dyn Observer,
 ) -> Result<Tally, Failure> {
+    observer.advance(0, total);
     let written = chunks.map_err(Into::into).map_ok(async |chunk| {
         write_chunk(volume, &chunk).await?;
         Ok::<_, Failure>(chunk)
@@ -206,7 +228,7 @@ async fn write<E: Into<Failure>>(
     let mut tally = Tally::default();
     while let Some(chunk) = written.try_next().await? {
         tally.count(&chunk);
-        progress.reach(chunk.end());
+        observer.advance(chunk.end(), total);
     }
     Ok(tally)
 }
@@ -245,17 +267,5 @@ mod tests {
         check(Some(0), Some(4096), expect!["Some(Bytes(4096))"]);
         check(None, Some(4096), expect!["Some(Bytes(4096))"]);
         check(None, None, expect!["None"]);
-    }
-
-    #[test]
-    fn an_import_is_reported_as_text_and_json() {
-        let snapshot = Some("mon".to_owned());
-        let imported = Imported { size: 10 << 30, tally: Tally(1 << 30), snapshot };
-        let report = report("disk", &imported, Duration::from_secs(4));
-        expect![[r#"
-            Imported disk@mon of 10.0 GiB: 1.0 GiB of data in 4.0 s, 256 MiB/s.
-        "#]]
-        .assert_eq(&report.text);
-        expect![[r#"{"bytes":1073741824,"holes":9663676416,"seconds":4.0,"size":10737418240,"snapshot":"mon","volume":"disk"}"#]].assert_eq(&report.json.to_string());
     }
 }

@@ -6,19 +6,17 @@
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
-use torus_client::cluster::{Cluster, wait_for};
-use torus_client::connection::Connection;
-use torus_client::name::SnapshotName;
-use torus_client::stream::{Header, Moment};
-use torus_client::volumes::content::is_same;
-use torus_client::volumes::opening::{
-    abandon, cannot_open, interrupted, open, open_snapshot, restore,
-};
-use torus_client::{Code, Failure};
 use torus_metadata::{Head, Snapshot, Volume as Metadata};
 use torus_volume::{OpenError, Volume};
 
 use super::fill::fill;
+use crate::cluster::{Cluster, wait_for};
+use crate::connection::Connection;
+use crate::name::SnapshotName;
+use crate::stream::{Header, Moment};
+use crate::volumes::content::is_same;
+use crate::volumes::opening::{abandon, cannot_open, interrupted, open, open_snapshot, restore};
+use crate::{Code, Failure};
 
 /// How long to wait until the volume can be restored after a failure: its session has to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -169,9 +167,9 @@ fn has_head_of(volume: &Metadata, snapshot: &Snapshot) -> bool {
 mod tests {
     use expect_test::{Expect, expect};
     use torus_blockstore::INodeIndex;
-    use torus_client::fixtures::{volume, with_snapshots};
 
     use super::*;
+    use crate::fixtures::{volume, with_snapshots};
 
     fn moment(snapshot: &Snapshot) -> Moment {
         let Snapshot { name, size, created_ms, .. } = snapshot.clone();

@@ -1,0 +1,53 @@
+//! The results of `torusctl disk`, as programs get them.
+
+use serde::Serialize;
+use uuid::Uuid;
+
+#[derive(Debug, Serialize)]
+pub(super) struct DiskRecord {
+    pub(super) data_dir: String,
+    pub(super) device: Option<String>,
+    pub(super) service: String,
+    pub(super) config: String,
+    pub(super) id: Option<u64>,
+    pub(super) uuid: Option<Uuid>,
+    pub(super) address: Option<String>,
+    pub(super) http_address: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct DiskList {
+    pub(super) disks: Vec<Listed>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Listed {
+    #[serde(flatten)]
+    pub(super) disk: DiskRecord,
+    pub(super) service_state: String,
+    pub(super) state: Option<String>,
+    pub(super) size: Option<u64>,
+    pub(super) used: Option<u64>,
+}
+
+/// What a command has changed, and what is left to do for the administrator.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct DiskChange {
+    #[serde(skip)]
+    pub(super) text: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) added: Option<DiskRecord>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) removed: Option<DiskRecord>,
+    pub(super) to_do: Vec<String>,
+}
+
+impl From<DiskChange> for crate::report::Report {
+    fn from(change: DiskChange) -> Self {
+        let tasks = change.to_do.iter();
+        Self::new(
+            tasks.fold(change.text.clone(), |text, task| format!("{text}To do: {task}\n")),
+            change,
+        )
+    }
+}

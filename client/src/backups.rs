@@ -1,0 +1,127 @@
+//! Operations on the backups in a store. Daemons do the work: these functions give them [orders](crate::orders).
+
+pub mod jobs;
+pub mod mirrors;
+pub mod stores;
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use torus_backup::{Answer, Choice, Error, Order, Schedule};
+use torus_metadata::Queries;
+
+use crate::cluster::Cluster;
+use crate::observer::Observer;
+use crate::volumes::selection;
+use crate::volumes::settings::bytes_per_second;
+use crate::{Failure, checks};
+
+#[derive(Clone, Debug, Args)]
+pub struct Backups {
+    /// Names as 'torusctl backup list' shows them, or patterns like 'db-*' or 'db@2026*'.
+    #[arg(value_name = "VOLUME[@BACKUP]")]
+    pub names: Vec<String>,
+    /// The backup store [default: the only one]
+    #[arg(long)]
+    pub store: Option<String>,
+    /// Only those that this cluster has made, as 'torusctl backup list' shows it.
+    #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub origin: Option<String>,
+}
+
+/// How peers fill a volume in the background.
+#[derive(Debug, Args)]
+pub struct Fill {
+    /// Return only when the peers have copied all data.
+    #[arg(long)]
+    pub wait: bool,
+    /// Limit the bytes per second that peers copy to a volume in the background, like 50MiB.
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub rate: Option<u64>,
+}
+
+/// Reads the manifests of backups.
+pub async fn list(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
+    cluster.order(Order::List(choice(cluster, backups).await?)).await
+}
+
+/// Reads backups completely. The answer has a warning for each damaged one.
+pub async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
+    cluster.order(Order::Verify(choice(cluster, backups).await?)).await
+}
+
+/// Deletes backups, and the data that only they need.
+pub async fn delete(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
+    cluster.order(Order::Delete(choice(cluster, backups).await?)).await
+}
+
+/// Creates volumes from backups. Returns when they can be used, or with `fill.wait` when they have all data.
+pub async fn restore(
+    cluster: &Cluster,
+    backups: &Backups,
+    name: Option<&String>,
+    fill: &Fill,
+    observer: &dyn Observer,
+) -> Result<Answer, Failure> {
+    name.into_iter().try_for_each(|name| checks::volume_name(name))?;
+    let order = Order::Restore {
+        choice: choice(cluster, backups).await?,
+        name: name.cloned(),
+        rate: fill.rate.unwrap_or(0),
+    };
+    let answer = cluster.order(order).await?;
+    cluster.await_fills(&answer.jobs, fill.wait, observer).await?;
+    Ok(answer)
+}
+
+/// Deletes the backups that a schedule does not keep. A trial only lists them.
+pub async fn prune(
+    cluster: &Cluster,
+    backups: &Backups,
+    keep: Option<Schedule>,
+    is_trial: bool,
+) -> Result<Answer, Failure> {
+    // By default, daemons prune only the backups of this cluster. A pattern must not match others.
+    let own = cluster.query(Queries::settings).await?.map(|(global, _)| global.cluster.to_string());
+    let backups = Backups { origin: backups.origin.clone().or(own), ..backups.clone() };
+    let order = Order::Prune { choice: choice(cluster, &backups).await?, keep, is_trial };
+    cluster.order(order).await
+}
+
+/// Daemons take only exact names, so patterns and IDs are replaced here.
+async fn choice(
+    cluster: &Cluster,
+    Backups { names, store, origin }: &Backups,
+) -> Result<Choice, Failure> {
+    let store = cluster.store_name(store.as_ref()).await?;
+    let mut choice = Choice { store, names: Vec::new(), origin: origin.clone() };
+    let stored = match names.iter().any(|name| selection::is_pattern(name)) {
+        true => cluster.order(Order::List(choice.clone())).await?.backups,
+        false => Vec::new(),
+    };
+    for name in names {
+        let (volume, backup) = name.split_at(name.find('@').unwrap_or(name.len()));
+        let name = cluster.volume_name(volume).await? + backup;
+        if !selection::is_pattern(&name) {
+            choice.names.push(name);
+            continue;
+        }
+        let known = stored
+            .iter()
+            .map(|it| if backup.is_empty() { it.volume.name.clone() } else { it.name() });
+        let found: BTreeSet<_> = known.filter(|known| selection::matches(&name, known)).collect();
+        // A choice without names would mean all backups.
+        if found.is_empty() {
+            return Err(Error::NoSuchBackup { name }.into());
+        }
+        choice.names.extend(found);
+    }
+    Ok(choice)
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    match bytes_per_second(text)? {
+        1..65_536 => Err("it must be at least 64KiB".to_owned()),
+        rate => Ok(rate),
+    }
+}

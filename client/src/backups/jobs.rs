@@ -1,0 +1,138 @@
+//! Starts backups, and waits for or cancels the jobs of volumes.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use torus_backup::{Error, Job, Order, Row, Series, Work};
+use torus_blockstore::VolumeId;
+use torus_metadata::{Queries, Volume};
+
+use crate::Failure;
+use crate::cluster::Cluster;
+use crate::observer::Observer;
+use crate::volumes::selection;
+
+/// How to back volumes up.
+#[derive(Clone, Copy, Debug)]
+pub struct Creation<'a> {
+    pub store: &'a str,
+    /// Whether all snapshots are of the same moment.
+    pub together: bool,
+    pub is_full: bool,
+    /// Whether to wait for the end of the jobs, and not only for their snapshots.
+    pub waits: bool,
+}
+
+/// A backup that was started.
+#[derive(Debug, Serialize)]
+pub struct Created {
+    /// `VOLUME@BACKUP`
+    pub name: String,
+    pub volume: String,
+    /// In bytes. `None` while the backup is running.
+    pub sent: Option<u64>,
+}
+
+pub async fn create(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    options: Creation<'_>,
+    observer: &dyn Observer,
+) -> Result<Vec<Created>, Failure> {
+    let Creation { store, together, is_full, waits } = options;
+    let (before, mut jobs) = (cluster.query(Queries::volumes).await?.revision.0, Vec::new());
+    for volumes in selection::groups(volumes, together) {
+        jobs.extend(
+            cluster.order(Order::BackUp { volumes, store: store.to_owned(), is_full }).await?.jobs,
+        );
+    }
+    for key in &jobs {
+        cluster
+            .await_job(key, observer, async |job| {
+                Ok(!waits && matches!(job.work, Work::Backup { begun: Some(_), .. }))
+            })
+            .await?;
+    }
+    let (tables, mut created) = (cluster.tables().await?, Vec::new());
+    // Jobs first: one that ends in between has recorded its backup.
+    let running = tables.all::<Job>().await?;
+    for volume in volumes.iter().rev() {
+        let begun = running
+            .iter()
+            .filter(|it| it.value.volumes.contains(&volume.id) && jobs.contains(&it.key));
+        let series = tables.get::<Series>(&Series::key(store, volume.id)).await?;
+        let last = series.and_then(|it| it.value.last).filter(|last| last.number > before);
+        let (point, sent) = match (begun.map(|it| &it.value.work).next(), last) {
+            (Some(Work::Backup { begun: Some(begun), .. }), _) => (begun.point.clone(), None),
+            (_, Some(last)) => (last.point, Some(last.sent_bytes)),
+            _ => {
+                return Err(Failure::failed(format!(
+                    "the backup of {} was cancelled or given up; see 'torusctl events'",
+                    volume.name
+                )));
+            }
+        };
+        let name = format!("{}@{}", volume.name, point.name);
+        created.push(Created { name, volume: volume.name.clone(), sent });
+    }
+    Ok(created)
+}
+
+/// Waits for the backups, restores and imports of these volumes. Returns how many there were.
+pub async fn wait(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    observer: &dyn Observer,
+) -> Result<usize, Failure> {
+    let tables = cluster.tables().await?;
+    let mut jobs = tables.all::<Job>().await?;
+    jobs.retain(|job| {
+        !matches!(job.value.work, Work::Mirror(_))
+            && volumes.iter().any(|it| job.value.volumes.contains(&it.id))
+    });
+    for job in &jobs {
+        cluster.await_job(&job.key, observer, async |now| Ok(now.id != job.value.id)).await?;
+        if let (Work::Backup { begun, .. }, Some(store)) = (&job.value.work, &job.value.store) {
+            let series = tables.get::<Series>(&Series::key(store, job.value.volumes[0])).await?;
+            let least = begun.as_ref().map_or(job.revision.0, |it| it.number);
+            let is_done = |it: Series| it.last.is_some_and(|last| last.number >= least);
+            if !series.is_some_and(|it| is_done(it.value)) {
+                return Err(Failure::failed(
+                    "a backup was cancelled or given up; see 'torusctl events'",
+                ));
+            }
+        }
+    }
+    Ok(jobs.len())
+}
+
+/// One of these volumes for each job. It skips those without a job, as their backups may have ended already.
+pub async fn cancellable(
+    cluster: &Cluster,
+    mut volumes: Vec<Volume>,
+) -> Result<Vec<Volume>, Failure> {
+    let mut jobs = cluster.tables().await?.all::<Job>().await?;
+    jobs.retain(|job| matches!(job.value.work, Work::Backup { .. } | Work::Fill { .. }));
+    // A backup of a group ends for all its volumes. Another order would fail, or cancel a restore instead.
+    let mut cancelled = BTreeSet::new();
+    volumes.retain(|volume| {
+        let mut own: Vec<_> =
+            jobs.iter().filter(|job| job.value.volumes.contains(&volume.id)).collect();
+        let is_backup = |job: &&Row<Job>| matches!(job.value.work, Work::Backup { .. });
+        if own.iter().any(is_backup) {
+            own.retain(is_backup);
+        }
+        let before = cancelled.len();
+        cancelled.extend(own.iter().map(|job| &job.key));
+        cancelled.len() > before
+    });
+    if volumes.is_empty() {
+        return Err(Error::NoJob.into());
+    }
+    Ok(volumes)
+}
+
+/// Cancels the backup of a volume. A restore or an import needs `force`.
+pub async fn cancel(cluster: &Cluster, volume: VolumeId, force: bool) -> Result<(), Failure> {
+    cluster.order(Order::Cancel { volume, force }).await.map(drop)
+}

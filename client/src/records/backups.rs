@@ -1,0 +1,89 @@
+//! Backups, stores and mirrors as programs get them.
+
+use serde::Serialize;
+use torus_backup::{Manifest, Mirror, Row, StoreSettings};
+use uuid::Uuid;
+
+use super::owned;
+use super::status::BackupsRecord;
+use crate::backups::jobs::Created;
+use crate::clock::utc;
+use crate::declare::record;
+use crate::status::backups::BackupStatus;
+use crate::status::problems::Problem;
+
+/// The result of a command for backups, stores or mirrors.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum BackupResult<'a> {
+    Backups {
+        backups: Vec<BackupRecord>,
+        warnings: &'a [String],
+    },
+    Created {
+        backups: Vec<Created>,
+    },
+    Status {
+        #[serde(flatten)]
+        status: BackupsRecord,
+        problems: &'a [Problem],
+    },
+    Waited {
+        jobs: usize,
+    },
+    Cancelled {
+        cancelled: &'a str,
+    },
+    Stores {
+        stores: Vec<StoreRecord>,
+    },
+    StoreAdded {
+        name: &'a str,
+        created: bool,
+    },
+    Mirrors {
+        mirrors: Vec<MirrorRecord>,
+    },
+    Changed {
+        name: &'a str,
+    },
+}
+
+record! {
+    pub fn backup(manifest: &Manifest) -> BackupRecord {
+        name: String = manifest.name(),
+        volume: String = manifest.volume.name.clone(),
+        created: String = utc(manifest.point.at_ms),
+        created_ms: u64 = manifest.point.at_ms,
+        size: u64 = manifest.volume.size,
+        sent: u64 = manifest.sent_bytes,
+        encrypted: bool = manifest.volume.key.is_some(),
+        scheduled: bool = manifest.is_scheduled,
+        origin: Uuid = manifest.cluster,
+    }
+}
+
+record! {
+    pub fn store(row: &Row<StoreSettings>) -> StoreRecord {
+        name: String = row.key.clone(),
+        url: String = row.value.url.clone(),
+        endpoint: Option<String> = row.value.endpoint.clone(),
+        region: Option<String> = row.value.region.clone(),
+        encrypted: bool = row.value.is_encrypted,
+        read_only: bool = row.value.is_read_only,
+        bytes_per_second: Option<u64> = Some(row.value.rate).filter(|rate| *rate > 0),
+    }
+}
+
+record! {
+    pub fn mirror(row: &Row<Mirror>, status: &BackupStatus) -> MirrorRecord {
+        name: String = row.key.clone(),
+        role: &'static str = row.value.role.name(),
+        store: String = row.value.store.clone(),
+        volumes: Vec<String> = owned(status.names(&row.value.volumes)),
+        every_ms: u64 = row.value.every_ms,
+        copy_ms: Option<u64> = row.value.common.as_ref().map(|point| point.at_ms),
+        snapshot: Option<String> =
+            row.value.common.as_ref().map(|point| Mirror::prefix(&row.key) + &point.name),
+    }
+}

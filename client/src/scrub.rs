@@ -1,0 +1,239 @@
+//! Verifies the copies of blocks on peers now, and waits until damaged ones are repaired.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use torus_base::chain;
+use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
+use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
+use torus_metadata::{Peer, Report, Scrub, Volume};
+use torus_volume::{PAGE, stored_pages};
+
+use crate::clock::now_ms;
+use crate::cluster::{Cluster, wait_for};
+use crate::metadata::{Daemon, Metadata};
+use crate::observer::Observer;
+use crate::peer_name::PeerName;
+use crate::peers::probe::{data_path, statuses};
+use crate::text::count;
+use crate::{Code, Failure};
+
+/// Bytes of blocks that a peer verifies in one request. This takes much less time than the request timeout.
+const AT_ONCE: usize = 16 << 20;
+/// How long the repair of damaged copies may make no progress.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pages of a map that are read together: those of 1 GiB.
+const PAGES_AT_ONCE: u32 = 1 << 18;
+
+/// The result of a scrub.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// Number of copies.
+    pub verified: u64,
+    /// Number of copies that were damaged.
+    pub damaged: usize,
+    /// Number of copies that are still damaged, of blocks that others have intact.
+    pub unrepaired: BTreeMap<PeerId, usize>,
+    /// Blocks without an intact copy.
+    pub lost: BTreeSet<BlockRef>,
+    /// The first byte of its volume that a lost block stores, and how many bytes, as far as that is known.
+    pub places: BTreeMap<BlockRef, (u64, u64)>,
+    /// Peers that were skipped, because they do not answer.
+    pub silent: Vec<Daemon>,
+}
+
+/// What was found on one peer.
+#[derive(Debug, Default)]
+struct Found {
+    verified: u64,
+    damaged: BTreeSet<BlockRef>,
+}
+
+/// Scrubs these peers, or all that answer.
+pub async fn run(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    names: &[PeerName],
+    volume: Option<VolumeId>,
+    observer: &dyn Observer,
+) -> Result<Outcome, Failure> {
+    let chosen = metadata.find_all(names)?;
+    let is_chosen = |peer: &&Peer| chosen.is_empty() || chosen.contains(&Daemon::from(*peer));
+    let peers = metadata.peers.iter().filter(|peer| peer.stores_blocks()).filter(is_chosen);
+    let statuses = statuses(metadata).await;
+    let (peers, silent): (Vec<&Peer>, Vec<&Peer>) =
+        peers.partition(|peer| !names.is_empty() || matches!(statuses.get(&peer.id), Some(Ok(_))));
+    let path = data_path(&metadata.global, &metadata.peers);
+    let at_once = (AT_ONCE / metadata.global.block_size as usize).max(1);
+    observer.step(format!("verifying {}", count(peers.len(), "peer")));
+    let results =
+        join_all(peers.iter().map(|peer| verify_all(&path, peer.id, volume, at_once))).await;
+    let mut verified = 0;
+    let mut damaged = BTreeMap::new();
+    for (peer, result) in peers.iter().zip(results) {
+        let found = result.map_err(|error| {
+            Failure::new(
+                Code::Unavailable,
+                format!(
+                    "peer {} was not verified completely: {}",
+                    Daemon::from(*peer),
+                    chain(&error)
+                ),
+            )
+            .with_hint("see 'torusctl peer list'")
+        })?;
+        verified += found.verified;
+        damaged.insert(peer.id, found.damaged);
+        if volume.is_none() {
+            record_end(cluster, peer.id, observer).await;
+        }
+    }
+    let total = total(&damaged);
+    wait_for_repair(&path, &mut damaged, at_once).await?;
+    let mut result = Outcome { verified, damaged: total, ..Outcome::default() };
+    result.lost = damaged.values().flatten().copied().collect();
+    // A peer that cannot repair its copies may be the only one with a problem.
+    for peer in metadata.peers.iter().filter(|peer| peer.stores_blocks()) {
+        result.lost = without_intact(&path, peer.id, result.lost, at_once).await;
+    }
+    damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
+    damaged.retain(|_, blocks| !blocks.is_empty());
+    result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
+    result.places = locate(cluster, metadata, &result.lost).await;
+    result.silent = silent.into_iter().map(Daemon::from).collect();
+    Ok(result)
+}
+
+async fn record_end(cluster: &Cluster, peer: PeerId, observer: &dyn Observer) {
+    let report = Report::Scrub(peer, Scrub { left_ms: None, ended_ms: Some(now_ms()) });
+    if let Err(error) = cluster.meta().renew(None, Some(report)).await {
+        observer.warn(&format!("'scrub --status' will not show this scrub: {error}"));
+    }
+}
+
+fn total(damaged: &BTreeMap<PeerId, BTreeSet<BlockRef>>) -> usize {
+    damaged.values().map(BTreeSet::len).sum()
+}
+
+/// Verifies all sealed blocks of a peer, or of one volume there. The peer repairs damaged ones by itself.
+async fn verify_all(
+    path: &TcpPeers,
+    peer: PeerId,
+    volume: Option<VolumeId>,
+    at_once: usize,
+) -> Result<Found, PeerError> {
+    let mut found = Found::default();
+    let mut after = None;
+    loop {
+        let Response::Blocks(page) = path.request(peer, Request::List { volume, after }).await?
+        else {
+            return Err(PeerError::NoReply);
+        };
+        let Some((last, _)) = page.last() else { return Ok(found) };
+        after = Some(*last);
+        let is_sealed = |state: &BlockState| matches!(state, BlockState::Sealed(_));
+        let sealed = page.into_iter().filter(|(_, state)| is_sealed(state));
+        let sealed: Vec<BlockRef> = sealed.map(|(block, _)| block).collect();
+        found.verified += sealed.len() as u64;
+        found.damaged.extend(verify(path, peer, &sealed, at_once).await?);
+    }
+}
+
+/// Those of the blocks whose copy on the peer is damaged.
+async fn verify(
+    path: &TcpPeers,
+    peer: PeerId,
+    blocks: &[BlockRef],
+    at_once: usize,
+) -> Result<BTreeSet<BlockRef>, PeerError> {
+    let mut damaged = BTreeSet::new();
+    for chunk in blocks.chunks(at_once) {
+        let states = verified(path, peer, chunk).await?;
+        let bad = states.filter(|(_, state)| *state == Some(BlockState::Unsettled));
+        damaged.extend(bad.map(|(block, _)| block));
+    }
+    Ok(damaged)
+}
+
+/// Those of the blocks of which the peer shows no intact copy.
+async fn without_intact(
+    path: &TcpPeers,
+    peer: PeerId,
+    mut blocks: BTreeSet<BlockRef>,
+    at_once: usize,
+) -> BTreeSet<BlockRef> {
+    let all: Vec<BlockRef> = blocks.iter().copied().collect();
+    for chunk in all.chunks(at_once) {
+        let Ok(states) = verified(path, peer, chunk).await else { break };
+        let intact = states.filter(|(_, state)| matches!(state, Some(BlockState::Sealed(_))));
+        for (block, _) in intact {
+            blocks.remove(&block);
+        }
+    }
+    blocks
+}
+
+/// The copies of a peer, which verifies them first. Damaged ones are unsettled.
+async fn verified(
+    path: &TcpPeers,
+    peer: PeerId,
+    blocks: &[BlockRef],
+) -> Result<impl Iterator<Item = (BlockRef, Option<BlockState>)>, PeerError> {
+    let query = StateQuery { blocks: blocks.to_vec(), verify: true, ring: None };
+    match path.request(peer, Request::State(query)).await? {
+        Response::States(states) => Ok(blocks.iter().copied().zip(states)),
+        _ => Err(PeerError::NoReply),
+    }
+}
+
+/// Verifies damaged copies again until they are repaired, or no more are.
+async fn wait_for_repair(
+    path: &TcpPeers,
+    damaged: &mut BTreeMap<PeerId, BTreeSet<BlockRef>>,
+    at_once: usize,
+) -> Result<(), Failure> {
+    while total(damaged) > 0 {
+        let before = total(damaged);
+        let has_progress = wait_for(REPAIR_TIMEOUT, async || {
+            for (peer, blocks) in &mut *damaged {
+                let left: Vec<BlockRef> = blocks.iter().copied().collect();
+                // A peer that does not answer now has repaired nothing.
+                if let Ok(left) = verify(path, *peer, &left, at_once).await {
+                    *blocks = left;
+                }
+            }
+            Ok((total(damaged) < before).then_some(()))
+        });
+        if has_progress.await?.is_none() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The first byte of its volume that each block stores, and how many, as of the newest checkpoints. Blocks that
+/// only snapshots or the map need are missing, and so are those of volumes whose map cannot be read.
+async fn locate(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    lost: &BTreeSet<BlockRef>,
+) -> BTreeMap<BlockRef, (u64, u64)> {
+    let mut places = BTreeMap::new();
+    let Ok(connection) = cluster.connect_for_blocks().await else { return places };
+    let is_affected = |volume: &&Volume| lost.iter().any(|block| block.volume == volume.id);
+    for volume in metadata.volumes.iter().filter(is_affected) {
+        let pages = volume.size.div_ceil(PAGE.into());
+        for first in (0..pages).step_by(PAGES_AT_ONCE as usize) {
+            let stored = stored_pages(&connection.services, volume, first, PAGES_AT_ONCE);
+            let Ok(Ok(stored)) = timeout(REPAIR_TIMEOUT, stored).await else { break };
+            for pages in stored.into_iter().filter(|pages| lost.contains(&pages.block)) {
+                let offset = pages.page * u64::from(PAGE);
+                let (_, bytes) = places.entry(pages.block).or_insert((offset, 0));
+                *bytes += u64::from(pages.count * PAGE);
+            }
+        }
+    }
+    places
+}
