@@ -33,14 +33,14 @@ pub enum Error {
     #[error("the metadata was restored while it ran")]
     SeriesGone,
     /// The job was cancelled, another peer has it now, or it must wait for another one.
-    #[error("it is not the turn of this job")]
+    #[error("the job cannot run yet")]
     NotNow,
     #[error("it waits for an earlier one: {failure}")]
     Behind { failure: String },
     #[error("no backup, restore or import of this volume is running; see 'torusctl backup status'")]
     NoJob,
     #[error(
-        "what is not filled yet would be lost; add --force to keep the rest, or delete the volume"
+        "the data that has not been copied yet would be lost; add --force to keep the rest, or delete the volume"
     )]
     WouldLose,
 
@@ -52,7 +52,7 @@ pub enum Error {
     OtherStore { url: String },
     #[error("there is no backup store at {url}; check the address")]
     NoStoreAt { url: String },
-    #[error("{url} gives incomplete lists; check its server, and try again")]
+    #[error("{url} returns incomplete listings; check its server, and try again")]
     IncompleteList { url: String },
     #[error("object {name} of the store is missing or damaged")]
     Damaged { name: String },
@@ -90,7 +90,7 @@ pub enum Error {
     #[error("cannot read {url}")]
     Source { url: String, source: Cause },
     #[error(
-        "{url} has changed since the import began; bring the former content back, or import it again"
+        "{url} has changed since the import began; restore its former content, or import it again"
     )]
     SourceChanged { url: String },
 
@@ -120,8 +120,18 @@ impl Error {
         self.refusal() == Some(&Refusal::Conflict)
     }
 
-    /// The error and its causes in one line of limited length.
+    /// The error and its causes in one line of limited length. `object_store` repeats its causes inside its texts.
     pub fn line(&self) -> String {
-        torus_base::chain(self).replace(char::is_control, " ").chars().take(LINE_MAX).collect()
+        let add = |line: String, cause: String| {
+            if line.contains(&cause) { line } else { format!("{line}: {cause}") }
+        };
+        torus_base::causes(self)
+            .skip(1)
+            .map(ToString::to_string)
+            .fold(self.to_string(), add)
+            .replace(char::is_control, " ")
+            .chars()
+            .take(LINE_MAX)
+            .collect()
     }
 }

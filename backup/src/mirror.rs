@@ -186,9 +186,7 @@ impl Mirror {
                 return Err("the last changes have not arrived yet; try again");
             }
             (Role::Demoted(_), ..) => {
-                return Err(
-                    "it is the turn of the other side; if that will not be promoted, add --force",
-                );
+                return Err("the other side is due to be promoted; if it will not be, add --force");
             }
             _ => {
                 return Err(

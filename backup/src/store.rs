@@ -82,7 +82,7 @@ impl Store {
                     LABEL,
                     &Label {
                         id: random(),
-                        key: key.map_err(|_| wrong("no key can be made of it"))?,
+                        key: key.map_err(|_| wrong("no key can be derived from it"))?,
                     },
                 )
                 .await?;

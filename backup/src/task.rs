@@ -72,7 +72,7 @@ impl Task {
             return self.update(|job| job.parts[self.part].worker = None).await;
         }
         for volume in &job.volumes {
-            let problem = format!("the last one was given up: {}", error.line());
+            let problem = format!("the last one was abandoned: {}", error.line());
             agent
                 .tables
                 .update(&Series::key(self.store(), *volume), |it: &mut Series| {

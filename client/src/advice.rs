@@ -37,7 +37,7 @@ pub(crate) fn denied(error: AdminError) -> Failure {
         AdminError::Unavailable { .. } => NO_MAJORITY,
         AdminError::Joining { .. } => "run 'torusctl init' with -C and the address of one of those",
         AdminError::NoSuchMember(_) => "'torusctl peer list' lists the peers",
-        AdminError::NotAVoter(_) => "'torusctl peer list' shows who has a vote",
+        AdminError::NotAVoter(_) => "'torusctl peer list' shows which peers vote",
         AdminError::LastVoter => "add another peer first",
         AdminError::NotReady(_) => "'torusctl member status' shows its progress",
         AdminError::Unreachable { .. } => "start it with torusd, or correct the address",

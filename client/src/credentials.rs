@@ -91,9 +91,7 @@ impl SecurityArguments {
             }
         });
         if receiver.recv_timeout(memory::PATIENCE).is_err() {
-            tracing::warn!(
-                "the files with the credentials do not answer; using those of the last time"
-            );
+            tracing::warn!("reading the credentials files timed out; using the ones read earlier");
             match memory::last().and_then(|files| client_of(files.iter().map(|file| read(file)))) {
                 Ok(client) => secure_process(Security::Tls(client)),
                 Err(failure) => secure_process(Security::NoCredentials(failure.line())),
@@ -217,8 +215,7 @@ fn client_of(
         return Err(Failure::new(
             Code::Forbidden,
             format!(
-                "the credentials of this user have expired, if the clock of this host is \
-             right, which says {}",
+                "the credentials of this user have expired, unless the clock of this host is wrong (it says {})",
                 utc(now_ms())
             ),
         )

@@ -85,7 +85,7 @@ impl Cluster {
                 )));
             }
             observer.step(format!(
-                "{}, which goes on after Ctrl-C: {} copied",
+                "{}, which continues after Ctrl-C: {} copied",
                 job.kind(),
                 Bytes(job.bytes())
             ));

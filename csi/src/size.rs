@@ -24,7 +24,9 @@ impl Sizes {
         match (u64::try_from(least), u64::try_from(most)) {
             (Ok(least), Ok(0)) => Ok(Self { least, most: u64::MAX }),
             (Ok(least), Ok(most)) if least <= most => Ok(Self { least, most }),
-            _ => Err(Status::invalid_argument(format!("no size is from {least} to {most} bytes"))),
+            _ => Err(Status::invalid_argument(format!(
+                "the size range from {least} to {most} bytes is invalid"
+            ))),
         }
     }
 
@@ -41,7 +43,7 @@ impl Sizes {
         let most = self.most.min(SIZE_MAX);
         if size > most {
             return Err(Status::out_of_range(format!(
-                "the volume needs {}, and may have {}",
+                "the volume needs {}, but the limit is {}",
                 Size(size),
                 Size(most)
             )));

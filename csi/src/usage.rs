@@ -81,7 +81,7 @@ impl Usage {
             0 => Ok(false),
             all if all == capabilities.len() => Ok(true),
             _ => Err(Status::invalid_argument(
-                "ReadOnlyMany goes with no other access mode: make a second claim from a snapshot for the readers",
+                "ReadOnlyMany cannot be combined with another access mode: make a second claim from a snapshot for the readers",
             )),
         }
     }
@@ -144,7 +144,7 @@ mod tests {
             readers: true
             two nodes would destroy a file system: use ReadWriteOnce, or 'volumeMode: Block'
             the file system "ntfs" is not supported: use ext4 or xfs
-            ReadOnlyMany goes with no other access mode: make a second claim from a snapshot for the readers
+            ReadOnlyMany cannot be combined with another access mode: make a second claim from a snapshot for the readers
             the request has no volume capabilities"#]].assert_eq(&lines.join("\n"));
     }
 }

@@ -337,7 +337,7 @@ impl Access {
                 Err(error) => return Answer::Later(error.to_string()),
             }
         }
-        tracing::info!("a new peer has got the key of the cluster");
+        tracing::info!("a new peer has received the key of the cluster");
         Answer::Granted(self.authorities.keys())
     }
 
@@ -389,7 +389,7 @@ impl Access {
         let now_ms = now_ms();
         if known.expires_ms <= now_ms {
             return Answer::Refused(format!(
-                "these credentials have ended at {}, and the clock of the daemon says {}",
+                "these credentials expired at {}, and the clock of the daemon says {}",
                 utc(known.expires_ms),
                 utc(now_ms)
             ));

@@ -98,7 +98,10 @@ where
                             tokio::spawn(Arc::clone(&port).dispatch(stream, newcomer, data.next()));
                         }
                         None => {
-                            tracing::debug!(?address, "rejected a connection: too many are new")
+                            tracing::debug!(
+                                ?address,
+                                "rejected a connection: too many handshakes are in progress"
+                            )
                         }
                     }
                 }

@@ -24,7 +24,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// The same.
 pub fn text_from(source: impl Read) -> io::Result<String> {
     let text = String::from_utf8(bytes_from(source, SIZE_MAX)?);
-    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not a text in UTF-8"))
+    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
 }
 
 /// Reads a file of up to `limit` bytes, which is a multiple of 1 KiB.

@@ -83,7 +83,7 @@ impl Protocol {
         let hello = accepted.client_hello();
         let names: Vec<_> = hello.alpn().into_iter().flatten().collect();
         let found = Self::ALL.into_iter().find(|protocol| names.contains(&protocol.name()));
-        found.map(Some).ok_or_else(|| io::Error::other("the client asks for no known protocol"))
+        found.map(Some).ok_or_else(|| io::Error::other("the client asked for an unknown protocol"))
     }
 }
 

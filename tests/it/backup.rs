@@ -199,7 +199,7 @@ fn backups_come_from_any_member_and_bad_ones_are_refused() {
     refused("$ctl metadata backup backup", "--force");
     shell(&cluster, "$ctl metadata backup --force backup").success();
     refused("$ctl metadata backup no/where", "cannot write");
-    refused("mkdir d; $ctl metadata backup d", "no regular file");
+    refused("mkdir d; $ctl metadata backup d", "not a regular file");
     refused("$ctl metadata backup - > /dev/full", "cannot write to standard output");
     refused("trap '' XFSZ; ulimit -f 0; $ctl metadata backup full", "cannot write full");
     assert_eq!(shell(&cluster, "ls -A | grep -c full").stdout.trim(), "0", "it left something");

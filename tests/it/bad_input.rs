@@ -159,7 +159,7 @@ fn invalid_imports_and_exports_are_refused() {
             ("volume export disk@x -", FAILURE, "disk@x"),
             ("volume export disk FOLDER/file", FAILURE, "--force"),
             ("volume export disk FOLDER/no/such/folder", FAILURE, "no/such"),
-            ("volume export disk FOLDER", FAILURE, "no regular file"),
+            ("volume export disk FOLDER", FAILURE, "not a regular file"),
             ("volume export disk@s - --since x", FAILURE, "disk@x"),
             ("volume export disk@s - --since s", USAGE, "older"),
             ("volume export disk - --since s", USAGE, "disk@"),

@@ -201,7 +201,7 @@ fn only_the_data_directory_of_a_member_can_be_recovered() {
     let part = "metadata";
     assert_refused(&recover(&cluster, 0, &["--yes"]), FAILURE, part);
     let nowhere = ["recover", "--yes", "--data-dir", "/nowhere"];
-    assert_refused(&run(&binary("torusctl"), nowhere, BOUND), FAILURE, "no data directory");
+    assert_refused(&run(&binary("torusctl"), nowhere, BOUND), FAILURE, "not the data directory");
 
     cluster.restart(0);
     cluster.form(&ClusterOptions { daemons: 1, replication: 1, ..Default::default() });

@@ -300,7 +300,7 @@ impl Journal {
             Err(error) if !was_lost => tracing::error!(
                 path,
                 %error,
-                "the journal was deleted while it was in use, and cannot be written anew; until it is, each write \
+                "the journal was deleted while it was in use, and cannot be rewritten; until it is, each write \
                  waits until it is durable"
             ),
             Err(_) => {}

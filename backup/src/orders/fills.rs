@@ -38,7 +38,7 @@ impl Agent {
         if backups.len() < choice.names.len() || (name.is_some() && backups.len() > 1) {
             return Err(Error::Invalid {
                 what: "the choice",
-                why: "name each volume once, and only one with --as",
+                why: "name each volume once; --as takes only one volume",
             });
         }
         let existing: BTreeSet<_> =

@@ -54,8 +54,9 @@ impl Http {
         let size = header(CONTENT_RANGE)
             .and_then(|it| it.strip_prefix(&format!("bytes {range}/"))?.parse().ok());
         let size = size.filter(|_| response.status() == StatusCode::PARTIAL_CONTENT);
-        let size =
-            size.ok_or("the server does not send parts of it; download it, and import the file")?;
+        let size = size.ok_or(
+            "the server does not support range requests; download it, and import the file",
+        )?;
         let version = header(ETAG).or(header(LAST_MODIFIED)).unwrap_or("").to_owned();
         let length = usize::try_from(end - start)?;
         let mut content = BytesMut::with_capacity(length);

@@ -153,9 +153,11 @@ impl Nbd {
                     (kind, take(&mut socket, length).await?)
                 }
                 _ => {
-                    return Err(
-                        format!("the server fails at byte {}; see its log", bytes.start).into()
-                    );
+                    return Err(format!(
+                        "the server returned an error at byte {}; see its log",
+                        bytes.start
+                    )
+                    .into());
                 }
             };
             total += 20 + chunk.len();

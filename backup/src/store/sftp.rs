@@ -188,9 +188,11 @@ impl Backend for Sftp {
         if let Err(Error::Status(status)) = &written {
             // The first error is the one to report.
             drop(self.session.remove(temporary).await);
-            return Err(
-                format!("{}; check the space and the rights there", status.error_message).into()
-            );
+            return Err(format!(
+                "{}; check the free space and the permissions there",
+                status.error_message
+            )
+            .into());
         }
         Ok(written?)
     }

@@ -67,7 +67,7 @@ fn command(text: &str, state_directory: Option<OsString>) -> Result<Command, Str
             .nth(line_of(start))
             .is_some_and(|line| line.contains(['„', '“', '”', '‚', '‘', '’', '«', '»']))
         {
-            true => at(start, "replace the typographic quotes by straight ones: \""),
+            true => at(start, "replace the typographic quotes with straight ones: \""),
             false => at(start, error.message()),
         }
     })?;

@@ -67,7 +67,7 @@ pub async fn create(
             (_, Some(last)) => (last.point, Some(last.sent_bytes)),
             _ => {
                 return Err(Failure::failed(format!(
-                    "the backup of {} was cancelled or given up; see 'torusctl events'",
+                    "the backup of {} was cancelled or abandoned; see 'torusctl events'",
                     volume.name
                 )));
             }
@@ -98,7 +98,7 @@ pub async fn wait(
             let is_done = |it: Series| it.last.is_some_and(|last| last.number >= least);
             if !series.is_some_and(|it| is_done(it.value)) {
                 return Err(Failure::failed(
-                    "a backup was cancelled or given up; see 'torusctl events'",
+                    "a backup was cancelled or abandoned; see 'torusctl events'",
                 ));
             }
         }

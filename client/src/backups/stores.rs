@@ -81,18 +81,16 @@ pub async fn add(cluster: &Cluster, new: &NewStore) -> Result<(String, bool), Fa
     if is_s3 != secret.s3.is_some() || (!is_s3 && (new.endpoint.is_some() || new.region.is_some()))
     {
         return Err(Failure::usage(
-            "a store at s3://BUCKET/PATH needs --s3-keys, and no other takes that, --endpoint or --region",
+            "a store at s3://BUCKET/PATH needs --s3-keys; other stores do not accept --s3-keys, --endpoint or --region",
         ));
     }
     if url.starts_with("ssh://") != secret.ssh.is_some() {
         return Err(Failure::usage(
-            "a store at ssh://USER@HOST/PATH needs --ssh-key and --known-hosts, and no other takes them",
+            "a store at ssh://USER@HOST/PATH needs --ssh-key and --known-hosts, which other stores do not accept",
         ));
     }
     if crate::volume_key::check_unused().is_err() {
-        return Err(Failure::usage(
-            "keys of volumes do not encrypt a store; use --passphrase-file",
-        ));
+        return Err(Failure::usage("volume keys cannot encrypt a store; use --passphrase-file"));
     }
     let name = new.name.clone().unwrap_or_else(|| url.rsplit('/').next().unwrap_or("").to_owned());
     let passphrase = new.passphrase_file.as_deref().map(read).transpose()?.map(String::into_bytes);
@@ -123,9 +121,8 @@ fn secret(access: &StoreAccess) -> Result<Secret, Failure> {
 
 /// A text without what editors add: a passphrase may have to be typed again from paper.
 fn read(path: &Path) -> Result<String, Failure> {
-    let unusable = || {
-        Failure::usage(format!("{} must contain a text in UTF-8 of up to 64 KiB", path.display()))
-    };
+    let unusable =
+        || Failure::usage(format!("{} must contain UTF-8 text of up to 64 KiB", path.display()));
     let bytes = small_file::read(path, FILE_MAX).map_err(|error| match error.kind() {
         ErrorKind::FileTooLarge => unusable(),
         _ => Failure::failed(format!("cannot read {}: {error}", path.display())),

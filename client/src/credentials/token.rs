@@ -17,7 +17,7 @@ pub struct JoinToken {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no token; copy the whole line that 'torusctl token create' prints")]
+#[error("this is not a token; copy the whole line that 'torusctl token create' prints")]
 pub struct TokenError;
 
 impl JoinToken {

@@ -114,7 +114,7 @@ impl Target {
 
     pub fn overdue_text(&self) -> String {
         let last = self.last_ms.map_or("there is none yet".to_owned(), |ms| {
-            format!("the last good one is of {}", utc(ms))
+            format!("the last good one is from {}", utc(ms))
         });
         format!("the {} are overdue, {last}: see 'torusctl backup status'", self.subject())
     }

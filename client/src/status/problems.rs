@@ -162,7 +162,7 @@ pub fn problems(overview: &Overview) -> Vec<Problem> {
     // Without a leader it cannot answer.
     if overview.is_silent && Severity::of(&problems) != Severity::Critical {
         problems.insert(0, ProblemCode::MetadataSilent.problem(
-            "the metadata does not answer in time, though it has a leader: try again in some seconds",
+            "the metadata does not answer in time, though it has a leader: try again in a few seconds",
         ));
     }
     problems

@@ -148,7 +148,7 @@ impl<'a> Job<'a> {
     async fn stream(&self, stream: Incoming) -> Result<Imported, Failure> {
         let Import { name, size, layers, force, .. } = self.arguments;
         if size.is_some() {
-            return Err(Failure::usage("the stream has the size of the volume; leave out --size"));
+            return Err(Failure::usage("the stream sets the size of the volume; leave out --size"));
         }
         let header = stream.header().clone();
         let name = &self.cluster.volume_name(name).await?;

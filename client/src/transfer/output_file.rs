@@ -19,7 +19,7 @@ pub enum OutputError {
     Terminal,
     #[error("{} exists; --force replaces it", .0.display())]
     Exists(PathBuf),
-    #[error("{} is no regular file; export to - and redirect standard output to it", .0.display())]
+    #[error("{} is not a regular file; export to - and redirect standard output to it", .0.display())]
     NotRegular(PathBuf),
     #[error("{} is not a file name", .0.display())]
     NoFile(PathBuf),
@@ -158,8 +158,8 @@ mod tests {
     #[test]
     fn devices_and_folders_are_refused() {
         let error = |path: &str| OutputPath::check(Path::new(path), true).unwrap_err().to_string();
-        assert!(error("/dev/null").starts_with("/dev/null is no regular file"));
-        assert!(error("/tmp").starts_with("/tmp is no regular file"));
+        assert!(error("/dev/null").starts_with("/dev/null is not a regular file"));
+        assert!(error("/tmp").starts_with("/tmp is not a regular file"));
         assert_eq!(error(".."), ".. is not a file name");
     }
 

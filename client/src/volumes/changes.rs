@@ -81,7 +81,7 @@ pub async fn change_key(
     let name = &volume.name;
     let Some(former) = &volume.key else {
         return Err(Failure::new(Code::WrongState, format!("volume {name} is not encrypted"))
-            .with_hint("only new volumes can be, with --encrypt"));
+            .with_hint("only new volumes can be encrypted, with --encrypt"));
     };
     // Before the user is asked for the new one.
     let (secret, _) = volume_key::open(name, former)?;

@@ -187,8 +187,10 @@ impl Node {
                 return Ok(self.start(folder, &disk)?);
             }
         };
-        let why =
-            format!("volume {} is lost to this node, as {why}; delete its pods here", disk.source);
+        let why = format!(
+            "volume {} can no longer be used on this node, because {why}; delete its pods here",
+            disk.source
+        );
         tracing::error!("{why}");
         Ok(folder.write(&Disk { lost: Some(why), ..disk })?)
     }

@@ -38,12 +38,12 @@ impl Node {
         match (staged.pods.insert(path.clone(), is_read_only), staged.usage.sharing) {
             (Some(was), _) if was != is_read_only => {
                 return Err(Status::already_exists(format!(
-                    "volume {folder} is published there in another way"
+                    "volume {folder} is published there with different options"
                 )));
             }
             (None, Sharing::OnePod) if staged.pods.len() > 1 => {
                 return Err(Status::failed_precondition(format!(
-                    "volume {folder} is for one pod, and another has it"
+                    "volume {folder} allows only one pod, and another pod is using it"
                 )));
             }
             _ => folder.write(&staged)?,

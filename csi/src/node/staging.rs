@@ -70,7 +70,7 @@ impl Node {
             Some(staged) if staged.path == path && staged.usage == usage => staged,
             Some(_) => {
                 return Err(Status::already_exists(format!(
-                    "volume {folder} is staged in another way or place"
+                    "volume {folder} is staged with different options or at a different path"
                 )));
             }
             None => Staged { path: path.to_owned(), usage, pods: [].into() },

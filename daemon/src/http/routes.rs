@@ -101,7 +101,7 @@ async fn healthz(monitor: State<Arc<Monitor>>) -> Response {
     let is_cut_off = monitor.member.as_ref().and_then(Observer::has_majority) == Some(false);
     match livez(monitor).await {
         own if own.status().is_success() && is_cut_off => {
-            let text = "this daemon reaches no majority of the voters; see 'torusctl status'\n";
+            let text = "this daemon cannot reach a majority of the voters; see 'torusctl status'\n";
             (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
         }
         own => own,
@@ -122,7 +122,7 @@ async fn livez(State(monitor): State<Arc<Monitor>>) -> Response {
         StoreState::Opening => "the store is not open yet\n".to_owned(),
         StoreState::Stalled(why) => {
             format!(
-                "the store cannot be used: {why}; check the disk, the daemon goes on when it works\n"
+                "the store cannot be used: {why}; check the disk, the daemon resumes when it works again\n"
             )
         }
         StoreState::Failed(why) => {

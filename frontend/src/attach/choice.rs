@@ -12,7 +12,7 @@ const PREFIX: &str = "torus/";
 pub(super) enum ChoiceError {
     #[error("{name} is attached as {} already", .device.display())]
     Elsewhere { name: String, device: PathBuf },
-    #[error("{target} is not attached to this host; 'torusblk list' shows what is")]
+    #[error("{target} is not attached to this host; 'torusblk list' shows the attached volumes")]
     NotAttached { target: String },
 }
 
@@ -146,8 +146,13 @@ mod tests {
         check_find("/dev/nbd1", expect!["another program's /dev/nbd1"]);
         check_find(
             "/dev/nbd2",
-            expect!["/dev/nbd2 is not attached to this host; 'torusblk list' shows what is"],
+            expect![
+                "/dev/nbd2 is not attached to this host; 'torusblk list' shows the attached volumes"
+            ],
         );
-        check_find("", expect![" is not attached to this host; 'torusblk list' shows what is"]);
+        check_find(
+            "",
+            expect![" is not attached to this host; 'torusblk list' shows the attached volumes"],
+        );
     }
 }

@@ -191,7 +191,7 @@ impl Disk {
         }
         if requests_wait {
             if !std::mem::replace(&mut self.is_resize_due, true) {
-                tracing::warn!(size, "I/O waits; the device gets its new size when it goes on");
+                tracing::warn!(size, "I/O waits; the device gets its new size when I/O resumes");
             }
             return Ok(());
         }

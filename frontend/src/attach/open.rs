@@ -26,7 +26,7 @@ const ENDING: Duration = Duration::from_secs(2);
 /// The device waits, but its volume has another name now, and another volume has this one.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} belongs to {now}, which was {name} when it was attached: run 'torusblk attach {now}' to continue it",
+    "{} belongs to {now}, which was {name} when it was attached: run 'torusblk attach {now}' to reattach it",
     .device.display()
 )]
 struct Renamed {

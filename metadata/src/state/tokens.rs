@@ -100,8 +100,8 @@ mod tests {
         check(
             "create 1 5 5 1; create 1 5 6 0",
             expect![[r#"
-            create 1 5 5 1: the token is not valid: it must have at least one use and some time, 0 left
-            create 1 5 6 0: the token is not valid: it must have at least one use and some time, 0 left"#]],
+            create 1 5 5 1: the token is not valid: it must allow at least one use, and expire in the future, 0 left
+            create 1 5 6 0: the token is not valid: it must allow at least one use, and expire in the future, 0 left"#]],
         );
     }
 }

@@ -91,7 +91,7 @@ fn an_http_image_is_copied_only_while_it_is_unchanged() {
         listener.incoming().flatten().for_each(|stream| _ = answer(&stream, &served))
     });
     for (path, part) in
-        [("missing", "404"), ("whole", "does not send parts"), ("qcow2", "qemu-nbd")]
+        [("missing", "404"), ("whole", "does not support range requests"), ("qcow2", "qemu-nbd")]
     {
         refused(&cluster, &format!("volume import {url}/{path} db"), part);
     }

@@ -45,7 +45,7 @@ fn an_encrypted_volume_moves_to_the_second_cluster_and_back_by_its_changes() {
     for _ in 0..2 {
         json(&here, "mirror demote db");
         assert_standby(&mut here);
-        refused(&here, "mirror promote db", "turn of the other side");
+        refused(&here, "mirror promote db", "due to be promoted");
         json(&there, "mirror promote db");
         let server = there.serve_all(&["db", KEY]);
         model.check(&mut server.connect().unwrap());

@@ -104,8 +104,7 @@ impl Ring {
         };
         let newest = if length > RING { header(0).max(header(SECOND_HEADER)) } else { None };
         let Some([count, writer, start, end]) = newest else {
-            let damaged =
-                format!("{} is damaged; remove it to do without its writes", path.display());
+            let damaged = format!("{} is damaged; remove it to discard its writes", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, damaged));
         };
         let mut holder = [0; 8];

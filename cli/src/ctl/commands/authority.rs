@@ -10,7 +10,7 @@ use crate::ctl::progress::Progress;
 use crate::report::Report;
 
 const REPLACED_NOW: &str = "\
-All peers have a new key, and your credentials are renewed. Those of all others are worthless.
+All peers have a new key, and your credentials are renewed. All other credentials are now invalid.
 To do: restart the peers one after another, which ends open connections, and create new credentials with
 'torusctl client create'.
 ";

@@ -74,7 +74,7 @@ async fn restore(cluster: &Cluster, path: &Path) -> Result<Report, Failure> {
     let restored = cluster.administer(cluster.admin.restore(bytes)).await?;
     let created_ms = backup.info.created_ms;
     let warning = format!(
-        "The backup is of {} ({} ago). Later changes are missing: a volume whose checkpoint has moved \
+        "The backup is from {} ({} ago). Later changes are missing: a volume whose checkpoint has moved \
          since may lack blocks, and reads of these wait; data that was flushed since may be lost; volumes \
          that were created since are missing. Opening a volume deletes the blocks that the backup does \
          not know. See docs/operations.md before you open one.",

@@ -25,7 +25,7 @@ use crate::report::Report;
 /// Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
-    #[error("{} is no data directory of a daemon: it has no metadata", .dir.display())]
+    #[error("{} is not the data directory of a daemon: it has no metadata", .dir.display())]
     NoDataDir { dir: PathBuf },
     #[error(
         "the blocks of {0} are missing, and its daemon would not start without them: mount the disk that \

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::sync::OnceCell;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
@@ -43,10 +44,11 @@ async fn restore_all(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report
             "several snapshots of volume {volume} match; name one"
         )));
     }
-    let connection = cluster.connect_for_blocks().await?;
+    let connection = OnceCell::new();
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
         let name = SnapshotName { volume: volume.name.clone(), snapshot: snapshot.name.clone() };
-        snapshots::restore(cluster, &connection, &name, &Progress::idle()).await?;
+        let connection = connection.get_or_try_init(|| cluster.connect_for_blocks()).await?;
+        snapshots::restore(cluster, connection, &name, &Progress::idle()).await?;
         let text = format!("Restored volume {} to {name}.\n", name.volume);
         Ok(Report::new(
             text,
@@ -135,7 +137,7 @@ async fn create(
              serves it read-only."
         )),
         _ => Report::new(
-            format!("Created snapshots {}, all of the same moment.\n", list.join(", ")),
+            format!("Created snapshots {}, all at the same moment.\n", list.join(", ")),
             json,
         ),
     })

@@ -44,7 +44,7 @@ fn report(overview: &Overview) -> Report {
     if let Some(store) = &overview.store {
         let hosts = Hosts::of(&store.metadata);
         if overview.is_old {
-            text.push_str("(as one peer knew it last; no majority confirms it)\n");
+            text.push_str("(the last state known to one peer; not confirmed by a majority)\n");
         }
         text.push_str(&format!(
             "{}{quorum}Hosts     {}\n\n{}",

@@ -27,7 +27,7 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<(), Failure> {
     if json || !stdout().is_terminal() {
-        return Err(Failure::usage("'top' is for a terminal; scripts use 'torusctl iostat'"));
+        return Err(Failure::usage("'top' needs a terminal; in scripts, use 'torusctl iostat'"));
     }
     let (first, stop) = (read(cluster, labels).await?, interrupt::token()?);
     let mut terminal = ratatui::try_init()?;

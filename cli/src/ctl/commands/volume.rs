@@ -95,7 +95,7 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
     changes::change_key(cluster, &volume, file).await?;
     let name = &volume.name;
     let text = format!(
-        "Volume {name} has a new key. Programs that have it open go on.\n\
+        "Volume {name} has a new key. Programs that have it open keep working.\n\
          Its clones and older backups of the metadata still have the old one.\n"
     );
     Ok(Report::new(text, VolumeResult::KeyChanged { name }))
@@ -136,8 +136,9 @@ async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
 }
 
 async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
-    let name = &volume.name;
-    let progress = Progress::idle();
+    // Those before it may have taken hours.
+    let volume = &cluster.volume(&volume.name).await?;
+    let (name, progress) = (&volume.name, Progress::idle());
     if !changes::flatten(cluster, volume, &progress).await? {
         let text = sharing_text(volume)
             .unwrap_or_else(|| format!("Volume {name} shares no data with another volume.\n"));

@@ -86,7 +86,10 @@ async fn recover_exposed(cluster: &Cluster, overview: &Overview) {
         && let Err(failure) = recover_left(cluster, &left).await
     {
         // The cluster is not healthy then, which says what to do.
-        tracing::debug!(error = failure.line(), "cannot recover what dead clients have left");
+        tracing::debug!(
+            error = failure.line(),
+            "cannot recover the volumes that dead clients left open"
+        );
     }
 }
 

@@ -53,7 +53,7 @@ fn errors_name_the_line_and_the_problem() {
     );
     check_refused(
         "\r\nzone = „a b“",
-        expect![[r#"line 2: replace the typographic quotes by straight ones: ""#]],
+        expect![[r#"line 2: replace the typographic quotes with straight ones: ""#]],
     );
     check_refused("sizes = '20GiB'", expect!["line 1: unknown option sizes; see 'torusd --help'"]);
     check_refused(

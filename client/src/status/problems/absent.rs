@@ -106,7 +106,7 @@ fn of_left(name: &str, handle: &str, writes_wait: bool) -> Problem {
     let task = match writes_wait {
         true => "it can be forgotten when volumes can be written again".to_owned(),
         false => format!(
-            "run 'torusctl peer remove {handle} --force' again to forget it; if it stays, a volume may have its last \
+            "run 'torusctl peer remove {handle} --force' again to forget it; if it remains listed, a volume may have its last \
              writes only there, and --lose-data gives them up"
         ),
     };
@@ -154,14 +154,13 @@ fn of_absent(
         State::Silent => (
             PeerDown,
             format!(
-                "{name} does not answer this host, but the cluster heard from it just now: try again in some \
-                 seconds; if this stays, check the network between this host and the peer"
+                "{name} does not answer this host, but the cluster heard from it just now: try again in a few seconds; if this persists, check the network between this host and the peer"
             ),
         ),
         State::Isolated => (
             PeerDown,
             format!(
-                "{name} answers, but does not reach the metadata, so the others do without it: see its log, \
+                "{name} answers, but cannot reach the metadata, so the other peers treat it as down: see its log, \
                  and check the network between it and the other peers"
             ),
         ),
@@ -208,7 +207,7 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
         present => present,
     };
     let outlook = match heal(&metadata.ring, presence, metadata.copies_max(), metadata.healing) {
-        _ if member.is_away => "its blocks have other places until it returns".to_owned(),
+        _ if member.is_away => "its blocks are stored on other peers until it returns".to_owned(),
         Ok(_) if ms < after_ms => {
             format!("otherwise its blocks are copied to other peers in {}", span(after_ms - ms))
         }

@@ -14,7 +14,8 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
     for Row { value: job, .. } in &backups.jobs {
         let what = format!("the {} of {}", job.kind(), backups.names(&job.volumes).join(", "));
         problems.extend(job.failure.iter().map(|(_, error)| {
-            ProblemCode::JobFailing.problem(format!("{what} fails, and is tried again: {error}"))
+            ProblemCode::JobFailing
+                .problem(format!("{what} is failing and will be retried: {error}"))
         }));
     }
     for target in &backups.targets {

@@ -29,7 +29,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         }
     };
     if group.leader.is_none() {
-        let task = task("one is being elected; try again in some seconds");
+        let task = task("one is being elected; try again in a few seconds");
         add(
             ProblemCode::NoLeader,
             format!("the metadata has no leader, so nothing can be changed: {task}"),
@@ -39,11 +39,11 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         let task = task("check the network and the other peers");
         add(
             ProblemCode::NoQuorum,
-            format!("the leader has reached no majority for {} s: {task}", ms / 1000),
+            format!("the leader has not reached a majority for {} s: {task}", ms / 1000),
         );
     }
     if group.joint {
-        let message = "a change of the voters is not finished: wait some seconds, or repeat the command \
+        let message = "a change of the voters is not finished: wait a few seconds, or repeat the command \
                        that began it";
         add(ProblemCode::VotersChanging, message.to_owned());
     }
@@ -58,7 +58,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
             let task = "free some space there";
             add(
                 ProblemCode::MetadataDiskFull,
-                format!("the metadata disk of {name} is full, and it takes no changes: {task}"),
+                format!("the metadata disk of {name} is full, so it accepts no changes: {task}"),
             );
         } else if let Some(unsaved) = member.unsaved.filter(|unsaved| *unsaved > UNSAVED_MAX) {
             add(
@@ -74,7 +74,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
             add(ProblemCode::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
         }
         if member.feature_level.is_some() && member.feature_level < newest {
-            let task = "upgrade it, as new features need all peers";
+            let task = "upgrade it, as new features require all peers to be upgraded";
             add(
                 ProblemCode::OldVersion,
                 format!("{name} has an older version than others: {task}"),
@@ -94,8 +94,7 @@ fn of_clocks(group: &Group) -> Vec<Problem> {
     let problem = |(name, ms): (String, u64)| {
         let usual = contradiction(ms, all.clone())?;
         Some(ProblemCode::ClockWrong.problem(format!(
-            "the clock of {name} says {}, and others {}: correct the wrong one, as tokens and credentials end \
-             too early or too late until then",
+            "the clock of {name} says {}, and others {}: correct the wrong one, as tokens and credentials expire too early or too late until then",
             utc(ms),
             utc(usual)
         )))

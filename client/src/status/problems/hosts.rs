@@ -35,7 +35,7 @@ fn of_blocks(store: &Store) -> Option<Problem> {
     let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
     (blocks > 0 && are_all_up).then(|| {
         ProblemCode::BlocksOnOneHost.problem(format!(
-            "{} would not survive the loss of one host: the peers copy them to other hosts; if this stays, add a \
+            "{} would not survive the loss of one host: the peers copy them to other hosts; if this persists, add a \
              disk to the hosts that are full",
             count(blocks, "block")
         ))
@@ -63,12 +63,11 @@ pub fn of_placement(metadata: &Metadata) -> Option<Problem> {
             )
         }
         (_, Sharing::NotApart(machine)) if machine.len() > 1 => format!(
-            "two copies of a block can be on {}: restart its daemons with a --zone that only they have",
+            "two copies of a block can be on {}: restart its daemons with a --zone that no other host uses",
             name(&machine)
         ),
         (_, Sharing::NotApart(host)) => format!(
-            "the zones allow two copies of a block on {}: restart its daemons with one new --zone, of as many levels \
-             as those of the other hosts",
+            "the zones allow two copies of a block on {}: restart its daemons with one new --zone, with as many levels as the zones of the other hosts",
             name(&host)
         ),
     };

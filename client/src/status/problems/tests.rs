@@ -93,13 +93,13 @@ fn clocks_that_differ_are_told() {
     check(
         [0, 14400, 0, 0],
         expect![
-            "clock-wrong: the clock of peer 2 (127.0.0.1:40002) says 2027-01-25T08:00:00Z, and others 2027-01-15T08:00:00Z: correct the wrong one, as tokens and credentials end too early or too late until then"
+            "clock-wrong: the clock of peer 2 (127.0.0.1:40002) says 2027-01-25T08:00:00Z, and others 2027-01-15T08:00:00Z: correct the wrong one, as tokens and credentials expire too early or too late until then"
         ],
     );
     check(
         [5, 5, 5, 0],
         expect![
-            "clock-wrong: the clock of this host says 2027-01-15T08:00:00Z, and others 2027-01-15T08:05:00Z: correct the wrong one, as tokens and credentials end too early or too late until then"
+            "clock-wrong: the clock of this host says 2027-01-15T08:00:00Z, and others 2027-01-15T08:05:00Z: correct the wrong one, as tokens and credentials expire too early or too late until then"
         ],
     );
 }
@@ -184,13 +184,13 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         found.extend(find(&group, None).into_iter().filter(third));
     }
     expect![[r#"
-        no-quorum: the leader has reached no majority for 7 s: check the network and the other peers
-        voters-changing: a change of the voters is not finished: wait some seconds, or repeat the command that began it
-        metadata-disk-full: the metadata disk of peer 1 (127.0.0.1:40001) is full, and it takes no changes: free some space there
+        no-quorum: the leader has not reached a majority for 7 s: check the network and the other peers
+        voters-changing: a change of the voters is not finished: wait a few seconds, or repeat the command that began it
+        metadata-disk-full: the metadata disk of peer 1 (127.0.0.1:40001) is full, so it accepts no changes: free some space there
         snapshot-overdue: peer 2 (127.0.0.1:40002) has written no snapshot of the metadata for 250000 log entries: check its disk and its log
         peer-behind: peer 2 (127.0.0.1:40002) is 5000 log entries behind: check its disk and its network
         address-taken: a daemon of another cluster has the address of peer 3 (127.0.0.1:40003): start the right one
-        old-version: peer 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features need all peers
+        old-version: peer 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features require all peers to be upgraded
         address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
         address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory, or if that is lost, run 'torusctl peer replace 3 127.0.0.1:40003 --force'
         peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
@@ -222,7 +222,7 @@ fn the_metadata_decides_whether_a_peer_is_down() {
         Healing::default(),
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) does not answer this host, but the cluster heard from it just now: try again in some seconds; if this stays, check the network between this host and the peer"
+            "peer-down: peer 3 (127.0.0.1:40003) does not answer this host, but the cluster heard from it just now: try again in a few seconds; if this persists, check the network between this host and the peer"
         ],
     );
 }
@@ -318,7 +318,7 @@ fn copies_that_share_a_host_are_a_problem() {
         3,
         "a@m* b@m c@n* d@o*",
         expect![
-            "copies-share-host: two copies of a block can be on the machine of a and b: restart its daemons with a --zone that only they have"
+            "copies-share-host: two copies of a block can be on the machine of a and b: restart its daemons with a --zone that no other host uses"
         ],
     );
     check_hosts(
@@ -330,7 +330,7 @@ fn copies_that_share_a_host_are_a_problem() {
     );
     let mut overview = crate::fixtures::cluster(3, "a* b* c*");
     overview.store.as_mut().unwrap().peers.safety.on_one_host = 7;
-    expect!["blocks-on-one-host: 7 blocks would not survive the loss of one host: the peers copy them to other hosts; if this stays, add a disk to the hosts that are full"].assert_eq(&lines(&problems(&overview)));
+    expect!["blocks-on-one-host: 7 blocks would not survive the loss of one host: the peers copy them to other hosts; if this persists, add a disk to the hosts that are full"].assert_eq(&lines(&problems(&overview)));
 }
 
 #[test]
@@ -373,7 +373,7 @@ fn a_leader_without_a_majority_does_not_know_who_is_there() {
         .for_each(|peer| peer.presence = Presence::Present(SessionId(1)));
     store.peers = Peers::new(&store.metadata, &group, &crate::fixtures::up(&[1]));
     expect![[r#"
-        no-quorum: the leader has reached no majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
+        no-quorum: the leader has not reached a majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
         peers-lost: 1 of 3 peers that store blocks are up, and volumes need 2: start the others
         peer-down: peer 2 (b:40002) is down: start it
         peer-down: peer 3 (c:40003) is down: start it"#]].assert_eq(&lines(&find(&group, Some(&store))));
@@ -395,7 +395,7 @@ fn the_last_peer_names_the_way_out() {
         peers-lost: volumes need 2 peers for 3 copies, and only 1 peer can store blocks: add a peer, or run 'torusctl ring set-replication 1'
         peer-down: peer 2 (b:40002) has left the cluster, but is still listed: it can be forgotten when volumes can be written again"#]].assert_eq(&lines(&find(&group, Some(&store))));
     store.metadata.ring.replication = 1;
-    expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove 2 --force' again to forget it; if it stays, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
+    expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove 2 --force' again to forget it; if it remains listed, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub async fn run(
         }
         Some(_) => {
             return Err(Failure::failed(
-                "this is no raw image; download it and import the file, or add --format raw",
+                "this is not a raw image; download it and import the file, or add --format raw",
             ));
         }
     }

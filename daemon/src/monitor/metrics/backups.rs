@@ -14,7 +14,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         )
         .add_known(
             "volume_backup_timestamp_seconds",
-            "The moment that its last good backup shows",
+            "Point in time of its last good backup",
             |it| Some(it.last_ms? / 1000),
         )
         .add_known("volume_backup_sent_bytes", "What that backup has added to the store", |it| {
@@ -26,9 +26,11 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
             ["mirror"],
             backups.iter().flat_map(|it| &it.mirrors).map(|it| ([it.key.clone()], &it.value)),
         )
-        .add_known("mirror_timestamp_seconds", "The newest moment that both clusters have", |it| {
-            Some(it.common.as_ref()?.at_ms / 1000)
-        })
+        .add_known(
+            "mirror_timestamp_seconds",
+            "Newest point in time that both clusters have",
+            |it| Some(it.common.as_ref()?.at_ms / 1000),
+        )
         .add("mirror_primary", "Whether its volumes can be written in this cluster", |it| {
             it.role == Role::Primary
         });

@@ -37,7 +37,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add("cluster_free_bytes", "What can still be written", |it| it.peers.free.bytes)
         .add_known(
             "cluster_space_left_seconds",
-            "How long that lasts at the rate of the last day",
+            "Time until it is full, at the rate of the last day",
             |it| Some(Value::Seconds((it.peers.free.days_left? * 86_400.0).round())),
         )
         .add_known(
@@ -103,15 +103,15 @@ fn add_peers(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add("peer_up", "Whether the peer works", |it| it.is_up())
         .add_known("peer_size_bytes", "Size of its store", |it| it.size)
         .add_known("peer_used_bytes", "Used part of its store", |it| it.used)
-        .add_known("peer_lag_entries", "Raft log entries that it is behind", |it| {
+        .add_known("peer_lag_entries", "Number of Raft log entries by which it lags", |it| {
             member(it.daemon.id?)?.lag
         })
         .add_known(
             "peer_scrub_end_timestamp_seconds",
-            "When it last had verified all copies",
+            "When it last finished verifying all copies",
             |it| Some(scrub(it.daemon.peer()?)?.ended_ms? / 1000),
         )
-        .add_known("peer_scrub_left_seconds", "Time until it has verified them again", |it| {
+        .add_known("peer_scrub_left_seconds", "Time until the current scrub ends", |it| {
             Some(scrub(it.daemon.peer()?)?.left_ms? / 1000)
         });
 }

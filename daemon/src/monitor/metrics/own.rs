@@ -16,7 +16,7 @@ pub(super) fn add(metrics: &mut Metrics, storage: &Storage, member: Option<&Obse
     metrics
         .one(member)
         .add("metadata_leader", "Whether this daemon is the leader", |it| it.is_leader())
-        .add_known("metadata_majority", "Whether it reaches a majority of the voters", |it| {
+        .add_known("metadata_majority", "Whether it can reach a majority of the voters", |it| {
             it.has_majority()
         })
         .add("metadata_commit_duration_seconds", "Time of its commits as the leader", |it| {

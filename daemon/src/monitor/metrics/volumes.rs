@@ -33,7 +33,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         })
         .add_known(
             "volume_garbage_bytes",
-            "Overwritten data that is still stored, of one copy",
+            "Overwritten data that is still stored, per copy",
             |it| now(it, |it| it.garbage),
         )
         .add_known("volume_cache_hits_total", "Reads that needed no peer", |it| {

@@ -65,7 +65,7 @@ pub enum AdminError {
     /// A member's address is fixed, so no daemon of another host can ever be in its group.
     #[error(
         "the cluster's member at {address} can be reached from its own host only, so daemons on other \
-         hosts cannot join; as the address of a member never changes, begin the cluster anew: start \
+         hosts cannot join; as the address of a member never changes, create the cluster again: start \
          that daemon with an empty data directory and --peer-address HOST:PORT, then run 'torusctl init'"
     )]
     LoopbackMember { address: String },
@@ -76,7 +76,9 @@ pub enum AdminError {
     )]
     LoopbackApplicant { address: String },
     /// It has no group: its metadata is gone when it ends.
-    #[error("the daemon at {address} runs with --dev: it is a cluster of its own, and stays alone")]
+    #[error(
+        "the daemon at {address} runs with --dev: it is a cluster of its own, and cannot have other peers"
+    )]
     Alone { address: String },
     /// The invited daemon is down or has another address.
     #[error("the daemon at {address} cannot be reached by the cluster")]

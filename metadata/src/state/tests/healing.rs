@@ -70,7 +70,7 @@ fn absence_counts_up_to_the_limit_and_not_during_maintenance() {
         heal off
         count 6000",
         expect![[r#"
-            heal 9999: the time before copies are made anew is not valid: it must be from 10 seconds to 30 days
+            heal 9999: the delay before healing is not valid: it must be from 10 seconds to 30 days
             heal 10000: r6 done +healing Some(10000)
             heal 10000: r6 done
             attend 1 1000: r7 session 7 +session 7 +peer 1 present

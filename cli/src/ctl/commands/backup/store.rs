@@ -35,9 +35,7 @@ async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
     };
     let (text, next_step) = match is_new {
         true => (
-            format!(
-                "Created the new, empty store {name}. Keep its {secrets} outside of this building.\n"
-            ),
+            format!("Created the new, empty store {name}. Keep its {secrets} off site.\n"),
             "'torusctl volume set VOLUME --backups \"daily:7 weekly:4\"' backs a volume up from now on.",
         ),
         false => (

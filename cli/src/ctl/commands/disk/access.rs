@@ -82,7 +82,7 @@ pub(super) async fn connect(
 fn without_key(failure: &Failure) -> Failure {
     Failure::new(
         Code::Forbidden,
-        "no disk of this host has a key of the cluster that this user can read",
+        "this user cannot read the key of the cluster on any disk of this host",
     )
     .with_hint(format!(
         "use sudo, the credentials of an admin, or, to add or replace a disk, \

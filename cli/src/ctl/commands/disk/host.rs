@@ -96,7 +96,7 @@ impl Host {
             .with_hint("name one by its directory, which 'torusctl disk list' shows"));
         }
         by_dir.or(first).ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("{} is no disk of this host", name.display()))
+            Failure::new(Code::NotFound, format!("{} is not a disk of this host", name.display()))
                 .with_hint("'torusctl disk list' shows them")
         })
     }

@@ -170,10 +170,9 @@ pub(super) async fn explain(
     };
     let rule = match metadata.ring.kind {
         RingKind::Ketama => {
-            "Its places follow from a hash of its name and the weights of the peers, each in another zone as far \
-             as there are enough."
+            "It is placed by a hash of its name and the weights of the peers, with each copy in a different zone if possible."
         }
-        _ => "Its places follow from a hash of its name.",
+        _ => "It is placed by a hash of its name.",
     };
     let text = format!(
         "{offset} of volume {name} is in block {block}, which has {}.\n{rule}\n\n{}",

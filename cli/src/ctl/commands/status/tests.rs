@@ -99,7 +99,7 @@ fn without_a_majority_there_is_what_was_known_last() {
         expect![[r#"
             The cluster is unavailable: see below what to do.
 
-            (as one peer knew it last; no majority confirms it)
+            (the last state known to one peer; not confirmed by a majority)
             Capacity  20.0 GiB, 5.0 GiB (25%) used
             Usable    28.5 GiB with 2 copies of each block, 20.0 GiB provisioned
             Free      14.0 GiB
