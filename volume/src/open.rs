@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex};
@@ -52,20 +53,24 @@ pub async fn open_again(
     }
 }
 
-async fn open_found(
+/// Boxed, because an async function is compiled again in each crate that awaits it, and this one has the whole writer.
+#[inline(never)]
+fn open_found(
     services: Services,
     found: Metadata,
     options: Options,
-) -> Result<Volume, OpenError> {
-    let cipher = cipher(&found, &options).await?;
-    let session = open_session(&services.meta, &options).await?;
-    let result = lock_and_start(&services, &found, &options, session, cipher).await;
-    if result.is_err() {
-        // Frees the lock now instead of when the session expires. The first error is the one to
-        // report.
-        let _ = services.meta.execute(Command::CloseSession(session)).await;
-    }
-    result
+) -> BoxFuture<'static, Result<Volume, OpenError>> {
+    Box::pin(async move {
+        let cipher = cipher(&found, &options).await?;
+        let session = open_session(&services.meta, &options).await?;
+        let result = lock_and_start(&services, &found, &options, session, cipher).await;
+        if result.is_err() {
+            // Frees the lock now instead of when the session expires. The first error is the one to
+            // report.
+            let _ = services.meta.execute(Command::CloseSession(session)).await;
+        }
+        result
+    })
 }
 
 /// Restores a volume to one of its snapshots. The volume must not be open.

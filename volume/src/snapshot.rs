@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use torus_blockstore::Epoch;
 use torus_metadata::{Command, SessionId, Snapshot, Volume as Metadata};
@@ -45,20 +46,24 @@ pub async fn open_snapshot(
     open_found(&services, &volume, found, &options, cipher).await
 }
 
-pub(crate) async fn open_found(
-    services: &Services,
-    volume: &Metadata,
-    found: &Snapshot,
-    options: &Options,
+/// Boxed for the same reason as its namesake for volumes.
+#[inline(never)]
+pub(crate) fn open_found<'a>(
+    services: &'a Services,
+    volume: &'a Metadata,
+    found: &'a Snapshot,
+    options: &'a Options,
     cipher: Option<VolumeKey>,
-) -> Result<Volume, OpenError> {
-    let session = open_session(&services.meta, options).await?;
-    let result = pin_and_start(services, volume, found, options, session, cipher).await;
-    if result.is_err() {
-        // Unpins the snapshot now instead of when the session expires.
-        let _ = services.meta.execute(Command::CloseSession(session)).await;
-    }
-    result
+) -> BoxFuture<'a, Result<Volume, OpenError>> {
+    Box::pin(async move {
+        let session = open_session(&services.meta, options).await?;
+        let result = pin_and_start(services, volume, found, options, session, cipher).await;
+        if result.is_err() {
+            // Unpins the snapshot now instead of when the session expires.
+            let _ = services.meta.execute(Command::CloseSession(session)).await;
+        }
+        result
+    })
 }
 
 async fn pin_and_start(
