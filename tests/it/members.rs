@@ -110,7 +110,7 @@ fn status_works_without_a_majority() {
         "no majority",
         "the metadata has no leader, so nothing can be changed: start peers until 2 of 3 voters are up",
         &format!("peer 1 ({}) is down: start it", cluster.address(0)),
-        "no majority confirms it",
+        "not confirmed by a majority",
         "Volumes   1, 0 in use",
     ] {
         assert!(status.contains(part), "{part:?} is not in\n{status}");

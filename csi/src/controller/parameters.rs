@@ -97,9 +97,10 @@ mod tests {
         expect![[r#"
             replication=0 []
             replication=2 bandwidth=1048576 iops=100 []
+            replication=0 burst=2000 []
             replication=0 [Label("claim", "db")]
-            there is no parameter "replicas"; a storage class can have replication, iops and bandwidth
+            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst
             the parameter replication is "0"; write it like "3"
-            the parameter bandwidth is "fast"; write it like "100MiB""#]].assert_eq(&all.map(check).join("\n"));
+            the parameter bandwidth is "fast": "fast" is not a size; write a number with a unit, like 512MiB, 20G or 1.5TiB"#]].assert_eq(&all.map(check).join("\n"));
     }
 }

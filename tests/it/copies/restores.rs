@@ -84,7 +84,7 @@ fn a_volume_is_used_while_it_is_filled_despite_crashes_and_the_deletion_of_its_b
     assert_eq!(cluster.info("copy")["feed"], "filling");
     std::thread::scope(|scope| {
         scope.spawn(|| model.check(&mut server.connect().unwrap()));
-        wait_for_text(&cluster, "status", "the restore of copy fails");
+        wait_for_text(&cluster, "status", "the restore of copy is failing");
         nas.set_mounted(true);
     });
     server.stop();
