@@ -85,7 +85,9 @@ pub enum OpenError {
     #[error("volume {name:?} was taken over by another client")]
     TakenOver { name: String },
     /// Waiting longer may help. The log says what was missing.
-    #[error("timed out waiting for the metadata service, or for enough peers to write to")]
+    #[error(
+        "timed out waiting for enough peers to write to, or for the metadata service; see 'torusctl status'"
+    )]
     TimedOut,
     /// The copies that were read are damaged or torn, and others may have more.
     #[error(

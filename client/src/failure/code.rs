@@ -17,7 +17,7 @@ pub enum Code {
     QuotaExceeded,
     /// The volume, snapshot, peer, backup, store, mirror or user does not exist.
     NotFound,
-    /// The name or the file exists already.
+    /// The name or the file already exists.
     AlreadyExists,
     /// A name matches several objects where one is needed.
     Ambiguous,
@@ -48,11 +48,11 @@ pub enum Code {
     Unavailable,
     /// Another program has changed the same object at the same time. Repeating the command may succeed.
     Conflict,
-    /// The command stopped waiting. What it has begun may still be completed.
+    /// The command stopped waiting. The operation may still complete.
     TimedOut,
     /// A signal has interrupted the command.
     Interrupted,
-    /// Any other failure, also a refusal by the program that has a volume open. A later version may report it with a more specific code.
+    /// Any other failure, including a refusal by the program that has a volume open. A later version may report it with a more specific code.
     Failed,
 }
 

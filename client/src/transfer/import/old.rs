@@ -36,7 +36,7 @@ impl<'a> Old<'a> {
         header: &Header,
     ) -> Result<Self, Failure> {
         let volume = cluster.volume(name).await?;
-        let base = base(&volume, header).map_err(Failure::failed)?.clone();
+        let base = base(&volume, header)?.clone();
         let base_name = SnapshotName { volume: name.to_owned(), snapshot: base.name.clone() };
         Ok(Self { cluster, base, base_name })
     }
@@ -129,17 +129,23 @@ impl<'a> Old<'a> {
 
 /// The newest snapshot, if the stream is based on it: its name, time and size must be the same. Imports
 /// keep all three.
-fn base<'a>(volume: &'a Metadata, header: &Header) -> Result<&'a Snapshot, String> {
+fn base<'a>(volume: &'a Metadata, header: &Header) -> Result<&'a Snapshot, Failure> {
     let name = &volume.name;
     if volume.snapshots.iter().any(|snapshot| snapshot.name == header.to.name) {
-        return Err(format!("volume {name} has a snapshot {} already", header.to.name));
+        return Err(Failure::new(
+            Code::AlreadyExists,
+            format!("volume {name} has a snapshot {} already", header.to.name),
+        ));
     }
     let from = header.from.as_ref();
     let wanted = format!("{}@{}", header.volume, from.map_or("", |from| &from.name));
     let Some(newest) = volume.snapshots.last() else {
-        return Err(format!(
-            "the stream has the changes since {wanted}, but volume {name} has no snapshot; import a \
+        return Err(Failure::new(
+            Code::WrongState,
+            format!(
+                "the stream has the changes since {wanted}, but volume {name} has no snapshot; import a \
              full stream of {wanted} first"
+            ),
         ));
     };
     let found =
@@ -149,10 +155,13 @@ fn base<'a>(volume: &'a Metadata, header: &Header) -> Result<&'a Snapshot, Strin
     }
     let is_namesake = from.is_some_and(|from| from.name == newest.name);
     let another = if is_namesake { ", a different one of that name" } else { "" };
-    Err(format!(
-        "the stream has the changes since {wanted}, but the newest snapshot of volume {name} is {}\
+    Err(Failure::new(
+        Code::WrongState,
+        format!(
+            "the stream has the changes since {wanted}, but the newest snapshot of volume {name} is {}\
          {another}",
-        newest.name
+            newest.name
+        ),
     ))
 }
 
@@ -181,7 +190,7 @@ mod tests {
         let to = Moment { name: to.to_owned(), ..from.clone() };
         let header = Header { volume: "disk".to_owned(), to, from: Some(from.clone()) };
         let found = base(volume, &header).map(|base| format!("continues from {}", base.name));
-        expected.assert_eq(&found.unwrap_or_else(|error| error));
+        expected.assert_eq(&found.unwrap_or_else(|error| error.line()));
     }
 
     #[test]
