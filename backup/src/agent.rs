@@ -1,6 +1,6 @@
 //! What the jobs and the orders of one daemon share. They all run on one thread.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,15 @@ use tokio::time::{Instant, sleep};
 use torus_base::{Pace, Pacer};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{
-    Command, Feed, GlobalMetadata, Incident, MetadataService, Queries, Refusal, Snapshot, View,
-    Volume, VolumeEdit, now_ms,
+    Command, FeatureLevel, Feed, GlobalMetadata, Incident, MetadataService, Queries, Refusal,
+    Snapshot, SnapshotOwner, View, Volume, VolumeEdit,
 };
 use torus_volume::{Options, Services};
 
 use crate::error::{Cause, Result};
 use crate::source::Packs;
 use crate::store::Store;
+use crate::world::now_ms;
 use crate::{Description, Error, Row, Secret, StoreSettings, Tables};
 
 /// Only flushes count as requests of clients.
@@ -63,6 +64,7 @@ pub struct Agent {
     pub(crate) wake: Notify,
     /// An idle agent has no connections.
     services: RefCell<Weak<Services>>,
+    has_owners: Cell<bool>,
 }
 
 impl Agent {
@@ -73,9 +75,20 @@ impl Agent {
         options: Options,
     ) -> Rc<Self> {
         let pacer = Pacer::new(PACE);
-        let (wake, services) = Default::default();
+        let (wake, services, has_owners) = Default::default();
         let (tables, packs, fills) = (Tables(metadata), Packs::new(PACKS), Semaphore::new(FILLS));
-        Rc::new(Self { host, tables, global, options, pacer, packs, fills, wake, services })
+        Rc::new(Self {
+            host,
+            tables,
+            global,
+            options,
+            pacer,
+            packs,
+            fills,
+            wake,
+            services,
+            has_owners,
+        })
     }
 
     pub(crate) fn services(&self) -> Rc<Services> {
@@ -137,12 +150,41 @@ impl Agent {
         Ok(ids.zip(volumes).map(|(id, volume)| (id, volume.creation(id, feed.clone()))).collect())
     }
 
+    /// Whether all members know the owners of snapshots.
+    pub(crate) async fn has_owners(&self) -> Result<bool> {
+        if !self.has_owners.get() {
+            self.has_owners.set(self.tables.0.level().await? >= FeatureLevel::OWNERS);
+        }
+        Ok(self.has_owners.get())
+    }
+
+    /// An edit about owners, for each of these volumes. There are none until the cluster is upgraded.
+    pub(crate) async fn owner_edits(
+        &self,
+        ids: &[VolumeId],
+        edit: VolumeEdit,
+    ) -> Result<Vec<(VolumeId, VolumeEdit)>> {
+        let has_owners = self.has_owners().await?;
+        Ok(ids.iter().filter(|_| has_owners).map(|id| (*id, edit.clone())).collect())
+    }
+
+    pub(crate) async fn edit(&self, edits: Vec<(VolumeId, VolumeEdit)>) -> Result<()> {
+        if !edits.is_empty() {
+            self.tables.commit_with(Vec::new(), edits).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes snapshots of the same moment, which belong to `owner` from the start.
     pub(crate) async fn snapshot(
         &self,
         ids: &[VolumeId],
         name: &str,
         created_ms: u64,
+        owner: SnapshotOwner,
     ) -> Result<()> {
+        self.edit(self.owner_edits(ids, VolumeEdit::Claim(name.to_owned(), Some(owner))).await?)
+            .await?;
         let (volumes, began) = (self.volumes(ids).await?, Instant::now());
         loop {
             match self.host.snapshot(&volumes, name, created_ms).await {
@@ -154,17 +196,29 @@ impl Agent {
         }
     }
 
-    /// Deletes snapshots. One that is protected, cloned or being read stays until the next time.
+    /// Deletes snapshots. One that is protected, cloned or being read stays until the next time. One that only deleted
+    /// clones need goes with the last of them, so that those clones can still be brought back.
     pub(crate) async fn drop_snapshots(
         &self,
         volume: VolumeId,
         snapshots: impl IntoIterator<Item = &Snapshot>,
     ) -> Result<()> {
-        for snapshot in snapshots {
+        let is_cloned = |id| {
+            let known = self.host.view().read();
+            let mut live = known
+                .all
+                .iter()
+                .flat_map(|all| all.volumes.values())
+                .filter(|it| it.trashed.is_none());
+            live.any(|it| it.parent.is_some_and(|it| (it.volume, it.snapshot) == (volume, id)))
+        };
+        for snapshot in
+            snapshots.into_iter().filter(|it| it.readers.is_empty() && !is_cloned(it.id))
+        {
             match self
                 .tables
                 .0
-                .execute(Command::DeleteSnapshot { volume, snapshot: snapshot.id, force: false })
+                .execute(Command::RetireSnapshot { volume, snapshot: snapshot.id })
                 .await
             {
                 Err(torus_metadata::Error::Refused(why)) => {

@@ -64,6 +64,10 @@ pub enum Error {
         "backups of the metadata have no addresses; import it again, or keep what is there with 'torusctl backup cancel --force'"
     )]
     AddressGone,
+    #[error(
+        "a job of the deleted volume {name} uses the store; 'torusctl volume purge {name}' ends it"
+    )]
+    StoreInUseByDeleted { name: String },
     #[error("the store was added with --read-only")]
     ReadOnly,
     #[error("there is no backup store {name:?}; see 'torusctl backup store list'")]

@@ -1,7 +1,8 @@
 //! The IDs of objects in a store, and random ones.
 
 use minicbor::{Decode, Encode};
-use uuid::Uuid;
+
+use crate::world::random_uuid;
 
 /// An object that never changes, in the folder of its series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -26,10 +27,10 @@ impl ObjectId {
 }
 
 pub(crate) fn random() -> u64 {
-    let (high, low) = Uuid::new_v4().as_u64_pair();
+    let (high, low) = random_uuid().as_u64_pair();
     high ^ low
 }
 
 pub(crate) fn random_name() -> String {
-    Uuid::new_v4().simple().to_string()
+    random_uuid().simple().to_string()
 }

@@ -7,6 +7,7 @@
 mod backup;
 mod fill;
 mod plans;
+mod sweeps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -58,6 +59,7 @@ async fn run(task: Task) -> bool {
         }
     };
     let result = tokio::select! {
+        biased;
         result = AssertUnwindSafe(Box::pin(work)).catch_unwind() => result.unwrap_or(Err(Error::Panicked)),
         () = task.report() => return true,
     };
@@ -86,10 +88,14 @@ struct Runner {
 impl Agent {
     /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
     pub async fn work(self: Rc<Self>, local: Tables) {
+        tokio::join!(self.run_jobs(local), sweeps::run(&self));
+    }
+
+    async fn run_jobs(self: &Rc<Self>, local: Tables) {
         let mut runner = Runner::default();
         loop {
             let changed = self.host.changed();
-            let has_work = runner.step(&self, &local).await.unwrap_or_else(|error| {
+            let has_work = runner.step(self, &local).await.unwrap_or_else(|error| {
                 tracing::debug!(error = error.line(), "cannot look for jobs");
                 error.is_conflict()
             });
@@ -102,7 +108,8 @@ impl Agent {
                 }
             };
             tokio::select! {
-                Some(Ok((id, is_ok))) = runner.tasks.join_next() => runner.ended(&self, id, is_ok),
+                biased;
+                Some(Ok((id, is_ok))) = runner.tasks.join_next() => runner.ended(self, id, is_ok),
                 // The local copy needs a moment.
                 () = self.wake.notified() => sleep(BUSY_TICK / 5).await,
                 () = pause => {}

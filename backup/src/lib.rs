@@ -8,6 +8,7 @@ mod ids;
 mod records;
 mod schedule;
 mod tables;
+mod world;
 
 mod manifest;
 mod segment;
@@ -33,4 +34,6 @@ pub use records::{
     Job, LastBackup, Origin, Part, Plan, Point, Secret, Series, StoreSettings, Work,
 };
 pub use schedule::{Schedule, ScheduleError};
+pub use store::Backend;
 pub use tables::{Row, Tables};
+pub use world::{World, simulate};

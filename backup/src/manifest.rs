@@ -67,6 +67,7 @@ impl Description {
             key,
             limits,
             labels,
+            retired,
             // These belong to the volume in its own cluster.
             id: _,
             inode_index: _,
@@ -84,9 +85,14 @@ impl Description {
             trashed: _,
             feed: _,
             has_copied_pages: _,
-            retired: _,
             tenancy: _,
+            mirror: _,
+            claims: _,
+            sharers: _,
+            continuous_since: _,
+            is_incomplete: _,
         } = volume;
+        let name = retired.map_or(name, |retired| retired.name);
         Self { name, size, block_spec, key, limits, labels }
     }
 

@@ -55,6 +55,10 @@ pub struct Mirror {
     /// The point that is being applied, and the volume and the segment at which that goes on.
     #[n(11)]
     incoming: Option<(Point, (usize, u64))>,
+    /// Only in the store: the side was removed, and its record stays to shut out the other one.
+    #[n(12)]
+    #[cbor(default)]
+    is_removed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -197,6 +201,11 @@ impl Mirror {
         let above = other.map_or(self.term, |it| it.term.max(self.term)).saturating_add(1);
         let term = above.saturating_add(u64::from(above % 2 != self.side % 2));
         Ok(Self { role: Role::Primary, term, incoming: None, ..self.clone() })
+    }
+
+    /// Whether the other side may still write, because it has not learnt that this one was promoted.
+    fn must_shut_out(&self, other: &Self) -> bool {
+        other.term < self.term && other.role == Role::Primary
     }
 
     /// A superseded side as the standby, at the newest point that the other has too.

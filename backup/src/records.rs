@@ -2,12 +2,13 @@
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
-use torus_metadata::{SessionId, Snapshot, now_ms};
+use torus_metadata::{SessionId, Snapshot};
 
 use crate::Schedule;
 use crate::ids::ObjectId;
 use crate::ids::{random, random_name};
 use crate::schedule::stamp;
+use crate::world::now_ms;
 
 /// A backup store. The key is its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

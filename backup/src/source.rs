@@ -22,6 +22,8 @@ use crate::cache::Cache;
 use crate::error::{Cause, Result};
 use crate::segment::{Pack, Root, SEGMENT_PAGES, Segment, pages_of};
 use crate::series::Folder;
+use crate::store::Backend;
+use crate::world::simulated;
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
@@ -108,6 +110,7 @@ pub(crate) struct Image {
 enum Server {
     Http(Http),
     Nbd(Nbd),
+    Simulated(Box<dyn Backend>),
 }
 
 async fn within<T>(
@@ -118,6 +121,10 @@ async fn within<T>(
     let result =
         timeout(limit, request).await.unwrap_or_else(|_| Err("the server does not answer".into()));
     result.map_err(|source| Error::Source { url: url.to_owned(), source })
+}
+
+async fn whole(image: &dyn Backend, url: &str) -> Result<Bytes> {
+    within(READ_TIMEOUT, url, async { Ok(image.read("").await?.ok_or("there is no image")?) }).await
 }
 
 impl Image {
@@ -135,7 +142,11 @@ impl Image {
             url.authority().rsplit('@').next().unwrap_or(""),
             url.path()
         );
-        let (size, version, server) = if url.scheme() == "nbd" {
+        let (size, version, server) = if let Some(image) =
+            simulated().map(|world| world.connect(address))
+        {
+            (whole(&*image, &shown).await?.len() as u64, String::new(), Server::Simulated(image))
+        } else if url.scheme() == "nbd" {
             let nbd = within(OPEN_TIMEOUT, &shown, Nbd::open(&url)).await?;
             (nbd.size, String::new(), Server::Nbd(nbd))
         } else {
@@ -157,6 +168,11 @@ impl Image {
             _ if bytes.is_empty() => BytesMut::new(),
             Server::Http(http) => within(READ_TIMEOUT, &self.shown, http.read(bytes)).await?,
             Server::Nbd(nbd) => within(READ_TIMEOUT, &self.shown, nbd.read(bytes)).await?,
+            Server::Simulated(image) => {
+                let [start, end] =
+                    [bytes.start, bytes.end].map(|at| usize::try_from(at).unwrap_or(usize::MAX));
+                whole(&**image, &self.shown).await?.slice(start..end).into()
+            }
         };
         content.resize(content.len().next_multiple_of(PAGE as usize), 0);
         Ok(content.freeze())
@@ -172,7 +188,7 @@ impl Source for Image {
     async fn pages(&self, segment: u64) -> Result<Vec<u64>> {
         let bytes = self.bytes_of(pages_of(segment));
         let data = match &self.server {
-            Server::Http(_) => vec![bytes],
+            Server::Http(_) | Server::Simulated(_) => vec![bytes],
             Server::Nbd(nbd) => within(READ_TIMEOUT, &self.shown, nbd.data(bytes)).await?,
         };
         let mut pages: Vec<_> = data

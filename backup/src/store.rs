@@ -20,16 +20,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::{Decode, Encode};
-use tokio::task::spawn_blocking;
 use torus_metadata::ProtectedKey;
 use torus_volume::{KeyCost, new_key, unprotect};
 
-use self::backend::Backend;
+pub use self::backend::Backend;
 use self::object::Codec;
 use crate::error::{Cause, Result};
 use crate::ids::ObjectId;
 use crate::ids::random;
 use crate::tables::{decode, encode};
+use crate::world::compute;
 use crate::{Error, Secret, StoreSettings};
 
 /// It is the last name in a list of the index, so a list that is cut short lacks it.
@@ -56,10 +56,18 @@ impl Store {
     /// Opens a store that the cluster knows.
     pub(crate) async fn open(settings: StoreSettings, secret: &Secret) -> Result<Self> {
         let store = Self::connect(settings, secret).await?;
-        if store.get::<Label>(LABEL).await?.is_none_or(|label| label.id != store.settings.id) {
-            return Err(Error::OtherStore { url: store.settings.url });
-        }
+        store.check_label().await?;
         Ok(Self { codec: Arc::new(Codec::new(secret.key)), ..store })
+    }
+
+    /// Fails if another store is at the address now, or none, as when its file system is not mounted.
+    pub(crate) async fn check_label(&self) -> Result<()> {
+        let stored = self.backend.read(LABEL).await.map_err(self.failed("read from"))?;
+        let label = stored.map(|it| decode::<Label>(LABEL, &Codec::new(None).decode(LABEL, &it)?));
+        match label.transpose()? {
+            Some(label) if label.id == self.settings.id => Ok(()),
+            _ => Err(Error::OtherStore { url: self.settings.url.clone() }),
+        }
     }
 
     /// Finds a store or creates it, and completes its settings and its secret. Returns whether it is new.
@@ -154,7 +162,7 @@ impl Store {
         content: Vec<u8>,
     ) -> Result<(ObjectId, Bytes)> {
         let (codec, folder) = (Arc::clone(&self.codec), folder.to_owned());
-        let encoding = spawn_blocking(move || {
+        let encoding = compute(move || {
             let id = ObjectId { number, hash: codec.hash(&content) };
             Ok((id, codec.encode(&id.name(&folder), &content)?))
         });
@@ -165,7 +173,7 @@ impl Store {
     pub(crate) async fn content(&self, folder: &str, id: ObjectId) -> Result<Bytes> {
         let (codec, name) = (Arc::clone(&self.codec), id.name(folder));
         let stored = self.backend.read(&name).await.map_err(self.failed("read from"))?;
-        let decoding = spawn_blocking(move || {
+        let decoding = compute(move || {
             let content = stored.map(|it| codec.decode(&name, &it)).transpose()?;
             content.filter(|it| codec.hash(it) == id.hash).ok_or(Error::Damaged { name })
         });

@@ -57,6 +57,7 @@ pub fn with_snapshots(id: u64, name: &str) -> Volume {
         readers: BTreeSet::new(),
         is_protected: false,
         is_retired: false,
+        owner: None,
     };
     volume.snapshots = vec![snapshot(1, "mon"), snapshot(2, "tue")];
     volume.head = Some(head);

@@ -103,7 +103,10 @@ record! {
         id: u64 = volume.id.get(),
         size: u64 = volume.size,
         block_spec: String = volume.block_spec.to_string(),
-        in_use_by: Option<String> = volume.lock.as_ref().map(|lock| lock.owner.clone()),
+        in_use_by: Option<String> = volume.user().map(str::to_owned),
+        shared_by: Vec<String> = volume.sharers.values().cloned().collect(),
+        mirror: Option<String> = volume.mirror.clone(),
+        incomplete: bool = volume.is_incomplete,
         epoch: u64 = volume.epoch.0,
         inode_index: u64 = volume.inode_index.0,
         head: Option<HeadRecord> = volume.head.as_ref().map(head),
@@ -131,6 +134,7 @@ record! {
         head: HeadRecord = head(&snapshot.head),
         readers: usize = snapshot.readers.len(),
         protected: bool = snapshot.is_protected,
+        owner: Option<String> = snapshot.owner.as_ref().map(ToString::to_string),
         clones: Vec<String> = owned(clones_of(volume, snapshot, volumes)),
     }
 }

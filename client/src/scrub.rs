@@ -8,14 +8,15 @@ use tokio::time::timeout;
 use torus_base::chain;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::{Peer, Report, Scrub, Volume};
-use torus_volume::{PAGE, stored_pages};
+use torus_metadata::{Command, Peer, Report, Scrub, Volume};
+use torus_volume::{PAGE, needed_blocks, stored_pages};
 
 use crate::clock::now_ms;
 use crate::cluster::{Cluster, wait_for};
 use crate::metadata::{Daemon, Metadata};
 use crate::observer::Observer;
 use crate::peer_name::PeerName;
+use crate::peers::last_copies::missing;
 use crate::peers::probe::{data_path, statuses};
 use crate::text::count;
 use crate::{Code, Failure};
@@ -101,9 +102,29 @@ pub async fn run(
     damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
     damaged.retain(|_, blocks| !blocks.is_empty());
     result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
+    let is_meant = |it: &&Volume| it.is_incomplete && volume.is_none_or(|id| id == it.id);
+    for incomplete in metadata.volumes.iter().filter(is_meant) {
+        result.lost.extend(never_stored(cluster, &path, &metadata.peers, incomplete).await?);
+    }
     result.places = locate(cluster, metadata, &result.lost).await;
     result.silent = silent.into_iter().map(Daemon::from).collect();
     Ok(result)
+}
+
+/// The blocks that a cancelled restore or import has left out. If none is needed any more, the volume counts as complete.
+async fn never_stored(
+    cluster: &Cluster,
+    path: &TcpPeers,
+    peers: &[Peer],
+    volume: &Volume,
+) -> Result<BTreeSet<BlockRef>, Failure> {
+    let needed = needed_blocks(&cluster.connect_for_blocks().await?.services, volume).await?;
+    let storing: Vec<Peer> = peers.iter().filter(|peer| peer.stores_blocks()).cloned().collect();
+    let missing = missing(path, &storing, needed).await;
+    if missing.is_empty() {
+        cluster.execute(Command::MarkComplete(volume.id)).await?;
+    }
+    Ok(missing)
 }
 
 async fn record_end(cluster: &Cluster, peer: PeerId, observer: &dyn Observer) {

@@ -5,11 +5,14 @@ use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
 use torus_distributor::{Keeper, Usage, reserve_blocks};
-use torus_metadata::{AuditEntry, Command, View, Volume, VolumeList, now_ms};
+use torus_metadata::{AuditEntry, Command, Parent, SnapshotId, View, Volume, VolumeList, now_ms};
 
 const INTERVAL: Duration = Duration::from_millis(250);
+/// How long a sweep may take to free space, before the next volume is purged.
+const SWEEP_TIME: Duration = Duration::from_secs(15);
 
 /// Whether a peer has no room for the trash: a fifth of its store is free, or twice its reserve.
 fn needs_room(usage: Usage) -> bool {
@@ -19,11 +22,20 @@ fn needs_room(usage: Usage) -> bool {
 
 /// Purges one volume after another while the store needs room.
 pub(crate) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
+    let (mut kept, mut swept_at) = (BTreeSet::new(), Instant::now());
     loop {
-        view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
+        if kept.is_empty() {
+            view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
+        }
         tokio::time::sleep(INTERVAL).await;
+        let still_kept = view.read().all.as_ref().map(kept_for_trash).unwrap_or_default();
+        // The blocks of such a snapshot are freed by a sweep of its volume, which this peer cannot see coming.
+        if !kept.is_subset(&still_kept) {
+            swept_at = Instant::now() + SWEEP_TIME;
+        }
+        kept = still_kept;
         let is_short = || needs_room(keeper.usage());
-        if !is_short() {
+        if !is_short() || Instant::now() < swept_at {
             continue;
         }
         let stored = stored_volumes(&**keeper.store());
@@ -53,10 +65,31 @@ fn stored_volumes(store: &dyn BlockStore) -> BTreeSet<VolumeId> {
     successors(next(None), skip).map(|block| block.volume).collect()
 }
 
-/// The oldest volume of the trash that has blocks here. `None` while the space of others is still being freed.
+/// The deleted snapshots that only clones in the trash still need.
+fn kept_for_trash(all: &VolumeList) -> BTreeSet<(VolumeId, SnapshotId)> {
+    let parent = |clone: &Volume| clone.parent.map(|it| (it.volume, it.snapshot));
+    let is_unused = |(volume, id): &(VolumeId, SnapshotId)| {
+        let mut snapshots = all.volumes.get(volume).into_iter().flat_map(|it| &it.snapshots);
+        snapshots
+            .any(|it| it.id == *id && it.is_retired && !it.is_protected && it.readers.is_empty())
+    };
+    let mut kept: BTreeSet<_> = all.trash().filter_map(parent).filter(is_unused).collect();
+    for needed in all.volumes.values().filter(|it| it.trashed.is_none()).filter_map(parent) {
+        kept.remove(&needed);
+    }
+    kept
+}
+
+/// The oldest volume of the trash that keeps blocks here: its own, or those of a snapshot that is [kept for
+/// it](kept_for_trash). `None` while the space of others is still being freed.
 fn next_to_purge<'a>(all: &'a VolumeList, stored: &BTreeSet<VolumeId>) -> Option<&'a Volume> {
-    let is_freeing = stored.iter().any(|id| all.is_deleted(*id));
-    all.trash().find(|volume| !is_freeing && stored.contains(&volume.id))
+    let (is_freeing, kept) = (stored.iter().any(|id| all.is_deleted(*id)), kept_for_trash(all));
+    let keeps_snapshot = |Parent { volume, snapshot, .. }| {
+        stored.contains(&volume) && kept.contains(&(volume, snapshot))
+    };
+    all.trash().find(|it| {
+        !is_freeing && (stored.contains(&it.id) || it.parent.is_some_and(keeps_snapshot))
+    })
 }
 
 #[cfg(test)]

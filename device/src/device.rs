@@ -8,6 +8,7 @@ use futures::future::try_join3;
 use torus_metadata::Operation;
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 
+use crate::gate::Gate;
 use crate::reopening::ReopeningVolume;
 use crate::slots::Slot;
 use crate::zeroes::{ZEROES, zero_ends};
@@ -34,6 +35,9 @@ pub struct Device {
     pub waits_when_full: bool,
     is_connection: bool,
     is_released: AtomicBool,
+    reports_lost_writes: bool,
+    /// Its client may believe in writes that were lost, so all its requests fail.
+    is_outdated: AtomicBool,
 }
 
 /// A range in a map of a device. The ranges of a map follow each other, and may end before the bytes that were asked for.
@@ -61,6 +65,8 @@ impl Device {
             waits_when_full: false,
             is_connection: false,
             is_released: AtomicBool::new(false),
+            reports_lost_writes: false,
+            is_outdated: AtomicBool::new(false),
         }
     }
 
@@ -81,7 +87,18 @@ impl Device {
 
     /// Whether all requests fail from now on, as when another client has used the volume.
     pub fn is_lost(&self) -> bool {
-        self.volume.is_lost()
+        self.is_outdated.load(Ordering::Relaxed) || self.volume.is_lost()
+    }
+
+    /// Whether other hosts take turns with the volume.
+    pub fn is_shared(&self) -> bool {
+        self.volume.is_shared()
+    }
+
+    /// For the device of a client that may be reconnecting. If the former process of this host has lost a shared volume
+    /// with writes that it had acknowledged, all requests fail on the first such device that gets one.
+    pub fn report_lost_writes(&mut self) {
+        self.reports_lost_writes = true;
     }
 
     /// Another user of the same open volume. Unlike [`Devices::open`](crate::Devices::open), this never opens it
@@ -94,6 +111,7 @@ impl Device {
             slot: Arc::clone(&self.slot),
             is_connection: false,
             is_released: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(self.is_outdated.load(Ordering::Relaxed)),
             ..*self
         }
     }
@@ -108,7 +126,7 @@ impl Device {
 
     pub async fn read(&self, offset: u64, length: u32) -> Result<Vec<Content>, Error> {
         let read = |volume: Arc<Volume>| async move { volume.read_sparse(offset, length).await };
-        self.volume.gate.pass(Operation::Read, length.into(), || self.volume.call(read)).await
+        self.gate()?.pass(Operation::Read, length.into(), || self.volume.call(read)).await
     }
 
     /// With `fua`, the write is durable when this returns; otherwise after the next flush.
@@ -118,17 +136,17 @@ impl Device {
         let (small, length) = (data.len() <= COPIED, data.len() as u64);
         let data = if small { Bytes::copy_from_slice(&data) } else { data };
         let write = || self.store_sparse(offset, data, fua);
-        self.volume.gate.pass(Operation::Write, length, write).await
+        self.gate()?.pass(Operation::Write, length, write).await
     }
 
     /// Makes the writes of all users of the volume durable.
     pub async fn flush(&self) -> Result<(), Error> {
-        self.volume.gate.pass(Operation::Flush, 0, || self.sync()).await
+        self.gate()?.pass(Operation::Flush, 0, || self.sync()).await
     }
 
     pub async fn trim(&self, offset: u64, length: u64, fua: bool) -> Result<(), Error> {
         let trim = |volume: Arc<Volume>| async move { volume.trim(offset, length, fua).await };
-        self.volume.gate.pass(Operation::Trim, length, || self.volume.call(trim)).await
+        self.gate()?.pass(Operation::Trim, length, || self.volume.call(trim)).await
     }
 
     /// With `no_hole`, the zeros use space.
@@ -139,7 +157,7 @@ impl Device {
         fua: bool,
         no_hole: bool,
     ) -> Result<(), Error> {
-        let gate = &self.volume.gate;
+        let gate = self.gate()?;
         match no_hole {
             true => gate.pass(Operation::Write, length, || self.fill(offset, length, fua)).await,
             false => gate.pass(Operation::Trim, length, || self.zero(offset, length, fua)).await,
@@ -200,8 +218,33 @@ impl Device {
         closed
     }
 
+    fn gate(&self) -> Result<&Gate, Error> {
+        if self.reports_lost_writes && self.volume.take_loss() {
+            self.is_outdated.store(true, Ordering::Relaxed);
+        }
+        if self.is_outdated.load(Ordering::Relaxed) {
+            Err(Error::Closed)
+        } else {
+            Ok(&self.volume.gate)
+        }
+    }
+
+    /// Waits for the pages that a change covers only in part, if they are still to come from outside of the cluster. The
+    /// volume would hold up all later writes while it waits for them.
+    async fn await_partial_pages(&self, offset: u64, length: u64) -> Result<(), Error> {
+        for edge in [offset, offset + length] {
+            if !edge.is_multiple_of(PAGE.into()) && self.volume.gate.is_filling() {
+                let read =
+                    |volume: Arc<Volume>| async move { volume.read_sparse(edge - 1, 1).await };
+                Box::pin(self.volume.call(read)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes data, and waits for space if that is wanted.
     async fn store(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
+        self.await_partial_pages(offset, data.len() as u64).await?;
         let attempt = || self.volume.call(|volume| write(volume, offset, data.clone(), fua));
         match self.waits_when_full {
             true => self.slot.space.wait(&self.name, attempt).await,
@@ -244,6 +287,7 @@ impl Device {
     }
 
     async fn zero(&self, offset: u64, length: u64, fua: bool) -> Result<(), Error> {
+        self.await_partial_pages(offset, length).await?;
         let zero =
             |volume: Arc<Volume>| async move { volume.write_zeroes(offset, length, fua).await };
         self.volume.call(zero).await

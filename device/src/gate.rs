@@ -64,6 +64,11 @@ impl Gate {
         result
     }
 
+    /// Whether a restore or an import has not stored all pages yet.
+    pub(crate) fn is_filling(&self) -> bool {
+        self.view.read().volume(self.volume, |volume| volume.feed.is_some()) == Some(true)
+    }
+
     fn limits(&self) -> Limits {
         let limits = self.view.read().volume(self.volume, |volume| volume.limits);
         limits.filter(|_| !self.is_snapshot).unwrap_or_default()
@@ -77,7 +82,8 @@ impl Gate {
             let now = Instant::now();
             let elapsed = now - std::mem::replace(last, now);
             let Err(wait) = allowance.take(self.limits(), elapsed, bytes) else { return };
-            sleep(wait.min(RECHECK)).await;
+            // A wait may be rounded down to nothing.
+            sleep(wait.clamp(Duration::from_nanos(1), RECHECK)).await;
             if let Some(meter) = &self.meter {
                 meter.lock().counters.throttled_micros +=
                     u64::try_from(now.elapsed().as_micros()).unwrap_or(0);

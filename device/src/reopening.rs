@@ -13,6 +13,7 @@
 //! A volume that is [shared](super::handover) is also closed for another client, and opened again at the next request.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,7 +24,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use torus_base::chain;
 use torus_client::name::{SnapshotName, Source};
 use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries, Refusal};
-use torus_volume::{Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot};
+use torus_volume::{
+    Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot, share,
+};
 
 use crate::gate::Gate;
 use crate::handover;
@@ -59,7 +62,8 @@ impl Opener {
         let is_needed = watch::Sender::new(false);
         let signals =
             Signals { state: sender, is_needed: is_needed.clone(), closing: closing.clone() };
-        let keeping = keep(opener, name.to_owned(), Arc::clone(&volume), signals);
+        let has_unreported_loss = AtomicBool::new(shared.is_some() && volume.has_lost_writes());
+        let keeping = keep_listed(opener, name.to_owned(), Arc::clone(&volume), signals);
         let keeper = Mutex::new(Some(tokio::spawn(keeping)));
         Ok((
             ReopeningVolume {
@@ -67,6 +71,7 @@ impl Opener {
                 state,
                 is_needed,
                 shared,
+                has_unreported_loss,
                 keeper,
                 closing: closing.drop_guard(),
             },
@@ -107,15 +112,21 @@ impl Opener {
     }
 
     /// Opens a volume that has failed, if its users can go on.
-    async fn open_again(&self, name: &str, failed: &Volume) -> Option<Volume> {
+    async fn open_again(
+        &self,
+        name: &str,
+        failed: &Volume,
+        was_handed_over: bool,
+    ) -> Option<Volume> {
         // Without a journal, acknowledged writes may be lost. A snapshot fails only when it is deleted.
         if self.options.journal.is_none() || failed.is_snapshot() {
             return None;
         }
         let (mut last, began) = (String::new(), Instant::now());
         loop {
-            let (services, options) = (self.services.clone(), self.options.clone());
-            let error = match open_again(services, failed, options).await {
+            let handed_over = was_handed_over.then(|| failed.epoch());
+            let options = Options { handed_over, ..self.options.clone() };
+            let error = match open_again(self.services.clone(), failed, options).await {
                 Ok(volume) => return Some(volume),
                 Err(error) => error,
             };
@@ -179,6 +190,8 @@ pub(crate) struct ReopeningVolume {
     is_needed: watch::Sender<bool>,
     /// The metadata of a shared volume.
     shared: Option<Followed>,
+    /// Whether writes were lost that a former process had acknowledged to a client of the shared volume.
+    has_unreported_loss: AtomicBool,
     keeper: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     closing: DropGuard,
 }
@@ -208,6 +221,16 @@ impl ReopeningVolume {
     /// Whether its users cannot go on.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(*self.state.borrow(), State::Lost)
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.shared.is_some()
+    }
+
+    /// Returns `true` once if acknowledged writes were lost before the volume was opened.
+    pub(crate) fn take_loss(&self) -> bool {
+        let loss = &self.has_unreported_loss;
+        loss.load(Ordering::Relaxed) && loss.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn size(&self) -> Option<u64> {
@@ -256,6 +279,28 @@ struct Signals {
     closing: CancellationToken,
 }
 
+/// Like [`keep`]. Meanwhile, the metadata lists this process if it shares the volume.
+async fn keep_listed(
+    opener: Opener,
+    name: String,
+    volume: Arc<Volume>,
+    signals: Signals,
+) -> Result<(), Error> {
+    let (meta, options, id) =
+        (Arc::clone(&opener.services.meta), opener.options.clone(), volume.id());
+    let ended = CancellationToken::new();
+    let listing = async {
+        if options.is_shared {
+            share(meta, id, options, ended.cancelled()).await;
+        }
+    };
+    let keeping = async {
+        let _end = ended.drop_guard_ref();
+        keep(opener, name, volume, signals).await
+    };
+    tokio::join!(keeping, listing).0
+}
+
 /// Keeps a volume open until `closing`, and closes it.
 async fn keep(
     opener: Opener,
@@ -286,7 +331,7 @@ async fn keep(
                 // This task has a sender.
                 let _ = is_needed.subscribe().wait_for(|is_needed| *is_needed).await;
             }
-            opener.open_again(&name, &volume).await
+            opener.open_again(&name, &volume, closed.is_ok()).await
         };
         let Some(again) = closing.run_until_cancelled(opening).await else { return closed };
         let Some(again) = again else {

@@ -87,6 +87,10 @@ impl Export for VolumeExport {
         !no_hole
     }
 
+    fn is_shared(&self) -> bool {
+        self.device.is_shared()
+    }
+
     async fn close(&self) {
         for device in std::iter::once(&self.device).chain(self.bases.values()) {
             if let Err(error) = device.release().await {

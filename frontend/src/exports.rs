@@ -59,6 +59,7 @@ impl VolumeExports {
             }
         }
         export.device.count_as_connection();
+        export.device.report_lost_writes();
         Ok(export)
     }
 

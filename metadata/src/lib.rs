@@ -70,9 +70,9 @@ pub use model::{
     Operation, Outcome, Parent, Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason,
     ReasonKind, Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring,
     RingKind, RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, Snapshot,
-    SnapshotId, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed,
-    Volume, VolumeActivity, VolumeEdit, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
-    WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
+    SnapshotId, SnapshotOwner, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction,
+    Trashed, Volume, VolumeActivity, VolumeEdit, VolumeList, VolumeSetting, Window, WriterAnswer,
+    WriterId, WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};

@@ -5,6 +5,7 @@ mod command;
 mod domains;
 pub(crate) mod healing;
 mod level;
+mod owner;
 mod query;
 mod records;
 pub(crate) mod refusal;
@@ -25,6 +26,7 @@ pub use self::activity::{
 pub use self::command::{Applied, Command, Event, EventKind, Outcome, Response};
 pub use self::domains::{Domains, machines, majority, spare_domains};
 pub use self::healing::{Healing, Obstacle, heal};
+pub use self::owner::SnapshotOwner;
 pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};

@@ -18,6 +18,7 @@ mod group;
 mod healing;
 mod incidents;
 mod locks;
+mod owners;
 mod peers;
 mod records;
 mod requests;
@@ -272,6 +273,7 @@ impl State {
         }
         self.check_level(&command)?;
         self.check_feed(&command)?;
+        self.check_owner(&command)?;
         match command {
             Command::Init { global, ring } => self.init(global, ring),
             Command::AllocateNode { peer } => self.allocate_node(peer),
@@ -316,6 +318,8 @@ impl State {
             Command::RetireSnapshot { volume, snapshot } => self.retire_snapshot(volume, snapshot),
             Command::EvictWriter { volume, epoch } => self.evict_writer(volume, epoch),
             Command::WantLock(volume) => self.want_lock(volume),
+            Command::ShareVolume { volume, session } => self.share_volume(volume, session),
+            Command::MarkComplete(volume) => self.mark_complete(volume),
             Command::WithdrawRequest { request } => self.withdraw_request(request),
             Command::OpenSession { owner, ttl_ms } => self.open_session(owner, ttl_ms),
             Command::CloseSession(session) => self.close_session(session),

@@ -144,6 +144,12 @@ pub trait Export: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Whether other servers write to the same disk. Then the requests of a client that has closed its connection are
+    /// dropped: its successor may have written elsewhere meanwhile, and they would replace that.
+    fn is_shared(&self) -> bool {
+        false
+    }
+
     /// Called after the client has disconnected. No other call is running or follows.
     async fn close(&self);
 }

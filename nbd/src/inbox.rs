@@ -5,7 +5,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::wire::request::{BadMagic, RequestHeader};
+use crate::wire::request::{BadMagic, CMD_DISC, RequestHeader};
 
 /// The usual size of the buffer, in bytes. It fits several small writes.
 const MIN_SIZE: usize = 64 * 1024;
@@ -77,6 +77,22 @@ impl Inbox {
         self.missing > 0 || !self.received.is_empty()
     }
 
+    /// Whether a request to disconnect is among the received bytes. They start with a payload of this length.
+    pub(crate) fn has_disconnect(&self, payload: u64) -> bool {
+        let (mut rest, mut payload) = (self.received.clone(), payload + self.skip as u64);
+        while let Ok(length) = usize::try_from(payload)
+            && length <= rest.len()
+        {
+            rest.advance(length);
+            let Ok(Some(header)) = RequestHeader::take(&mut rest, self.extended) else { break };
+            if header.command == CMD_DISC {
+                return true;
+            }
+            payload = if header.has_payload(self.extended) { header.length } else { 0 };
+        }
+        false
+    }
+
     /// The buffer for the next read. It has space for the rest of the requested payload.
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         let free = self.received.capacity() - self.received.len();
@@ -89,9 +105,10 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::wire::request::{CMD_READ, CMD_WRITE};
-    use proptest::prelude::*;
 
     fn header(command: u16, length: u32) -> RequestHeader {
         RequestHeader { flags: 0, command, cookie: 7, offset: 0, length: length.into() }
@@ -143,6 +160,19 @@ mod tests {
             }
             prop_assert!(!inbox.is_inside_request());
         }
+    }
+
+    #[test]
+    fn a_request_to_disconnect_is_found_but_not_in_a_payload() {
+        let (write, disconnect) =
+            (header(CMD_WRITE, 28).encode(false), header(CMD_DISC, 0).encode(false));
+        let found = |parts: &[&[u8]], payload| {
+            Inbox::new(parts.concat()[..].into(), false).has_disconnect(payload)
+        };
+        assert!(found(&[&write, &[0; 28], &disconnect], 0) && found(&[&[0; 5], &disconnect], 5));
+        assert!(
+            !found(&[&write, &disconnect], 0) && !found(&[&disconnect], 28) && !found(&[&write], 0)
+        );
     }
 
     #[test]

@@ -308,7 +308,7 @@ where
 {
     let end = transmit(&mut stream, input, export.as_ref(), params, settings).await;
     match &end {
-        End::Disconnected | End::Eof | End::Drained | End::Replaced => {
+        End::Disconnected | End::Eof | End::Drained | End::Replaced | End::Orphaned => {
             debug!(%end, "connection closed");
         }
         End::Abandoned | End::Stalled | End::Protocol(_) | End::Broken(_) => {
@@ -319,7 +319,7 @@ where
     // then open the export again.
     export.close().await;
     match end {
-        End::Broken(_) | End::Stalled | End::Eof | End::Replaced => {}
+        End::Broken(_) | End::Stalled | End::Eof | End::Replaced | End::Orphaned => {}
         End::Disconnected => drop(stream.shutdown().await),
         End::Drained | End::Abandoned | End::Protocol(_) => {
             close_gracefully(&mut stream).await;

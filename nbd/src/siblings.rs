@@ -114,6 +114,14 @@ impl Member {
         self.end.clone().cancelled_owned()
     }
 
+    /// Whether the client has closed this connection, although its last requests may not have been received yet.
+    pub(crate) fn is_closed(&self) -> bool {
+        let mut socket = watched(self.socket);
+        // SAFETY: it is one entry. The socket is open as long as its member exists.
+        unsafe { libc::poll(&raw mut socket, 1, 0) };
+        socket.revents & CLOSED != 0
+    }
+
     /// New requests were received, which may repeat those of a sibling.
     pub(crate) fn received(&mut self) {
         self.is_alone = false;

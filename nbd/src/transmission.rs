@@ -30,6 +30,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use stalls::Stalls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 use tokio_util::io::poll_read_buf;
@@ -45,7 +46,6 @@ use crate::siblings::Member;
 use crate::wire::reply::RequestId;
 use crate::wire::request::{BadMagic, RequestHeader};
 use crate::{Errno, Export, Progress};
-use stalls::Stalls;
 
 /// The largest number of requests in flight.
 pub(crate) const MAX_REQUESTS: usize = 128;
@@ -82,6 +82,8 @@ pub(crate) enum End {
     Abandoned,
     #[error("the client has closed the connection, and goes on with another one")]
     Replaced,
+    #[error("the client of a shared export has closed the connection")]
+    Orphaned,
     #[error("the client stalled")]
     Stalled,
     #[error("the client violated the protocol")]
@@ -91,7 +93,7 @@ pub(crate) enum End {
 }
 
 /// Serves the requests of a connection until it ends. All requests are finished then, except after
-/// [`End::Abandoned`] and [`End::Replaced`], which drop them.
+/// [`End::Abandoned`], [`End::Replaced`] and [`End::Orphaned`], which drop them.
 pub(crate) async fn transmit<S>(
     stream: &mut S,
     input: BytesMut,
@@ -121,6 +123,7 @@ where
         progress: settings.progress,
         stalls: Stalls::default(),
         aborted: false,
+        is_leaving: false,
         end: None,
         member: settings.member,
     };
@@ -183,6 +186,8 @@ struct Transmission<'e, S> {
     stalls: Stalls,
     /// The connection is aborted, and replies are discarded.
     aborted: bool,
+    /// The client has sent a request to disconnect, which may not have been processed yet.
+    is_leaving: bool,
     end: Option<End>,
     /// The last field, because siblings wait until the requests are dropped.
     member: Option<Member>,
@@ -195,6 +200,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
                 if let Some(end) = self.control(&control) {
                     return Poll::Ready(end);
                 }
+            }
+            if ready!(self.poll_orphaned(cx)) {
+                return Poll::Ready(End::Orphaned);
             }
             let mut progress = self.complete(cx);
             progress |= self.start_received(cx);
@@ -212,6 +220,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
                 return Poll::Pending;
             }
         }
+    }
+
+    /// Whether the requests must be dropped, as the client of a [shared](Export::is_shared) export has died. The kernel's
+    /// client outlives the programs that use its disk.
+    ///
+    /// A client may close its socket right after `NBD_CMD_DISC`, and then "the server MUST handle all outstanding requests"
+    /// (NBD's `proto.md`). So the rest of the input is searched for it. All of that is in the socket's buffer already.
+    fn poll_orphaned(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        let may_die = self.export.is_shared() && self.progress.is_none() && !self.is_leaving;
+        if !may_die || !self.member.as_ref().is_some_and(Member::is_closed) {
+            return Poll::Ready(false);
+        }
+        let payload = match self.receiving {
+            Receiving::Closed => return Poll::Ready(true),
+            Receiving::Payload(_, length)
+            | Receiving::Waiting(RequestInfo { command: Command::Write { length, .. }, .. }) => {
+                length
+            }
+            Receiving::Header | Receiving::Waiting(_) | Receiving::Rejected { .. } => 0,
+        };
+        while let Ok(1..) =
+            ready!(poll_read_buf(Pin::new(&mut *self.stream), cx, self.inbox.buffer()))
+        {}
+        self.is_leaving = self.inbox.has_disconnect(payload.into());
+        Poll::Ready(!self.is_leaving)
     }
 
     fn control(&mut self, control: &Control) -> Option<End> {
@@ -351,6 +384,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
         let id = RequestId { cookie: header.cookie, offset };
         match check(header, self.params) {
             Ok(Command::Disconnect) => {
+                self.is_leaving = true;
                 self.member.iter().for_each(Member::leave);
                 self.stop_receiving(End::Disconnected);
             }

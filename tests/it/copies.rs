@@ -6,6 +6,7 @@ mod mirrors;
 mod refusals;
 mod restores;
 mod schedules;
+mod together;
 
 use std::fs;
 use std::path::{Path, PathBuf};

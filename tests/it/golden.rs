@@ -91,6 +91,11 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
                 "{list}"
             );
         }
+        if from.ends_with("/owners.tar.gz") {
+            assert!(
+                ctl(&["--json", "snapshot", "list", "sealed"]).stdout.contains("\"backups to ")
+            );
+        }
         if list.contains("deleted-") {
             assert!(
                 ctl(&["volume", "export", "heir", "-"]).stdout.as_bytes() == content("second\n")

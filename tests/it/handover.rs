@@ -90,7 +90,73 @@ fn a_host_does_not_go_on_after_a_restore_between_its_turns() {
     client.write(0, &[1; 4096]).unwrap();
     share(&mut cluster).stop();
     cluster.ctl_line("snapshot restore disk@old").success();
+    // Somebody looks at the result.
+    cluster.serve("disk").stop();
     assert!(client.read(0, 4096).is_err());
+}
+
+#[test]
+fn a_host_between_its_turns_is_listed_and_can_be_evicted() {
+    let mut cluster = start();
+    let first = share(&mut cluster);
+    let mut client = first.connect().unwrap();
+    share(&mut cluster).stop();
+    let info = cluster.info("disk");
+    assert_eq!(info["shared_by"], serde_json::json!([info["in_use_by"]]), "{info}");
+    assert!(cluster.ctl_json(&["volume", "evict", "disk"])["evicted"].is_string());
+    cluster.serve("disk").stop();
+    assert!(client.read(0, 4096).is_err());
+    assert!(cluster.info("disk")["in_use_by"].is_null());
+}
+
+#[test]
+fn two_servers_with_the_same_journals_take_turns() {
+    let mut cluster = start();
+    let servers = [share(&mut cluster), cluster.serve_all(&["disk", "--shared"])];
+    let mut clients = servers.each_ref().map(|server| server.connect().unwrap());
+    for turn in 1..5 {
+        clients[usize::from(turn % 2)].write(0, &[turn; 4096]).unwrap();
+        assert_eq!(clients[usize::from(1 - turn % 2)].read(0, 4096).unwrap(), [turn; 4096]);
+    }
+}
+
+#[test]
+fn the_write_of_a_dead_client_does_not_replace_that_of_its_successor() {
+    let mut cluster = start();
+    let (first, second) = (share(&mut cluster), share(&mut cluster));
+    let (dying, mut successor) = (first.connect().unwrap(), second.connect().unwrap());
+    successor.read(0, 4096).unwrap();
+    first.pause();
+    dying.write_and_die(0, &[1; 4096]).unwrap();
+    successor.write_through(0, &[2; 4096]).unwrap();
+    first.resume();
+    // The first host gets a turn, in which it could write.
+    first.connect().unwrap().write_through(4096, &[3; 4096]).unwrap();
+    assert_eq!(successor.read(0, 4096).unwrap(), [2; 4096]);
+}
+
+#[test]
+fn the_last_write_of_a_client_that_disconnects_is_completed() {
+    let mut cluster = start();
+    let servers = [share(&mut cluster), share(&mut cluster)];
+    let [leaving, mut other] = servers.each_ref().map(|server| server.connect().unwrap());
+    other.read(0, 4096).unwrap();
+    leaving.write_and_leave(0, &[1; 4096]).unwrap();
+    assert_eq!(other.read(0, 4096).unwrap(), [1; 4096]);
+}
+
+#[test]
+fn a_client_that_reconnects_after_its_writes_were_lost_gets_errors() {
+    let mut cluster = start();
+    let (second, mut first) = (share(&mut cluster), share(&mut cluster));
+    let mut other = second.connect().unwrap();
+    let mut client = first.connect().unwrap();
+    client.write(0, &[1; 4096]).unwrap();
+    first.kill9();
+    other.write_through(4096, &[2; 4096]).unwrap();
+    let again = cluster.serve_all(&["disk", "--shared"]);
+    assert!(again.connect().unwrap().flush().is_err());
+    assert_eq!(again.connect().unwrap().read(4096, 4096).unwrap(), [2; 4096]);
 }
 
 #[test]

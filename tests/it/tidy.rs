@@ -102,6 +102,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "torus-simulate",
         &[
+            "torus-backup",
+            "torus-device",
             "torus-blockstore",
             "torus-metadata",
             "torus-distributor",

@@ -417,8 +417,9 @@ impl Cluster {
         let mut command = Command::new(binary(program));
         command.args(["-C", &self.members()]).args(self.security()).args(arguments);
         command.envs(self.clock("client"));
-        // Every second client has helper threads, whatever processors this machine has.
-        command.env("TORUS_HELPERS", (self.started % 2 * 2).to_string());
+        // Real hosts have helper threads, whatever processors this machine has. Every fourth client has none.
+        let helpers = if self.started.is_multiple_of(4) { "0" } else { "2" };
+        command.env("TORUS_HELPERS", std::env::var("TORUS_HELPERS").as_deref().unwrap_or(helpers));
         let journal = format!("journal-{}", self.client_host);
         command.env("TORUS_JOURNAL", self.folder.path().join(journal));
         Process::start(&name, &mut command, &self.log(&name))

@@ -125,6 +125,21 @@ impl NbdClient {
         self.request(WRITE, offset, len, data)
     }
 
+    /// Sends a write, and closes the connection without a word, like a client that is killed.
+    pub fn write_and_die(mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.send(0, WRITE, offset, u32::try_from(data.len()).map_err(io::Error::other)?, data)?;
+        self.stream.shutdown(Shutdown::Both)
+    }
+
+    /// Sends a write and a request to disconnect, and closes its side of the connection at once. Returns the reply.
+    pub fn write_and_leave(mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.send(0, WRITE, offset, u32::try_from(data.len()).map_err(io::Error::other)?, data)?;
+        self.send(0, DISCONNECT, 0, 0, &[])?;
+        self.cookie -= 1;
+        self.stream.shutdown(Shutdown::Write)?;
+        self.reply()
+    }
+
     /// Writes with FUA: the data is durable when the write is acknowledged.
     pub fn write_through(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         let len = u32::try_from(data.len()).map_err(io::Error::other)?;

@@ -9,14 +9,13 @@
 mod ring;
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use torus_blockstore::{DirLock, Disk, VolumeId};
+use torus_blockstore::{DirLock, Disk, Epoch, VolumeId};
 use torus_metadata::WriterId;
 
 use self::ring::{ENTRY, Entry, FILE, Owner, Ring};
@@ -91,8 +90,8 @@ pub(crate) struct Journal {
     appended: VecDeque<(u64, u64)>,
     /// Whether a recovery would find what this writer has sent to the peers.
     is_log_committed: bool,
-    /// See [`Options::is_shared`](crate::Options::is_shared).
-    pub(crate) is_shared: bool,
+    /// The epoch of its writer, if the volume is [shared](crate::Options::is_shared).
+    pub(crate) shared_in: Option<Epoch>,
 }
 
 impl Journal {
@@ -112,7 +111,12 @@ impl Journal {
         let ring = match disk.exists(&path.join(FILE))? {
             true => Ring::open(disk, &path)?,
             false => {
-                let owner = Owner { writer: new, holder: HolderId(0) };
+                let owner = Owner {
+                    writer: new,
+                    holder: HolderId(0),
+                    handed_over_at: Epoch(0),
+                    has_lost: false,
+                };
                 Ring::create(disk, &path, smallest, owner, 0, &[])?
             }
         };
@@ -129,7 +133,7 @@ impl Journal {
             entries: VecDeque::new(),
             appended: VecDeque::new(),
             is_log_committed: false,
-            is_shared: false,
+            shared_in: None,
         };
         if is_small {
             journal.resize(smallest)?;
@@ -146,9 +150,9 @@ impl Journal {
         self.ring.owner.writer
     }
 
-    /// Whether the last process has closed a shared volume, and has not lost it.
-    pub(crate) fn is_handed_over(&self) -> bool {
-        self.writer() == HANDED_OVER
+    /// The epoch in which the last process has closed a shared volume, if it has not lost it. 0 if that is not known.
+    pub(crate) fn handed_over(&self) -> Option<Epoch> {
+        (self.writer() == HANDED_OVER).then_some(self.ring.owner.handed_over_at)
     }
 
     pub(crate) fn holder(&self) -> HolderId {
@@ -176,6 +180,19 @@ impl Journal {
             }
             at = end;
         }
+    }
+
+    /// Notes that the writes of the former process are lost, if it has left any. The note outlasts failed attempts to open
+    /// the volume.
+    pub(crate) fn note_loss(&mut self) {
+        self.ring.set_has_lost(self.ring.owner.has_lost || !self.is_empty());
+    }
+
+    /// Returns `true` once after a loss.
+    pub(crate) fn take_loss(&mut self) -> bool {
+        let has_lost = self.ring.owner.has_lost;
+        self.ring.set_has_lost(false);
+        has_lost
     }
 
     /// Forgets the writes of the former process, and gets another ID and holder. Returns whether there were any.
@@ -249,7 +266,8 @@ impl Journal {
     /// The volume is closed. Returns all memory but what the next process needs to know whether it continues.
     pub(crate) fn close(&mut self) {
         (self.smallest, self.is_busy) = (SMALLEST_RING, false);
-        if self.is_shared {
+        if let Some(epoch) = self.shared_in {
+            self.ring.set_handed_over_at(epoch);
             self.restart(HANDED_OVER, self.holder());
         }
         self.tick();

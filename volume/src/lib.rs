@@ -57,8 +57,9 @@ pub use read::Content;
 pub use record::{Envelope, PAGE};
 pub use recovery::{LogNeeds, log_needs};
 pub use request::Info;
+pub use session::share;
 pub use snapshot::{Change, changes, open_snapshot};
-pub use transfer::{BlockLayout, Builder, StoredPage, StoredReader, page_ranges};
+pub use transfer::{BlockLayout, Builder, StoredPage, StoredReader, page_ranges, sweep_closed};
 pub use usage::{
     SnapshotUsage, VolumeUsage, needed_blocks, snapshot_usage, stored_pages, volume_usage,
 };

@@ -125,7 +125,7 @@ async fn lock_and_start(
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
     let deadline = Instant::now() + options.attach_timeout;
-    let (epoch, journal) = match &options.journal {
+    let (epoch, mut journal) = match &options.journal {
         Some(directory) => {
             let (epoch, journal) = lock_again(services, found, session, directory, options).await?;
             (epoch, Some(journal))
@@ -148,6 +148,7 @@ async fn lock_and_start(
     let is_map_ahead = replayed || tail.is_some() || has_writes || volume.head.is_none();
     let begun = timeout_at(deadline, start_generation(&mut cluster, &volume, is_map_ahead)).await;
     let (head, window, inodes) = begun.map_err(|_| OpenError::TimedOut)??;
+    let has_lost_writes = journal.as_mut().is_some_and(Journal::take_loss);
     let rewritten = tail.as_ref().map(|tail| (tail.peers.clone(), tail.block));
     let pool = Arc::clone(&cluster.pool);
     let status = Status::new(volume.size, Error::Closed);
@@ -171,7 +172,8 @@ async fn lock_and_start(
         // The caller may be gone; the volume is closed all the same.
         let _ = closer.send(writer.release().await);
     });
-    let volume = Volume::new(found, sender, status, None);
+    let mut volume = Volume::new(found, sender, status, None);
+    (volume.epoch, volume.has_lost_writes) = (epoch, has_lost_writes);
     if is_map_ahead {
         // The new generation takes effect when the head moves. Until then, another recovery would
         // start from the old log again. So the journal is replayed completely or not at all, although
@@ -229,7 +231,10 @@ pub(crate) fn find_snapshot<'a>(
 ) -> Result<&'a Snapshot, OpenError> {
     let missing =
         || OpenError::NoSuchSnapshot { volume: volume.name.clone(), snapshot: name.to_owned() };
-    volume.snapshots.iter().find(|snapshot| snapshot.name == name).ok_or_else(missing)
+    match volume.snapshots.iter().find(|snapshot| snapshot.name == name).ok_or_else(missing)? {
+        found if found.keeps_data() => Ok(found),
+        _ => Err(MetadataError::from(Refusal::NotFilled { name: volume.name.clone() }).into()),
+    }
 }
 
 fn unexpected(what: &'static str) -> OpenError {
@@ -262,17 +267,24 @@ async fn lock_again(
     options: &Options,
 ) -> Result<(Epoch, Journal), OpenError> {
     let mut journal = open_journal(directory, found)?;
-    journal.is_shared = options.is_shared;
     loop {
         let now = refresh(services, found).await?;
         let is_former = now.writer == Some(journal.writer());
-        // Without a writer, the volume was evicted or restored since.
-        let takes_turn = options.is_shared && journal.is_handed_over() && now.writer.is_some();
+        let may_return = |epoch| options.is_shared && is_unbroken_since(&now, epoch);
+        let takes_turn = journal.handed_over().is_some_and(may_return);
         let is_complete = is_former || takes_turn;
-        if options.must_continue && !(is_complete && journal.holder() == options.holder) {
+        let continues = match options.handed_over {
+            Some(epoch) => may_return(epoch),
+            None => is_complete && journal.holder() == options.holder,
+        };
+        if options.must_continue && !continues {
             return Err(OpenError::Outdated { name: now.name });
         }
         if !is_complete {
+            // The clients of this process have had their errors.
+            if journal.holder() != options.holder {
+                journal.note_loss();
+            }
             // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
             let had_writes = journal.restart(new_writer(), options.holder);
             warn_of_loss(&now, had_writes);
@@ -287,10 +299,17 @@ async fn lock_again(
                     journal.restart(writer, options.holder);
                 }
                 journal.set_holder(options.holder);
+                journal.shared_in = options.is_shared.then_some(epoch);
                 return Ok((epoch, journal));
             }
         }
     }
+}
+
+/// Whether only clients with journals have had the volume since this epoch, and none was evicted. 0 stands for an epoch
+/// that is not known.
+fn is_unbroken_since(volume: &Metadata, epoch: Epoch) -> bool {
+    volume.writer.is_some() && (epoch == Epoch(0) || volume.continuous_since <= Some(epoch))
 }
 
 /// Logs that writes are lost which were acknowledged and not flushed. `had_writes`: this host has some of a former

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use torus_blockstore::Epoch;
 use torus_metadata::{Meter, ProtectedKey};
 
 use crate::{HolderId, JournalDirectory, PageCache, VolumeKey};
@@ -47,6 +48,9 @@ pub struct Options {
     /// Other clients use the volume in turns, so its users cache nothing. They can continue after another client if they
     /// have closed the volume for it. One that was taken from them may belong to their successor.
     pub is_shared: bool,
+    /// The epoch in which this process has closed the shared volume for another client. It can then continue, whoever has
+    /// used its journal since.
+    pub handed_over: Option<Epoch>,
     /// Open the volume only to maintain it, without a journal: its users see no change. So its last writer can
     /// continue afterwards with the writes in its journal, and take the volume back at any time.
     pub keeps_writer: bool,
@@ -72,6 +76,7 @@ impl Options {
             holder: HolderId::random(),
             must_continue: false,
             is_shared: false,
+            handed_over: None,
             keeps_writer: false,
             meter: None,
         }

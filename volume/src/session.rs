@@ -1,12 +1,16 @@
 //! Keeps the session of an open volume or snapshot alive. If the session ended because the metadata
 //! service was unavailable, it opens a new one and takes the lock again with the old epoch.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
+use tokio::time::timeout;
+use torus_base::until_ok;
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata::{
-    Command, Error as MetadataError, MetadataService, Outcome, Refusal, SessionId, SnapshotId,
+    Command, Error as MetadataError, FeatureLevel, MetadataService, Outcome, Queries, Refusal,
+    SessionId, SnapshotId,
 };
 
 use crate::{Error, Options};
@@ -18,6 +22,41 @@ pub(crate) enum Held {
     Lock { volume: VolumeId, epoch: Epoch },
     /// A snapshot that must not be deleted while it is read.
     Pin { volume: VolumeId, snapshot: SnapshotId },
+    /// A place among the clients that take turns with a volume.
+    Share { volume: VolumeId },
+}
+
+/// Lists this client among those that share a volume, until `until` ends. So operators see it while it has no lock.
+pub async fn share(
+    meta: Arc<dyn MetadataService>,
+    volume: VolumeId,
+    options: Options,
+    until: impl Future<Output = ()>,
+) {
+    // The session of the lock reports the counters.
+    let options = Options { meter: None, ..options };
+    let register = || async {
+        let (needed, present) = (FeatureLevel::OWNERS, meta.level().await?);
+        if present < needed {
+            return Err(MetadataError::from(Refusal::Level { needed, present }));
+        }
+        let session = open_session(&meta, &options).await?;
+        meta.execute(Command::ShareVolume { volume, session }).await.map(|_| session)
+    };
+    let (mut until, report) =
+        (pin!(until), |error| tracing::debug!(%volume, %error, "not listed as a client"));
+    let session = tokio::select! {
+        biased;
+        () = &mut until => return,
+        session = until_ok(options.session_ttl, register, report) => session,
+    };
+    tokio::select! {
+        biased;
+        () = until => {}
+        _ = keep(&meta, &options, session, Held::Share { volume }) => {}
+    }
+    // Otherwise it expires.
+    let _ = timeout(options.session_ttl, meta.execute(Command::CloseSession(session))).await;
 }
 
 /// Opens a session. It expires unless it is [kept](keep) alive.
@@ -59,7 +98,7 @@ async fn renew(
 ) -> Error {
     loop {
         tokio::time::sleep(options.session_ttl / 4).await;
-        let (Held::Lock { volume, .. } | Held::Pin { volume, .. }) = held;
+        let (Held::Lock { volume, .. } | Held::Pin { volume, .. } | Held::Share { volume }) = held;
         let report = options.meter.as_ref().map(|meter| meter.report(volume));
         match meta.renew(Some(session), report).await {
             Ok(()) => continue,
@@ -96,6 +135,7 @@ async fn relock(
     meta.execute(match held {
         Held::Lock { volume, epoch } => Command::RelockVolume { volume, session, epoch },
         Held::Pin { volume, snapshot } => Command::PinSnapshot { volume, snapshot, session },
+        Held::Share { volume } => Command::ShareVolume { volume, session },
     })
     .await?;
     tracing::info!(?held, "took the lock again after the session had expired");

@@ -18,13 +18,14 @@ use torus_metadata::{Command, Feed, Volume};
 pub use self::builder::Builder;
 pub use self::layout::{BlockLayout, page_ranges};
 pub use self::reader::StoredReader;
-use crate::Error;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::garbage::is_pinned;
 use crate::log::BlockContent;
 use crate::record::{Envelope, Header, PAGE};
 use crate::retry::RETRY_DELAY;
+use crate::writer::sweep_now;
+use crate::{Error, Options, Services};
 
 /// A writer would wait for ever. A job reports the failure, and is tried again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,6 +52,20 @@ impl StoredRun {
         };
         Some(self.pages().zip(self.index_in(header)?..).map(page).collect())
     }
+}
+
+/// Deletes the blocks that nothing needs of a volume without a writer. Returns whether all peers have taken part.
+///
+/// It needs neither the lock nor a key: it deletes only blocks that are older than the head, so it does not matter who
+/// opens the volume meanwhile.
+pub async fn sweep_closed(
+    services: &Services,
+    volume: &Volume,
+    options: &Options,
+) -> Result<bool, Error> {
+    let Some(head) = &volume.head else { return Ok(false) };
+    let cluster = Cluster::new(services, volume, volume.epoch, options, None);
+    sweep_now(&cluster, head, volume.snapshots.iter().map(|it| it.head.clone()).collect()).await
 }
 
 /// Whether a block may be missing because the volume is being filled.

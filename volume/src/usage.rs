@@ -108,12 +108,11 @@ pub async fn needed_blocks(
     volume: &Volume,
 ) -> Result<BTreeSet<BlockRef>, LoadError> {
     let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-    let snapshots = volume.snapshots.iter().map(|snapshot| &snapshot.head);
+    let snapshots = volume.snapshots.iter().map(|snapshot| (&snapshot.head, snapshot.keeps_data()));
     let (mut needed, mut read) = (BTreeSet::new(), BTreeSet::new());
-    for head in snapshots.chain(&volume.head) {
-        inodes
-            .blocks(head, volume.id, |part| read.insert(part), |block| _ = needed.insert(block))
-            .await?;
+    for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
+        let is_wanted = |part| keeps_data && read.insert(part);
+        inodes.blocks(head, volume.id, is_wanted, |block| _ = needed.insert(block)).await?;
     }
     Ok(needed)
 }
@@ -131,9 +130,12 @@ pub async fn snapshot_usage(
     // only one.
     let mut needed: BTreeMap<BlockRef, Option<SnapshotId>> = BTreeMap::new();
     let mut readings = BTreeMap::new();
-    for Snapshot { id, head, .. } in &volume.snapshots {
+    for snapshot @ Snapshot { id, head, .. } in &volume.snapshots {
         // After the second time, the blocks of a part are known to be shared.
-        let is_wanted = |part| *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2;
+        let is_wanted = |part| {
+            snapshot.keeps_data()
+                && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2
+        };
         let found = |block| {
             needed.entry(block).and_modify(|only| *only = None).or_insert(Some(*id));
         };

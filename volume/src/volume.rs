@@ -2,8 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
-
-use torus_blockstore::VolumeId;
+use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata::{SnapshotId, Volume as Metadata};
 
 use crate::Error;
@@ -26,6 +25,8 @@ pub struct Volume {
     taken_ms: Option<u64>,
     /// Then the checksums are those of the encrypted pages.
     is_encrypted: bool,
+    pub(crate) epoch: Epoch,
+    pub(crate) has_lost_writes: bool,
 }
 
 impl Volume {
@@ -35,12 +36,31 @@ impl Volume {
         status: Status,
         taken_ms: Option<u64>,
     ) -> Self {
-        Self { id: volume.id, requests, status, taken_ms, is_encrypted: volume.key.is_some() }
+        let is_encrypted = volume.key.is_some();
+        Self {
+            id: volume.id,
+            requests,
+            status,
+            taken_ms,
+            is_encrypted,
+            epoch: Epoch(0),
+            has_lost_writes: false,
+        }
     }
 
     /// The volume, whatever its name is now.
     pub fn id(&self) -> VolumeId {
         self.id
+    }
+
+    /// The epoch of its lock; 0 for a snapshot.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Whether a former process of this host had acknowledged writes that are lost, as another client has used the volume.
+    pub fn has_lost_writes(&self) -> bool {
+        self.has_lost_writes
     }
 
     /// The current size in bytes.

@@ -2,7 +2,7 @@
 //! the manifests and deletes what has expired. The snapshots stay as the base of the next backup.
 
 use torus_blockstore::Size;
-use torus_metadata::Volume;
+use torus_metadata::{SnapshotOwner, Volume};
 use torus_volume::PAGE;
 
 use crate::agent::find_snapshot;
@@ -44,7 +44,14 @@ pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
         bases.push(last.map(|it| it.point.clone()).zip(root));
     }
     let point = Point::now();
-    agent.snapshot(ids, &snapshot_name(task, &point), point.at_ms).await?;
+    agent
+        .snapshot(
+            ids,
+            &snapshot_name(task, &point),
+            point.at_ms,
+            SnapshotOwner::Backup(task.store().to_owned()),
+        )
+        .await?;
     agent.tables.update(&task.job.key, |plan: &mut Plan| plan.last_ms = point.at_ms).await?;
     let segments: u64 =
         volumes.iter().map(|it| it.size.div_ceil(SEGMENT_PAGES * u64::from(PAGE))).sum();
@@ -231,7 +238,10 @@ impl Backup<'_> {
         task.agent
             .drop_snapshots(volume.id, older.filter(|it| Point::has_named(&prefix, it)))
             .await?;
-        if let Some(plan) = plan.filter(|plan| plan.volumes.contains(&volume.id)) {
+        // The backups of a deleted volume stay, even if it was deleted during this one.
+        let is_live =
+            task.agent.find_volume(volume.id).await?.is_some_and(|it| it.retired.is_none());
+        if let Some(plan) = plan.filter(|plan| is_live && plan.volumes.contains(&volume.id)) {
             let scheduled = folder.backups().await?.into_iter().filter(|it| it.is_scheduled);
             folder.forget(&plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms)).await?;
         }

@@ -1,7 +1,10 @@
 //! The job of a restore or a live import. It makes the map of the volume, which can be used from then on, and then
 //! stores the blocks that the map names: in order, and at once those that readers wait for.
 //!
-//! What clients write goes to other blocks, so a late block never replaces it.
+//! What clients write goes to other blocks, so a late block never replaces it. A block that they have overwritten
+//! completely is skipped, or deleted by the writer if it is stored already.
+
+mod live;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,18 +17,20 @@ use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use torus_base::RateLimit;
 use torus_blockstore::{BlockRef, Epoch};
-use torus_metadata::{Feed, Volume, VolumeEdit, now_ms};
+use torus_metadata::{Feed, SnapshotOwner, Volume, VolumeEdit};
 use torus_volume::{BlockLayout, Builder, PAGE, StoredReader};
 
+use self::live::LiveBlocks;
 use crate::cache::Cache;
 use crate::error::Result;
 use crate::segment::{SEGMENT_PAGES, pages_of};
 use crate::source::{BackupSource, Image, Source};
 use crate::store::IN_FLIGHT;
 use crate::task::Task;
+use crate::world::now_ms;
 use crate::{Error, Origin, Row, Secret};
 
-/// The snapshot that keeps the blocks until all are there.
+/// The snapshot that keeps the map of the blocks until all are there.
 const SNAPSHOT: &str = "filling";
 /// Segments whose map is kept in memory before it is stored.
 const SEGMENTS_PER_COMMIT: usize = 256;
@@ -106,6 +111,7 @@ async fn fill(task: &Task, volume: Volume, source: &dyn Source, rate: u64) -> Re
         width,
         layouts: Cache::new(SEGMENTS_CACHED),
         stored: RefCell::default(),
+        live: LiveBlocks::default(),
     };
     tokio::select! {
         biased;
@@ -148,13 +154,12 @@ async fn make_map(task: &Task, volume: Volume, source: &dyn Source) -> Result<()
         }
         builder.commit().await?;
     }
+    let claim = VolumeEdit::Claim(SNAPSHOT.to_owned(), Some(SnapshotOwner::Fill));
     let complete =
         VolumeEdit::Complete { name: SNAPSHOT.to_owned(), size, created_ms: now_ms(), key };
-    agent
-        .tables
-        .commit_with(Vec::new(), vec![(id, VolumeEdit::Fence(epoch)), (id, complete)])
-        .await
-        .map(drop)
+    let mut edits = agent.owner_edits(&[id], claim).await?;
+    edits.extend([(id, VolumeEdit::Fence(epoch)), (id, complete)]);
+    agent.edit(edits).await
 }
 
 type Reserved = (BlockRef, BlockLayout);
@@ -168,6 +173,7 @@ struct Filler<'a> {
     layouts: Cache<u64, Vec<Reserved>>,
     /// The blocks that are stored or in flight, of the segments that are not complete.
     stored: RefCell<BTreeMap<BlockRef, Rc<OnceCell<()>>>>,
+    live: LiveBlocks,
 }
 
 impl Filler<'_> {
@@ -188,25 +194,50 @@ impl Filler<'_> {
         once.get_or_try_init(store).await.copied()
     }
 
+    /// Stores a block again if the peers have lost it. They may be removed by force without regard to the segments that
+    /// are not complete, see `Job::unfilled`.
+    async fn repair(&self, segment: u64, block: &Reserved) -> Result<()> {
+        if self.reader.is_stored(block.0).await || !self.live.has(self.task, segment, block.0).await
+        {
+            return Ok(());
+        }
+        self.stored.borrow_mut().remove(&block.0);
+        self.store(segment, block).await
+    }
+
     /// A damaged object does not keep the rest from being stored.
     async fn fill_all(&self, bytes_per_second: u64) -> Result<()> {
-        let (task, rate, mut left) = (self.task, RateLimit::default(), self.source.segments());
+        let (task, rate, mut segments) = (self.task, RateLimit::default(), self.source.segments());
         rate.set(bytes_per_second);
-        left.retain(|segment| *segment >= task.job.value.parts[0].segment);
+        segments.retain(|segment| *segment >= task.job.value.parts[0].segment);
+        let mut left = BTreeSet::from_iter(segments.clone());
+        let mut incomplete = segments.into_iter().peekable();
         while !left.is_empty() {
             let mut damage = None;
-            for segment in std::mem::take(&mut left) {
-                if let Some(error) = self.fill_segment(segment, &rate).await? {
-                    damage = Some(error);
-                    left.push(segment);
-                } else if left.is_empty() && !self.blocks(segment).await?.is_empty() {
-                    task.update(|job| job.parts[0].segment = segment + 1).await?;
+            for segment in left.clone() {
+                match self.fill_segment(segment, &rate).await? {
+                    Some(error) => damage = Some(error),
+                    None => _ = left.remove(&segment),
+                }
+                while let Some(next) = incomplete.next_if(|it| !left.contains(it)) {
+                    self.complete(next).await?;
                 }
             }
             if let Some(error) = damage {
                 task.note_failure(&error).await?;
                 sleep(PAUSE).await;
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that the peers still have a segment, and records that it and all before it are complete.
+    async fn complete(&self, segment: u64) -> Result<()> {
+        let blocks = self.blocks(segment).await?;
+        let repairs = stream::iter(blocks.iter()).map(|block| self.repair(segment, block));
+        repairs.buffer_unordered(self.width).try_collect::<()>().await?;
+        if !blocks.is_empty() {
+            self.task.update(|job| job.parts[0].segment = segment + 1).await?;
         }
         Ok(())
     }
@@ -220,11 +251,14 @@ impl Filler<'_> {
         let is_missing = |it: &&Reserved| {
             !self.stored.borrow().get(&it.0).is_some_and(|once| once.initialized())
         };
+        let is_live = async |block: &Reserved| self.live.has(self.task, segment, block.0).await;
         let stores = stream::iter(blocks.iter().filter(is_missing)).map(async |block| {
-            // A reader may have it fetched meanwhile.
-            rate.admit(block.1.pages().count() as u64 * u64::from(PAGE), || is_missing(&block))
-                .await;
-            self.store(segment, block).await
+            if is_live(block).await {
+                // A reader may have it fetched meanwhile.
+                rate.admit(block.1.pages().count() as u64 * u64::from(PAGE), || is_missing(&block))
+                    .await;
+            }
+            if is_live(block).await { self.store(segment, block).await } else { Ok(()) }
         });
         let mut stores = stores.buffer_unordered(self.width);
         while let Some(stored) = stores.next().await {
@@ -242,7 +276,7 @@ impl Filler<'_> {
     /// Ends only with an error.
     async fn serve_readers(&self) -> Result<()> {
         let mut followed = self.task.services().view.follow(self.task.job.value.volumes[0]).await?;
-        let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        let (mut begun, mut running, mut checked) = (BTreeSet::new(), FuturesUnordered::new(), 0);
         loop {
             let Volume { feed: Some(Feed::Filling { wanted, .. }), trashed: None, id, .. } =
                 followed.newest.borrow_and_update().1.clone()
@@ -251,12 +285,18 @@ impl Filler<'_> {
             };
             begun.retain(|page| wanted.contains(page));
             let new = wanted.into_iter().rev().filter(|page| begun.insert(*page));
-            running.extend(new.take(self.width - running.len()).map(|page| self.serve(page)));
+            running
+                .extend(new.take(self.width - running.len()).map(|page| self.serve(page, false)));
             tokio::select! {
+                biased;
                 Ok(()) = followed.newest.changed() => {}
                 // A view does not say that a volume was deleted.
                 () = sleep(PAUSE) => if let Ok(None) = self.task.agent.find_volume(id).await {
                     return Err(Error::NotNow);
+                } else if running.is_empty() {
+                    // A reader does not ask twice for a page that was stored and lost again.
+                    checked = begun.range(checked + 1..).chain(&begun).next().copied().unwrap_or(0);
+                    running.extend(begun.get(&checked).map(|page| self.serve(*page, true)));
                 },
                 Some(served) = running.next() => match served {
                     Err(error @ Error::Damaged { .. }) => self.task.note_failure(&error).await?,
@@ -266,7 +306,7 @@ impl Filler<'_> {
         }
     }
 
-    async fn serve(&self, page: u64) -> Result<()> {
+    async fn serve(&self, page: u64, is_again: bool) -> Result<()> {
         // The number comes from a client.
         if page >= self.reader.size().div_ceil(PAGE.into()) {
             return Ok(());
@@ -278,6 +318,7 @@ impl Filler<'_> {
             .iter()
             .find(|(_, layout)| layout.pages().any(|it| it == page))
         {
+            Some(block) if is_again => self.repair(segment, block).await,
             Some(block) => self.store(segment, block).await,
             None => Ok(()),
         }

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use torus_metadata::{Feed, RecordEdit, Snapshot, Volume, now_ms};
+use torus_metadata::{Feed, RecordEdit, Snapshot, SnapshotOwner, Volume};
 
 use crate::error::Result;
 use crate::schedule::stamp;
 use crate::tables::insert;
 use crate::task::Task;
+use crate::world::now_ms;
 use crate::{Agent, Job, Plan, Row, Series, Tables, Work};
 
 /// Records in one transaction.
@@ -18,7 +19,9 @@ const BATCH: usize = 64;
 impl Plan {
     /// Whether schedules apply to a volume now.
     pub fn applies_to(volume: &Volume) -> bool {
-        volume.trashed.is_none() && !matches!(volume.feed, Some(Feed::Preparing | Feed::Standby))
+        volume.trashed.is_none()
+            && volume.retired.is_none()
+            && !matches!(volume.feed, Some(Feed::Preparing | Feed::Standby))
     }
 }
 
@@ -102,10 +105,10 @@ pub(super) async fn take_snapshots(task: &Task) -> Result<()> {
             {
                 return Err(crate::Error::NotNow);
             }
-            agent.snapshot(&ids, &name, now).await?;
+            agent.snapshot(&ids, &name, now, SnapshotOwner::Schedule).await?;
             agent.tables.update(key, |plan: &mut Plan| plan.last_ms = now).await?;
         }
-        for volume in agent.volumes(&ids).await? {
+        for volume in agent.volumes(&ids).await?.iter().filter(|it| it.retired.is_none()) {
             let own =
                 volume.snapshots.iter().filter(|it| name(it.created_ms).as_ref() == Some(&it.name));
             agent

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 use torus_blockstore::{Epoch, VolumeId};
-use torus_metadata::{Command, Refusal, Snapshot, VolumeEdit};
+use torus_metadata::{Command, Refusal, Snapshot, SnapshotOwner, VolumeEdit};
 use torus_volume::{Builder, PAGE};
 
 use super::{Mirror, Outgoing, Role, Step};
@@ -42,6 +42,10 @@ impl Row<Mirror> {
         Mirror::prefix(&self.key) + &point.name
     }
 
+    pub(super) fn owner(&self) -> SnapshotOwner {
+        SnapshotOwner::Mirror(self.key.clone())
+    }
+
     pub(super) fn error(&self, why: &'static str) -> Error {
         Error::Mirror { name: self.key.clone(), why }
     }
@@ -67,6 +71,25 @@ impl Row<Mirror> {
         Ok(edits)
     }
 
+    /// Makes the volumes and snapshots of a mirror that was added before level 9 its own.
+    async fn adopt(&mut self, agent: &Agent) -> Result<()> {
+        let is_new = |id| {
+            agent.host.view().read().volume(id, |it| it.mirror.is_none() && it.trashed.is_none())
+        };
+        if !self.value.volumes.iter().any(|id| is_new(*id) == Some(true))
+            || !agent.has_owners().await?
+        {
+            return Ok(());
+        }
+        let mut edits = self.for_all(&VolumeEdit::SetMirror(Some(self.key.clone())));
+        for point in self.value.points() {
+            edits.extend(
+                self.for_all(&VolumeEdit::Claim(self.snapshot_name(point), Some(self.owner()))),
+            );
+        }
+        self.commit(agent, edits).await
+    }
+
     /// Saves the record together with edits of volumes.
     pub(super) async fn commit(
         &mut self,
@@ -89,6 +112,14 @@ impl Row<Mirror> {
                     .snapshots
                     .truncate(volume.snapshots.iter().rposition(is_kept).map_or(0, |at| at + 1));
             }
+            let released = volume.snapshots.iter().filter(|it| it.owner.is_some() && !is_kept(it));
+            agent
+                .edit(
+                    released
+                        .map(|it| (volume.id, VolumeEdit::Claim(it.name.clone(), None)))
+                        .collect(),
+                )
+                .await?;
             for it in volume.snapshots.iter().filter(|it| it.is_protected != is_kept(it)) {
                 let (volume, snapshot) = (volume.id, it.id);
                 agent
@@ -132,6 +163,7 @@ struct Round<'a> {
 impl Round<'_> {
     /// `taken`: when this task last took snapshots.
     async fn step(mut self, taken: &mut Option<Instant>) -> Result<()> {
+        self.row.adopt(self.agent).await?;
         let (own, other) = (self.row.value.clone(), self.row.other(self.store).await?);
         let step = own.next(other.as_ref());
         // A side must stop writing even if it cannot write to the store.
@@ -146,7 +178,12 @@ impl Round<'_> {
                 *taken = Some(Instant::now());
                 let taken = self
                     .agent
-                    .snapshot(&own.volumes, &self.row.snapshot_name(&point), point.at_ms)
+                    .snapshot(
+                        &own.volumes,
+                        &self.row.snapshot_name(&point),
+                        point.at_ms,
+                        self.row.owner(),
+                    )
                     .await;
                 self.check_unchanged().await.and(taken)?;
                 self.begin(point).await
@@ -154,6 +191,7 @@ impl Round<'_> {
             (Step::Begin(point), _) => self.begin(point).await,
             (Step::Send(outgoing), _) => {
                 self.row.value = tokio::select! {
+                    biased;
                     sent = self.send(outgoing) => sent?,
                     seen = self.higher_term() => return seen,
                 };
@@ -164,6 +202,9 @@ impl Round<'_> {
                 self.check_unchanged().await.and(applied)
             }
             (Step::Become(next), _) => self.turn(*next).await,
+            (Step::Wait, None) if own.common.is_some() => Err(self.row.error(
+                "the other side has left the store; if it was removed there, remove it here too",
+            )),
             _ => {
                 sleep(own.poll()).await;
                 Ok(())
@@ -185,7 +226,11 @@ impl Round<'_> {
             Ok(Some(stored)) if stored.cluster != own.cluster => Err(self
                 .row
                 .error("another cluster has taken the place of this one; remove the mirror here")),
-            Ok(_) | Err(Error::Damaged { .. }) => self.store.put(&name, own).await,
+            Ok(_) | Err(Error::Damaged { .. }) => {
+                // The job keeps the store open for ever, and must not go on in an empty mount point.
+                self.store.check_label().await?;
+                self.store.put(&name, own).await
+            }
             Err(error) => Err(error),
         }
     }
@@ -297,6 +342,8 @@ impl Round<'_> {
             }
             let (Description { size, key, .. }, name) =
                 (other.descriptions[at].clone(), self.row.snapshot_name(&offer.point));
+            let claim = VolumeEdit::Claim(name.clone(), Some(self.row.owner()));
+            edits.extend(agent.owner_edits(&[volume.id], claim).await?);
             edits.push((
                 volume.id,
                 VolumeEdit::Complete { name, size, created_ms: offer.point.at_ms, key },

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, Queries, Refusal, Volume, VolumeEdit};
+use torus_metadata::{Command, Feed, Queries, Refusal, Volume, VolumeEdit};
 use uuid::Uuid;
 
 use super::driver::note_name;
@@ -35,6 +35,7 @@ impl Mirror {
             common: None,
             outgoing: None,
             incoming: None,
+            is_removed: false,
         }
     }
 }
@@ -57,6 +58,10 @@ impl Agent {
             return Err(Error::Invalid { what: "--every", why: "it must be from 1s to 24h" });
         }
         let volumes = self.volumes(ids).await?;
+        if volumes.iter().any(|it| it.retired.is_some() || it.is_incomplete) {
+            let why = "a volume is deleted, or its restore or import was cancelled; leave it out";
+            return Err(Error::Mirror { name: name.to_owned(), why });
+        }
         if let Some(fed) =
             volumes.iter().find(|it| it.feed.as_ref().is_some_and(|feed| *feed != Feed::Standby))
         {
@@ -73,7 +78,9 @@ impl Agent {
     pub(crate) async fn follow_mirror(&self, name: &str, store: &str) -> Result<()> {
         check_name(name)?;
         let first = self.store(store).await?.get::<Mirror>(&note_name(name, 1)).await?;
-        let first = first.ok_or_else(|| Error::NoSuchMirror { name: name.to_owned() })?;
+        let first = first
+            .filter(|it| !it.is_removed)
+            .ok_or_else(|| Error::NoSuchMirror { name: name.to_owned() })?;
         if first.common.is_some() {
             let why = "it has or had a standby; for a new one, remove the mirror and add it again";
             return Err(Error::Mirror { name: name.to_owned(), why });
@@ -94,7 +101,7 @@ impl Agent {
         &self,
         name: &str,
         own: Mirror,
-        edits: Vec<(VolumeId, VolumeEdit)>,
+        mut edits: Vec<(VolumeId, VolumeEdit)>,
     ) -> Result<()> {
         let settings = self.settings(&own.store).await?;
         for row in self.tables.all::<Mirror>().await? {
@@ -114,6 +121,9 @@ impl Agent {
                 return Err(Error::Mirror { name: name.to_owned(), why });
             }
         }
+        edits.extend(
+            self.owner_edits(&own.volumes, VolumeEdit::SetMirror(Some(name.to_owned()))).await?,
+        );
         let job = Job::new(Work::Mirror(name.to_owned()), own.volumes.clone(), Some(&own.store));
         self.tables
             .commit_with(
@@ -142,8 +152,14 @@ impl Agent {
 
     /// The edits that let the volumes be opened. A standby drops the changes that are not complete.
     async fn releases(&self, row: &Row<Mirror>) -> Result<Vec<(VolumeId, VolumeEdit)>> {
-        let resets =
-            if row.value.role == Role::Standby { row.resets(self).await? } else { Vec::new() };
+        let resets = match row.value.role {
+            Role::Standby => match row.resets(self).await {
+                // Before level 9, admins could delete it. The heads are at the common point until changes arrive.
+                Err(Error::SnapshotGone { .. }) if row.value.incoming.is_none() => Vec::new(),
+                resets => resets?,
+            },
+            _ => Vec::new(),
+        };
         Ok([resets, row.for_all(&VolumeEdit::Release)].concat())
     }
 
@@ -157,6 +173,11 @@ impl Agent {
             }
             Role::Superseded => {
                 let other = row.other(&self.store(&row.value.store).await?).await?;
+                if other.as_ref().is_some_and(|it| it.is_removed) {
+                    return Err(row.error(
+                        "it was removed on the other side; run 'torusctl mirror remove' here too",
+                    ));
+                }
                 let rejoined = other.and_then(|other| row.value.rejoined(&other));
                 row.value = rejoined.ok_or_else(|| {
                     row.error(
@@ -177,7 +198,7 @@ impl Agent {
                 }
                 let last = Point::now();
                 let name = row.snapshot_name(&last);
-                self.snapshot(&row.value.volumes, &name, last.at_ms).await?;
+                self.snapshot(&row.value.volumes, &name, last.at_ms, row.owner()).await?;
                 for volume in self.volumes(&row.value.volumes).await? {
                     // The job deletes it if it has recorded a newer one meanwhile.
                     let snapshot = find_snapshot(&volume, &name).map_err(|_| Refusal::Conflict)?;
@@ -189,8 +210,8 @@ impl Agent {
         row.commit(self, edits).await
     }
 
-    /// Returns what is left to do by hand.
-    pub(crate) async fn remove_mirror(&self, name: &str) -> Result<Option<String>> {
+    /// Returns what users should know, and what is left to do by hand.
+    pub(crate) async fn remove_mirror(&self, name: &str) -> Result<Vec<String>> {
         let (mut row, all) = (self.mirror(name).await?, self.tables.0.volumes().await?);
         if row
             .value
@@ -204,20 +225,62 @@ impl Agent {
         row.value.volumes.retain(|id| all.volumes.get(id).is_some_and(|it| it.trashed.is_none()));
         let job = self.tables.get::<Job>(&Mirror::job_key(name)).await?;
         let records = job.iter().map(Row::delete).chain([row.delete()]).collect();
-        self.tables.commit_with(records, self.releases(&row).await?).await?;
+        let mut edits = self.owner_edits(&row.value.volumes, VolumeEdit::SetMirror(None)).await?;
+        let mut warnings = Vec::new();
+        if row.value.role == Role::Standby && row.value.common.is_none() {
+            // They stay standbys until they are deleted, so nobody takes their zeros for data.
+            self.tables.commit_with(records, edits).await?;
+            for Volume { id: volume, name, .. } in
+                row.value.volumes.iter().filter_map(|id| all.volumes.get(id))
+            {
+                let deletion = Command::DeleteVolume { volume: *volume, force: true };
+                warnings.push(match self.tables.0.execute(deletion).await {
+                    Ok(_) => format!("Volume {name} had no complete copy yet, and was deleted."),
+                    Err(error) => format!("Volume {name} has no complete copy; delete it: {error}"),
+                });
+            }
+            row.value.volumes.clear();
+        } else {
+            match self.releases(&row).await {
+                Err(Error::SnapshotGone { .. }) => {
+                    edits.extend(row.for_all(&VolumeEdit::Release));
+                    warnings.push("Its last complete copy was deleted, so its volumes may have a mix of two copies.".to_owned());
+                }
+                releases => edits.extend(releases?),
+            }
+            self.tables.commit_with(records, edits).await?;
+        }
         // Its job stops meanwhile, and closes the snapshots.
         tokio::time::sleep(2 * REPORT_INTERVAL).await;
         row.tidy_snapshots(self, true).await?;
-        let (note, folder) = (note_name(name, row.value.side), row.value.folder());
-        let tidied = async {
-            let store = self.store(&row.value.store).await?;
-            if store.get::<Mirror>(&note).await?.is_some_and(|it| it.cluster == row.value.cluster) {
-                store.delete([note.clone()]).await?;
+        if let Err(error) = self.leave_store(&row).await {
+            let (note, folder) = (note_name(name, row.value.side), row.value.folder());
+            warnings.push(format!(
+                "The other cluster was not told, and keeps writing if it was the primary. \
+                 Delete {note} and data/{folder} in the store by hand: {}",
+                error.line()
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// Deletes what a removed side has in the store.
+    async fn leave_store(&self, row: &Row<Mirror>) -> Result<()> {
+        let (own, store) = (&row.value, self.store(&row.value.store).await?);
+        let (note, other) = (note_name(&row.key, own.side), row.other(&store).await?);
+        if store.get::<Mirror>(&note).await?.is_some_and(|it| it.cluster == own.cluster) {
+            match other.as_ref().filter(|other| own.must_shut_out(other)) {
+                Some(_) => {
+                    store
+                        .put(&note, &Mirror { is_removed: true, outgoing: None, ..own.clone() })
+                        .await?
+                }
+                None => store.delete([note]).await?,
             }
-            store.delete(store.folder(&folder).data().await?).await
-        };
-        Ok(tidied.await.err().map(|error| {
-            format!("Delete {note} and data/{folder} in the store by hand: {}", error.line())
-        }))
+        }
+        if let Some(other) = other.filter(|it| it.is_removed) {
+            store.delete([note_name(&row.key, other.side)]).await?;
+        }
+        store.delete(store.folder(&own.folder()).data().await?).await
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockSpec, VolumeId};
-use torus_metadata::{Feed, Queries, RecordEdit, now_ms};
+use torus_metadata::{Feed, Queries, RecordEdit};
 
 use super::{Answer, Choice};
 use crate::error::Result;
@@ -12,6 +12,7 @@ use crate::manifest::newest;
 use crate::source::Image;
 use crate::store::Store;
 use crate::tables::{insert, retry_on_conflict};
+use crate::world::now_ms;
 use crate::{Agent, Description, Error, Job, Manifest, Origin, Plan, Secret, Work};
 
 fn job_key(id: u64) -> String {

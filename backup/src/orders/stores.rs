@@ -3,13 +3,14 @@
 //! Whatever begins to use a store saves its record again. So it cannot be removed at the same time.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, RecordEdit, Refusal, VolumeEdit, now_ms};
+use torus_metadata::{Feed, Queries, RecordEdit, Refusal, Volume, VolumeEdit};
 
 use super::{check_group, check_name};
 use crate::error::Result;
 use crate::ids::random_name;
 use crate::store::Store;
 use crate::tables::insert;
+use crate::world::now_ms;
 use crate::{Agent, Error, Job, Plan, Point, Row, Schedule, Secret, Series, StoreSettings, Work};
 
 impl Agent {
@@ -55,6 +56,20 @@ impl Agent {
         let (settings, secret) =
             (self.settings(name).await?, self.tables.get::<Secret>(name).await?);
         let (plans, jobs) = (self.tables.all::<Plan>().await?, self.tables.all::<Job>().await?);
+        let all = self.tables.0.volumes().await?;
+        let uses = |volume: &&Volume| {
+            jobs.iter().any(|it| {
+                it.value.store.as_deref() == Some(name) && it.value.volumes.contains(&volume.id)
+            })
+        };
+        if let Some(volume) = all.trash().filter(|it| it.feed.is_some()).find(uses) {
+            return Err(Error::StoreInUseByDeleted { name: volume.name.clone() });
+        }
+        // The job of a purged volume has not noticed that yet.
+        let (ended, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|it| {
+            matches!(it.value.work, Work::Fill { .. })
+                && it.value.volumes.iter().all(|id| all.is_deleted(*id))
+        });
         let mut used =
             plans.iter().map(|it| &it.value.store).chain(jobs.iter().map(|it| &it.value.store));
         if used.any(|it| it.as_deref() == Some(name)) {
@@ -68,6 +83,7 @@ impl Agent {
                     .iter()
                     .map(Row::delete)
                     .chain(secret.iter().map(Row::delete))
+                    .chain(ended.iter().map(Row::delete))
                     .chain([settings.delete()])
                     .collect(),
             )
@@ -185,11 +201,14 @@ impl Agent {
             .ok_or(Error::NoJob)?;
         match self.volume(volume).await?.feed {
             // The job sees this, and ends.
-            Some(Feed::Filling { .. }) if force => self
-                .tables
-                .commit_with(vec![job.save()], vec![(volume, VolumeEdit::Release)])
-                .await
-                .map(drop),
+            Some(Feed::Filling { .. }) if force => {
+                let edit = if self.has_owners().await? {
+                    VolumeEdit::Abandon
+                } else {
+                    VolumeEdit::Release
+                };
+                self.tables.commit_with(vec![job.save()], vec![(volume, edit)]).await.map(drop)
+            }
             Some(Feed::Filling { .. }) => Err(Error::WouldLose),
             Some(Feed::Preparing) => Err(Error::Invalid {
                 what: "the request",

@@ -10,8 +10,9 @@ use crate::error::Cause;
 /// Enough for the packs that are in flight on a line of 2 Mbit/s.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Named objects on a server or in a folder.
 #[async_trait(?Send)]
-pub(super) trait Backend {
+pub trait Backend {
     /// `None` if it does not exist.
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause>;
     /// Adds or replaces an object, durably and in one step.

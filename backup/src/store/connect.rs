@@ -14,12 +14,16 @@ use super::backend::{Backend, REQUEST_TIMEOUT};
 use super::object::SIZE_MAX;
 use super::sftp::Sftp;
 use crate::error::{Cause, Result};
+use crate::world::simulated;
 use crate::{Error, Secret, StoreSettings};
 
 /// After these, the job fails and says why. It is tried again too.
 const RETRIES: usize = 5;
 
 pub(super) async fn connect(settings: &StoreSettings, secret: &Secret) -> Result<Box<dyn Backend>> {
+    if let Some(world) = simulated() {
+        return Ok(world.connect(&settings.url));
+    }
     let invalid = || Error::Invalid {
         what: "the address",
         why: "write s3://BUCKET/PATH, file:///PATH or ssh://USER@HOST/PATH, without a password",

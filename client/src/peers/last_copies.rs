@@ -1,13 +1,15 @@
 //! Finds volumes that would lose data, or be unavailable, without some peers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::timeout;
+use torus_backup::{Job, Work};
 use torus_blockstore::{BlockRef, PeerId};
 use torus_distributor::{Peers as _, Request, Response, StateQuery, Status, TcpPeers};
-use torus_metadata::{Peer, Volume};
+use torus_metadata::{Peer, Snapshot, Volume};
 use torus_volume::{Services, log_needs, needed_blocks};
 
 use super::probe::{data_path, statuses};
@@ -41,16 +43,26 @@ pub async fn only_on(
     let mut others = metadata.clone();
     others.peers.retain(|peer| peer.stores_blocks() && !without.contains(&peer.id));
     let answers: BTreeSet<PeerId> = statuses(&others).await.into_iter().filter_map(up).collect();
-    let path = data_path(&metadata.global, &others.peers);
+    let mut leaving = metadata.peers.clone();
+    leaving.retain(|peer| without.contains(&peer.id));
+    let path = data_path(&metadata.global, &metadata.peers);
     let connection = cluster.connect_for_blocks().await?;
     let mut found = BTreeMap::new();
     for volume in &metadata.volumes {
         let mut volume = volume.clone();
         loop {
             let listed = timeout(LIST_TIMEOUT, needed(&connection.services, &volume)).await;
-            let missing = match listed {
+            let lacking = match listed {
                 Ok(Some((blocks, ends))) => {
-                    match count_missing(&path, &others.peers, blocks).await {
+                    let mut lost = missing(&path, &others.peers, blocks).await;
+                    // What a job has yet to store is no last copy, unless a leaving peer shows one.
+                    if let Some(unfilled) = unfilled(cluster, &connection.services, &volume).await?
+                    {
+                        let unfilled =
+                            lost.iter().filter(|block| unfilled.contains(block)).copied().collect();
+                        lost = &lost - &missing(&path, &leaving, unfilled).await;
+                    }
+                    match lost.len() as u64 {
                         0 if ends.iter().all(|end| end.iter().any(|it| answers.contains(it))) => {
                             break;
                         }
@@ -66,7 +78,7 @@ pub async fn only_on(
             match now.filter(|now| state(now) != state(&volume)) {
                 Some(now) => volume = now,
                 None => {
-                    found.insert(volume.name, missing);
+                    found.insert(volume.name, lacking);
                     break;
                 }
             }
@@ -91,10 +103,35 @@ async fn needed(
     Some((blocks, log.peers))
 }
 
-/// The number of blocks of which none of the peers has a copy.
-async fn count_missing(path: &TcpPeers, peers: &[Peer], blocks: BTreeSet<BlockRef>) -> u64 {
+/// The blocks that the restore or import of a volume has yet to store.
+async fn unfilled(
+    cluster: &Cluster,
+    services: &Services,
+    volume: &Volume,
+) -> Result<Option<Range<BlockRef>>, Failure> {
+    if volume.snapshots.iter().all(Snapshot::keeps_data) {
+        return Ok(None);
+    }
+    let mut jobs = cluster.tables().await?.all::<Job>().await?.into_iter().map(|row| row.value);
+    match jobs.find(|job| matches!(job.work, Work::Fill { .. }) && job.volumes == [volume.id]) {
+        // If the map cannot be read, all blocks count.
+        Some(job) => Ok(timeout(LIST_TIMEOUT, job.unfilled(services, volume))
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .flatten()),
+        None => Ok(None),
+    }
+}
+
+/// The blocks of which none of the peers shows a copy.
+pub(crate) async fn missing(
+    path: &TcpPeers,
+    peers: &[Peer],
+    blocks: BTreeSet<BlockRef>,
+) -> BTreeSet<BlockRef> {
     let blocks: Vec<BlockRef> = blocks.into_iter().collect();
-    let mut missing = 0;
+    let mut missing = BTreeSet::new();
     for batch in blocks.chunks(BATCH) {
         let ask = |peer: &Peer| {
             let query = StateQuery { blocks: batch.to_vec(), verify: false, ring: None };
@@ -106,7 +143,7 @@ async fn count_missing(path: &TcpPeers, peers: &[Peer], blocks: BTreeSet<BlockRe
                 has_copy.iter_mut().zip(states).for_each(|(has, state)| *has |= state.is_some());
             }
         }
-        missing += has_copy.iter().filter(|has| !**has).count() as u64;
+        missing.extend(batch.iter().zip(has_copy).filter(|(_, has)| !has).map(|(block, _)| *block));
     }
     missing
 }

@@ -125,6 +125,7 @@ record! {
     pub fn job(job: &Job, status: &BackupStatus) -> JobRecord {
         kind: &'static str = job.kind(),
         volumes: Vec<String> = owned(status.names(&job.volumes)),
+        in_trash: bool = status.is_paused(job),
         store: Option<String> = job.store.clone(),
         bytes: u64 = job.bytes(),
         peers: usize = backups::peers(job),

@@ -1,6 +1,6 @@
 //! The schedules, backups, jobs and mirrors of the cluster. It needs no store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_backup::{Error, Job, LastBackup, Mirror, Plan, Row, Schedule, Series, Tables};
 use torus_blockstore::VolumeId;
@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 pub struct BackupStatus {
     at_ms: u64,
     names: BTreeMap<VolumeId, String>,
+    trashed: BTreeSet<VolumeId>,
     pub targets: Vec<Target>,
     pub jobs: Vec<Row<Job>>,
     pub mirrors: Vec<Row<Mirror>>,
@@ -47,11 +48,24 @@ impl BackupStatus {
         let (at_ms, names): (_, BTreeMap<_, _>) =
             (now_ms(), volumes.iter().map(|it| (it.id, it.name.clone())).collect());
         jobs.retain(|it| it.value.volumes.iter().any(|id| names.contains_key(id)));
-        Ok(Self { at_ms, names, targets: targets(volumes, &plans, series, at_ms), jobs, mirrors })
+        let trashed = volumes.iter().filter(|it| it.trashed.is_some()).map(|it| it.id).collect();
+        Ok(Self {
+            at_ms,
+            names,
+            trashed,
+            targets: targets(volumes, &plans, series, at_ms),
+            jobs,
+            mirrors,
+        })
     }
 
     pub fn names(&self, ids: &[VolumeId]) -> Vec<&str> {
         ids.iter().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
+    }
+
+    /// Whether a job waits until its volume is brought back from the trash, or purged.
+    pub fn is_paused(&self, job: &Job) -> bool {
+        job.volumes.iter().any(|id| self.trashed.contains(id))
     }
 
     /// The time since `ms`, as of when the records were read.
@@ -83,7 +97,8 @@ fn targets(
         targets.extend(volumes.get(&volume).map(|it| ((it.name.clone(), Some(store)), target)));
     }
     for Row { value: plan, .. } in plans {
-        for volume in plan.volumes.iter().filter_map(|id| volumes.get(id)) {
+        let volumes = plan.volumes.iter().filter_map(|id| volumes.get(id));
+        for volume in volumes.filter(|it| it.retired.is_none() && it.trashed.is_none()) {
             let target: &mut Target =
                 targets.entry((volume.name.clone(), plan.store.clone())).or_default();
             if plan.store.is_none() && ![0, plan.created_ms].contains(&plan.last_ms) {

@@ -66,7 +66,7 @@ impl<'a> Load<'a> {
             now.last_hour(volume.id).fold(Minute::default(), Minute::plus);
         Self {
             name: &volume.name,
-            in_use_by: volume.lock.as_ref().map(|lock| &*lock.owner),
+            in_use_by: volume.user(),
             is_reported: !work.is_empty(),
             connections: sum(now.readings(volume.id).map(|it| it.connections)),
             queue: sum(now.readings(volume.id).map(|it| it.queue)),

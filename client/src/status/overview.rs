@@ -88,6 +88,6 @@ impl Store {
 
     /// The number of volumes that are open.
     pub fn in_use(&self) -> usize {
-        self.metadata.volumes.iter().filter(|volume| volume.lock.is_some()).count()
+        self.metadata.volumes.iter().filter(|volume| volume.user().is_some()).count()
     }
 }

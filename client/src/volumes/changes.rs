@@ -106,7 +106,7 @@ pub enum Evicted {
 /// Takes a volume from the program that has it open.
 pub async fn evict(cluster: &Cluster, volume: &Volume) -> Result<Evicted, Failure> {
     // A writer that is cut off has no lock, but would take it again.
-    if volume.lock.is_none() && volume.windows.is_empty() {
+    if volume.user().is_none() && volume.windows.is_empty() {
         return Ok(Evicted::Nobody);
     }
     cluster.execute(Command::EvictWriter { volume: volume.id, epoch: volume.epoch }).await?;

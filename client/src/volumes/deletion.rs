@@ -8,7 +8,7 @@ use torus_metadata::{Command, Queries, Refusal, SnapshotId, Volume};
 use super::lineage::is_leftover;
 use super::opening::recover_left;
 use super::selection::{choose, means};
-use super::snapshots::{check_deleted, check_unprotected};
+use super::snapshots::{check_deleted, check_unprotected, mirrored};
 use crate::advice::refused;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
@@ -31,7 +31,7 @@ pub async fn delete(
     force: bool,
     now: bool,
 ) -> Result<Deleted, Failure> {
-    found.snapshots.iter().try_for_each(|snapshot| check_unprotected(found, snapshot))?;
+    check_deletable(found)?;
     // By ID: a delayed copy of the command must not delete a new volume of the same name.
     let volume = found.id;
     let uses_trash = !now && !is_leftover(found);
@@ -60,12 +60,20 @@ pub async fn retire(
     found: &Volume,
     kept: BTreeSet<SnapshotId>,
 ) -> Result<(), Failure> {
-    found.snapshots.iter().try_for_each(|snapshot| check_unprotected(found, snapshot))?;
+    check_deletable(found)?;
     close_log(cluster, found).await;
     cluster
         .execute(Command::RetireVolume { volume: found.id, kept, now_ms: now_ms() })
         .await
         .map(drop)
+}
+
+/// The metadata checks this too, but does not say who needs the volume.
+fn check_deletable(volume: &Volume) -> Result<(), Failure> {
+    if let Some(mirror) = &volume.mirror {
+        return Err(mirrored(&format!("volume {}", volume.name), mirror));
+    }
+    volume.snapshots.iter().try_for_each(|snapshot| check_unprotected(volume, snapshot))
 }
 
 /// Closes the log of a dead client before its volume goes to the trash, as an open log cannot move to other peers. If it
@@ -133,7 +141,15 @@ pub async fn undelete(cluster: &Cluster, deleted: &Volume, name: &str) -> Result
         Err(taken @ Refusal::VolumeExists { .. }) => {
             Err(Failure::from(taken).with_hint("choose another name with --as"))
         }
-        Err(refusal) => Err(refused(&refusal)),
+        Err(refusal) => {
+            let is_parent =
+                |it: &Volume| deleted.parent.is_some_and(|parent| parent.volume == it.id);
+            Err(match cluster.trash().await?.into_iter().find(is_parent) {
+                Some(Volume { name, id, .. }) => Failure::from(refusal)
+                    .with_hint(format!("that is {name}: 'torusctl volume undelete id:{id}'")),
+                None => refused(&refusal),
+            })
+        }
     }
 }
 

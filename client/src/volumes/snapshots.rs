@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotId, Task, Volume};
+use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotOwner, Task, Volume};
 use torus_volume::OpenError;
 
 use super::lineage::steps_to_release;
@@ -87,10 +86,14 @@ fn check(names: &[SnapshotName]) -> Result<&str, Failure> {
 
 pub async fn protect(
     cluster: &Cluster,
-    volume: VolumeId,
-    snapshot: SnapshotId,
+    volume: &Volume,
+    snapshot: &Snapshot,
     is_protected: bool,
 ) -> Result<(), Failure> {
+    if !is_protected {
+        check_unmirrored(volume, snapshot)?;
+    }
+    let (volume, snapshot) = (volume.id, snapshot.id);
     cluster.execute(Command::ProtectSnapshot { volume, snapshot, is_protected }).await.map(drop)
 }
 
@@ -154,7 +157,7 @@ pub enum Space {
     Freed,
     /// The writer of the volume frees it within a minute.
     FreedSoon,
-    /// It is freed when the volume is next opened.
+    /// The peers free it when they all answer, or the next writer does.
     FreedLater,
     /// Their volume was deleted before, and has gone to the trash now.
     InTrash,
@@ -183,14 +186,26 @@ pub async fn reclaim(cluster: &Cluster, name: &str) -> Result<Space, Failure> {
     Ok(if matches!(reclaimed, Ok(Ok(true))) { Space::Freed } else { Space::FreedLater })
 }
 
-/// Fails if a snapshot is protected. The metadata checks it too, but does not say which one.
+/// Fails if a snapshot is protected, or a mirror needs it. The metadata checks it too, but does not say which one.
 pub(crate) fn check_unprotected(volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
+    check_unmirrored(volume, snapshot)?;
     if !snapshot.is_protected {
         return Ok(());
     }
     let name = format!("{}@{}", volume.name, snapshot.name);
     Err(Failure::new(Code::Protected, format!("{name} is protected"))
         .with_hint(format!("an admin can run 'torusctl snapshot unprotect {name}'")))
+}
+
+fn check_unmirrored(volume: &Volume, snapshot: &Snapshot) -> Result<(), Failure> {
+    let Some(SnapshotOwner::Mirror(mirror)) = &snapshot.owner else { return Ok(()) };
+    Err(mirrored(&format!("{}@{}", volume.name, snapshot.name), mirror))
+}
+
+pub(super) fn mirrored(what: &str, mirror: &str) -> Failure {
+    Failure::new(Code::Protected, format!("{what} belongs to mirror {mirror}")).with_hint(format!(
+        "if you no longer need the mirror, run 'torusctl mirror remove {mirror}'"
+    ))
 }
 
 /// If clones are in the way of a deletion, the error says how to release what they share.

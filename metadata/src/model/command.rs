@@ -485,6 +485,17 @@ pub enum Command {
         #[n(1)]
         site: Site,
     },
+    /// Lists the session among the clients that take turns with a volume, until it ends.
+    #[n(72)]
+    ShareVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        session: SessionId,
+    },
+    /// Records that an incomplete volume has all its data, as the rest was overwritten.
+    #[n(73)]
+    MarkComplete(#[n(0)] VolumeId),
 }
 
 /// The result of a successful command.

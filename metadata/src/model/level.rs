@@ -15,7 +15,7 @@
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
-//! |     9 | the machine, data directory and device of a peer                       |
+//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -23,11 +23,13 @@ use std::fmt;
 
 use crate::model::command::Command;
 use crate::model::healing::Healing;
-use crate::model::{FeatureLevel, VolumeSetting};
+use crate::model::{FeatureLevel, VolumeEdit, VolumeSetting};
 
 impl FeatureLevel {
     /// The level of this version.
     pub const OWN: Self = Self(9);
+    /// From this level on, snapshots have owners, and the metadata knows who shares a volume.
+    pub const OWNERS: Self = Self(9);
     /// From this level on, the CSI driver works, and clients can share a volume.
     pub const CSI: Self = Self(8);
     /// From this level on, there are schedules, backups and mirrors.
@@ -109,9 +111,12 @@ impl Command {
             | Self::AgeTrash { .. }
             | Self::ProtectSnapshot { .. }
             | Self::SnapshotClosed { .. } => FeatureLevel(5),
-            Self::Transact(_) | Self::WantPage { .. } | Self::LockFedVolume { .. } => {
-                FeatureLevel(7)
-            }
+            Self::Transact(transaction) => transaction
+                .volumes
+                .iter()
+                .map(|(_, edit)| edit.level())
+                .fold(FeatureLevel(7), FeatureLevel::max),
+            Self::WantPage { .. } | Self::LockFedVolume { .. } => FeatureLevel(7),
             Self::ChangeVolume { settings, .. } => with_settings(FeatureLevel(6), settings),
             Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => FeatureLevel(6),
             Self::Provision(new) => with_settings(FeatureLevel(8), &new.settings),
@@ -121,7 +126,23 @@ impl Command {
             | Self::WantLock(_)
             | Self::AskSeveralWriters { .. }
             | Self::TakeStep { .. } => FeatureLevel(8),
-            Self::DescribePeer { .. } => FeatureLevel(9),
+            Self::DescribePeer { .. } | Self::ShareVolume { .. } | Self::MarkComplete(_) => {
+                FeatureLevel(9)
+            }
+        }
+    }
+}
+
+impl VolumeEdit {
+    fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Create(_)
+            | Self::Fence(_)
+            | Self::Reset(_)
+            | Self::Complete { .. }
+            | Self::Demote(_)
+            | Self::Release => FeatureLevel(7),
+            Self::Abandon | Self::Claim(..) | Self::SetMirror(_) => FeatureLevel(9),
         }
     }
 }

@@ -5,7 +5,7 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{Epoch, VolumeId};
 
-use super::{ProtectedKey, Revision, SnapshotId, Volume};
+use super::{ProtectedKey, Revision, SnapshotId, SnapshotOwner, Volume};
 
 /// A kind of records. `backup/src/records.rs` has their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -83,6 +83,15 @@ pub enum VolumeEdit {
     /// Makes it an ordinary volume.
     #[n(5)]
     Release,
+    /// Like `Release`, although not all data is stored.
+    #[n(6)]
+    Abandon,
+    /// Gives the snapshot of this name an owner, now or as soon as it is taken. `None` makes it an ordinary one.
+    #[n(7)]
+    Claim(#[n(0)] String, #[n(1)] Option<SnapshotOwner>),
+    /// Adds the volume to a mirror. `None` takes it out, together with the snapshots of the mirror.
+    #[n(8)]
+    SetMirror(#[n(0)] Option<String>),
 }
 
 /// How peers bring data from outside of the cluster into a volume.

@@ -8,8 +8,8 @@ use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, VolumeSetting, WriterId,
-    WriterRequestId,
+    Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner, VolumeSetting,
+    WriterId, WriterRequestId,
 };
 
 /// A block volume.
@@ -84,6 +84,25 @@ pub struct Volume {
     pub retired: Option<Retired>,
     #[n(24)]
     pub tenancy: Option<Tenancy>,
+    /// The mirror that it belongs to. It cannot be deleted while it does.
+    #[n(25)]
+    pub mirror: Option<String>,
+    /// The owners of snapshots that are about to be taken, with their names; oldest first.
+    #[n(26)]
+    #[cbor(default)]
+    pub claims: Vec<(String, SnapshotOwner)>,
+    /// The clients that take turns with it, also while they do not have the lock, with the owners of their sessions.
+    #[n(27)]
+    #[cbor(default)]
+    pub sharers: BTreeMap<SessionId, String>,
+    /// The first epoch with a [`writer`](Self::writer) after a restore, an eviction or a writer without a journal. A client
+    /// that has handed the volume over before cannot continue.
+    #[n(28)]
+    pub continuous_since: Option<Epoch>,
+    /// Its restore or import was cancelled, so some of its pages may not be stored.
+    #[n(29)]
+    #[cbor(default)]
+    pub is_incomplete: bool,
 }
 
 /// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
@@ -178,7 +197,21 @@ impl Volume {
             has_copied_pages: false,
             retired: None,
             tenancy: None,
+            mirror: None,
+            claims: Vec::new(),
+            sharers: BTreeMap::new(),
+            continuous_since: None,
+            is_incomplete: false,
         }
+    }
+
+    /// The program that has the lock, or else one that shares the volume.
+    pub fn user(&self) -> Option<&str> {
+        self.lock
+            .as_ref()
+            .map(|lock| &lock.owner)
+            .or(self.sharers.values().next())
+            .map(String::as_str)
     }
 
     /// Whether only clients of level 7 may write it.
@@ -243,6 +276,9 @@ pub struct Snapshot {
     #[n(8)]
     #[cbor(default)]
     pub is_retired: bool,
+    /// `None` for those of users, and for all that were taken before level 9.
+    #[n(9)]
+    pub owner: Option<SnapshotOwner>,
 }
 
 impl Snapshot {
@@ -253,11 +289,18 @@ impl Snapshot {
     /// The same for those that exist only to clone a volume.
     pub const FOR_CLONE: &str = "for-clone-";
 
-    /// Whether its name says that a newer one will replace it.
+    /// Whether a newer one will replace it. Those from before level 9 have no owner, and are known by their names.
     pub fn is_rotated(&self) -> bool {
-        [Self::SCHEDULED, Self::OF_BACKUP, Self::OF_MIRROR]
-            .iter()
-            .any(|it| self.name.starts_with(it))
+        let prefixes = [Self::SCHEDULED, Self::OF_BACKUP, Self::OF_MIRROR];
+        match self.owner {
+            Some(_) => self.keeps_data() && !self.is_retired,
+            None => prefixes.iter().any(|it| self.name.starts_with(it)),
+        }
+    }
+
+    /// Whether the data blocks that its map names are kept for it. A restore or an import needs only the map.
+    pub fn keeps_data(&self) -> bool {
+        self.owner != Some(SnapshotOwner::Fill)
     }
 }
 

@@ -277,6 +277,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CommitHead { volume, .. }
         | Command::RejectRequest { volume, .. }
         | Command::WantLock(volume)
+        | Command::ShareVolume { volume, .. }
         | Command::TakeStep { volume, .. }
         | Command::CommitSnapshot { volume, .. }
         // What an admin has requested.
@@ -310,6 +311,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
         | Command::UndeleteVolume { .. }
         | Command::EvictWriter { .. }
+        | Command::MarkComplete(_)
         | Command::ProtectSnapshot { is_protected: true, .. }
         | Command::RemovePeer(_)
         | Command::SetRing(_)

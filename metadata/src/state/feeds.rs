@@ -62,6 +62,14 @@ impl State {
         }
     }
 
+    pub(super) fn mark_complete(&mut self, volume: VolumeId) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        match std::mem::take(&mut volume.is_incomplete) {
+            true => Change::done(vec![Event::VolumeChanged(volume.clone())]),
+            false => Change::nothing(),
+        }
+    }
+
     /// Makes all edits or none.
     pub(super) fn edit_volumes(
         &mut self,
@@ -133,6 +141,12 @@ fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
                 }
             }
         }
+        VolumeEdit::Abandon => {
+            volume.is_incomplete |= matches!(volume.feed, Some(Feed::Filling { .. }));
+            change(volume, VolumeEdit::Release)?;
+        }
+        VolumeEdit::Claim(name, owner) => volume.claim(name, owner)?,
+        VolumeEdit::SetMirror(mirror) => volume.set_mirror(mirror),
         _ => return Err(Refusal::Conflict),
     }
     Ok(())

@@ -4,7 +4,7 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::in_use;
 use super::{Change, State, requests};
-use crate::model::{Event, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
+use crate::model::{Event, FeatureLevel, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
 
 impl State {
     pub(super) fn lock_volume(
@@ -14,7 +14,7 @@ impl State {
         writer: Option<WriterId>,
         former: Option<Epoch>,
     ) -> Result<Change, Refusal> {
-        let owner = self.owner_of(session)?;
+        let (owner, level) = (self.owner_of(session)?, self.level);
         let volume = self.volume_mut(volume)?;
         if writer.is_some() && former != Some(volume.epoch) {
             let (found, current) = (former.unwrap_or(Epoch(0)), volume.epoch);
@@ -25,8 +25,11 @@ impl State {
         if let Some(lock) = other.filter(|_| !is_restarted) {
             return Err(in_use(volume, lock));
         }
-        volume.writer = writer;
         volume.epoch = Epoch(volume.epoch.0 + 1);
+        if volume.writer.is_none() && writer.is_some() && level >= FeatureLevel::OWNERS {
+            volume.continuous_since = Some(volume.epoch);
+        }
+        volume.writer = writer;
         volume.lock = Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false });
         requests::fail_all(volume);
         Change::with(Outcome::Epoch(volume.epoch), vec![Event::VolumeChanged(volume.clone())])
@@ -82,6 +85,7 @@ impl State {
             return Err(Refusal::NoWriter { name: volume.name.clone() });
         }
         (volume.epoch, volume.lock, volume.writer) = (Epoch(epoch.0 + 1), None, None);
+        volume.sharers.clear();
         requests::fail_all(volume);
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
@@ -93,6 +97,19 @@ impl State {
             _ => return Change::nothing(),
         }
         Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
+    pub(super) fn share_volume(
+        &mut self,
+        volume: VolumeId,
+        session: SessionId,
+    ) -> Result<Change, Refusal> {
+        let owner = self.owner_of(session)?;
+        let volume = self.volume_mut(volume)?;
+        match volume.sharers.insert(session, owner) {
+            Some(_) => Change::nothing(),
+            None => Change::done(vec![Event::VolumeChanged(volume.clone())]),
+        }
     }
 
     fn owner_of(&self, session: SessionId) -> Result<String, Refusal> {

@@ -7,7 +7,7 @@ use torus_blockstore::VolumeId;
 
 use super::checks::{NAME_MAX, in_use};
 use super::{Change, State};
-use crate::model::{Command, Event, Refusal, Retired, Snapshot, SnapshotId, Volume};
+use crate::model::{Command, Event, FeatureLevel, Refusal, Retired, Snapshot, SnapshotId, Volume};
 
 /// Whether something that is retired may not be needed after this command.
 pub(super) fn may_release(command: &Command) -> bool {
@@ -81,6 +81,23 @@ impl State {
     pub(super) fn drop_retired(&mut self, events: &mut Vec<Event>) {
         while let Some(Ok(change)) = self.drop_next_retired() {
             events.extend(change.events.unwrap_or_default());
+        }
+        if self.level >= FeatureLevel::OWNERS {
+            self.drop_retired_in_trash(events);
+        }
+    }
+
+    /// A retired snapshot can follow its volume into the trash. Only clones in the trash can need it there.
+    fn drop_retired_in_trash(&mut self, events: &mut Vec<Event>) {
+        let parents = self.trash.values().filter_map(|clone| clone.parent);
+        let cloned: BTreeSet<_> = parents.map(|it| (it.volume, it.snapshot)).collect();
+        for (id, volume) in &mut self.trash {
+            let before = volume.snapshots.len();
+            volume.snapshots.retain(|it| !it.is_retired || cloned.contains(&(*id, it.id)));
+            if volume.snapshots.len() < before {
+                volume.is_clean = false;
+                events.push(Event::VolumeChanged(volume.clone()));
+            }
         }
     }
 

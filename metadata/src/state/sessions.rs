@@ -45,13 +45,13 @@ impl State {
     }
 }
 
-/// Releases the volume's lock and snapshots that the session holds; returns whether there were any.
+/// Releases the lock, the share and the snapshots that the session holds; returns whether there were any.
 fn release_session(volume: &mut Volume, session: SessionId) -> bool {
     let wrote = volume.lock.take_if(|lock| lock.session == session).is_some();
     if wrote {
         requests::fail_all(volume);
     }
-    let mut read = false;
+    let mut read = volume.sharers.remove(&session).is_some();
     for snapshot in &mut volume.snapshots {
         read |= snapshot.readers.remove(&session);
     }

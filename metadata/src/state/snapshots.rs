@@ -176,6 +176,7 @@ pub(super) fn add_snapshot(
     requests::answer(volume, request)?;
     let id = SnapshotId(volume.last_snapshot_id.0 + 1);
     volume.last_snapshot_id = id;
+    let owner = volume.take_claim(&name);
     volume.snapshots.push(Snapshot {
         id,
         name,
@@ -186,6 +187,7 @@ pub(super) fn add_snapshot(
         readers: [].into(),
         is_protected: false,
         is_retired: false,
+        owner,
     });
     Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
 }

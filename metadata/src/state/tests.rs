@@ -13,6 +13,7 @@ mod generation;
 mod heads;
 mod healing;
 mod keys;
+mod owners;
 mod random;
 mod requests;
 mod retirement;

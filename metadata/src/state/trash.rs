@@ -1,7 +1,8 @@
 //! The trash: deleted volumes that can be brought back. Peers keep and repair their blocks.
 //!
-//! The trash blocks no deletion: a clone in it is purged together with the snapshot that it needs. The leader counts
-//! the time with a monotonic clock, so a wrong date purges nothing.
+//! The trash blocks no deletion: a clone in it is purged together with the snapshot that it needs. Only a retired
+//! snapshot waits for such clones. The leader counts the time with a monotonic clock, so a wrong date
+//! purges nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,6 +25,7 @@ impl State {
     ) -> Result<Change, Refusal> {
         let mut volume = self.remove_volume(id, force)?;
         volume.snapshots.iter_mut().for_each(|snapshot| snapshot.readers.clear());
+        volume.sharers.clear();
         if let Some(retired) = volume.retired.take() {
             volume.name = retired.name;
         }

@@ -84,14 +84,13 @@ impl State {
         let Some(global) = &self.global else { return Err(Refusal::NotInitialised) };
         let id = VolumeId::new(self.last_volume_id + 1).ok_or(Refusal::VOLUMES_EXHAUSTED)?;
         let block_spec = block_spec.unwrap_or_else(|| global.block_spec.clone());
-        let has_copied_pages = parent
-            .and_then(|it| self.volumes.get(&it.volume))
-            .is_some_and(|it| it.has_copied_pages);
+        let source = parent.and_then(|it| self.volumes.get(&it.volume));
         Ok(Volume {
             head,
             parent,
             key,
-            has_copied_pages,
+            has_copied_pages: source.is_some_and(|it| it.has_copied_pages),
+            is_incomplete: source.is_some_and(|it| it.is_incomplete),
             ..Volume::new(id, name, size, block_spec)
         })
     }

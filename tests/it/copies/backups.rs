@@ -115,6 +115,8 @@ fn damage_is_found_and_the_next_backup_does_not_inherit_it() {
     let mut results = [0, 1, 2].map(read);
     results.sort_unstable();
     assert_eq!(results, [None, Some(true), Some(true)]);
+    server.stop();
+    json(&cluster, "volume delete rest");
 
     assert!(back_up(&cluster).1 > DATA);
     cluster.wait_for_health(0);

@@ -11,7 +11,7 @@ use torus_tests::{Process, free_port, tool};
 use super::*;
 
 /// Starts an NBD server. Returns its address too.
-fn nbd_server(cluster: &Cluster, line: &str) -> (Process, String) {
+pub(super) fn nbd_server(cluster: &Cluster, line: &str) -> (Process, String) {
     let (port, (program, arguments)) = (free_port(), line.split_once(' ').unwrap());
     let mut command = Command::new(tool(program));
     command

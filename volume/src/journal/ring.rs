@@ -14,14 +14,16 @@
 //! The second header starts at 64, the ring at 128. An entry has the first page (8 bytes), the
 //! number of pages (4) and 1 for data or 0 for zeroes (4). The data follows.
 //!
-//! At 104 is the [`HolderId`], 8 bytes. It has no checksum: with a damaged one, nobody continues.
+//! At 104 is the [`HolderId`], 8 bytes. It has no checksum: with a damaged one, nobody continues. At 112 is the
+//! epoch in which a shared volume was last closed, 8 bytes. At 120 is 1 if writes were lost that no client has been told of,
+//! 8 bytes. Version 0.1 leaves both 0.
 
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use torus_blockstore::{Disk, DiskFile, Mapping};
+use torus_blockstore::{Disk, DiskFile, Epoch, Mapping};
 use torus_metadata::WriterId;
 
 use crate::HolderId;
@@ -30,6 +32,8 @@ use crate::record::PAGE;
 const HEADER: usize = 36;
 pub(super) const SECOND_HEADER: u64 = 64;
 const HOLDER: u64 = 104;
+const HANDED_OVER_AT: u64 = 112;
+const HAS_LOST: u64 = 120;
 const RING: u64 = 128;
 /// The size of an entry without its data.
 pub(super) const ENTRY: u64 = 16;
@@ -50,6 +54,8 @@ pub(super) struct Entry {
 pub(super) struct Owner {
     pub(super) writer: WriterId,
     pub(super) holder: HolderId,
+    pub(super) handed_over_at: Epoch,
+    pub(super) has_lost: bool,
 }
 
 /// An open file.
@@ -82,6 +88,8 @@ impl Ring {
         let mapping = file.map(RING + size)?;
         let mut ring = Self { file, mapping, size, owner, count: 0, range: start..start };
         ring.set_holder(owner.holder);
+        ring.set_handed_over_at(owner.handed_over_at);
+        ring.set_has_lost(owner.has_lost);
         ring.store(entries);
         ring.store_header();
         disk.rename(&new, &directory.join(FILE))?;
@@ -107,10 +115,18 @@ impl Ring {
             let damaged = format!("{} is damaged; remove it to discard its writes", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, damaged));
         };
-        let mut holder = [0; 8];
-        mapping.load(HOLDER, &mut holder);
-        let holder = HolderId(u64::from_le_bytes(holder));
-        let (size, owner) = (length - RING, Owner { writer: WriterId(writer), holder });
+        let [holder, epoch, has_lost] = [HOLDER, HANDED_OVER_AT, HAS_LOST].map(|at| {
+            let mut bytes = [0; 8];
+            mapping.load(at, &mut bytes);
+            u64::from_le_bytes(bytes)
+        });
+        let owner = Owner {
+            writer: WriterId(writer),
+            holder: HolderId(holder),
+            handed_over_at: Epoch(epoch),
+            has_lost: has_lost == 1,
+        };
+        let size = length - RING;
         Ok(Self { file, mapping, size, owner, count, range: start..end })
     }
 
@@ -122,6 +138,16 @@ impl Ring {
     pub(super) fn set_holder(&mut self, holder: HolderId) {
         self.owner.holder = holder;
         self.mapping.store(HOLDER, &holder.0.to_le_bytes());
+    }
+
+    pub(super) fn set_handed_over_at(&mut self, epoch: Epoch) {
+        self.owner.handed_over_at = epoch;
+        self.mapping.store(HANDED_OVER_AT, &epoch.0.to_le_bytes());
+    }
+
+    pub(super) fn set_has_lost(&mut self, has_lost: bool) {
+        self.owner.has_lost = has_lost;
+        self.mapping.store(HAS_LOST, &u64::from(has_lost).to_le_bytes());
     }
 
     pub(super) fn used(&self) -> u64 {

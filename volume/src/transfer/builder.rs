@@ -128,6 +128,7 @@ impl Builder {
         };
         sweep_now(&self.cluster, &head, volume.snapshots.into_iter().map(|it| it.head).collect())
             .await
+            .map(drop)
     }
 
     /// None of a block that cannot be read now. It stays then.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use torus_blockstore::{BlockRef, Epoch};
+use torus_blockstore::{BlockRef, ByteRange, Epoch};
 use torus_metadata::{Snapshot, Volume as Metadata};
 
 use super::{BlockLayout, StoredPage, page_ranges, store};
@@ -103,6 +103,12 @@ impl StoredReader {
         pages: &[StoredPage],
     ) -> Result<(), Error> {
         store(&self.cluster, block, layout, pages).await
+    }
+
+    /// Whether a peer that answers has the block.
+    pub async fn is_stored(&self, block: BlockRef) -> bool {
+        let first = vec![ByteRange { offset: 0, length: 1 }];
+        self.cluster.pool.read(block, first, Vec::new()).await.is_ok()
     }
 
     /// Lets the snapshot be deleted.

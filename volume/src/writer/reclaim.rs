@@ -46,8 +46,10 @@ pub(super) type Kept = BTreeMap<INodeRef, Vec<BlockRef>>;
 /// A sweep to be made.
 #[derive(Debug)]
 pub(super) struct Sweep {
-    /// The heads of all snapshots.
+    /// The heads of the snapshots that keep data.
     pub(super) snapshots: Vec<Head>,
+    /// The same for a snapshot that keeps only its map.
+    pub(super) map: Option<Head>,
     /// What former sweeps have found.
     pub(super) kept: Kept,
     /// If not empty, the sweep is only useful when one of these peers answers.
@@ -68,6 +70,8 @@ pub(super) struct Swept {
 
 pub(super) struct Reclaimer {
     snapshots: BTreeMap<SnapshotId, Head>,
+    /// The one of them that keeps only its map. No such snapshot is taken while the volume is open.
+    map: Option<SnapshotId>,
     kept: Kept,
     reads: Reads,
     /// Blocks that the checkpoint in progress no longer needs, but the current head does.
@@ -95,6 +99,7 @@ impl Reclaimer {
         let is_urgent = !volume.is_clean;
         Self {
             snapshots: snapshots.collect(),
+            map: volume.snapshots.iter().find(|it| !it.keeps_data()).map(|it| it.id),
             kept: Kept::new(),
             reads: Reads::default(),
             dead: Vec::new(),
@@ -214,8 +219,10 @@ impl Reclaimer {
     pub(super) fn mark_pending(&mut self, dead: &Dead, block_size: u32) {
         let inodes = dead.inodes.iter();
         let inodes = inodes.flat_map(|(name, length)| blocks_of_inode(*name, *length, block_size));
-        let may_be_needed =
-            |block: &BlockRef| self.snapshots.values().any(|head| is_before(block, head));
+        let may_be_needed = |block: &BlockRef| {
+            let keeps = |id| block.kind == BlockKind::INode || Some(id) != self.map;
+            self.snapshots.iter().any(|(id, head)| keeps(*id) && is_before(block, head))
+        };
         let (kept, free): (Vec<BlockRef>, Vec<BlockRef>) =
             dead.blocks.iter().copied().chain(inodes).partition(may_be_needed);
         self.reasons.has_kept_blocks |= !kept.is_empty();
@@ -290,8 +297,15 @@ impl Reclaimer {
         }
         let exist: BTreeSet<_> = self.snapshots.values().map(Head::inode_ref).collect();
         self.kept.retain(|checkpoint, _| exist.contains(checkpoint));
-        let snapshots = self.snapshots.values().cloned().collect();
-        Some(Sweep { snapshots, kept: self.kept.clone(), awaited, reader: self.reader() })
+        let mut snapshots = self.snapshots.clone();
+        let map = self.map.and_then(|id| snapshots.remove(&id));
+        Some(Sweep {
+            snapshots: snapshots.into_values().collect(),
+            map,
+            kept: self.kept.clone(),
+            awaited,
+            reader: self.reader(),
+        })
     }
 
     /// The sweep has ended. Without a result, it is repeated later.

@@ -70,17 +70,18 @@ impl Writer {
     }
 }
 
-/// Sweeps a volume that has no writer. What a peer misses is left to the next sweep.
+/// Sweeps a volume that has no writer. Returns whether all peers have taken part.
 pub(crate) async fn sweep_now(
     cluster: &Cluster,
     head: &Head,
     snapshots: Vec<Head>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let (kept, awaited, reader) = Default::default();
-    if let Some(swept) = sweep(cluster, head, Sweep { snapshots, kept, awaited, reader }).await? {
-        cluster.free(swept.unneeded).await?;
-    }
-    Ok(())
+    let plan = Sweep { snapshots, map: None, kept, awaited, reader };
+    let Some(Swept { unneeded, missed, .. }) = sweep(cluster, head, plan).await? else {
+        return Ok(false);
+    };
+    Ok(cluster.free(unneeded).await?.is_empty() && missed.is_empty())
 }
 
 /// Finds the blocks that neither `head` nor a snapshot needs. `None` if none of the awaited peers
@@ -100,6 +101,9 @@ async fn sweep(cluster: &Cluster, head: &Head, plan: Sweep) -> Result<Option<Swe
     let (inodes, mut needed, mut read) = (cluster.inodes(), BTreeSet::new(), BTreeSet::new());
     inodes.blocks(head, volume, |part| read.insert(part), |block| _ = needed.insert(block)).await?;
     drop(plan.reader);
+    if let Some(map) = &plan.map {
+        inodes.blocks(map, volume, |_| false, |block| _ = needed.insert(block)).await?;
+    }
     let mut kept = plan.kept;
     needed.extend(kept.values().flatten());
     let (mut unneeded, mut missed) = (BTreeSet::new(), BTreeSet::new());

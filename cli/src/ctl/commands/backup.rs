@@ -83,8 +83,12 @@ async fn create(
 async fn status(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
     // Fails for those who would only see an empty list.
     cluster.tables().await?.all::<Job>().await?;
-    let copies =
-        BackupStatus::read(cluster, &selection::volumes_or_all(cluster, names).await?).await?;
+    let mut volumes = selection::volumes_or_all(cluster, names).await?;
+    // The restore of a deleted volume waits until it is brought back or purged.
+    let paused =
+        cluster.trash().await?.into_iter().filter(|it| names.is_empty() && it.feed.is_some());
+    volumes.extend(paused);
+    let copies = BackupStatus::read(cluster, &volumes).await?;
     let mut text = match copies.targets.is_empty() {
         true => "No volume has a schedule or a backup; see 'torusctl backup --help'.\n".to_owned(),
         false => tables::backups::list(&copies, &copies.targets),

@@ -53,8 +53,9 @@ pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Re
         }
         MirrorCommand::Remove { names } => {
             let (mirror, warnings) = mirrors::remove(cluster, names).await?;
+            let usable = if warnings.is_empty() { " Its volumes can be written." } else { "" };
             let text = format!(
-                "Removed mirror {mirror} here. Its volumes can be written. Remove it on the other cluster too.\n"
+                "Removed mirror {mirror} here.{usable} Remove it on the other cluster too.\n"
             );
             report(&mirror, warnings.iter().fold(text, |text, warning| text + warning + "\n"))
         }

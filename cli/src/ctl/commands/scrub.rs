@@ -60,7 +60,11 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
     let copies = |number: usize| count(number as u64, "copy");
     let mut text = format!("Verified {}: ", count(*verified, "copy"));
     text.push_str(&match (*damaged, lost.len()) {
-        (0, _) => "all are intact.\n".to_owned(),
+        (0, 0) => "all are intact.\n".to_owned(),
+        (0, lost) => format!(
+            "all are intact, but no peer that is up has a copy of {}:\n",
+            count(lost, "block")
+        ),
         (_, 0) if left == 0 => {
             format!("{} had been damaged, and all are repaired.\n", copies(*damaged))
         }

@@ -113,7 +113,7 @@ async fn protect(
 ) -> Result<Report, Failure> {
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
         let name = format!("{}@{}", volume.name, snapshot.name);
-        snapshots::protect(cluster, volume.id, snapshot.id, is_protected).await?;
+        snapshots::protect(cluster, volume, snapshot, is_protected).await?;
         let text = format!(
             "Snapshot {name} {}.\n",
             if is_protected { "is protected" } else { "can be deleted" }
@@ -148,7 +148,7 @@ fn describe(space: Space) -> &'static str {
         Space::NoneUsed => "It took no space of its own.",
         Space::Freed => "Its space was freed.",
         Space::FreedSoon => "Its space is freed within a minute.",
-        Space::FreedLater => "Its space is freed when the volume is next opened.",
+        Space::FreedLater => "Its space is freed later, when all peers answer.",
         Space::InTrash => "Its deleted volume is in the trash now.",
     }
 }

@@ -122,7 +122,7 @@ async fn clone(
 async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;
     let name = &volume.name;
-    let owner = volume.lock.as_ref().map(|lock| &*lock.owner);
+    let owner = volume.user();
     let taken = format!("Took volume {name} from {}.\n", owner.unwrap_or("its last client"));
     let text = match changes::evict(cluster, &volume).await? {
         Evicted::Nobody => format!("No program has volume {name} open.\n"),

@@ -32,7 +32,8 @@ pub(crate) fn jobs(backups: &BackupStatus) -> String {
     let row = |Row { value: job, .. }: &Row<Job>| {
         vec![
             job.kind().to_owned(),
-            backups.names(&job.volumes).join(", "),
+            backups.names(&job.volumes).join(", ")
+                + if backups.is_paused(job) { " (deleted)" } else { "" },
             Bytes(job.bytes()).to_string(),
             peers(job).to_string(),
         ]

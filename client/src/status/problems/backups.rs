@@ -31,8 +31,11 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
                 "the other side of mirror {name} was promoted by force: 'torusctl mirror demote {name} --discard' follows it \
                  and drops the newer writes of this side, 'torusctl mirror remove {name}' keeps them"
             ))),
+            (Role::Standby, None) => Some(ProblemCode::MirrorStarting.problem(format!(
+                "mirror {name} has no complete copy yet; 'torusctl backup status' shows its progress"
+            ))),
             (_, None) => Some(ProblemCode::MirrorStarting.problem(format!(
-                "mirror {name} has no complete copy yet; it begins with 'torusctl mirror follow {name}' on the second cluster"
+                "mirror {name} has no complete copy yet; run 'torusctl mirror follow {name}' on the second cluster if you have not yet"
             ))),
             (_, Some(point)) => (backups.age_ms(point.at_ms).saturating_sub(MIRROR_SLACK_MS) / 2 > mirror.every_ms).then(|| {
                 let age = span(backups.age_ms(point.at_ms));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use torus_metadata::Domains;
+use torus_metadata::{Domains, Volume};
 
 use super::logs::of_logs;
 use super::{Problem, ProblemCode, absent};
@@ -43,6 +43,13 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
             Bytes(usable)
         )));
     }
+    let incomplete = store.metadata.volumes.iter().filter(|volume| volume.is_incomplete);
+    problems.extend(incomplete.map(|Volume { name, .. }| {
+        ProblemCode::DataDamaged.problem(format!(
+            "volume {name} comes from a restore or import that was cancelled, so parts of it cannot be read: delete it, \
+             or overwrite the parts that 'torusctl scrub --volume {name}' lists, delete its older snapshots and scrub again"
+        ))
+    }));
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
     problems.extend(leftovers.map(|volume| {
         let name = &volume.name;

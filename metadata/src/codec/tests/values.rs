@@ -65,7 +65,7 @@ prop_compose! {
         readers in proptest::collection::btree_set(any::<u64>().prop_map(SessionId), 0..3),
     ) -> Snapshot {
         let (id, size, created_ms) = numbers;
-        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0, is_retired: id % 3 == 0 }
+        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0, is_retired: id % 3 == 0, owner: (id % 5 == 0).then_some(crate::model::SnapshotOwner::Fill) }
     }
 }
 
@@ -153,6 +153,11 @@ prop_compose! {
             labels: [("team".to_owned(), name.clone())].into(),
             feed: Some(crate::model::Feed::Filling { snapshot: SnapshotId(size), wanted: vec![epoch.0] }),
             has_copied_pages: true,
+            mirror: Some(name.clone()),
+            claims: vec![(name.clone(), crate::model::SnapshotOwner::Backup(name.clone()))],
+            sharers: [(SessionId(size), name.clone())].into(),
+            continuous_since: Some(epoch),
+            is_incomplete: true,
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {
                 controller: torus_dial::Name::from_text(&name),
@@ -337,6 +342,8 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::RetireSnapshot { volume, snapshot },
             Command::EvictWriter { volume, epoch },
             Command::WantLock(volume),
+            Command::ShareVolume { volume, session: SessionId(7) },
+            Command::MarkComplete(volume),
             Command::AskSeveralWriters { volumes: vec![volume], task },
             Command::TakeStep { volume, epoch, request, group: vec![volume], step },
         ];

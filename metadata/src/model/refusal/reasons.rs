@@ -46,7 +46,7 @@ impl Reason {
             Refusal::SIZE_ZERO => ReasonKind::ZeroSize,
             Refusal::SIZE_LIMIT => ReasonKind::SizeLimit,
             Refusal::QUOTA | Refusal::QUOTA_COUNT => ReasonKind::Quota,
-            Refusal::PROTECTED => ReasonKind::Protected,
+            Refusal::PROTECTED | Refusal::MIRRORED => ReasonKind::Protected,
             Refusal::KEY_CHANGED | Refusal::REQUEST_LIMIT => ReasonKind::Conflict,
             Refusal::PARENT_DELETED | Refusal::FLATTEN_HEAD | Refusal::SNAPSHOT_LIMIT => {
                 ReasonKind::WrongState
@@ -139,6 +139,7 @@ reasons! {
     44 QUOTA "the size" "the volumes of this client would exceed its --max-size; delete one, or ask an admin"
     45 QUOTA_COUNT "the volume" "a client can have created at most 1000, including those in the trash"
     46 PEER_SITE "the peer's description" "its machine may have 255 bytes, and its paths 4096"
+    47 MIRRORED "the change" "a mirror needs the volume or the snapshot; see 'torusctl mirror list'"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"
     61 VOTES_GATHER "the promotion" "fewer hosts or zones could fail; name a voter of the same host with --instead-of"
 }

@@ -128,6 +128,8 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::Transact(_)
         | Command::WantPage { .. }
         | Command::WantLock(_)
+        | Command::ShareVolume { .. }
+        | Command::MarkComplete(_)
         | Command::TakeStep { .. }
         | Command::LockFedVolume { .. }
         | Command::RecordChange(_) => return None,

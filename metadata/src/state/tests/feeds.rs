@@ -12,23 +12,23 @@ use crate::model::{
 };
 use crate::state::State;
 
-const VOLUME: VolumeId = VolumeId::new(1).unwrap();
+pub(super) const VOLUME: VolumeId = VolumeId::new(1).unwrap();
 const LOCK: Command =
     Command::LockFedVolume { volume: VOLUME, session: SessionId(3), writer: None, former: None };
 
-fn state() -> State {
+pub(super) fn state() -> State {
     State { level: FeatureLevel::OWN, ..prepared(&format!("{WRITTEN} snapshot 1 1 a")) }
 }
 
 /// Sends the command through its encoding. A refusal must change nothing.
 #[track_caller]
-fn apply(state: &mut State, command: Command) -> Result<Revision, Refusal> {
+pub(super) fn apply(state: &mut State, command: Command) -> Result<Revision, Refusal> {
     let before = state.clone();
     let response = state.apply(minicbor::decode(&crate::codec::encode(&command)).unwrap()).0;
     response.map(|it| it.revision).inspect_err(|_| assert_eq!(*state, before))
 }
 
-fn transaction(former: &[Option<Revision>], edits: &[VolumeEdit]) -> Command {
+pub(super) fn transaction(former: &[Option<Revision>], edits: &[VolumeEdit]) -> Command {
     let record = |&former| RecordEdit {
         table: Table::Series,
         key: "a".to_owned(),

@@ -28,7 +28,7 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
     if !filter.patterns.is_empty() {
         volumes.retain(|it| filter.patterns.iter().any(|pattern| means(pattern, it)));
     }
-    volumes.retain(|it| filter.labels.matches(it) && (!filter.in_use || it.lock.is_some()));
+    volumes.retain(|it| filter.labels.matches(it) && (!filter.in_use || it.user().is_some()));
     let sort = |volumes: &mut [Volume], order| match order {
         VolumeOrder::Name => volumes.sort_by(|a, b| a.name.cmp(&b.name)),
         VolumeOrder::Size => volumes.sort_by_key(|volume| Reverse(volume.size)),
@@ -95,7 +95,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
             volume.snapshots.len().to_string(),
         ];
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
-        cells.push(cell(volume.lock.as_ref().map(|lock| &lock.owner), "-"));
+        cells.push(cell(volume.user(), "-"));
         cells
     };
     let mut heading = vec!["NAME", ">SIZE", ">USED", ">REPLICATION", ">SNAPSHOTS"];
@@ -119,8 +119,11 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         ("Size", Bytes(volume.size).to_string()),
         ("Used", Bytes(metadata.used(volume)).to_string()),
         ("Replication", volume.copies(&metadata.ring).to_string()),
-        ("In use by", cell(volume.lock.as_ref().map(|lock| &lock.owner), "nobody")),
+        ("In use by", cell(volume.user(), "nobody")),
     ];
+    let sharers: Vec<&str> = volume.sharers.values().map(String::as_str).collect();
+    lines.extend((!sharers.is_empty()).then(|| ("Shared by", sharers.join(", "))));
+    lines.extend(volume.mirror.clone().map(|mirror| ("Mirror", mirror)));
     lines.extend(records::feed(volume).map(|feed| ("State", feed.to_owned())));
     lines.extend(
         settings::describe(volume).into_iter().filter_map(|(name, value)| Some((name, value?))),
@@ -184,7 +187,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"name":"disk","parent":null,"replication":2,"requests":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
+        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
             Size:         10.0 GiB

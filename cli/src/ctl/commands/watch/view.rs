@@ -298,7 +298,7 @@ fn parts(volume: &Volume) -> Vec<(Key, Option<Item>)> {
     let (id, name) = (volume.id.to_string(), &volume.name);
     let mut json = to_json(records::volume(volume, &[]));
     if let Some(fields) = json.as_object_mut() {
-        fields.retain(|field, _| !["epoch", "head", "in_use_by"].contains(&&**field));
+        fields.retain(|field, _| !["epoch", "head", "in_use_by", "shared_by"].contains(&&**field));
     }
     let text = format!("{name}, {}", Bytes(volume.size));
     let head = volume.head.as_ref().map(|head| {
