@@ -82,7 +82,7 @@ pub(crate) struct Tracked {
 }
 
 /// Of encrypted volumes. It is always the same, so that their blocks are too.
-const KEY: ProtectedKey = ProtectedKey {
+pub(crate) const KEY: ProtectedKey = ProtectedKey {
     salt: [1; 16],
     memory_kib: 8,
     passes: 1,
@@ -97,6 +97,14 @@ const KEY: ProtectedKey = ProtectedKey {
 impl Cluster {
     /// Starts a cluster with all nodes in the ring and empty volumes.
     pub(crate) async fn start(context: &Arc<Context>) -> Result<Arc<Self>, Error> {
+        Self::start_as(context, uuid::Uuid::from_u128(0xc105)).await
+    }
+
+    /// The same with the ID of the cluster.
+    pub(crate) async fn start_as(
+        context: &Arc<Context>,
+        id: uuid::Uuid,
+    ) -> Result<Arc<Self>, Error> {
         let network = Network::new(Arc::clone(context));
         let metadata = Hub::start(context, &network);
         let chance = Chance::new(context.seed, "cluster");
@@ -126,12 +134,10 @@ impl Cluster {
             group_snapshots: Mutex::default(),
         });
         cluster
-            .initialise(*chance.pick(&[
-                RingKind::Mod,
-                RingKind::Mod,
-                RingKind::Mod,
-                RingKind::Ketama,
-            ]))
+            .initialise(
+                id,
+                *chance.pick(&[RingKind::Mod, RingKind::Mod, RingKind::Mod, RingKind::Ketama]),
+            )
             .await?;
         for node in &cluster.nodes {
             node.start(&cluster.nodes);
@@ -139,12 +145,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn initialise(&self, kind: RingKind) -> Result<(), Error> {
-        let global = GlobalMetadata {
-            cluster: uuid::Uuid::from_u128(0xc105),
-            block_size: BLOCK_SIZE,
-            block_spec: BlockSpec::default(),
-        };
+    async fn initialise(&self, cluster: uuid::Uuid, kind: RingKind) -> Result<(), Error> {
+        let global =
+            GlobalMetadata { cluster, block_size: BLOCK_SIZE, block_spec: BlockSpec::default() };
         let ring = self.ring(RingVersion(1), RingKind::Empty, &[]);
         self.execute(Command::Init { global, ring }).await?;
         for node in &self.nodes {
@@ -325,8 +328,13 @@ impl Cluster {
     }
 
     fn client_without_journal(&self, host: u32) -> Client {
+        self.program_on(Host(FIRST_CLIENT + host))
+    }
+
+    /// Starts a program without a journal, also on the host of a node.
+    pub(crate) fn program_on(&self, host: Host) -> Client {
         let number = self.next_process.fetch_add(1, Ordering::Relaxed);
-        let process = Process::new(Host(FIRST_CLIENT + host), number);
+        let process = Process::new(host, number);
         let mut clients = lock(&self.clients);
         clients.retain(|client| !client.is_dead());
         clients.push(Arc::clone(&process));
@@ -430,7 +438,7 @@ pub(crate) fn volume_name(number: u64) -> String {
 /// A program that uses a volume.
 pub(crate) struct Client {
     pub(crate) process: Arc<Process>,
-    services: Services,
+    pub(crate) services: Services,
     pub(crate) options: Options,
     _connectors: Vec<AbortOnDropHandle<()>>,
 }

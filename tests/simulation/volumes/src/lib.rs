@@ -12,7 +12,8 @@
 //! requires that all volumes work and all copies are in place within a time limit. The same seed
 //! gives exactly the same run, which a hash of all events proves.
 //!
-//! Some seeds fill a small cluster instead ([`full`]).
+//! Some seeds fill a small cluster instead ([`full`]). A second program runs backups, mirrors and the other
+//! [`features`] on two such clusters.
 #![expect(clippy::expect_used, reason = "a test fails by panicking")]
 #![expect(clippy::print_stdout, reason = "a single run prints its events")]
 
@@ -22,6 +23,7 @@ mod connection;
 mod deletions;
 mod enumeration;
 mod events;
+mod features;
 mod full;
 mod groups;
 mod hosts;
@@ -40,9 +42,11 @@ mod swarm;
 mod upkeep;
 mod workload;
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub use enumeration::{Enumerated, enumerate_crashes};
+pub use features::{FEATURES, FeatureBug};
 pub use mutation::Mutation;
 pub use run::simulate;
 use swarm::Swarm;
@@ -71,6 +75,8 @@ struct Context {
     seed: u64,
     swarm: Swarm,
     mutation: Option<Mutation>,
+    /// Is set by a run of [`features`].
+    feature_bug: OnceLock<FeatureBug>,
     trace: Trace,
     requests: AtomicU64,
     faults_over: AtomicBool,

@@ -17,10 +17,10 @@ use torus_metadata::{
 };
 use torus_simulation::Chance;
 
-use super::Context;
 use super::mutation::Mutation;
 use super::network::{META, Network, Process};
 use super::node::lock;
+use super::{Context, FeatureBug};
 
 /// How long a client of the service retries before it reports that nobody answers.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(crate) struct Hub {
     context: Arc<Context>,
     network: Arc<Network>,
-    pub(crate) service: TempService,
+    pub(crate) service: Arc<TempService>,
     log: Mutex<Log>,
     openings: Mutex<Vec<Opening>>,
     _listener: Mutex<Option<AbortOnDropHandle<()>>>,
@@ -58,7 +58,7 @@ impl Hub {
         let hub = Arc::new(Self {
             context: Arc::clone(context),
             network: Arc::clone(network),
-            service: TempService::with_clock(),
+            service: Arc::new(TempService::with_clock()),
             log: Mutex::default(),
             openings: Mutex::default(),
             _listener: Mutex::new(None),
@@ -70,7 +70,10 @@ impl Hub {
         let listener = tokio::spawn(async move {
             while let Some(Ok(item)) = watch.next().await {
                 let Some(hub) = listening.upgrade() else { return };
-                if let WatchItem::Events { revision, events } = item {
+                if let WatchItem::Events { revision, mut events } = item {
+                    if let Some(bug) = hub.context.feature_bug.get() {
+                        bug.hide_in_events(&mut events);
+                    }
                     for event in &events {
                         if let Event::RingChanged(ring) = event
                             && ring.members.iter().any(|member| member.is_away)
@@ -86,6 +89,13 @@ impl Hub {
         });
         *lock(&hub._listener) = Some(AbortOnDropHandle::new(listener));
         hub
+    }
+
+    fn shown(&self, mut answer: Answer) -> Answer {
+        if let Some(bug) = self.context.feature_bug.get() {
+            bug.hide_in_answer(&mut answer);
+        }
+        answer
     }
 
     /// Who has opened a volume after this epoch.
@@ -141,6 +151,7 @@ impl Endpoint {
 
     async fn apply(&self, command: Command) -> Result<Applied, Error> {
         let context = &self.hub.context;
+        let command = FeatureBug::change(context.feature_bug.get(), command);
         let name = super::command_number(&command);
         if context.planted(Mutation::HeadNotDurable)
             && let Command::CommitHead { .. } = command
@@ -221,7 +232,7 @@ impl Endpoint {
         let mut listed: Vec<Answer> = Vec::new();
         // The listed objects come first, then a progress mark.
         while let Some(WatchItem::Listed(answer)) = items.next().await.transpose()? {
-            listed.push(answer);
+            listed.push(self.hub.shown(answer));
         }
         self.receive_answer().await?;
         let revision = listed.first().map_or(Revision(0), Answer::revision);
@@ -293,7 +304,7 @@ impl MetadataService for Endpoint {
     fn query(&self, query: Query) -> BoxFuture<'_, Result<Answer, Error>> {
         async move {
             self.send_request().await?;
-            let answer = self.hub.service.query(query).await;
+            let answer = self.hub.service.query(query).await.map(|answer| self.hub.shown(answer));
             self.receive_answer().await?;
             answer
         }

@@ -56,8 +56,13 @@ pub(crate) struct Nemesis {
 
 impl Nemesis {
     pub(crate) fn new(cluster: &Arc<Cluster>) -> Self {
+        Self::named(cluster, "nemesis")
+    }
+
+    /// Those with different names inject different faults.
+    pub(crate) fn named(cluster: &Arc<Cluster>, name: &str) -> Self {
         let swarm = &cluster.context.swarm;
-        let chance = Chance::new(cluster.context.seed, "nemesis");
+        let chance = Chance::new(cluster.context.seed, name);
         let damage = swarm.replication >= 3;
         let kinds = [
             (swarm.partitions, Kind::Partition),

@@ -1,8 +1,8 @@
 //! One run, from its seed to its report.
 
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -53,6 +53,7 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
             seed,
             swarm,
             mutation,
+            feature_bug: OnceLock::new(),
             trace: Trace::new(move || started.elapsed(), is_verbose),
             requests: AtomicU64::new(0),
             faults_over: AtomicBool::new(false),

@@ -1,0 +1,81 @@
+//! Bugs that can be planted. Most take from the programs what the metadata tells them, or change what they send to it.
+
+use torus_metadata::{Answer, Command, Event, Volume, VolumeEdit};
+use torus_simulation::PlantedBug;
+
+/// A bug that Torus has had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FeatureBug {
+    /// A front end completes the requests of a client that has died.
+    DeadClientWrites,
+    /// A client that has handed a volume over does not notice a restore or an eviction.
+    RestoreUnnoticed,
+    /// The schedule of a deleted volume goes on.
+    DeletedVolumeExpires,
+    /// Deleting an expired snapshot purges its deleted clones.
+    ExpiryPurgesClones,
+    /// Nothing marks what a mirror needs.
+    MirrorOwnsNothing,
+    /// Only writers free space.
+    ClosedVolumesNotSwept,
+}
+
+impl PlantedBug for FeatureBug {
+    const ALL: &[Self] = &[
+        Self::DeadClientWrites,
+        Self::RestoreUnnoticed,
+        Self::DeletedVolumeExpires,
+        Self::ExpiryPurgesClones,
+        Self::MirrorOwnsNothing,
+        Self::ClosedVolumesNotSwept,
+    ];
+
+    fn name(self) -> &'static str {
+        ["F1", "F2", "F3", "F4", "F5", "F6"][self as usize]
+    }
+
+    fn is_available(self) -> bool {
+        true
+    }
+}
+
+impl FeatureBug {
+    /// The command that a program with this bug would send.
+    pub(crate) fn change(bug: Option<&Self>, command: Command) -> Command {
+        match (bug, command) {
+            (Some(Self::ExpiryPurgesClones), Command::RetireSnapshot { volume, snapshot }) => {
+                Command::DeleteSnapshot { volume, snapshot, force: false }
+            }
+            (Some(Self::MirrorOwnsNothing), Command::Transact(mut transaction)) => {
+                transaction.volumes.retain(|(_, edit)| !matches!(edit, VolumeEdit::Claim(..)));
+                Command::Transact(transaction)
+            }
+            (_, command) => command,
+        }
+    }
+
+    pub(crate) fn hide_in_answer(self, answer: &mut Answer) {
+        match answer {
+            Answer::Volume { volume: Some(volume), .. } => self.hide(volume),
+            Answer::Volumes { volumes, .. } => volumes.iter_mut().for_each(|it| self.hide(it)),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn hide_in_events(self, events: &mut [Event]) {
+        for event in events {
+            if let Event::VolumeChanged(volume) = event {
+                self.hide(volume);
+            }
+        }
+    }
+
+    fn hide(self, volume: &mut Volume) {
+        match self {
+            Self::RestoreUnnoticed => volume.continuous_since = None,
+            Self::DeletedVolumeExpires => volume.retired = None,
+            Self::ClosedVolumesNotSwept => volume.is_clean |= volume.lock.is_none(),
+            _ => {}
+        }
+    }
+}

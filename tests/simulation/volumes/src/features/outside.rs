@@ -1,0 +1,168 @@
+//! What lies outside of both clusters: the backup store with its faults, the images of imports, and the date.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::time::sleep;
+use torus_backup::Backend;
+use torus_simulation::Chance;
+
+use crate::Context;
+
+pub(super) const STORE_URL: &str = "file:///store";
+/// The date at which a run begins, in January 2027.
+const START_MS: u64 = 1_800_000_000_000;
+
+type Cause = Box<dyn Error + Send + Sync>;
+type Objects = BTreeMap<String, Bytes>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Working,
+    /// All requests fail. A write may have taken effect.
+    Failing,
+    /// The store looks empty, and takes no writes.
+    Unmounted,
+}
+
+pub(super) struct Outside {
+    context: Arc<Context>,
+    chance: Chance,
+    /// By the address of their store or image.
+    objects: RefCell<BTreeMap<String, Objects>>,
+    condition: Cell<Condition>,
+    /// Whether the store loses objects and is rolled back. No mirror and no running restore could survive that.
+    pub(super) loses_data: bool,
+}
+
+impl Outside {
+    pub(super) fn new(context: &Arc<Context>) -> Rc<Self> {
+        let chance = Chance::new(context.seed, "outside");
+        let (loses_data, condition) = (chance.percent(25), Cell::new(Condition::Working));
+        Rc::new(Self {
+            context: Arc::clone(context),
+            chance,
+            objects: RefCell::default(),
+            condition,
+            loses_data,
+        })
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        START_MS + self.context.trace.now_ms()
+    }
+
+    pub(super) fn add_image(&self, url: &str, image: Bytes) {
+        self.with(url, |objects| objects.insert(String::new(), image));
+    }
+
+    /// Injects faults until it is dropped.
+    pub(super) async fn inject_faults(&self) {
+        let mut earlier = self.with(STORE_URL, |objects| objects.clone());
+        loop {
+            sleep(self.chance.millis(0..20_000)).await;
+            let fault = match self.chance.within(0..if self.loses_data { 5 } else { 2 }) {
+                0 => self.interrupt(Condition::Failing, "the backup store was unreadable").await,
+                1 => self.interrupt(Condition::Unmounted, "the backup store was unmounted").await,
+                2 => {
+                    self.with(STORE_URL, |objects| std::mem::swap(objects, &mut earlier));
+                    "the backup store was rolled back"
+                }
+                _ => {
+                    let is_lost =
+                        |name: &String| name.starts_with("data/") && self.chance.percent(10);
+                    self.with(STORE_URL, |objects| objects.retain(|name, _| !is_lost(name)));
+                    "the backup store has lost objects"
+                }
+            };
+            self.context.trace.sometimes(fault);
+            earlier = self.with(STORE_URL, |objects| objects.clone());
+        }
+    }
+
+    async fn interrupt(&self, condition: Condition, fault: &'static str) -> &'static str {
+        self.condition.set(condition);
+        sleep(self.chance.millis(50..8000)).await;
+        self.heal();
+        fault
+    }
+
+    pub(super) fn heal(&self) {
+        self.condition.set(Condition::Working);
+    }
+
+    fn with<T>(&self, url: &str, action: impl FnOnce(&mut Objects) -> T) -> T {
+        action(self.objects.borrow_mut().entry(url.to_owned()).or_default())
+    }
+}
+
+/// The outside as the agents see it.
+pub(super) struct Access(pub(super) Rc<Outside>);
+
+impl torus_backup::World for Access {
+    fn now_ms(&self) -> u64 {
+        self.0.now_ms()
+    }
+
+    fn random(&self) -> u128 {
+        u128::from(self.0.chance.draw()) << 64 | u128::from(self.0.chance.draw())
+    }
+
+    fn connect(&self, url: &str) -> Box<dyn Backend> {
+        Box::new(Connection { outside: Rc::clone(&self.0), url: url.to_owned() })
+    }
+}
+
+struct Connection {
+    outside: Rc<Outside>,
+    url: String,
+}
+
+impl Connection {
+    async fn request<T>(&self, action: impl FnOnce(&mut Objects) -> T) -> Result<T, Cause> {
+        let outside = &self.outside;
+        sleep(outside.chance.millis(1..30)).await;
+        match outside.condition.get() {
+            Condition::Working => Ok(outside.with(&self.url, action)),
+            Condition::Unmounted => Ok(action(&mut Objects::new())),
+            Condition::Failing => {
+                if outside.chance.percent(30) {
+                    outside.with(&self.url, action);
+                }
+                Err("the store does not answer".into())
+            }
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Backend for Connection {
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause> {
+        self.request(|objects| objects.get(name).cloned()).await
+    }
+
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
+        self.request(|objects| objects.insert(name.to_owned(), bytes)).await?;
+        match self.outside.condition.get() {
+            Condition::Unmounted => Err("the folder does not exist".into()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        let prefix = format!("{folder}/");
+        self.request(|objects| {
+            objects.keys().filter(|name| name.starts_with(&prefix)).cloned().collect()
+        })
+        .await
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Cause> {
+        self.request(|objects| drop(objects.remove(name))).await
+    }
+}

@@ -1,0 +1,232 @@
+//! The user of a volume, with a client on each of two hosts that share it.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+use torus_blockstore::VolumeId;
+use torus_device::{Device, Devices};
+use torus_metadata::{Command, Volume};
+use torus_simulation::Chance;
+use torus_volume::{Content as Piece, Options, PAGE};
+
+use super::history::{Content, History};
+use super::site::Site;
+use super::{Checked, PAGES, World, line, persist, require};
+use crate::cluster::{Client, KEY};
+
+/// How long a client waits for a request before it is killed.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// A client with an open device. Dropping it kills the client.
+pub(super) struct Session {
+    pub(super) device: Device,
+    _client: Client,
+}
+
+impl Session {
+    /// Opens a volume or a snapshot on a host of clients.
+    pub(super) async fn open(site: &Site, host: u32, name: &str) -> Checked<Self> {
+        let client = site.cluster.client(host);
+        let devices = Devices::new(
+            client.services.clone(),
+            Options { is_shared: true, owner: host.to_string(), ..client.options.clone() },
+        );
+        let device =
+            timeout(REQUEST_TIMEOUT, devices.open(name)).await.map_err(line)?.map_err(line)?;
+        Ok(Self { device, _client: client })
+    }
+
+    /// A page that is not one number throughout reads as `u64::MAX`, which nobody writes.
+    pub(super) async fn read(&self) -> Checked<Content> {
+        let length = u32::try_from(PAGES).unwrap_or(0) * PAGE;
+        let pieces = timeout(REQUEST_TIMEOUT, self.device.read(0, length))
+            .await
+            .map_err(line)?
+            .map_err(line)?;
+        let bytes = pieces.into_iter().map(Piece::into_bytes).collect::<Vec<_>>().concat();
+        Ok(std::array::from_fn(|at| {
+            let found = &bytes[at * PAGE as usize..][..PAGE as usize];
+            let number = found.first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
+            if page(number) == found { number } else { u64::MAX }
+        }))
+    }
+
+    pub(super) async fn write(&self, at: usize, number: u64, fua: bool) -> Checked {
+        let write = self.device.write(at as u64 * u64::from(PAGE), page(number), fua);
+        timeout(REQUEST_TIMEOUT, write).await.map_err(line)?.map_err(line)
+    }
+
+    pub(super) async fn close(self) -> Checked {
+        timeout(REQUEST_TIMEOUT, self.device.release()).await.map_err(line)?.map_err(line)
+    }
+}
+
+pub(super) fn page(number: u64) -> Bytes {
+    number.to_le_bytes().repeat(PAGE as usize / 8).into()
+}
+
+/// Opens a volume or a snapshot, reads it and closes it.
+pub(super) async fn read_once(site: &Site, host: u32, name: &str) -> Checked<Content> {
+    let session = Session::open(site, host, name).await?;
+    let content = session.read().await?;
+    session.close().await.map(|()| content)
+}
+
+/// A volume that was deleted, and is kept for its clone.
+pub(super) struct Retired {
+    pub(super) name: String,
+    pub(super) history: History,
+    /// Its backups at that time.
+    pub(super) backups: Vec<String>,
+}
+
+pub(super) struct Tenant<'a> {
+    pub(super) world: &'a World,
+    pub(super) chance: Chance,
+    number: u32,
+    serial: Cell<u64>,
+    /// The name of its volume, and the site at which that can be written.
+    pub(super) name: String,
+    pub(super) site: &'a Site,
+    pub(super) history: History,
+    pub(super) sessions: [Option<Session>; 2],
+    pub(super) mirror: Option<String>,
+    /// Clones that were deleted, with their content.
+    pub(super) trashed: Vec<(VolumeId, Content)>,
+    pub(super) retired: Vec<Retired>,
+}
+
+impl<'a> Tenant<'a> {
+    /// Takes random steps, and leaves its volume closed and without a mirror or a schedule.
+    pub(super) async fn run(world: &'a World, number: u32) -> Checked<Self> {
+        let mut tenant = Self {
+            world,
+            chance: Chance::new(world.context.seed, &format!("tenant {number}")),
+            number,
+            serial: Cell::new(0),
+            name: String::new(),
+            site: &world.sites[0],
+            history: History::new(),
+            sessions: [None, None],
+            mirror: None,
+            trashed: Vec::new(),
+            retired: Vec::new(),
+        };
+        tenant.create_volume().await?;
+        for _ in 0..tenant.chance.within(8..24) {
+            sleep(tenant.chance.millis(0..3000)).await;
+            Box::pin(tenant.step()).await?;
+        }
+        tenant.finish().await?;
+        Ok(tenant)
+    }
+
+    /// A number that is used nowhere else.
+    pub(super) fn unique(&self) -> u64 {
+        self.serial.update(|last| last + 1);
+        2 * self.serial.get() + u64::from(self.number)
+    }
+
+    /// One of its two hosts.
+    pub(super) fn host(&self, which: usize) -> u32 {
+        2 * self.number + u32::from(which == 1)
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.world.outside.now_ms()
+    }
+
+    pub(super) fn note(&self, event: &'static str) {
+        self.world.context.trace.sometimes(event);
+    }
+
+    pub(super) fn some_page(&self) -> usize {
+        usize::try_from(self.chance.within(0..PAGES as u64)).unwrap_or(0)
+    }
+
+    pub(super) async fn volume(&self) -> Checked<Volume> {
+        self.site.volume(&self.name).await
+    }
+
+    pub(super) async fn create_volume(&mut self) -> Checked {
+        self.name = format!("disk-{}", self.unique());
+        let (size, key) =
+            (PAGES as u64 * u64::from(PAGE), self.world.context.swarm.encrypted.then_some(KEY));
+        self.site
+            .execute(Command::CreateVolume { name: self.name.clone(), size, spec: None, key })
+            .await?;
+        self.write(0, 0..PAGES).await
+    }
+
+    /// Reads the volume on a host and checks it. A client that fails is replaced.
+    pub(super) async fn verify(&mut self, host: usize) -> Checked {
+        loop {
+            let found = self.read(host).await?;
+            let checked =
+                self.history.check_present(&found).map_err(|what| format!("{}: {what}", self.name));
+            if self.volume().await?.lock.is_some_and(|it| it.owner == self.host(host).to_string()) {
+                self.history.settle(found, self.now_ms());
+                return checked;
+            }
+            // A host that is cut off from the metadata reads its old content until it learns that it has lost the volume.
+            let session = self.sessions[host].take().expect("it has just been used");
+            if checked.is_err() {
+                if session.write(0, self.unique(), true).await.is_ok() {
+                    return checked;
+                }
+                self.note("a host that had lost the volume read old content");
+            }
+        }
+    }
+
+    /// Reads content that is durable.
+    pub(super) async fn read(&mut self, host: usize) -> Checked<Content> {
+        persist(&format!("reading {}", self.name), async || {
+            let session = match self.sessions[host].take() {
+                Some(session) => session,
+                None => Session::open(self.site, self.host(host), &self.name).await?,
+            };
+            let content = session.read().await?;
+            timeout(REQUEST_TIMEOUT, session.device.flush()).await.map_err(line)?.map_err(line)?;
+            self.sessions[host] = Some(session);
+            Ok(content)
+        })
+        .await
+    }
+
+    /// Writes pages one by one, the last with FUA. A fault or a full cluster may end that early.
+    pub(super) async fn write(&mut self, host: usize, pages: Range<usize>) -> Checked {
+        self.verify(host).await?;
+        let session = self.sessions[host].take().expect("it has just been used");
+        let mut content = self.history.newest();
+        for at in pages.clone() {
+            content[at] = self.unique();
+            self.history.add(content);
+            if session.write(at, content[at], at + 1 == pages.end).await.is_err() {
+                drop(session);
+                return self.verify(host).await;
+            }
+        }
+        self.history.settle(content, self.now_ms());
+        self.sessions[host] = Some(session);
+        Ok(())
+    }
+
+    /// Ends its clients, and returns when the volume has no log to recover.
+    pub(super) async fn close(&mut self) -> Checked {
+        for session in std::mem::take(&mut self.sessions).into_iter().flatten() {
+            // The next client recovers what this one leaves.
+            let _ = session.close().await;
+        }
+        persist(&format!("closing {}", self.name), async || {
+            if self.volume().await?.closed_head().is_none() {
+                read_once(self.site, self.host(0), &self.name).await?;
+            }
+            require(self.volume().await?.closed_head().is_some(), "it is open")
+        })
+        .await
+    }
+}
