@@ -6,9 +6,9 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 # One profile and one set of flags everywhere: RocksDB is compiled once.
 CARGO_FLAGS := --release --locked --workspace
 
-.PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
+.PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-upgrade \
 	test-csi test-kubernetes test-package bench metadata-load soak-metadata simulate simulate-selftest \
-	simulate-metadata simulate-metadata-selftest fuzz package image
+	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
 
 build:
 	@tests/setup build
@@ -63,6 +63,12 @@ test-monitoring: build
 test-stores: build
 	@tests/setup test-stores
 	@tests/scripts/stores
+
+# The last release. OLD=folder uses its programs instead of building them.
+RELEASED := ea92ea9
+test-upgrade: build
+	@tests/setup test
+	@tests/scripts/upgrade $(or $(OLD),$$(bench/binaries-of $(RELEASED)))
 
 test-csi: build
 	@tests/setup test-csi
@@ -135,6 +141,10 @@ simulate-metadata:
 simulate-metadata-selftest:
 	@tests/setup build
 	$(call RUN,simulate-metadata,--features torus-simulate-metadata/planted) --mutate all
+
+simulate-features:
+	@tests/setup build
+	$(call RUN,simulate-features) $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --from $(FROM))
 
 RUNS ?= 10000000
 

@@ -18,7 +18,7 @@ finish() { # STATUS: ends all processes; after a failure prints the end of every
     done
   fi
   for name in "${!pids[@]}"; do kill -9 "${pids[$name]}" 2>/dev/null || true; done
-  wait || true
+  wait 2>/dev/null || true
   rm -rf "$folder"
 }
 
