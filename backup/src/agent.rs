@@ -203,17 +203,11 @@ impl Agent {
         volume: VolumeId,
         snapshots: impl IntoIterator<Item = &Snapshot>,
     ) -> Result<()> {
-        let is_cloned = |id| {
-            let known = self.host.view().read();
-            let mut live = known
-                .all
-                .iter()
-                .flat_map(|all| all.volumes.values())
-                .filter(|it| it.trashed.is_none());
-            live.any(|it| it.parent.is_some_and(|it| (it.volume, it.snapshot) == (volume, id)))
-        };
-        for snapshot in
-            snapshots.into_iter().filter(|it| it.readers.is_empty() && !is_cloned(it.id))
+        let cloned =
+            self.host.view().read().all.as_ref().map(|all| all.cloned()).unwrap_or_default();
+        for snapshot in snapshots
+            .into_iter()
+            .filter(|it| it.readers.is_empty() && !cloned.contains(&(volume, it.id)))
         {
             match self
                 .tables

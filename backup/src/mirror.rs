@@ -10,6 +10,7 @@
 
 mod driver;
 mod orders;
+mod removal;
 #[cfg(test)]
 mod tests;
 

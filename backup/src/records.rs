@@ -127,6 +127,9 @@ pub struct Job {
     /// The attempts that have failed since the last progress, and why the last one did.
     #[n(5)]
     pub failure: Option<(u32, String)>,
+    /// A mirror that was removed while its store was away. The job tells the other side, and ends.
+    #[n(6)]
+    pub(crate) removed: Option<Box<crate::Mirror>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -255,6 +258,7 @@ impl Job {
             store: store.map(str::to_owned),
             parts: vec![Part::default()],
             failure: None,
+            removed: None,
         }
     }
 

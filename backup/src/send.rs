@@ -44,16 +44,16 @@ impl Sender<'_> {
     }
 
     async fn segments(&self, is_own: impl Fn(u64) -> bool) -> Result<(Root, u64)> {
-        let (store, prefix) =
-            (self.folder.store, format!("data/{}/{}", self.folder.name, self.number));
-        let stored: BTreeSet<_> = store.list(&prefix).await?.into_iter().collect();
+        let store = self.folder.store;
+        let stored: BTreeSet<_> =
+            store.list(&self.folder.objects_of(self.number)).await?.into_iter().collect();
         let (mut root, mut bytes, mut from) = (self.former.clone().unwrap_or_default(), 0, 0);
         while let Some(number) = self.next_segment(from).await? {
             from = number + 1;
             if !is_own(number) {
                 continue;
             }
-            let note = format!("{prefix}/segment-{number}");
+            let note = self.folder.note_name(self.number, number);
             let mut sent = if stored.contains(&note) { store.get(&note).await? } else { None };
             if sent.is_none() {
                 sent = self.segment(number, &stored).await?;

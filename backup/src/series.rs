@@ -30,6 +30,8 @@ use crate::store::{IN_FLIGHT, LABEL, Store};
 use crate::tables::{decode, retry_on_conflict};
 use crate::{Error, Manifest};
 
+const NOTE: &str = "segment-";
+
 /// Only the cluster that makes the backups writes it.
 #[derive(PartialEq, Eq, Encode, Decode)]
 struct State {
@@ -141,6 +143,24 @@ impl Folder<'_> {
         self.store
             .put(&self.index("state"), &State { open_from: manifest.number + 1, base: None })
             .await
+    }
+
+    /// The folder of the objects that a backup has added.
+    pub(crate) fn objects_of(self, number: u64) -> String {
+        format!("data/{}/{number}", self.name)
+    }
+
+    /// The note that a backup has sent a segment.
+    pub(crate) fn note_name(self, number: u64, segment: u64) -> String {
+        format!("{}/{NOTE}{segment}", self.objects_of(number))
+    }
+
+    /// Makes the next attempt of a running backup look at every segment again, and send what the store has lost.
+    pub(crate) async fn forget_progress(self, number: u64, damaged: &str) -> Result<()> {
+        let own = self.store.list(&self.objects_of(number)).await?;
+        let is_note = |name: &str| name.rsplit('/').next().is_some_and(|it| it.starts_with(NOTE));
+        let names = own.into_iter().chain([self.manifest_name(number)]);
+        self.store.delete(names.filter(|name| name == damaged || is_note(name))).await
     }
 
     /// Keeps the data of a backup for a job, even if the backup is deleted.

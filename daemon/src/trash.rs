@@ -67,17 +67,14 @@ fn stored_volumes(store: &dyn BlockStore) -> BTreeSet<VolumeId> {
 
 /// The deleted snapshots that only clones in the trash still need.
 fn kept_for_trash(all: &VolumeList) -> BTreeSet<(VolumeId, SnapshotId)> {
-    let parent = |clone: &Volume| clone.parent.map(|it| (it.volume, it.snapshot));
     let is_unused = |(volume, id): &(VolumeId, SnapshotId)| {
         let mut snapshots = all.volumes.get(volume).into_iter().flat_map(|it| &it.snapshots);
         snapshots
             .any(|it| it.id == *id && it.is_retired && !it.is_protected && it.readers.is_empty())
     };
-    let mut kept: BTreeSet<_> = all.trash().filter_map(parent).filter(is_unused).collect();
-    for needed in all.volumes.values().filter(|it| it.trashed.is_none()).filter_map(parent) {
-        kept.remove(&needed);
-    }
-    kept
+    let mut kept = Volume::parents_of(all.trash());
+    kept.retain(is_unused);
+    if kept.is_empty() { kept } else { &kept - &all.cloned() }
 }
 
 /// The oldest volume of the trash that keeps blocks here: its own, or those of a snapshot that is [kept for

@@ -149,6 +149,11 @@ impl Log {
         self.blocks_left.front().map(|(index, _)| *index)
     }
 
+    /// The peers of that block.
+    pub(crate) fn next_peers(&self) -> &[PeerId] {
+        self.blocks_left.front().map_or(&[], |(_, peers)| peers)
+    }
+
     /// How many blocks are unsealed.
     pub(crate) fn open_blocks(&self) -> usize {
         self.open.len()

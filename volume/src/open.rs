@@ -16,7 +16,7 @@ use crate::journal::Journal;
 use crate::key::VolumeKey;
 use crate::log::{Identity, WindowBlocks};
 use crate::recovery::{Recovered, recover};
-use crate::session::{Held, keep, open_session};
+use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
 use crate::writer::{Start, Writer};
 use crate::{Error, JournalDirectory, OpenError, Options, Volume};
@@ -62,8 +62,9 @@ fn open_found(
 ) -> BoxFuture<'static, Result<Volume, OpenError>> {
     Box::pin(async move {
         let cipher = cipher(&found, &options).await?;
+        let lease = Lease::until(Instant::now() + options.session_ttl);
         let session = open_session(&services.meta, &options).await?;
-        let result = lock_and_start(&services, &found, &options, session, cipher).await;
+        let result = lock_and_start(&services, &found, &options, session, lease, cipher).await;
         if result.is_err() {
             // Frees the lock now instead of when the session expires. The first error is the one to
             // report.
@@ -122,6 +123,7 @@ async fn lock_and_start(
     found: &Metadata,
     options: &Options,
     session: SessionId,
+    lease: Lease,
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
     let deadline = Instant::now() + options.attach_timeout;
@@ -134,7 +136,7 @@ async fn lock_and_start(
         None => (lock(services, found, session, None).await?, None),
     };
     let held = Held::Lock { volume: found.id, epoch };
-    let lost = keep(&services.meta, options, session, held);
+    let lost = keep(&services.meta, options, session, held, lease.clone());
     let mut cluster = Cluster::new(services, found, epoch, options, cipher);
     // Read under the lock: from now on the former writer can commit neither windows nor heads.
     let followed = timeout_at(deadline, cluster.follow()).await;
@@ -174,6 +176,7 @@ async fn lock_and_start(
     });
     let mut volume = Volume::new(found, sender, status, None);
     (volume.epoch, volume.has_lost_writes) = (epoch, has_lost_writes);
+    volume.lease = options.is_shared.then_some(lease);
     if is_map_ahead {
         // The new generation takes effect when the head moves. Until then, another recovery would
         // start from the old log again. So the journal is replayed completely or not at all, although

@@ -61,6 +61,10 @@ pub(crate) enum Request {
         page: u64,
         reply: Reply<Option<u64>>,
     },
+    /// Whether the peers confirm that nobody has opened the volume since. `false` if some do not answer.
+    CheckFences {
+        reply: Reply<bool>,
+    },
     Info {
         reply: Reply<Info>,
     },

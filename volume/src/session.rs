@@ -4,8 +4,9 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use torus_base::until_ok;
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata::{
@@ -24,6 +25,24 @@ pub(crate) enum Held {
     Pin { volume: VolumeId, snapshot: SnapshotId },
     /// A place among the clients that take turns with a volume.
     Share { volume: VolumeId },
+}
+
+/// Until when a session cannot have expired. The leader counts from a later moment: the arrival of the request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Lease(Arc<Mutex<Option<Instant>>>);
+
+impl Lease {
+    pub(crate) fn until(end: Instant) -> Self {
+        Self(Arc::new(Mutex::new(Some(end))))
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.0.lock().is_some_and(|end| Instant::now() < end)
+    }
+
+    fn extend(&self, end: Instant) {
+        *self.0.lock() = Some(end);
+    }
 }
 
 /// Lists this client among those that share a volume, until `until` ends. So operators see it while it has no lock.
@@ -53,7 +72,7 @@ pub async fn share(
     tokio::select! {
         biased;
         () = until => {}
-        _ = keep(&meta, &options, session, Held::Share { volume }) => {}
+        _ = keep(&meta, &options, session, Held::Share { volume }, Lease::default()) => {}
     }
     // Otherwise it expires.
     let _ = timeout(options.session_ttl, meta.execute(Command::CloseSession(session))).await;
@@ -79,9 +98,10 @@ pub(crate) fn keep(
     options: &Options,
     session: SessionId,
     held: Held,
+    lease: Lease,
 ) -> impl Future<Output = Error> + Send + 'static {
     let mut task = JoinSet::new();
-    task.spawn(renew(Arc::clone(meta), options.clone(), session, held));
+    task.spawn(renew(Arc::clone(meta), options.clone(), session, held, lease));
     async move {
         match task.join_next().await {
             Some(Ok(lost)) => lost,
@@ -95,13 +115,18 @@ async fn renew(
     options: Options,
     mut session: SessionId,
     held: Held,
+    lease: Lease,
 ) -> Error {
     loop {
         tokio::time::sleep(options.session_ttl / 4).await;
         let (Held::Lock { volume, .. } | Held::Pin { volume, .. } | Held::Share { volume }) = held;
         let report = options.meter.as_ref().map(|meter| meter.report(volume));
+        let end = Instant::now() + options.session_ttl;
         match meta.renew(Some(session), report).await {
-            Ok(()) => continue,
+            Ok(()) => {
+                lease.extend(end);
+                continue;
+            }
             Err(MetadataError::Refused(Refusal::NoSuchSession)) => {}
             Err(MetadataError::Forbidden { why }) => return Error::Forbidden { why },
             Err(error) => {

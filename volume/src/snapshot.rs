@@ -15,7 +15,7 @@ use crate::log::WindowBlocks;
 use crate::map::Map;
 use crate::open::{QUEUE, cipher, find, find_snapshot};
 use crate::record::PAGE;
-use crate::session::{Held, keep, open_session};
+use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
 use crate::writer::{Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
@@ -78,7 +78,7 @@ async fn pin_and_start(
     let pin = Command::PinSnapshot { volume: id, snapshot: snapshot.id, session };
     services.meta.execute(pin).await?;
     let held = Held::Pin { volume: id, snapshot: snapshot.id };
-    let lost = keep(&services.meta, options, session, held);
+    let lost = keep(&services.meta, options, session, held, Lease::default());
     let cluster = Cluster::new(services, volume, Epoch(0), options, cipher);
     let mut followed = services.view.follow(id).await?;
     let root = cluster.inodes().root(&head).await?;

@@ -12,6 +12,8 @@ use crate::overlay::WriteData;
 use crate::read::{Content, Located, pages_of, trim_to};
 use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Request, Requester};
+use crate::retry::RETRY_DELAY;
+use crate::session::Lease;
 use crate::status::Status;
 
 /// An open volume. Many tasks may call it concurrently; requests take effect in the order in which
@@ -27,6 +29,8 @@ pub struct Volume {
     is_encrypted: bool,
     pub(crate) epoch: Epoch,
     pub(crate) has_lost_writes: bool,
+    /// Of the lock of a shared volume.
+    pub(crate) lease: Option<Lease>,
 }
 
 impl Volume {
@@ -45,6 +49,7 @@ impl Volume {
             is_encrypted,
             epoch: Epoch(0),
             has_lost_writes: false,
+            lease: None,
         }
     }
 
@@ -107,8 +112,21 @@ impl Volume {
 
     async fn locate(&self, offset: u64, length: u32) -> Result<Located, Error> {
         self.check(offset, u64::from(length))?;
+        self.check_lock().await?;
         let (page, count) = pages_of(offset, length);
         self.request(|reply| Request::Read { page, count, reply }).await
+    }
+
+    /// Waits until it is certain that no other client of a shared volume has newer content. Without a lease, the peers
+    /// say so: reads go on while the metadata has no majority.
+    async fn check_lock(&self) -> Result<(), Error> {
+        while self.lease.as_ref().is_some_and(|lease| !lease.is_valid() || self.has_failed()) {
+            if self.request(|reply| Request::CheckFences { reply }).await? {
+                break;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(())
     }
 
     /// Writes a range. It is durable after the next [`flush`](Self::flush), or on return with
@@ -168,6 +186,7 @@ impl Volume {
     /// Which parts of the range are mapped: lengths in bytes that add up to `length`.
     pub async fn mapped(&self, offset: u64, length: u32) -> Result<Vec<(u32, bool)>, Error> {
         self.check(offset, u64::from(length))?;
+        self.check_lock().await?;
         let (page, count) = pages_of(offset, length);
         let runs = self.request(|reply| Request::Mapped { page, count, reply }).await?;
         let (mut skip, mut left) = ((offset % u64::from(PAGE)) as u32, length);

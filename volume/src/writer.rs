@@ -50,9 +50,13 @@ mod windows;
 
 use std::time::Duration;
 
+#[cfg(feature = "bench")]
+pub(crate) use checkpoints::ENCODED_AT_ONCE;
+pub(crate) use collect::read_whole;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+pub(crate) use sweep::sweep_now;
 use tokio::sync::{mpsc, oneshot};
 use torus_blockstore::INodeIndex;
 use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
@@ -69,11 +73,6 @@ use crate::recovery::Tail;
 use crate::request::{Info, Reply, Request};
 use crate::status::Status;
 use crate::{Error, Options};
-
-#[cfg(feature = "bench")]
-pub(crate) use checkpoints::ENCODED_AT_ONCE;
-pub(crate) use collect::read_whole;
-pub(crate) use sweep::sweep_now;
 
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
 const TICK: Duration = Duration::from_secs(5);
@@ -255,6 +254,7 @@ impl Writer {
             Request::Close { reply } => self.close(reply),
             // Dropped, as all other requests of a volume that takes no changes.
             _ if self.stopped.is_some() => {}
+            Request::CheckFences { reply } => self.check_fences(reply),
             Request::Flush { reply } => self.buffer.flush(reply),
             Request::Checkpoint { reply } => self.checkpoint(reply),
             Request::Snapshot(snapshot) => self.snapshot(snapshot),

@@ -122,6 +122,13 @@ pub(super) async fn send(task: &Task, begun: &Begun) -> Result<()> {
         {
             start_again(task, &error).await
         }
+        // It counts as a failure, so a store that keeps losing objects is reported.
+        Err(Error::Damaged { name }) => {
+            for at in 0..backup.volumes.len() {
+                backup.folder(at).forget_progress(begun.number, &name).await?;
+            }
+            Err(Error::Damaged { name })
+        }
         sent => sent,
     }
 }
@@ -239,9 +246,9 @@ impl Backup<'_> {
             .drop_snapshots(volume.id, older.filter(|it| Point::has_named(&prefix, it)))
             .await?;
         // The backups of a deleted volume stay, even if it was deleted during this one.
-        let is_live =
-            task.agent.find_volume(volume.id).await?.is_some_and(|it| it.retired.is_none());
-        if let Some(plan) = plan.filter(|plan| is_live && plan.volumes.contains(&volume.id)) {
+        if let Some(plan) = plan.filter(|plan| plan.volumes.contains(&volume.id))
+            && task.agent.find_volume(volume.id).await?.is_some_and(|it| it.retired.is_none())
+        {
             let scheduled = folder.backups().await?.into_iter().filter(|it| it.is_scheduled);
             folder.forget(&plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms)).await?;
         }

@@ -141,6 +141,11 @@ impl Row<Mirror> {
 }
 
 pub(crate) async fn run(task: &Task, name: &str) -> Result<()> {
+    if let Some(removed) = &task.job.value.removed {
+        let (key, revision) = (name.to_owned(), task.job.revision);
+        task.agent.leave_store(&Row { key, revision, value: (**removed).clone() }).await?;
+        return task.end(Vec::new(), Vec::new()).await;
+    }
     let (store, mut taken) = (task.agent.store(task.store()).await?, None);
     loop {
         let row = task.agent.tables.get(name).await?.ok_or(Error::NotNow)?;

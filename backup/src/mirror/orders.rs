@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Feed, Queries, Refusal, Volume, VolumeEdit};
+use torus_metadata::{Feed, Refusal, Volume, VolumeEdit};
 use uuid::Uuid;
 
 use super::driver::note_name;
@@ -14,7 +14,6 @@ use crate::error::Result;
 use crate::ids::random;
 use crate::orders::{check_group, check_name};
 use crate::tables::insert;
-use crate::task::REPORT_INTERVAL;
 use crate::{Agent, Description, Error, Job, Point, Row, Work};
 
 /// How long an order waits for a store that it can do without.
@@ -41,7 +40,7 @@ impl Mirror {
 }
 
 impl Agent {
-    async fn mirror(&self, name: &str) -> Result<Row<Mirror>> {
+    pub(super) async fn mirror(&self, name: &str) -> Result<Row<Mirror>> {
         self.tables.get(name).await?.ok_or_else(|| Error::NoSuchMirror { name: name.to_owned() })
     }
 
@@ -109,6 +108,10 @@ impl Agent {
                 return Err(row.error("it exists already, with this name or one of these volumes"));
             }
         }
+        if self.tables.get::<Job>(&Mirror::job_key(name)).await?.is_some() {
+            let why = "it was removed, but its former store does not know yet; see 'torusctl backup status', or use another --name";
+            return Err(Error::Mirror { name: name.to_owned(), why });
+        }
         let store = self.store(&own.store).await?;
         store.check_writable()?;
         for side in own.side..=2 {
@@ -151,7 +154,7 @@ impl Agent {
     }
 
     /// The edits that let the volumes be opened. A standby drops the changes that are not complete.
-    async fn releases(&self, row: &Row<Mirror>) -> Result<Vec<(VolumeId, VolumeEdit)>> {
+    pub(super) async fn releases(&self, row: &Row<Mirror>) -> Result<Vec<(VolumeId, VolumeEdit)>> {
         let resets = match row.value.role {
             Role::Standby => match row.resets(self).await {
                 // Before level 9, admins could delete it. The heads are at the common point until changes arrive.
@@ -208,79 +211,5 @@ impl Agent {
             }
         }
         row.commit(self, edits).await
-    }
-
-    /// Returns what users should know, and what is left to do by hand.
-    pub(crate) async fn remove_mirror(&self, name: &str) -> Result<Vec<String>> {
-        let (mut row, all) = (self.mirror(name).await?, self.tables.0.volumes().await?);
-        if row
-            .value
-            .volumes
-            .iter()
-            .filter_map(|id| all.volumes.get(id))
-            .any(|it| it.trashed.is_some() && it.feed.is_some())
-        {
-            return Err(row.error("one of its volumes is in the trash; undelete or purge it first"));
-        }
-        row.value.volumes.retain(|id| all.volumes.get(id).is_some_and(|it| it.trashed.is_none()));
-        let job = self.tables.get::<Job>(&Mirror::job_key(name)).await?;
-        let records = job.iter().map(Row::delete).chain([row.delete()]).collect();
-        let mut edits = self.owner_edits(&row.value.volumes, VolumeEdit::SetMirror(None)).await?;
-        let mut warnings = Vec::new();
-        if row.value.role == Role::Standby && row.value.common.is_none() {
-            // They stay standbys until they are deleted, so nobody takes their zeros for data.
-            self.tables.commit_with(records, edits).await?;
-            for Volume { id: volume, name, .. } in
-                row.value.volumes.iter().filter_map(|id| all.volumes.get(id))
-            {
-                let deletion = Command::DeleteVolume { volume: *volume, force: true };
-                warnings.push(match self.tables.0.execute(deletion).await {
-                    Ok(_) => format!("Volume {name} had no complete copy yet, and was deleted."),
-                    Err(error) => format!("Volume {name} has no complete copy; delete it: {error}"),
-                });
-            }
-            row.value.volumes.clear();
-        } else {
-            match self.releases(&row).await {
-                Err(Error::SnapshotGone { .. }) => {
-                    edits.extend(row.for_all(&VolumeEdit::Release));
-                    warnings.push("Its last complete copy was deleted, so its volumes may have a mix of two copies.".to_owned());
-                }
-                releases => edits.extend(releases?),
-            }
-            self.tables.commit_with(records, edits).await?;
-        }
-        // Its job stops meanwhile, and closes the snapshots.
-        tokio::time::sleep(2 * REPORT_INTERVAL).await;
-        row.tidy_snapshots(self, true).await?;
-        if let Err(error) = self.leave_store(&row).await {
-            let (note, folder) = (note_name(name, row.value.side), row.value.folder());
-            warnings.push(format!(
-                "The other cluster was not told, and keeps writing if it was the primary. \
-                 Delete {note} and data/{folder} in the store by hand: {}",
-                error.line()
-            ));
-        }
-        Ok(warnings)
-    }
-
-    /// Deletes what a removed side has in the store.
-    async fn leave_store(&self, row: &Row<Mirror>) -> Result<()> {
-        let (own, store) = (&row.value, self.store(&row.value.store).await?);
-        let (note, other) = (note_name(&row.key, own.side), row.other(&store).await?);
-        if store.get::<Mirror>(&note).await?.is_some_and(|it| it.cluster == own.cluster) {
-            match other.as_ref().filter(|other| own.must_shut_out(other)) {
-                Some(_) => {
-                    store
-                        .put(&note, &Mirror { is_removed: true, outgoing: None, ..own.clone() })
-                        .await?
-                }
-                None => store.delete([note]).await?,
-            }
-        }
-        if let Some(other) = other.filter(|it| it.is_removed) {
-            store.delete([note_name(&row.key, other.side)]).await?;
-        }
-        store.delete(store.folder(&own.folder()).data().await?).await
     }
 }

@@ -55,24 +55,21 @@ impl Agent {
     pub(super) async fn remove_store(&self, name: &str) -> Result<()> {
         let (settings, secret) =
             (self.settings(name).await?, self.tables.get::<Secret>(name).await?);
-        let (plans, jobs) = (self.tables.all::<Plan>().await?, self.tables.all::<Job>().await?);
+        let (plans, mut jobs) = (self.tables.all::<Plan>().await?, self.tables.all::<Job>().await?);
+        jobs.retain(|it| it.value.store.as_deref() == Some(name));
         let all = self.tables.0.volumes().await?;
-        let uses = |volume: &&Volume| {
-            jobs.iter().any(|it| {
-                it.value.store.as_deref() == Some(name) && it.value.volumes.contains(&volume.id)
-            })
-        };
+        let uses = |volume: &&Volume| jobs.iter().any(|it| it.value.volumes.contains(&volume.id));
         if let Some(volume) = all.trash().filter(|it| it.feed.is_some()).find(uses) {
             return Err(Error::StoreInUseByDeleted { name: volume.name.clone() });
         }
-        // The job of a purged volume has not noticed that yet.
-        let (ended, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|it| {
-            matches!(it.value.work, Work::Fill { .. })
-                && it.value.volumes.iter().all(|id| all.is_deleted(*id))
-        });
-        let mut used =
-            plans.iter().map(|it| &it.value.store).chain(jobs.iter().map(|it| &it.value.store));
-        if used.any(|it| it.as_deref() == Some(name)) {
+        // The fill of a purged volume may not have noticed that yet.
+        let can_go = |job: &Job| match job.work {
+            Work::Fill { .. } => job.volumes.iter().all(|id| all.is_deleted(*id)),
+            _ => job.removed.is_some(),
+        };
+        if plans.iter().any(|it| it.value.store.as_deref() == Some(name))
+            || !jobs.iter().all(|it| can_go(&it.value))
+        {
             return Err(Error::StoreInUse);
         }
         let mut series = self.tables.all::<Series>().await?;
@@ -83,7 +80,7 @@ impl Agent {
                     .iter()
                     .map(Row::delete)
                     .chain(secret.iter().map(Row::delete))
-                    .chain(ended.iter().map(Row::delete))
+                    .chain(jobs.iter().map(Row::delete))
                     .chain([settings.delete()])
                     .collect(),
             )
@@ -154,10 +151,14 @@ impl Agent {
         is_full: bool,
     ) -> Result<String> {
         check_group(volumes)?;
-        if let Some(standby) =
-            self.volumes(volumes).await?.into_iter().find(|it| it.feed == Some(Feed::Standby))
-        {
-            return Err(Refusal::Standby { name: standby.name }.into());
+        for volume in self.volumes(volumes).await? {
+            if volume.feed == Some(Feed::Standby) {
+                return Err(Refusal::Standby { name: volume.name }.into());
+            }
+            if volume.is_incomplete {
+                let why = "a volume lacks data, because its restore or import was cancelled; leave it out";
+                return Err(Error::Invalid { what: "the backup", why });
+            }
         }
         let job = Job::new(Work::Backup { is_full, begun: None }, volumes.to_vec(), Some(store));
         // Requests do not pile up while the store is down. A job that no peer has takes its snapshots later than now.

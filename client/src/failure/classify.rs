@@ -7,6 +7,7 @@ use torus_metadata::{AdminError, Error as MetadataError, ReasonKind, Refusal};
 use torus_volume::{Error as VolumeError, OpenError};
 
 use super::code::Code;
+use crate::transfer::output_file::OutputError;
 
 /// The code of an error of a known type. `None` also if its cause decides.
 pub(super) fn code_of(error: &(dyn Error + 'static)) -> Option<Code> {
@@ -18,6 +19,11 @@ pub(super) fn code_of(error: &(dyn Error + 'static)) -> Option<Code> {
         .or_else(|| error.downcast_ref().and_then(of_opening))
         .or_else(|| error.downcast_ref().and_then(of_volume))
         .or_else(|| error.downcast_ref().and_then(of_backup))
+        .or_else(|| error.downcast_ref().and_then(of_output))
+}
+
+fn of_output(error: &OutputError) -> Option<Code> {
+    matches!(error, OutputError::Exists(_)).then_some(Code::AlreadyExists)
 }
 
 fn of_refusal(refusal: &Refusal) -> Option<Code> {
@@ -27,7 +33,7 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
             ReasonKind::Quota => Code::QuotaExceeded,
             ReasonKind::Protected => Code::Protected,
             ReasonKind::Conflict => Code::Conflict,
-            ReasonKind::WrongState => Code::WrongState,
+            ReasonKind::WrongState | ReasonKind::ParentDeleted => Code::WrongState,
             ReasonKind::Unsafe => Code::Unsafe,
             ReasonKind::ZeroSize | ReasonKind::SizeLimit | ReasonKind::BadValue => Code::Usage,
             _ => Code::Failed,

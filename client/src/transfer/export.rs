@@ -21,7 +21,7 @@ use crate::name::{SnapshotName, Source, shown};
 use crate::observer::Observer;
 use crate::stream::{Header, Moment};
 use crate::transfer::Format;
-use crate::transfer::output_file::{NewFile, OutputError, OutputPath};
+use crate::transfer::output_file::{NewFile, OutputPath};
 use crate::volumes::content::{self, Tally};
 use crate::volumes::opening::{abandon, interrupted, maintain, open_snapshot};
 use crate::volumes::snapshots;
@@ -56,8 +56,7 @@ pub async fn run(
     let mut plan = Plan::check(arguments).map_err(Failure::usage)?;
     let stop = observer.stop()?;
     // Checked before anything is opened.
-    let place =
-        OutputPath::check(&arguments.file, arguments.force).map_err(OutputError::into_failure)?;
+    let place = OutputPath::check(&arguments.file, arguments.force)?;
     plan.set_volume(cluster.volume_name(plan.source.volume()).await?);
     let header = plan.header(cluster).await?;
     let connection = cluster.connect_for_blocks().await?;
@@ -81,7 +80,7 @@ pub async fn run(
     }
     let (file, tally) = written.ok_or_else(interrupted)??;
     if let Some(file) = file {
-        file.keep().map_err(OutputError::into_failure)?;
+        file.keep()?;
     }
     Ok((to.size(), tally))
 }

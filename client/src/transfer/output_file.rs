@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempPath;
 
-use crate::{Code, Failure};
+use crate::Failure;
 
 /// Why nothing was written.
 #[derive(Debug, thiserror::Error)]
@@ -27,16 +27,6 @@ pub enum OutputError {
     File { path: PathBuf, source: io::Error },
     #[error("cannot write to standard output")]
     Output(#[source] io::Error),
-}
-
-impl OutputError {
-    /// Like `Failure::from`, which does not know the code for a file that exists.
-    pub fn into_failure(self) -> Failure {
-        match self {
-            Self::Exists(_) => Failure::new(Code::AlreadyExists, self.to_string()),
-            other => other.into(),
-        }
-    }
 }
 
 /// Where to write, before it begins.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
-use torus_metadata::{Command, Queries, Refusal, SnapshotId, Volume};
+use torus_metadata::{Command, Queries, ReasonKind, Refusal, SnapshotId, Volume};
 
 use super::lineage::is_leftover;
 use super::opening::recover_left;
@@ -141,7 +141,7 @@ pub async fn undelete(cluster: &Cluster, deleted: &Volume, name: &str) -> Result
         Err(taken @ Refusal::VolumeExists { .. }) => {
             Err(Failure::from(taken).with_hint("choose another name with --as"))
         }
-        Err(refusal) => {
+        Err(refusal @ Refusal::Invalid(reason)) if reason.kind() == ReasonKind::ParentDeleted => {
             let is_parent =
                 |it: &Volume| deleted.parent.is_some_and(|parent| parent.volume == it.id);
             Err(match cluster.trash().await?.into_iter().find(is_parent) {
@@ -150,6 +150,7 @@ pub async fn undelete(cluster: &Cluster, deleted: &Volume, name: &str) -> Result
                 None => refused(&refusal),
             })
         }
+        Err(refusal) => Err(refused(&refusal)),
     }
 }
 

@@ -10,7 +10,7 @@ use torus_blockstore::VolumeId;
 use crate::model::healing::Healing;
 use crate::model::{
     AuditEntry, FeatureLevel, GlobalMetadata, Group, Incident, IssuedCredentials, Peer, Record,
-    Revision, Ring, RingVersion, Session, Table, Token, Volume,
+    Revision, Ring, RingVersion, Session, SnapshotId, Table, Token, Volume,
 };
 
 /// A query of the state.
@@ -262,6 +262,11 @@ impl VolumeList {
     /// The volumes in the trash, in the order of their deletion.
     pub fn trash(&self) -> impl DoubleEndedIterator<Item = &Volume> {
         self.trash.iter().filter_map(|(_, id)| self.volumes.get(id))
+    }
+
+    /// The snapshots that have clones outside of the trash.
+    pub fn cloned(&self) -> BTreeSet<(VolumeId, SnapshotId)> {
+        Volume::parents_of(self.volumes.values().filter(|it| it.trashed.is_none()))
     }
 
     /// Whether the volume was deleted for good. An outdated list never says so wrongly: IDs are not reused.

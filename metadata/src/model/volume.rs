@@ -214,6 +214,13 @@ impl Volume {
             .map(String::as_str)
     }
 
+    /// The snapshots that these volumes were cloned from.
+    pub fn parents_of<'a>(
+        clones: impl IntoIterator<Item = &'a Self>,
+    ) -> BTreeSet<(VolumeId, SnapshotId)> {
+        clones.into_iter().filter_map(|it| it.parent).map(|it| (it.volume, it.snapshot)).collect()
+    }
+
     /// Whether only clients of level 7 may write it.
     pub fn needs_new_client(&self) -> bool {
         self.feed.is_some() || self.has_copied_pages

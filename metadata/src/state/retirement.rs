@@ -89,8 +89,7 @@ impl State {
 
     /// A retired snapshot can follow its volume into the trash. Only clones in the trash can need it there.
     fn drop_retired_in_trash(&mut self, events: &mut Vec<Event>) {
-        let parents = self.trash.values().filter_map(|clone| clone.parent);
-        let cloned: BTreeSet<_> = parents.map(|it| (it.volume, it.snapshot)).collect();
+        let cloned = Volume::parents_of(self.trash.values());
         for (id, volume) in &mut self.trash {
             let before = volume.snapshots.len();
             volume.snapshots.retain(|it| !it.is_retired || cloned.contains(&(*id, it.id)));
@@ -106,10 +105,9 @@ impl State {
             |it: &&Volume| it.retired.is_some() || it.snapshots.iter().any(|it| it.is_retired);
         let mut retired = self.volumes.values().filter(is_retired).peekable();
         retired.peek()?;
-        let parent = |clone: &Volume| clone.parent.map(|it| (it.volume, it.snapshot));
-        let cloned: BTreeSet<_> = self.volumes.values().filter_map(parent).collect();
+        let cloned = Volume::parents_of(self.volumes.values());
         // A clone in the trash keeps a snapshot, but not its volume: that can follow it there.
-        let trashed: BTreeSet<_> = self.trash.values().filter_map(parent).collect();
+        let trashed = Volume::parents_of(self.trash.values());
         for volume in retired {
             let id = volume.id;
             let is_needed = |it: &Snapshot| {

@@ -143,6 +143,32 @@ fn a_primary_that_returns_is_shut_out_although_the_mirror_was_removed() {
 }
 
 #[test]
+fn a_primary_is_shut_out_although_the_store_was_away_when_the_mirror_was_removed() {
+    let nas = Nas::new();
+    let (mut here, there) = mirrored(&nas);
+    let away = nas.0.path().join("away");
+    here.kill9_all();
+    fs::rename(nas.path(), &away).unwrap();
+    json(&there, "mirror promote db --force");
+    json(&there, "mirror remove db");
+    wait_for_text(&there, "status", "job-failing");
+    refused(&there, "mirror add db", "does not know yet");
+    fs::rename(away, nas.path()).unwrap();
+    here.restart_all();
+    here.wait_for_peers(1);
+    wait_for_text(&here, "status", "mirror-superseded");
+    wait_for(&there, "status", |it| !it.to_string().contains("job-failing"));
+}
+
+#[test]
+fn a_side_reports_that_the_other_has_removed_the_mirror() {
+    let nas = Nas::new();
+    let (here, there) = mirrored(&nas);
+    json(&here, "mirror remove db");
+    wait_for_text(&there, "status", "the other side has left the store");
+}
+
+#[test]
 fn discarded_writes_free_their_space() {
     let nas = Nas::new();
     let (mut here, there) = mirrored(&nas);

@@ -5,7 +5,9 @@
 mod tests;
 
 use bytes::Bytes;
-use torus_blockstore::{BlockIndex, BlockRef, INodeIndex, PeerId, Protection, ReplicationError};
+use torus_blockstore::{
+    BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, Protection, ReplicationError,
+};
 use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequestId};
 
 use super::Writer;
@@ -36,6 +38,8 @@ pub(super) enum Event {
     Sealed(BlockIndex, Result<(), ReplicationError>),
     /// A new block could have this many copies.
     PeersCounted(Protection),
+    /// The highest epoch that the peers of a block have seen, if all have answered.
+    FencesRead(Option<Epoch>, Reply<bool>),
     WindowCommitted(Result<WindowBlocks, Error>),
     /// These closed blocks have all their copies again, or this head covers them. The log goes on in the window.
     LogMoved(Vec<BlockIndex>, Option<Head>, Result<WindowBlocks, Error>),
@@ -105,6 +109,7 @@ impl Writer {
             Event::Appended(sent, Ok(())) => self.log.acknowledged(sent.index, sent.end, sent.sync),
             Event::Sealed(index, Ok(())) => self.log.sealed(index),
             Event::PeersCounted(possible) => self.peers_counted(possible),
+            Event::FencesRead(newest, reply) => self.fences_read(newest, reply),
             Event::WindowCommitted(Ok(window)) => self.window_committed(window),
             Event::LogMoved(closed, head, Ok(window)) => self.log_moved(closed, head, window),
             Event::MapLoaded(name, bytes) => self.object_loaded(name, bytes),

@@ -24,14 +24,16 @@
 
 use std::collections::BTreeSet;
 
-use torus_blockstore::{BlockIndex, PeerId, Protection, ReplicationError};
+use futures::future::try_join_all;
+use torus_blockstore::{BlockIndex, Epoch, PeerId, Protection, ReplicationError};
 use torus_metadata::{Head, LogPosition};
 
 use super::{Event, Writer};
 use crate::Error;
 use crate::cluster::WindowPlan;
-use crate::log::{BlockContent, WindowBlocks};
+use crate::log::{BlockContent, Identity, WindowBlocks};
 use crate::planted::{InjectedBug, is_planted};
+use crate::request::Reply;
 
 /// The closed blocks of the log, and the window in which it continues.
 #[derive(Debug)]
@@ -161,6 +163,23 @@ impl Writer {
         }
         if let Some(probe) = self.log.probe() {
             self.send(probe);
+        }
+    }
+
+    /// Asks all peers of an unused block for their epoch. The next opener fences one of them before it serves anything.
+    pub(super) fn check_fences(&self, reply: Reply<bool>) {
+        let Identity { volume, epoch, .. } = self.cluster.identity;
+        let peers = self.log.next_peers().iter();
+        let asked = try_join_all(peers.map(|peer| self.cluster.pool.fence(*peer, volume, epoch)));
+        self.start(asked, |epochs| Event::FencesRead(epochs.into_iter().flatten().max(), reply));
+    }
+
+    pub(super) fn fences_read(&mut self, newest: Option<Epoch>, reply: Reply<bool>) {
+        match newest {
+            Some(newest) if newest > self.cluster.identity.epoch => {
+                self.fail(Error::TakenOver { newest })
+            }
+            _ => _ = reply.send(Ok(newest.is_some())),
         }
     }
 

@@ -11,7 +11,7 @@ use torus_client::records::cluster::{ClusterResult, OriginRecord, dump, origin};
 use torus_client::records::to_json;
 use torus_client::size::Bytes;
 use torus_client::text::count;
-use torus_client::transfer::output_file::{OutputError, OutputPath, is_standard};
+use torus_client::transfer::output_file::{OutputPath, is_standard};
 use torus_dial::small_file;
 use torus_metadata::{Backup, BackupError, Command, Queries};
 
@@ -48,7 +48,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MetadataCommand) -> Result<
 
 async fn backup(cluster: &Cluster, path: &Path, force: bool) -> Result<Report, Failure> {
     // Checked first: perhaps the file cannot be written at all.
-    let place = OutputPath::check(path, force).map_err(OutputError::into_failure)?;
+    let place = OutputPath::check(path, force)?;
     let bytes = cluster.administer(cluster.admin.backup()).await?;
     // A damaged backup must not be kept.
     let backup = Backup::decode(&bytes)?;

@@ -32,6 +32,8 @@ pub enum ReasonKind {
     Conflict,
     /// The volume is not in a state that allows the command.
     WrongState,
+    /// A clone cannot leave the trash before its parent.
+    ParentDeleted,
     /// The cluster would survive fewer failures.
     Unsafe,
     /// This version does not know the reason.
@@ -48,9 +50,8 @@ impl Reason {
             Refusal::QUOTA | Refusal::QUOTA_COUNT => ReasonKind::Quota,
             Refusal::PROTECTED | Refusal::MIRRORED => ReasonKind::Protected,
             Refusal::KEY_CHANGED | Refusal::REQUEST_LIMIT => ReasonKind::Conflict,
-            Refusal::PARENT_DELETED | Refusal::FLATTEN_HEAD | Refusal::SNAPSHOT_LIMIT => {
-                ReasonKind::WrongState
-            }
+            Refusal::PARENT_DELETED => ReasonKind::ParentDeleted,
+            Refusal::FLATTEN_HEAD | Refusal::SNAPSHOT_LIMIT => ReasonKind::WrongState,
             Refusal::VOTES_GATHER => ReasonKind::Unsafe,
             Refusal::Invalid(LATER) => ReasonKind::Unknown,
             _ => ReasonKind::BadValue,

@@ -163,23 +163,10 @@ impl<'a> Tenant<'a> {
 
     /// Reads the volume on a host and checks it. A client that fails is replaced.
     pub(super) async fn verify(&mut self, host: usize) -> Checked {
-        loop {
-            let found = self.read(host).await?;
-            let checked =
-                self.history.check_present(&found).map_err(|what| format!("{}: {what}", self.name));
-            if self.volume().await?.lock.is_some_and(|it| it.owner == self.host(host).to_string()) {
-                self.history.settle(found, self.now_ms());
-                return checked;
-            }
-            // A host that is cut off from the metadata reads its old content until it learns that it has lost the volume.
-            let session = self.sessions[host].take().expect("it has just been used");
-            if checked.is_err() {
-                if session.write(0, self.unique(), true).await.is_ok() {
-                    return checked;
-                }
-                self.note("a host that had lost the volume read old content");
-            }
-        }
+        let found = self.read(host).await?;
+        self.history.check_present(&found).map_err(|what| format!("{}: {what}", self.name))?;
+        self.history.settle(found, self.now_ms());
+        Ok(())
     }
 
     /// Reads content that is durable.
