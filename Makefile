@@ -7,7 +7,7 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-upgrade \
-	test-csi test-kubernetes test-package bench metadata-load soak-metadata simulate simulate-selftest \
+	test-csi test-kubernetes test-package bench metadata-load many-blocks aging-model soak-metadata simulate simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
 
 build:
@@ -104,9 +104,11 @@ bench-growth: BENCH_SETUP = demo bench
 bench-backup bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
 bench-clients: BENCH_SETUP =
+bench-aged: BENCH_SETUP = bench $@ $(if $(WITH_CEPH),bench-ceph)
 
 BENCH_RUN = $<
 bench-compare: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $(FOR_DOCS) $<
+bench-aged: BENCH_RUN = other=$(or $(OLD),$$(bench/binaries-of $(RELEASED))) && BENCH_OTHER=$$other $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
 bench-threads: BENCH_RUN = $(BESIDE) $<
 bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
 bench-backup: BENCH_RUN = $< "$(MEBIBYTES)" "$(COPIES)"
@@ -114,8 +116,13 @@ bench-disaster: BENCH_RUN = tests/kernel/run --timeout 600 -- $<
 
 bench-clients bench-metadata: metadata-load
 
-metadata-load: build
-	cargo build $(CARGO_FLAGS) --bin metadata-load
+bench-aged: many-blocks
+
+metadata-load many-blocks: build
+	cargo build $(CARGO_FLAGS) --bin $@
+
+aging-model: build
+	$(call RUN,$@)
 
 # $(call RUN,PROGRAM) builds with the features of the whole workspace, so that it shares all crates with `make test`.
 RUN = cargo build $(CARGO_FLAGS) --bin $(1) $(2) && $(TORUS_BIN_DIR)/$(1)

@@ -29,6 +29,8 @@ const PACE: Pace = Pace {
     rest_factor: 8,
     rest_max: Duration::from_secs(1),
 };
+/// Compactions must keep up with writers that are never quiet.
+const COMPACTION_PACE: Pace = Pace { rest_factor: 2, ..PACE };
 /// Volumes that one peer fills in the background at the same time.
 const FILLS: usize = 2;
 /// 64 MiB.
@@ -58,6 +60,7 @@ pub struct Agent {
     pub(crate) global: GlobalMetadata,
     pub(crate) options: Options,
     pub(crate) pacer: Pacer,
+    pub(crate) compactions: Pacer,
     pub(crate) packs: Packs,
     pub(crate) fills: Semaphore,
     /// There may be a new job.
@@ -83,6 +86,7 @@ impl Agent {
             global,
             options,
             pacer,
+            compactions: Pacer::new(COMPACTION_PACE),
             packs,
             fills,
             wake,

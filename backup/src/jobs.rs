@@ -7,7 +7,7 @@
 mod backup;
 mod fill;
 mod plans;
-mod sweeps;
+mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -88,7 +88,7 @@ struct Runner {
 impl Agent {
     /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
     pub async fn work(self: Rc<Self>, local: Tables) {
-        tokio::join!(self.run_jobs(local), sweeps::run(&self));
+        tokio::join!(self.run_jobs(local), space::run(&self));
     }
 
     async fn run_jobs(self: &Rc<Self>, local: Tables) {

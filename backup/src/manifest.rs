@@ -91,6 +91,11 @@ impl Description {
             sharers: _,
             continuous_since: _,
             is_incomplete: _,
+            format: _,
+            lineage: _,
+            compaction: _,
+            unswept: _,
+            snapshot_bytes: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
         Self { name, size, block_spec, key, limits, labels }

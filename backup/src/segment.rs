@@ -20,6 +20,10 @@ pub(crate) const SEGMENT_PAGES: u64 = 1 << 16;
 pub(crate) const PACK_PAGES: usize = 508;
 /// A pack with fewer pages is small. When a segment has more than this many of them, they are sent again as few.
 const SMALL: usize = 32;
+/// The packs of a segment have at most this many times its pages. A lower limit would send more pages again.
+const STORED_PER_LIVE: usize = 3;
+/// The rest of a pack is also sent again when it is less than this part of it, which is nearly free.
+const DEAD_PER_LIVE: usize = 31;
 
 /// The segments of a backup, by their numbers.
 pub(crate) type Root = BTreeMap<u64, ObjectId>;
@@ -103,8 +107,8 @@ impl Segment {
         self.packs.iter().flat_map(Pack::live).map(|(page, _)| page)
     }
 
-    /// Removes what has changed. Returns the pages to send: the changed ones, and the rest of packs that are mostly
-    /// dead or too small. So a restore reads at most twice its data, however many backups came before.
+    /// Removes what has changed. Returns the pages to send: the changed ones, and the rest of the emptiest packs and
+    /// of those that are too small. So a restore reads at most three times its data, however many backups came before.
     pub(crate) fn advance(&mut self, changes: &[(Range<u64>, Change)]) -> Vec<u64> {
         let is_changed = |page: u64| {
             let next = changes.partition_point(|(range, _)| range.end <= page);
@@ -120,12 +124,20 @@ impl Segment {
         let merges = self.packs.iter().filter(|pack| is_small(pack)).count() > SMALL;
         let written = changes.iter().filter(|(_, change)| *change == Change::Data);
         let mut pages: Vec<_> = written.flat_map(|(range, _)| range.clone()).collect();
-        for pack in self
-            .packs
-            .extract_if(.., |it| it.live().count() < it.dead.len() || (merges && is_small(it)))
-        {
-            pages.extend(pack.live().map(|(page, _)| page));
-        }
+        let mut dead: usize = self.packs.iter().map(|pack| pack.dead.len()).sum();
+        let allowed = (STORED_PER_LIVE - 1) * (self.pages().count() + pages.len());
+        self.packs
+            .sort_by_cached_key(|pack| pack.live().count() * PACK_PAGES / (pack.dead.len() + 1));
+        self.packs.retain(|pack| {
+            let is_nearly_dead = pack.live().count() * DEAD_PER_LIVE < pack.dead.len();
+            let is_sent = dead > allowed || is_nearly_dead || (merges && is_small(pack));
+            if is_sent {
+                dead -= pack.dead.len();
+                pages.extend(pack.live().map(|(page, _)| page));
+            }
+            !is_sent
+        });
+        self.packs.sort_by_key(|pack| (pack.id.number, pack.ranges.first().map(|it| it.start)));
         pages.sort_unstable();
         pages
     }
@@ -146,11 +158,15 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_sent_until_most_of_a_pack_is_dead() {
+    fn only_changes_are_sent_until_two_thirds_of_a_segment_are_dead() {
         let mut segment = Segment::default();
         assert_eq!(back_up(&mut segment, 1, &[(0..1016, Change::Data)]), 1016);
         assert_eq!(back_up(&mut segment, 2, &[(0..4, Change::Data), (4..254, Change::Zero)]), 4);
-        assert_eq!(back_up(&mut segment, 3, &[(254..255, Change::Zero)]), 253);
+        assert_eq!(
+            back_up(&mut segment, 3, &[(254..400, Change::Zero), (508..784, Change::Zero)]),
+            0
+        );
+        assert_eq!(back_up(&mut segment, 4, &[(400..410, Change::Zero)]), 98);
         assert!(!segment.is_valid(1));
         segment.packs.push(segment.packs[0].clone());
         assert!(!segment.is_valid(0));

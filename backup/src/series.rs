@@ -50,6 +50,12 @@ pub(crate) struct Folder<'a> {
     pub(crate) name: &'a str,
 }
 
+/// On average, a backup pays for reading 16 to 32 of the `count` others. Numbers may have any regular distance, so they are
+/// spread by Fibonacci hashing.
+fn is_collection_due(number: u64, count: u64) -> bool {
+    number.wrapping_mul(0x9E37_79B9_7F4A_7C15) <= u64::MAX / (count / 16).max(1)
+}
+
 impl Store {
     pub(crate) fn folder<'a>(&'a self, name: &'a str) -> Folder<'a> {
         Folder { store: self, name }
@@ -236,6 +242,12 @@ impl Folder<'_> {
         needed.iter().for_each(|id| _ = names.remove(&id.name(self.name)));
         names.retain(|name| ObjectId::number_in(name).is_some_and(|number| number < open_from));
         self.store.delete(names).await
+    }
+
+    /// Follows the backup with this number. A collection reads the indexes of all backups, so the more there are, the rarer it is.
+    pub(crate) async fn collect_if_due(self, number: u64) -> Result<()> {
+        let count = self.store.list_up_to(&self.index("state")).await?.len() as u64;
+        if is_collection_due(number, count) { self.collect().await } else { Ok(()) }
     }
 
     pub(crate) async fn data(self) -> Result<BTreeSet<String>> {

@@ -81,6 +81,16 @@ impl Pacer {
 
     /// Runs a step when its turn has come. `requests` returns the number to [observe](Self::observe).
     pub async fn run<T>(&self, requests: impl Fn() -> u64, step: impl Future<Output = T>) -> T {
+        self.run_within(Duration::MAX, requests, step).await
+    }
+
+    /// The same, but the step and its rest together take at most `period`, if the step itself is that fast.
+    pub async fn run_within<T>(
+        &self,
+        period: Duration,
+        requests: impl Fn() -> u64,
+        step: impl Future<Output = T>,
+    ) -> T {
         let Pace { rest_factor, rest_max, .. } = self.pace;
         let mut turn = self.turn.lock().await;
         self.observe(requests());
@@ -91,7 +101,10 @@ impl Pacer {
         sleep_until(turn.unwrap_or_else(Instant::now)).await;
         let (began, mut step) = (Instant::now(), pin!(step));
         let quick = timeout(rest_max, &mut step).await;
-        *turn = Some(Instant::now() + rest_max.min(began.elapsed() * rest_factor));
+        let took = began.elapsed();
+        *turn = Some(
+            Instant::now() + rest_max.min(took * rest_factor).min(period.saturating_sub(took)),
+        );
         drop(turn);
         match quick {
             Ok(result) => result,
@@ -136,5 +149,20 @@ mod tests {
             began.elapsed()
         };
         assert_eq!([run(0).await, run(1).await, run(1000).await], [10, 20, 7 * 30 + 10].map(ms));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_period_shortens_the_rests() {
+        let ms = Duration::from_millis;
+        let (pacer, began) = (
+            Pacer::new(Pace { active_for: ms(5), rest_factor: 9, rest_max: ms(1000) }),
+            Instant::now(),
+        );
+        let requests = || 1 + u64::try_from(began.elapsed().as_millis()).unwrap();
+        join_all(
+            [(); 3].map(|()| pacer.run_within(ms(15), requests, async { sleep(ms(10)).await })),
+        )
+        .await;
+        assert_eq!(began.elapsed(), ms(40));
     }
 }

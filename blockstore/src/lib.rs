@@ -15,6 +15,7 @@ mod layer;
 mod mfile;
 mod payload;
 mod pool;
+mod scrub;
 mod size;
 mod small_file;
 mod spec;
@@ -38,6 +39,7 @@ pub use pool::{
     Append, BlockPool, ByteRange, Placement, PoolError, PoolFuture, Protection, ReplicationError,
     Space, Spread,
 };
+pub use scrub::ScrubPosition;
 pub use size::Size;
 pub use spec::{BlockLayer, BlockLayerKind, BlockSpec, SpecError};
 pub use store::{BlockState, BlockStore, Geometry, LARGE_TRANSFER, Seal};

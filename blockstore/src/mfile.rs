@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::ScrubPosition;
 use crate::disk::DiskFile;
 use crate::store::{LARGE_TRANSFER, check_append, check_crc, check_seal, checked_end, readable};
 use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, PeerIdentity, Seal, joined_crc};
@@ -57,7 +58,7 @@ use blocks::Entry;
 use commit::{CommitResult, GroupCommit};
 pub(crate) use files::owner;
 use index::{Changes, FreeSlot, Index};
-use recover::{checksum, recover};
+use recover::{Content, checksum, recover};
 use slot::{SealEntry, SlotIndex};
 use tables::Tables;
 
@@ -121,19 +122,7 @@ impl Mfile {
     pub fn open(identity: Arc<PeerIdentity>, options: MfileOptions) -> Result<Self, Error> {
         let files = files::open(&identity, options)?;
         let geometry = files.geometry;
-        let mut index = Index::new(geometry);
-        let content = recover(&files)?;
-        let may_hide_blocks =
-            !content.nameless.is_empty() || content.blocks.iter().any(|found| found.is_doubtful);
-        content.nameless.into_iter().for_each(|slot| index.reserve(slot));
-        for found in content.blocks {
-            if found.state == BlockState::Unsettled {
-                let start = found.slot.0 * u64::from(geometry.block_size);
-                let range = start..start + u64::from(geometry.block_size);
-                files.data.evict(range).map_err(Error::io("read", &files.data_path))?;
-            }
-            index.restore(&found);
-        }
+        let Content { index, may_hide_blocks } = recover(&files)?;
         Ok(Self {
             geometry,
             data: files.data,
@@ -325,6 +314,14 @@ fn padding(written: u32, in_new_slot: bool, range: Range<u32>, block_size: u32) 
 }
 
 impl BlockStore for Mfile {
+    fn saved_scrub(&self) -> Option<ScrubPosition> {
+        ScrubPosition::load(&self.identity)
+    }
+
+    fn save_scrub(&self, position: &ScrubPosition) -> Result<(), Error> {
+        position.save(&self.identity)
+    }
+
     fn geometry(&self) -> Geometry {
         self.geometry
     }

@@ -4,7 +4,7 @@
 //! The trait is in this crate so that `volume` and `distributor` do not depend on each other.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 
 use crate::{
     BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Payload, PeerId, Seal, VolumeId,
@@ -185,6 +185,17 @@ pub trait BlockPool: Send + Sync + 'static {
         ranges: Vec<ByteRange>,
         avoid: Vec<PeerId>,
     ) -> PoolFuture<(PeerId, Bytes)>;
+
+    /// Reads a range of each of several blocks with few requests. It makes one attempt: the caller [reads](Self::read) what
+    /// is `None`, or fails its checksum, on its own.
+    fn read_many(
+        &self,
+        ranges: Vec<(BlockRef, ByteRange)>,
+    ) -> BoxFuture<'static, Vec<Option<Bytes>>> {
+        let reads =
+            ranges.into_iter().map(|(block, range)| self.read(block, vec![range], Vec::new()));
+        Box::pin(join_all(reads.map(|read| async { Some(read.await.ok()?.1) })))
+    }
 
     /// Reads one peer's whole copy with its state, for recovery. It may be corrupt. An unsettled copy
     /// is returned up to the block size; it is empty if the peer may have lost it. `None` if the peer

@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::field::{self, Field};
 
 /// Largest file of any kind, in bytes.
-const LIMIT: usize = 64;
+const LIMIT: usize = 80;
 
 /// A kind of file with a `T` as its content.
 pub(crate) struct SmallFile<T> {

@@ -4,6 +4,7 @@
 //! checksum are fixed. Sealed blocks never change. All methods may be called from any thread, but
 //! only one caller at a time may append to a block.
 
+use crate::ScrubPosition;
 use crate::{BlockRef, Error};
 
 /// The size of a store.
@@ -163,6 +164,15 @@ pub trait BlockStore: Send + Sync + 'static {
 
     /// Lists up to `limit` blocks in the order of their [`BlockRef`]s, starting after `after`.
     fn list(&self, after: Option<BlockRef>, limit: usize) -> Vec<(BlockRef, BlockState)>;
+
+    /// What was last passed to [`save_scrub`](Self::save_scrub), if the store outlasts its process.
+    fn saved_scrub(&self) -> Option<ScrubPosition> {
+        None
+    }
+
+    fn save_scrub(&self, _: &ScrubPosition) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Checks that a block in this state can be appended to at `offset`.

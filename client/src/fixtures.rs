@@ -46,6 +46,7 @@ pub fn with_snapshots(id: u64, name: &str) -> Volume {
         epoch: Epoch(1),
         position,
         used_bytes: 0,
+        adopted: None,
     };
     let snapshot = |id: u64, name: &str| Snapshot {
         id: SnapshotId(id),
@@ -58,6 +59,9 @@ pub fn with_snapshots(id: u64, name: &str) -> Volume {
         is_protected: false,
         is_retired: false,
         owner: None,
+        lineage: 0,
+        own_bytes: None,
+        new_readers: [].into(),
     };
     volume.snapshots = vec![snapshot(1, "mon"), snapshot(2, "tue")];
     volume.head = Some(head);

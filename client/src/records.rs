@@ -40,6 +40,7 @@ record! {
         heal_after_ms: Option<u64> = healing.after_ms,
         maintenance: bool = healing.is_in_maintenance,
         rebuild_rate: Option<u64> = healing.rebuild_rate,
+        min_rebuild_rate: Option<u64> = healing.rebuild_rate_min,
     }
 }
 

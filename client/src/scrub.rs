@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use torus_base::chain;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::{Command, Peer, Report, Scrub, Volume};
+use torus_metadata::{Command, Head, Peer, Report, Scrub, Volume, VolumeFormat};
 use torus_volume::{PAGE, needed_blocks, stored_pages};
 
 use crate::clock::now_ms;
@@ -102,6 +102,7 @@ pub async fn run(
     damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
     damaged.retain(|_, blocks| !blocks.is_empty());
     result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
+    forget_compacted(cluster, &mut result.lost).await?;
     let is_meant = |it: &&Volume| it.is_incomplete && volume.is_none_or(|id| id == it.id);
     for incomplete in metadata.volumes.iter().filter(is_meant) {
         result.lost.extend(never_stored(cluster, &path, &metadata.peers, incomplete).await?);
@@ -109,6 +110,30 @@ pub async fn run(
     result.places = locate(cluster, metadata, &result.lost).await;
     result.silent = silent.into_iter().map(Daemon::from).collect();
     Ok(result)
+}
+
+/// Removes blocks that a compaction has replaced during the scrub. A peer with a failed disk still lists them.
+async fn forget_compacted(cluster: &Cluster, lost: &mut BTreeSet<BlockRef>) -> Result<(), Failure> {
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let connection = cluster.connect_for_blocks().await?;
+    for volume in cluster.volumes().await?.iter().filter(|it| it.format == VolumeFormat::New) {
+        let Some(Head { position, .. }) = &volume.head else { continue };
+        if lost.iter().any(|block| block.volume == volume.id)
+            && let Ok(Ok(needed)) =
+                timeout(REPAIR_TIMEOUT, needed_blocks(&connection.services, volume)).await
+        {
+            let is_in_log = |it: &BlockRef| {
+                volume.closed_head().is_none()
+                    && (it.inode, it.index) >= (position.inode, position.block)
+            };
+            lost.retain(|block| {
+                block.volume != volume.id || needed.contains(block) || is_in_log(block)
+            });
+        }
+    }
+    Ok(())
 }
 
 /// The blocks that a cancelled restore or import has left out. If none is needed any more, the volume counts as complete.

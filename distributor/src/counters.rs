@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use torus_blockstore::ScrubPosition;
 use torus_metadata::Latency;
 
 /// The work of the store.
@@ -16,9 +17,7 @@ pub struct StoreCounters {
     /// Damaged copies that were found, by a scrub or by a reader.
     pub damaged: u64,
     pub repaired: u64,
-    /// Blocks of the present round of the scrub, and the end of the last one.
-    pub(crate) scrubbed: u64,
-    pub(crate) scrub_ended_ms: Option<u64>,
+    pub(crate) scrub: ScrubPosition,
 }
 
 /// The data connections that others have made to this peer.

@@ -37,13 +37,14 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::{
-    Admission, Append, BlockKind, BlockRef, BlockState, BlockStore, Epoch, Error, FenceTable, Seal,
-    VolumeId,
+    Admission, Append, BlockKind, BlockRef, BlockState, BlockStore, ByteRange, Epoch, Error,
+    FenceTable, Seal, VolumeId,
 };
 use torus_metadata::{Revision, RingVersion};
 
 use crate::counters::StoreCounters;
 use crate::disk::Usability;
+use crate::load::ClientLoad;
 use crate::{Attempt, Refusal, Request, Response, Stall, StateQuery, Status, Usage};
 
 /// The epoch of repair requests. No writer has it.
@@ -88,7 +89,7 @@ pub struct Keeper {
     failure: OnceLock<Error>,
     failed: CancellationToken,
     usability: Usability,
-    client_requests: AtomicU64,
+    pub(crate) client_load: ClientLoad,
     /// How often a copy was sealed or put.
     completed: AtomicU64,
     counters: Mutex<StoreCounters>,
@@ -110,24 +111,15 @@ impl Keeper {
             failure: OnceLock::new(),
             failed: CancellationToken::new(),
             usability: Usability::default(),
-            client_requests: AtomicU64::new(0),
+            client_load: ClientLoad::default(),
             completed: AtomicU64::new(0),
             counters: Mutex::default(),
         }
     }
 
-    /// How many reads and writes clients have requested.
-    pub(crate) fn client_requests(&self) -> u64 {
-        self.client_requests.load(Ordering::Relaxed)
-    }
-
     /// Changes when blocks come, go or are sealed, also if their number stays the same.
     pub(crate) fn inventory(&self) -> (u64, u64) {
         (self.store.stored_blocks(), self.completed.load(Ordering::Acquire))
-    }
-
-    fn count_request(&self) {
-        self.client_requests.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Requests wait for the result, so keep it for a moment only.
@@ -195,10 +187,13 @@ impl Keeper {
         match request {
             Request::Append(append) => self.append(&append),
             Request::Read { block, ranges } => {
-                self.count_request();
+                self.client_load.add_requests(1);
                 let data = content::read(&*self.store, block, &ranges, false);
                 let data = data.inspect_err(|refusal| self.suspect_unreadable(block, refusal))?;
                 now(Response::Data(data.unwrap_or_default()))
+            }
+            Request::ReadMany(ranges) => {
+                now(Response::Data(self.read_many(&ranges, false)?.unwrap_or_default()))
             }
             Request::Fetch { block } => {
                 let copy = content::fetch(&*self.store, block, || self.suspect(block))?;
@@ -282,7 +277,7 @@ impl Keeper {
         }
         // Without any data, an idle writer asks whether the block is still there.
         if append.sync || append.data.iter().any(|part| !part.is_empty()) {
-            self.count_request();
+            self.client_load.add_requests(1);
         }
         let _admitted = self.admit(append.block.volume, append.epoch)?;
         let appended = match &append.data[..] {
@@ -565,10 +560,21 @@ impl Keeper {
     pub(crate) fn read_cached(
         &self,
         block: BlockRef,
-        ranges: &[torus_blockstore::ByteRange],
+        ranges: &[ByteRange],
     ) -> Result<Option<Bytes>, Refusal> {
-        self.count_request();
+        self.client_load.add_requests(1);
         content::read(&*self.store, block, ranges, true)
+    }
+
+    /// `None` if only the page cache may be used and something is not in it.
+    pub(crate) fn read_many(
+        &self,
+        ranges: &[(BlockRef, ByteRange)],
+        only_cached: bool,
+    ) -> Result<Option<Bytes>, Refusal> {
+        self.client_load.add_requests(ranges.len() as u64);
+        ranges.iter().try_for_each(|(block, _)| content::check_readable(&*self.store, *block))?;
+        content::read_many(&*self.store, ranges.iter().copied(), only_cached)
     }
 }
 

@@ -23,6 +23,7 @@ mod space;
 
 mod counters;
 mod keeper;
+mod load;
 mod outbox;
 mod server;
 

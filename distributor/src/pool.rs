@@ -6,6 +6,7 @@
 mod latency;
 mod place;
 mod read;
+mod read_many;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -56,6 +58,8 @@ struct Shared {
     unhealthy: Mutex<BTreeMap<PeerId, Instant>>,
     /// Peers that count as completely full until the given time.
     full: Mutex<BTreeMap<PeerId, Instant>>,
+    /// Peers of an older version, which are not asked for many blocks at once until the given time.
+    outdated: Mutex<BTreeMap<PeerId, Instant>>,
     /// The time of the last warning about each peer.
     warnings: Mutex<BTreeMap<PeerId, Instant>>,
     latencies: Mutex<Latencies>,
@@ -70,6 +74,7 @@ impl Distributor {
             rings: Rings::new(view.clone()),
             view,
             unhealthy: Mutex::default(),
+            outdated: Mutex::default(),
             full: Mutex::default(),
             warnings: Mutex::default(),
             latencies: Mutex::default(),
@@ -306,6 +311,13 @@ impl BlockPool for Distributor {
         avoid: Vec<PeerId>,
     ) -> PoolFuture<(PeerId, Bytes)> {
         read::read(&self.shared, block, ranges, avoid)
+    }
+
+    fn read_many(
+        &self,
+        ranges: Vec<(BlockRef, ByteRange)>,
+    ) -> BoxFuture<'static, Vec<Option<Bytes>>> {
+        read_many::read_many(&self.shared, &ranges)
     }
 
     fn fetch(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<(BlockState, Bytes)>> {

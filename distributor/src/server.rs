@@ -15,10 +15,12 @@ mod tests;
 
 use std::sync::Arc;
 
+pub use connection::{ServeError, refuse};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::{Append, BlockStore, FenceTable, LARGE_TRANSFER, PeerId};
 use torus_metadata::{ConnectedUser, Stopwatch};
@@ -28,10 +30,8 @@ use crate::counters::Traffic;
 use crate::keeper::{Due, Keeper};
 use crate::outbox::Outbox;
 use crate::server::connection::ReplyTo;
-use crate::server::syncer::Syncer;
+use crate::server::syncer::{Syncer, Waiter};
 use crate::{PeerError, Refusal, Request, Response};
-
-pub use connection::{ServeError, refuse};
 
 /// The identity of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +148,13 @@ impl PeerServer {
                 }
                 false
             }
+            Request::ReadMany(ranges) => {
+                if let Some(read) = self.inner.keeper.read_many(ranges, true).transpose() {
+                    responder.reply(read.map(Response::Data));
+                    return None;
+                }
+                false
+            }
             _ => false,
         };
         if in_place {
@@ -172,6 +179,9 @@ impl PeerServer {
             other => matches!(other, Request::Put { .. }),
         };
         let stopwatch = is_write.then(Stopwatch::start).flatten();
+        let is_of_client =
+            matches!(request, Request::Append(_) | Request::Read { .. } | Request::ReadMany(_));
+        let waits_since = is_of_client.then(Instant::now);
         let result = self.inner.keeper.execute(request);
         match (&result, stopwatch) {
             (Ok(_), Some(stopwatch)) => self.keeper().counters().writes.record(stopwatch.elapsed()),
@@ -180,8 +190,13 @@ impl PeerServer {
         }
         responder.release_payload();
         match result {
-            Ok((response, Due::Now)) => responder.reply(Ok(response)),
-            Ok((response, Due::AfterSync)) => self.inner.syncer.after_sync(response, responder),
+            Ok((response, Due::Now)) => {
+                waits_since.inspect(|since| self.keeper().client_load.add_wait(since.elapsed()));
+                responder.reply(Ok(response));
+            }
+            Ok((response, Due::AfterSync)) => {
+                self.inner.syncer.after_sync(Waiter { response, responder, waits_since })
+            }
             Err(refusal) => responder.reply(Err(refusal)),
         }
     }

@@ -23,6 +23,9 @@ const NOT_ON_DISK: u64 = 16 << 20;
 const SMALL_MAP: usize = 16 << 20;
 const LARGE_MAP: usize = 256 << 20;
 
+/// Larger volumes get this much by default: a sixteenth of a map without any long run.
+const MAP_PER_GIB: usize = 128 << 10;
+
 /// The largest amount of memory for the data of requests, in bytes.
 const MOST_PAYLOADS: u64 = 1 << 30;
 
@@ -37,8 +40,9 @@ pub struct Memory {
     /// service; none for a disk of this host, which the kernel caches itself]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     cache: Option<usize>,
-    /// Memory per volume for its map, and a quarter more (at least 4MiB) for the index of that. Changes since the last checkpoint are kept in addition [default:
-    /// 256MiB, or an eighth of the memory if that is less; 16MiB for a disk of this host]
+    /// Memory per volume for the leaves of its map. Patches take up to half as much again, and the index a quarter (each at
+    /// least 4MiB) [default: 256MiB, or an eighth of the memory if that is less; 16MiB for a disk of this host; but at least
+    /// 128MiB per TiB of the volume, up to 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     map_memory: Option<usize>,
     /// Memory per volume for acknowledged writes that are not yet stored; when it is full, writes wait.
@@ -66,7 +70,7 @@ impl Memory {
         let cache = page_cache(self.cache.or(eighth).ok_or_else(unknown)?)?;
         let map_memory = eighth.unwrap_or(LARGE_MAP).clamp(SMALL_MAP, LARGE_MAP);
         let map_memory = self.map_memory.unwrap_or(map_memory);
-        Self { map_memory: Some(map_memory), ..self.clone() }.options_with(cache, cluster)
+        Ok(Options { map_bytes: map_memory, ..self.options_with(cache, cluster)? })
     }
 
     fn options_with(&self, cache: PageCache, cluster: Uuid) -> Result<Options, Failure> {
@@ -75,6 +79,7 @@ impl Memory {
             journal: Some(journal::directory(self.journal.as_deref(), cluster)?),
             cache,
             map_bytes: self.map_memory.unwrap_or(SMALL_MAP),
+            map_bytes_per_gib: if self.map_memory.is_some() { 0 } else { MAP_PER_GIB },
             buffer_bytes: self.write_buffer.unwrap_or(defaults.buffer_bytes),
             unlock: volume_key::unlock,
             is_shared: self.shared,

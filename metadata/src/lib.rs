@@ -64,15 +64,16 @@ pub use member::{
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
-    Activity, Answer, Applied, AuditEntry, AuthorityId, Command, Counters, Domains, Event,
-    EventKind, FeatureLevel, Feed, GlobalMetadata, Group, GroupMember, Head, Healing, Incident,
-    IssuedCredentials, Latency, Limits, Lock, LogPosition, Meter, Minute, NodeId, Obstacle,
-    Operation, Outcome, Parent, Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason,
-    ReasonKind, Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring,
-    RingKind, RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, Snapshot,
-    SnapshotId, SnapshotOwner, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction,
-    Trashed, Volume, VolumeActivity, VolumeEdit, VolumeList, VolumeSetting, Window, WriterAnswer,
-    WriterId, WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
+    Activity, Answer, Applied, AuditEntry, AuthorityId, Command, Compaction, ContentVersion,
+    Counters, Domains, Event, EventKind, FeatureLevel, Feed, Forwarding, GlobalMetadata, Group,
+    GroupMember, Head, Healing, Incident, IssuedCredentials, LastKnown, Latency, Limits, Lock,
+    LogPosition, Meter, Minute, NodeId, Obstacle, Operation, Outcome, Parent, Peer, Presence,
+    ProtectedKey, Provision, Query, Reading, Reason, ReasonKind, Record, RecordEdit, Refusal,
+    Report, Requests, Response, Retired, Revision, Ring, RingKind, RingKindError, RingMember,
+    RingVersion, Scrub, Session, SessionId, Site, Snapshot, SnapshotId, SnapshotOwner, Step,
+    Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed, Volume, VolumeActivity,
+    VolumeEdit, VolumeFormat, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
+    WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};

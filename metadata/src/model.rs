@@ -2,9 +2,12 @@
 
 mod activity;
 mod command;
+mod compaction;
 mod domains;
+mod event;
 pub(crate) mod healing;
 mod level;
+mod outcome;
 mod owner;
 mod query;
 mod records;
@@ -23,9 +26,12 @@ pub use self::activity::{
     Activity, Counters, Latency, Meter, Minute, Operation, Reading, Report, Requests, Scrub,
     Stopwatch, VolumeActivity,
 };
-pub use self::command::{Applied, Command, Event, EventKind, Outcome, Response};
+pub use self::command::Command;
+pub use self::compaction::{Compaction, ContentVersion, Forwarding, LastKnown, VolumeFormat};
 pub use self::domains::{Domains, machines, majority, spare_domains};
+pub use self::event::{Event, EventKind};
 pub use self::healing::{Healing, Obstacle, heal};
+pub use self::outcome::{Applied, Outcome, Response};
 pub use self::owner::SnapshotOwner;
 pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};

@@ -11,8 +11,10 @@
 mod audit;
 mod checks;
 mod clones;
+mod compaction;
 mod credentials;
 mod feeds;
+mod format;
 mod generation;
 mod group;
 mod healing;
@@ -273,6 +275,7 @@ impl State {
         }
         self.check_level(&command)?;
         self.check_feed(&command)?;
+        self.check_format(&command)?;
         self.check_owner(&command)?;
         match command {
             Command::Init { global, ring } => self.init(global, ring),
@@ -303,9 +306,10 @@ impl State {
             Command::DeleteSnapshot { volume, snapshot, force } => {
                 self.delete_snapshot(volume, snapshot, force)
             }
-            Command::PinSnapshot { volume, snapshot, session } => {
-                self.pin_snapshot(volume, snapshot, session)
-            }
+            Command::PinSnapshot { volume, snapshot, session } => self
+                .for_old_client(volume, |state| {
+                    state.pin_snapshot(volume, snapshot, session, false)
+                }),
             Command::AskWriters { volumes, task } => self.ask_writers(volumes, task, false),
             Command::AskSeveralWriters { volumes, task } => self.ask_writers(volumes, task, true),
             Command::TakeStep { volume, epoch, request, group, step } => {
@@ -325,9 +329,26 @@ impl State {
             Command::CloseSession(session) => self.close_session(session),
             Command::ExpireSessions(sessions) => self.expire_sessions(&sessions),
             Command::LockVolume { volume, session, writer, former }
-            | Command::LockFedVolume { volume, session, writer, former } => {
+            | Command::LockFedVolume { volume, session, writer, former } => self
+                .for_old_client(volume, |state| state.lock_volume(volume, session, writer, former)),
+            Command::LockAnyVolume { volume, session, writer, former } => {
                 self.lock_volume(volume, session, writer, former)
             }
+            Command::PinAnySnapshot { volume, snapshot, session } => {
+                self.pin_snapshot(volume, snapshot, session, true)
+            }
+            Command::RaiseFormat { volume, epoch, format } => {
+                self.raise_format(volume, epoch, format)
+            }
+            Command::BeginCompaction(volume) => self.begin_compaction(volume),
+            Command::EndCompaction { volume, id, forwarding } => {
+                self.end_compaction(volume, id, forwarding)
+            }
+            Command::RecoverForwardings { volume, found, is_complete } => {
+                self.recover_forwardings(volume, found, is_complete)
+            }
+            Command::MarkSwept { volume, version } => self.mark_swept(volume, version),
+            Command::RecordSpace { volume, all, own } => self.record_space(volume, all, own),
             Command::RelockVolume { volume, session, epoch } => {
                 self.relock_volume(volume, session, epoch)
             }

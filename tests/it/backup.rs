@@ -23,14 +23,14 @@ fn text(path: &Path) -> &str {
 }
 
 #[track_caller]
-fn back_up(cluster: &Cluster, name: &str) -> String {
+pub(crate) fn back_up(cluster: &Cluster, name: &str) -> String {
     let file = cluster.folder().join(name);
     cluster.ctl(&["metadata", "backup", text(&file)]).success();
     text(&file).to_owned()
 }
 
 /// Kills all daemons and deletes their metadata, but not their blocks.
-fn lose_the_metadata(cluster: &mut Cluster) {
+pub(crate) fn lose_the_metadata(cluster: &mut Cluster) {
     cluster.kill9_all();
     for index in 0..3 {
         fs::remove_dir_all(cluster.data_dir(index).join("metadata")).unwrap();
@@ -39,7 +39,7 @@ fn lose_the_metadata(cluster: &mut Cluster) {
 
 /// Restores the backup into the first daemon; the others join it.
 #[track_caller]
-fn restore(cluster: &mut Cluster, file: &str) -> Outcome {
+pub(crate) fn restore(cluster: &mut Cluster, file: &str) -> Outcome {
     cluster.restart(0);
     let outcome = cluster.ctl(&["metadata", "restore", file]).success();
     cluster.restart_all();

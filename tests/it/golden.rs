@@ -46,6 +46,12 @@ fn check_backups(folder: &str) {
     }
 }
 
+fn check_compacted() {
+    let expected = [&content("second\n")[..4096], &content("first\n")[..4096]].concat().repeat(256);
+    let found = ctl(&["volume", "export", "aged@half", "-"]).success();
+    assert!(found.stdout.as_bytes() == expected, "aged@half has something else");
+}
+
 #[test]
 fn data_of_earlier_versions_can_be_opened_and_served() {
     let archives = archives();
@@ -95,6 +101,9 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
             assert!(
                 ctl(&["--json", "snapshot", "list", "sealed"]).stdout.contains("\"backups to ")
             );
+        }
+        if list.contains("\"aged\"") {
+            check_compacted();
         }
         if list.contains("deleted-") {
             assert!(

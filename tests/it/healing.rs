@@ -87,13 +87,8 @@ fn a_peer_keeps_its_blocks_and_its_place_while_it_is_away() {
     let options = ClusterOptions { daemons: 4, replication: 2, ..ClusterOptions::default() };
     let mut cluster = Cluster::start(&options);
     cluster.ctl(&["cluster", "set", "heal-after", "10s"]).success();
-    cluster.create_volume("disk", "64MiB");
-    let server = cluster.serve("disk");
-    let mut history = History::new(PAGES);
-    let mut client = server.connect().unwrap();
-    history.flushed_writes(&mut client, &mut Random::seeded(22), 2000).unwrap();
-    drop(client);
-    server.stop();
+    // It has no garbage, so the peers leave its blocks alone.
+    cluster.fill("disk", 12, "a");
     cluster.wait_for_balance();
 
     let absent = (cluster.leader() + 1) % 4;

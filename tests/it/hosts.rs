@@ -273,6 +273,8 @@ fn the_blocks_of_a_dead_disk_do_not_fill_the_other_disk_of_its_host() {
     let mut cluster = start(&[1, 2, 3, 1, 2, 3], 3);
     cluster.fill("db", 104, "a");
     cluster.ctl_line("cluster set heal-after 10s").success();
+    // At full speed, such a small store is full before it has reported that it is nearly full.
+    cluster.ctl_line("cluster set rebuild-rate 4MiB").success();
     cluster.kill9(5);
     wait_until("the other disk has taken what it can", BOUND, || {
         let status = cluster.ctl_json(&["status"]);

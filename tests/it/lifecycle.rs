@@ -5,7 +5,7 @@
 use std::env;
 use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, History, NbdServer, Random};
+use torus_tests::{Cluster, ClusterOptions, History, NbdServer, Random, wait_until};
 
 use crate::healing::{wait_for_all_copies, wait_for_away};
 use crate::load::Load;
@@ -93,10 +93,17 @@ fn live_through(seed: u64) {
         clients.wait();
     }
     clients.finish();
-    let blocks = cluster.wait_for_balance();
-    let used = [(leader + 4) % 5, sixth, seventh, eighth].map(|peer| cluster.used(peer) >> 19);
-    println!("{blocks} blocks; copies on the four peers: {used:?}");
-    assert_eq!(used.iter().sum::<u64>(), 3 * blocks as u64, "something is left over");
+    // Peers may be compacting the closed volumes.
+    wait_until("nothing is left over", BOUND, || {
+        let blocks = cluster.wait_for_balance();
+        let used = [(leader + 4) % 5, sixth, seventh, eighth].map(|peer| cluster.used(peer) >> 19);
+        let is_exact = used.iter().sum::<u64>() == 3 * blocks as u64;
+        if is_exact {
+            Ok(())
+        } else {
+            Err(format!("{blocks} blocks; copies on the four peers: {used:?}"))
+        }
+    });
     assert_eq!(cluster.used(drained), 0);
     cluster.ctl_within(BOUND, &["wait", "--healthy", "--timeout", "1m"]).success();
 }

@@ -10,6 +10,7 @@
 )]
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
+mod aging;
 mod backup;
 mod bad_input;
 mod client_crash;

@@ -106,6 +106,10 @@ impl PageCache {
         }
     }
 
+    pub(crate) fn has_memory(&self) -> bool {
+        self.ring.is_some()
+    }
+
     /// Whether there are other clones.
     pub fn is_shared(&self) -> bool {
         self.ring.as_ref().is_some_and(|ring| Arc::strong_count(ring) > 1)

@@ -1,8 +1,8 @@
 //! Checkpoints: the volume's map, stored as an INode.
 //!
 //! An INode is a stream of bytes in blocks of kind INode: a header, then *objects*. Objects are the
-//! leaves of the map, the parts of the block table, the *branches* (the places of 512 leaves each) and
-//! the *root* (the places of all branches and parts). The place of an object is the INode that
+//! leaves of the map, the parts of the block table and their tallies, the *branches* (the places of 512 leaves each) and
+//! their patches, and the *root* (the places of all but the leaves). The place of an object is the INode that
 //! contains it, its offset there, its length and its CRC. So a checkpoint writes only what changed,
 //! and its root refers to older INodes for the rest.
 //!
@@ -17,14 +17,14 @@ mod inode_store;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use torus_blockstore::{BlockRef, INodeRef, VolumeId};
-
-use crate::garbage::{MERGED_AT_ONCE, short_length};
-
 pub(crate) use blocks::blocks_of_inode;
-pub(crate) use format::{ObjectRef, Root};
+pub(crate) use format::{ObjectRef, PatchRef, Root};
 pub use inode_store::LoadError;
 pub(crate) use inode_store::{INodeStore, inode_block};
+use torus_blockstore::{BlockRef, INodeRef, VolumeId};
+
+use crate::extent::LEAF_LENGTH_MAX;
+use crate::garbage::{MERGED_AT_ONCE, short_length};
 
 /// Leaves per branch.
 pub(crate) const BRANCH_LEAVES: u64 = 512;
@@ -34,7 +34,7 @@ pub(crate) const BRANCH_LEAVES: u64 = 512;
 const FREE_GARBAGE: u64 = 8 << 20;
 
 /// The most bytes of old objects that are rewritten for one checkpoint.
-const MAX_REWRITE: u64 = 4 << 20;
+pub(crate) const MAX_REWRITE: u64 = 4 << 20;
 
 /// An INode of a checkpoint. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,8 +63,26 @@ pub(crate) struct Written {
 enum Branch {
     /// Stored and not in memory.
     Unloaded(ObjectRef),
-    /// `place` is `None` until the branch is stored for the first time.
-    Loaded { place: Option<ObjectRef>, leaves: BTreeMap<u64, ObjectRef> },
+    /// `place` is `None` until the branch is stored for the first time. `bytes` is the size of all leaves.
+    Loaded { place: Option<ObjectRef>, leaves: BTreeMap<u64, ObjectRef>, bytes: u64 },
+}
+
+impl Branch {
+    fn place(&self) -> Option<ObjectRef> {
+        match *self {
+            Self::Unloaded(place) => Some(place),
+            Self::Loaded { place, .. } => place,
+        }
+    }
+}
+
+/// Objects of a checkpoint by their numbers.
+pub(crate) struct Objects {
+    pub(crate) leaves: Vec<u64>,
+    pub(crate) branches: Vec<u64>,
+    pub(crate) parts: Vec<u32>,
+    /// Stands for the patches of these branches.
+    pub(crate) patched: Vec<u64>,
 }
 
 /// Where a leaf is stored.
@@ -84,6 +102,8 @@ pub(crate) struct Index {
     /// The branches in memory, in the order in which they are unloaded.
     loaded: VecDeque<u64>,
     parts: BTreeMap<u32, ObjectRef>,
+    tallies: BTreeMap<u32, ObjectRef>,
+    patches: BTreeMap<u64, Vec<PatchRef>>,
     inodes: BTreeMap<INodeRef, Inode>,
 }
 
@@ -148,6 +168,8 @@ impl Index {
             branches,
             loaded: VecDeque::new(),
             parts: root.parts.clone(),
+            tallies: root.tallies.clone(),
+            patches: root.patches.clone(),
             inodes: root.inodes.clone(),
         }
     }
@@ -165,6 +187,30 @@ impl Index {
     /// Where a part of the block table is stored.
     pub(crate) fn part(&self, part: u32) -> Option<ObjectRef> {
         self.parts.get(&part).copied()
+    }
+
+    pub(crate) fn tally(&self, part: u32) -> Option<ObjectRef> {
+        self.tallies.get(&part).copied()
+    }
+
+    /// Bytes of all objects in use.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.inodes.values().map(|inode| inode.live).sum()
+    }
+
+    /// About how many bytes it takes to store a branch again, and how many for `changed` of its leaves. Those of a branch
+    /// that is not loaded count as large.
+    pub(crate) fn rewrite_bytes(&self, branch: u64, changed: u64) -> (u64, u64) {
+        let (count, leaf_bytes) = match self.branches.get(&branch) {
+            None => (0, 0),
+            Some(Branch::Unloaded(place)) => {
+                (u64::from(place.length) / format::ENTRY_LEN as u64, LEAF_LENGTH_MAX)
+            }
+            Some(Branch::Loaded { leaves, bytes, .. }) => {
+                (leaves.len() as u64, bytes / leaves.len().max(1) as u64)
+            }
+        };
+        (count * format::ENTRY_LEN as u64, changed.min(count) * leaf_bytes)
     }
 
     /// The first branch from `first` on that exists.
@@ -200,7 +246,8 @@ impl Index {
         let state = self.branches.get_mut(&branch)?;
         let leaves = format::decode_branch(bytes, branch)?;
         if let Branch::Unloaded(place) = *state {
-            *state = Branch::Loaded { place: Some(place), leaves };
+            let bytes = leaves.values().map(|leaf| u64::from(leaf.length)).sum();
+            *state = Branch::Loaded { place: Some(place), leaves, bytes };
             self.loaded.push_back(branch);
         }
         Some(())
@@ -228,16 +275,18 @@ impl Index {
     pub(crate) fn put_leaf(&mut self, leaf: u64, place: Option<ObjectRef>) {
         let fresh = || {
             self.loaded.push_back(leaf / BRANCH_LEAVES);
-            Branch::Loaded { place: None, leaves: BTreeMap::new() }
+            Branch::Loaded { place: None, leaves: BTreeMap::new(), bytes: 0 }
         };
         let branch = self.branches.entry(leaf / BRANCH_LEAVES).or_insert_with(fresh);
-        let Branch::Loaded { leaves, .. } = branch else {
+        let Branch::Loaded { leaves, bytes, .. } = branch else {
             unreachable!("leaf {leaf} changed before its branch was read")
         };
         let before = match place {
             Some(place) => leaves.insert(leaf, place),
             None => leaves.remove(&leaf),
         };
+        let length = |place: Option<ObjectRef>| place.map_or(0, |it| u64::from(it.length));
+        *bytes = *bytes + length(place) - length(before);
         self.move_live(before, place);
     }
 
@@ -245,11 +294,29 @@ impl Index {
     pub(crate) fn put_part(&mut self, part: u32, place: ObjectRef) {
         let before = self.parts.insert(part, place);
         self.move_live(before, Some(place));
+        let tally = self.tallies.remove(&part);
+        self.move_live(tally, None);
+    }
+
+    pub(crate) fn put_tally(&mut self, part: u32, place: ObjectRef) {
+        let before = self.tallies.insert(part, place);
+        self.move_live(before, Some(place));
+    }
+
+    /// Replaces the patches of a branch.
+    pub(crate) fn put_patches(&mut self, branch: u64, patches: Vec<PatchRef>) {
+        patches.iter().for_each(|patch| self.move_live(None, Some(patch.place)));
+        for patch in self.patches.remove(&branch).unwrap_or_default() {
+            self.move_live(Some(patch.place), None);
+        }
+        self.patches.extend((!patches.is_empty()).then_some((branch, patches)));
     }
 
     /// Writes a branch to the stream, or removes it if it has no leaves left.
     pub(crate) fn store_branch(&mut self, branch: u64, stream: &mut Stream) {
-        let Some(Branch::Loaded { place, leaves }) = self.branches.get_mut(&branch) else { return };
+        let Some(Branch::Loaded { place, leaves, .. }) = self.branches.get_mut(&branch) else {
+            return;
+        };
         let before = *place;
         let after = match leaves.is_empty() {
             true => None,
@@ -282,13 +349,10 @@ impl Index {
             self.inodes.remove(name);
         }
         dead.retain(|(name, _)| name.volume == inode.volume);
-        root.parts = self.parts.clone();
-        let branches = self.branches.iter().filter_map(|(branch, state)| match state {
-            Branch::Unloaded(place) | Branch::Loaded { place: Some(place), .. } => {
-                Some((*branch, *place))
-            }
-            Branch::Loaded { place: None, .. } => None,
-        });
+        (root.parts, root.tallies, root.patches) =
+            (self.parts.clone(), self.tallies.clone(), self.patches.clone());
+        let branches =
+            self.branches.iter().filter_map(|(branch, state)| Some((*branch, state.place()?)));
         root.branches = branches.collect();
         let length = (stream.bytes.len() + root.length(self.inodes.len())) as u64;
         self.inodes.entry(inode).or_default().length = length;
@@ -305,7 +369,7 @@ impl Index {
     pub(crate) fn sparse_inodes(&self, block_size: u32) -> BTreeSet<INodeRef> {
         let size = |inode: &Inode| inode.length.next_multiple_of(block_size.into());
         let is_short = |inode: &Inode| inode.live <= short_length(block_size).into();
-        let live: u64 = self.inodes.values().map(|inode| inode.live).sum();
+        let live = self.live_bytes();
         let stored: u64 = self.inodes.values().map(size).sum();
         let mut excess = stored.saturating_sub(2 * live + FREE_GARBAGE);
         let merges = self.inodes.values().filter(|it| is_short(it)).count() >= MERGED_AT_ONCE;
@@ -314,7 +378,8 @@ impl Index {
         let (mut chosen, mut rewritten) = (BTreeSet::new(), 0);
         for (name, inode) in by_use {
             let is_wanted = excess > 0 || (merges && is_short(inode));
-            if rewritten + inode.live > MAX_REWRITE {
+            // A large one takes several checkpoints.
+            if rewritten >= MAX_REWRITE {
                 break;
             }
             if is_wanted {
@@ -331,18 +396,44 @@ impl Index {
         self.inodes.keys().copied().filter(|inode| inode.volume != own).collect()
     }
 
-    /// The leaves, branches and parts that are stored in these INodes, as far as their branches are
-    /// loaded.
-    pub(crate) fn objects_in(&self, inodes: &BTreeSet<INodeRef>) -> (Vec<u64>, Vec<u64>, Vec<u32>) {
+    /// Whether these INodes have leaves. Only the branches say which.
+    pub(crate) fn has_leaves_in(&self, inodes: &BTreeSet<INodeRef>) -> bool {
+        let branches = self.branches.values().filter_map(Branch::place);
+        let patches = self.patches.values().flatten().map(|patch| patch.place);
+        let tables = self.parts.values().chain(self.tallies.values()).copied();
+        let others =
+            branches.chain(patches).chain(tables).filter(|place| inodes.contains(&place.inode));
+        let live: u64 =
+            inodes.iter().filter_map(|name| self.inodes.get(name)).map(|inode| inode.live).sum();
+        others.map(|place| u64::from(place.length)).sum::<u64>() < live
+    }
+
+    /// The objects that are stored in these INodes, as far as their branches are loaded. Stops after about `most` bytes of
+    /// leaves, and as many of parts.
+    pub(crate) fn objects_in(&self, inodes: &BTreeSet<INodeRef>, most: u64) -> Objects {
         let is_in = |place: &ObjectRef| inodes.contains(&place.inode);
+        let budget = || {
+            let mut taken = 0;
+            move |place: &ObjectRef| {
+                taken += u64::from(place.length);
+                taken <= most + u64::from(place.length)
+            }
+        };
+        let (mut leaves_fit, mut parts_fit) = (budget(), budget());
         let leaves = self.leaves(0, u64::MAX).filter(|(_, place)| is_in(place));
-        let leaves = leaves.map(|(leaf, _)| leaf).collect();
-        let branches = self.branches.iter().filter_map(|(branch, state)| match state {
-            Branch::Loaded { place: Some(place), .. } if is_in(place) => Some(*branch),
-            _ => None,
-        });
-        let parts = self.parts.iter().filter(|(_, place)| is_in(place)).map(|(part, _)| *part);
-        (leaves, branches.collect(), parts.collect())
+        let branches =
+            self.branches.iter().filter(|(_, it)| it.place().as_ref().is_some_and(is_in));
+        let parts = self
+            .parts
+            .iter()
+            .filter(|(part, place)| is_in(place) || self.tallies.get(part).is_some_and(is_in));
+        let patched = self.patches.iter().filter(|(_, all)| all.iter().any(|it| is_in(&it.place)));
+        Objects {
+            leaves: leaves.take_while(|(_, place)| leaves_fit(place)).map(|it| it.0).collect(),
+            branches: branches.map(|it| *it.0).collect(),
+            parts: parts.take_while(|(_, place)| parts_fit(place)).map(|it| *it.0).collect(),
+            patched: patched.map(|it| *it.0).collect(),
+        }
     }
 
     /// Updates the live bytes of INodes when an object moves from `before` to `after`.

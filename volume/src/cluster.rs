@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use torus_base::until_ok;
 use torus_blockstore::{
     BlockIndex, BlockPool, BlockRef, Epoch, INodeIndex, INodeRef, PeerId, Placement, PoolError,
@@ -19,11 +20,15 @@ use torus_metadata::{
 
 pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
+use crate::forwarding::Forwardings;
 use crate::groups::Groups;
 use crate::key::VolumeKey;
 use crate::log::{BlockContent, Identity};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 use crate::{Error, Options, PageCache};
+
+/// Blocks of an INode that are stored at the same time. Flushes wait behind them.
+const INODE_STORES: usize = 4;
 
 /// The services that volumes use.
 #[derive(Clone)]
@@ -47,6 +52,9 @@ pub(crate) struct Cluster {
     /// For the pages of an encrypted volume.
     pub(crate) cipher: Option<VolumeKey>,
     pub(crate) cache: PageCache,
+    pub(crate) forwardings: Forwardings,
+    /// Memory for a map, in bytes.
+    pub(crate) map_bytes: usize,
 }
 
 impl Cluster {
@@ -66,6 +74,8 @@ impl Cluster {
             window_blocks: options.window_blocks,
             cipher,
             cache: options.cache.clone(),
+            forwardings: Forwardings::of(volume, None),
+            map_bytes: options.map_bytes,
         }
     }
 
@@ -86,25 +96,44 @@ impl Cluster {
         stream: Bytes,
         head: Head,
     ) -> Result<(), Error> {
-        let block_size = self.pool.block_size() as usize;
-        for index in 0..stream.len().div_ceil(block_size) {
-            let start = index * block_size;
-            let data = stream.slice(start..stream.len().min(start + block_size));
-            let block = inode_block(inode, BlockIndex(index as u64));
-            let seal = Seal::of(&data);
-            let content = BlockContent { block, peers: Vec::new(), seal, data: vec![data] };
-            self.store_block(&content, &mut BTreeSet::new()).await?;
-        }
+        self.store_inode(inode, stream).await?;
         self.commit_head(head).await
     }
 
-    /// Reads an object of a checkpoint. Retries while peers do not answer, and for a while if a
-    /// block is not found, as it may be moving between two peers.
+    pub(crate) async fn store_inode(&self, inode: INodeRef, bytes: Bytes) -> Result<(), Error> {
+        let block_size = self.pool.block_size() as usize;
+        let store = |index: usize| {
+            let data = bytes.slice(index * block_size..bytes.len().min((index + 1) * block_size));
+            self.store_new(inode_block(inode, BlockIndex(index as u64)), data)
+        };
+        stream::iter(0..bytes.len().div_ceil(block_size))
+            .map(store)
+            .buffered(INODE_STORES)
+            .try_collect()
+            .await
+    }
+
+    /// Stores a block that no peer has yet.
+    pub(crate) async fn store_new(&self, block: BlockRef, data: Bytes) -> Result<(), Error> {
+        let content =
+            BlockContent { block, peers: Vec::new(), seal: Seal::of(&data), data: vec![data] };
+        self.store_block(&content, &mut BTreeSet::new()).await
+    }
+
+    /// Reads an object of a checkpoint.
     pub(crate) async fn load(self, place: ObjectRef) -> Result<Bytes, LoadError> {
         let inodes = self.inodes();
+        self.until_loaded(|| inodes.object(place)).await
+    }
+
+    /// Retries while peers do not answer, and for a while if a block is not found, as it may be moving between two peers.
+    pub(crate) async fn until_loaded<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, LoadError>
+    where
+        F: Future<Output = Result<T, LoadError>>,
+    {
         let mut misses = 0;
         loop {
-            let result = inodes.object(place).await;
+            let result = attempt().await;
             let Err(error) = &result else { return result };
             let is_unavailable = matches!(
                 error,

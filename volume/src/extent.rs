@@ -18,6 +18,8 @@ use crate::record::{PAGE, UNIT};
 pub(crate) const LEAF_PAGES: u64 = 1024;
 /// Encoded size of an extent, in bytes.
 const EXTENT_LEN: usize = 12;
+/// Encoded size of the largest leaf, in bytes.
+pub(crate) const LEAF_LENGTH_MAX: u64 = LEAF_PAGES * EXTENT_LEN as u64;
 const UNITS_PER_PAGE: u16 = (PAGE / UNIT) as u16;
 
 /// Where a page is stored, in the eight bytes that the map has for it.
@@ -118,7 +120,7 @@ pub(crate) const LEAF_MEMORY_MAX: usize =
     size_of::<Leaf>() + LEAF_PAGES as usize * size_of::<Location>();
 
 /// Marks an unmapped page in a dense leaf.
-const UNMAPPED: Location = Location { block: u32::MAX, offset: 0, header: 0 };
+pub(crate) const UNMAPPED: Location = Location { block: u32::MAX, offset: 0, header: 0 };
 
 /// The locations of a leaf's pages.
 #[derive(Clone, Debug)]
@@ -343,8 +345,9 @@ fn run_of(locations: &[Location; LEAF_PAGES as usize], at: u16, end: u16) -> Run
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     impl Leaf {
         /// The extents, in order.

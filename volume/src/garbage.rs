@@ -10,14 +10,20 @@
 //! checkpoint closes a block, however short it is. Short blocks are merged as soon as there are a
 //! few, because that costs little and frees much.
 
-use torus_blockstore::{BlockIndex, BlockRef, INodeIndex, Space};
-use torus_metadata::LogPosition;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use torus_blockstore::{BlockIndex, INodeIndex, Space};
 
 use crate::record::PAGE;
+use crate::sweep::Moment;
 use crate::table::{BlockTable, Entry};
 
-/// Victims per survey.
-const MAX_VICTIMS: usize = 64;
+/// A survey finds this many victims, or one for each so many blocks. So it costs the same per victim at any size.
+const MIN_VICTIMS: usize = 64;
+const BLOCKS_PER_VICTIM: usize = 1024;
+/// It takes about 0.2 ms.
+const PARTS_PER_STEP: u32 = 8;
 /// This many short blocks, or INodes with little live data, are merged into one.
 pub(crate) const MERGED_AT_ONCE: usize = 8;
 /// Live bytes per allowed byte of garbage while peers have room (25 % garbage), and on full peers
@@ -67,57 +73,84 @@ pub(crate) fn short_length(block_size: u32) -> u32 {
     block_size / 8
 }
 
-/// The result of a scan of the block table.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A scan of the block table for victims, in short steps. The table may change between them.
+#[derive(Debug)]
 pub(crate) struct Survey {
-    /// Bytes that the sealed blocks take which no snapshot needs.
-    pub(crate) stored: u64,
-    /// The part of `stored` that is mapped.
-    pub(crate) live: u64,
-    /// The blocks to copy, best first; empty while the garbage is within the limit.
-    pub(crate) victims: Vec<u32>,
-}
-
-/// Whether a snapshot at log position `pinned` may need the block.
-pub(crate) fn is_pinned(block: &BlockRef, pinned: Option<LogPosition>) -> bool {
-    pinned.is_some_and(|at| (block.inode, block.index) < (at.inode, at.block))
-}
-
-/// Scans the block table. Blocks before `pinned` belong to a snapshot, so copying them would free
-/// nothing. `end` is the end of the log, from which ages are counted.
-pub(crate) fn survey(
-    table: &BlockTable,
     block_size: u32,
-    pinned: Option<LogPosition>,
+    pinned: Option<Moment>,
     end: (INodeIndex, BlockIndex),
     limit: GarbageLimit,
-) -> Survey {
-    let is_free = |entry: &Entry| table.is_own(entry) && !is_pinned(&entry.block, pinned);
-    let mut survey = Survey::default();
-    let mut scored: Vec<(u64, u32, u64)> = Vec::new();
-    for (number, entry) in table.iter().filter(|(_, entry)| is_free(entry)) {
-        // Dead blocks are deleted after the next checkpoint without copying.
-        if entry.seal.is_none() || entry.live == 0 {
-            continue;
-        }
-        survey.stored += u64::from(block_size);
-        survey.live += entry.live_bytes();
-        // Less than a page is not worth copying.
-        let gain = gain(&entry, block_size);
-        if gain >= u64::from(PAGE) {
-            scored.push((score(&entry, block_size, age(&entry, end)), number, gain));
+    next_part: u32,
+    /// Bytes that the sealed blocks take which no snapshot needs, and the part of them that is mapped.
+    stored: u64,
+    live: u64,
+    /// Score, number and gain of the best blocks so far.
+    best: BinaryHeap<Reverse<(u64, u32, u64)>>,
+}
+
+impl Survey {
+    /// Blocks before `pinned` belong to a snapshot, so copying them would free nothing. `end` is the end of the log, from
+    /// which ages are counted.
+    pub(crate) fn new(
+        block_size: u32,
+        pinned: Option<Moment>,
+        end: (INodeIndex, BlockIndex),
+        limit: GarbageLimit,
+    ) -> Self {
+        Self {
+            block_size,
+            pinned,
+            end,
+            limit,
+            next_part: 0,
+            stored: 0,
+            live: 0,
+            best: BinaryHeap::new(),
         }
     }
-    let garbage = survey.stored.saturating_sub(survey.live);
-    if garbage > limit.allowed(survey.live, garbage) {
-        scored.sort_unstable_by(|a, b| b.cmp(a));
-        scored.truncate(MAX_VICTIMS);
+
+    /// Returns whether it has seen the whole table.
+    pub(crate) fn step(&mut self, table: &BlockTable) -> bool {
+        let most = MIN_VICTIMS.max(table.count() as usize / BLOCKS_PER_VICTIM);
+        for (number, entry) in (self.next_part..self.next_part + PARTS_PER_STEP)
+            .flat_map(|part| table.entries_of(part))
+        {
+            // Dead blocks are deleted after the next checkpoint without copying.
+            let is_pinned = self.pinned.is_some_and(|it| it.follows(entry.block));
+            if !table.is_own(&entry) || is_pinned || entry.seal.is_none() || entry.live == 0 {
+                continue;
+            }
+            self.stored += u64::from(self.block_size);
+            self.live += entry.live_bytes();
+            let scored = (
+                score(&entry, self.block_size, age(&entry, self.end)),
+                number,
+                gain(&entry, self.block_size),
+            );
+            let is_better =
+                self.best.len() < most || self.best.peek().is_some_and(|worst| worst.0 < scored);
+            // Less than a page is not worth copying.
+            if is_better && scored.2 >= u64::from(PAGE) {
+                self.best.push(Reverse(scored));
+                if self.best.len() > most {
+                    self.best.pop();
+                }
+            }
+        }
+        self.next_part += PARTS_PER_STEP;
+        self.next_part >= table.part_count()
+    }
+
+    /// The blocks to copy, best first; none while the garbage is within the limit.
+    pub(crate) fn victims(self) -> Vec<u32> {
+        let garbage = self.stored.saturating_sub(self.live);
         // The copies take a block too, so a lower gain would free nothing.
-        if scored.iter().map(|(_, _, gain)| gain).sum::<u64>() >= u64::from(block_size) {
-            survey.victims = scored.into_iter().map(|(_, number, _)| number).collect();
+        let gain: u64 = self.best.iter().map(|Reverse((.., gain))| gain).sum();
+        if garbage <= self.limit.allowed(self.live, garbage) || gain < u64::from(self.block_size) {
+            return Vec::new();
         }
+        self.best.into_sorted_vec().into_iter().map(|Reverse((_, number, _))| number).collect()
     }
-    survey
 }
 
 /// How many blocks the log has grown since. Blocks of older generations count as old.
@@ -144,8 +177,10 @@ fn score(entry: &Entry, block_size: u32, age: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use torus_blockstore::{BlockSpec, Seal, VolumeId};
+    use torus_metadata::{LogPosition, SnapshotId};
+
+    use super::*;
 
     const INODE: INodeIndex = INodeIndex(1);
     const END: (INodeIndex, BlockIndex) = (INODE, BlockIndex(1000));
@@ -164,13 +199,32 @@ mod tests {
         table
     }
 
+    struct Found {
+        stored: u64,
+        victims: Vec<u32>,
+    }
+
     fn survey_of(
         table: &BlockTable,
         pinned: Option<LogPosition>,
         end: (INodeIndex, BlockIndex),
         limit: GarbageLimit,
-    ) -> Survey {
-        survey(table, 128 * PAGE, pinned, end, limit)
+    ) -> Found {
+        let pinned =
+            pinned.map(|position| Moment { id: SnapshotId(1), position, inode: INODE, lineage: 0 });
+        let mut survey = Survey::new(128 * PAGE, pinned, end, limit);
+        while !survey.step(table) {}
+        Found { stored: survey.stored, victims: survey.victims() }
+    }
+
+    #[test]
+    fn a_large_table_takes_many_steps_and_has_more_victims() {
+        let mut blocks = vec![60; 100 * BLOCKS_PER_VICTIM];
+        blocks[99_000] = 1;
+        let (table, end) = (table(&blocks), (INODE, BlockIndex(1 << 20)));
+        assert!(!Survey::new(128 * PAGE, None, end, ROOM).step(&table));
+        let victims = survey_of(&table, None, end, NO_ROOM).victims;
+        assert_eq!((victims[0], victims.len()), (99_000, 100));
     }
 
     #[test]
@@ -179,7 +233,7 @@ mod tests {
         (blocks[7], blocks[9]) = (3, 1);
         let survey = survey_of(&table(&blocks), None, END, NO_ROOM);
         assert_eq!(survey.victims[..2], [9, 7]);
-        assert_eq!(survey.victims.len(), MAX_VICTIMS);
+        assert_eq!(survey.victims.len(), MIN_VICTIMS);
         assert_eq!(survey.stored, 300 * 128 * 4096);
     }
 
@@ -219,7 +273,7 @@ mod tests {
         let pinned = LogPosition { inode: INODE, block: BlockIndex(300), offset: 0 };
         let blocks: Vec<u32> = (0..600).map(|index| if index < 300 { 1 } else { 60 }).collect();
         let survey = survey_of(&table(&blocks), Some(pinned), END, ROOM);
-        assert!(survey.victims.iter().all(|number| *number >= 300), "{survey:?}");
+        assert!(survey.victims.iter().all(|number| *number >= 300));
         assert!(!survey.victims.is_empty());
     }
 
@@ -232,7 +286,7 @@ mod tests {
             table.sealed(number, Seal { length: 11 * PAGE, crc: 0 });
         }
         let survey = survey_of(&table, None, END, ROOM);
-        assert_eq!((survey.stored, survey.victims.len()), (300 * 128 * 4096, MAX_VICTIMS));
+        assert_eq!((survey.stored, survey.victims.len()), (300 * 128 * 4096, MIN_VICTIMS));
     }
 
     #[test]

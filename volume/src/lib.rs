@@ -10,13 +10,18 @@
     reason = "block offsets, record sizes and request lengths are bounded at their source"
 )]
 
+mod adoption;
 #[cfg(feature = "bench")]
 pub mod bench;
+mod block_bits;
 mod cache;
 mod checkpoint;
 mod cluster;
+mod compaction;
 mod error;
 mod extent;
+mod format;
+mod forwarding;
 mod garbage;
 mod groups;
 mod journal;
@@ -35,6 +40,7 @@ mod retry;
 mod session;
 mod snapshot;
 mod status;
+mod sweep;
 mod table;
 mod transfer;
 mod usage;
@@ -44,13 +50,14 @@ mod writer;
 pub use cache::PageCache;
 pub use checkpoint::LoadError;
 pub use cluster::Services;
+pub use compaction::{Compactor, Surveys, recover_forwardings};
 pub use error::{Error, OpenError};
 pub use extent::StoredRun;
 pub use groups::Groups;
 pub use journal::{HolderId, JournalDirectory};
 pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, unprotect};
 pub use open::{open, open_again, restore};
-pub use options::Options;
+pub use options::{Aging, Options};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
 pub use read::Content;
@@ -59,8 +66,10 @@ pub use recovery::{LogNeeds, log_needs};
 pub use request::Info;
 pub use session::share;
 pub use snapshot::{Change, changes, open_snapshot};
-pub use transfer::{BlockLayout, Builder, StoredPage, StoredReader, page_ranges, sweep_closed};
+pub use sweep::sweep_closed;
+pub use transfer::{BlockLayout, Builder, StoredPage, StoredReader, page_ranges};
 pub use usage::{
-    SnapshotUsage, VolumeUsage, needed_blocks, snapshot_usage, stored_pages, volume_usage,
+    SnapshotUsage, VolumeUsage, is_slow_to_count, needed_blocks, recorded_usage, snapshot_usage,
+    stored_pages, volume_usage,
 };
 pub use volume::Volume;

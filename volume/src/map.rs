@@ -8,10 +8,14 @@
 //!
 //! Invariants: if a leaf is in memory, so are the parts of the block table that it refers to. A
 //! page counts as live in its new block as soon as it is mapped. It stops counting in its old block
-//! at the latest when its leaf is loaded. So live counts are never too low.
+//! when its leaf is loaded, or its [patch](patching) is merged. So live counts are never too low.
 
 mod eviction;
+mod loading;
+mod patch;
+mod patching;
 mod preparation;
+mod shared;
 mod unchanged;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,16 +24,14 @@ use std::sync::Arc;
 
 use torus_blockstore::{BlockSpec, INodeRef, VolumeId};
 
-use crate::checkpoint::{BRANCH_LEAVES, Index, LeafPlace, ObjectRef, Root, Written};
+pub(crate) use self::patching::Budget;
+pub(crate) use self::shared::SharedMap;
+use crate::checkpoint::{BRANCH_LEAVES, Index, LeafPlace, ObjectRef, Objects, Root, Written};
 use crate::extent::{LEAF_MEMORY_MAX, LEAF_PAGES, Leaf, Location, Run, StoredRun};
 use crate::record::UNIT;
 use crate::table::{BlockTable, PART_NUMBERS};
 
-/// The most objects that are read concurrently.
-const MAX_LOADS: usize = 32;
-
-/// The most parts of the block table that are read concurrently when all of it is needed.
-const MAX_PART_LOADS: usize = 16;
+const BRANCH_PAGES: u64 = BRANCH_LEAVES * LEAF_PAGES;
 
 /// A change of a run of pages.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +39,19 @@ struct Change {
     page: u64,
     count: u32,
     location: Option<Location>,
+}
+
+impl Change {
+    fn end(&self) -> u64 {
+        self.page + u64::from(self.count)
+    }
+}
+
+/// What was read, and needs parts of the table before it can be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Waiter {
+    Leaf(u64),
+    Patch(u64, usize),
 }
 
 /// A leaf that is in memory, or is being loaded.
@@ -64,6 +79,9 @@ pub(crate) enum ObjectName {
     Branch(u64),
     Leaf(u64),
     Part(u32),
+    Tally(u32),
+    /// Of a branch, counted from the oldest.
+    Patch(u64, usize),
 }
 
 /// The map of a volume and the table of the blocks that it refers to.
@@ -72,7 +90,8 @@ pub(crate) struct Map {
     leaves: BTreeMap<u64, Slot>,
     /// Branches that are being read, each with the changes of its pages.
     loading_branches: BTreeMap<u64, Vec<Change>>,
-    loading_parts: BTreeSet<u32>,
+    /// Each with the bytes of the part or of its tally, whichever came first.
+    loading_parts: BTreeMap<u32, Option<Vec<u8>>>,
     to_load: VecDeque<(ObjectName, ObjectRef)>,
     /// Number of objects that are being read.
     loads_in_flight: usize,
@@ -83,8 +102,9 @@ pub(crate) struct Map {
     index: Index,
     /// Leaves being loaded that have queued changes or must be rewritten.
     pending_leaves: BTreeSet<u64>,
-    /// Leaves that were read and wait for parts of the table.
-    waiting_for_parts: BTreeSet<u64>,
+    /// With the parts that each still lacks.
+    waiting_for_parts: BTreeMap<Waiter, BTreeSet<u32>>,
+    patches: patching::Patches,
     /// Memory use of the leaves in bytes.
     memory: usize,
     /// Where the next search for leaves to evict starts (CLOCK algorithm).
@@ -111,6 +131,7 @@ impl Map {
         }
         let table = BlockTable::stored(volume, spec, root.numbers, totals);
         let mut map = Self::with(Index::of(root), table, written);
+        map.patches = patching::Patches::of(root);
         if let Some(last) = root.numbers.checked_sub(1) {
             // New blocks are added to the last part.
             map.request_part(last / PART_NUMBERS);
@@ -132,7 +153,8 @@ impl Map {
             preparation: None,
             index,
             pending_leaves: BTreeSet::new(),
-            waiting_for_parts: BTreeSet::new(),
+            waiting_for_parts: BTreeMap::new(),
+            patches: patching::Patches::default(),
             memory: 0,
             clock_hand: 0,
             table,
@@ -146,7 +168,7 @@ impl Map {
         if let Some(location) = location {
             self.table.add_live(location.block, count);
         }
-        self.change(Change { page, count, location });
+        self.change_or_patch(Change { page, count, location });
     }
 
     fn change(&mut self, change: Change) {
@@ -208,7 +230,7 @@ impl Map {
 
     /// Whether a lookup of these pages is possible now. If not, starts loading what is missing.
     pub(crate) fn ready(&mut self, page: u64, count: u32) -> bool {
-        let mut ready = true;
+        let mut ready = self.patches_ready(page, count);
         for (leaf, _, _) in leaves_of(page, count) {
             match self.leaves.get_mut(&leaf) {
                 Some(Slot::Loaded { is_touched, .. }) => *is_touched = true,
@@ -232,6 +254,13 @@ impl Map {
     /// Calls `found` for each run of `count` pages from `page` on, in order. The pages must be
     /// [`ready`](Self::ready).
     pub(crate) fn lookup(&self, page: u64, count: u32, mut found: impl FnMut(Run)) {
+        match self.has_patches() {
+            true => self.lookup_patched(page, count, &mut found),
+            false => self.lookup_leaves(page, count, found),
+        }
+    }
+
+    fn lookup_leaves(&self, page: u64, count: u32, mut found: impl FnMut(Run)) {
         for (leaf, start, part) in leaves_of(page, count) {
             let base = leaf * LEAF_PAGES;
             match self.leaves.get(&leaf) {
@@ -251,17 +280,20 @@ impl Map {
     /// Where a run is stored; `None` if it is unmapped and reads as zeros.
     pub(crate) fn resolve(&self, Run { page, count, location }: Run) -> Option<StoredRun> {
         let Location { block, offset, header } = location?;
-        let Some(entry) = self.table.get(block) else {
+        let Some(block) = self.table.block(block) else {
             unreachable!("the map points at block {block}, which is not in the table")
         };
         let (offset, header) = (u32::from(offset) * UNIT, u32::from(header) * UNIT);
-        Some(StoredRun { page, count, block: entry.block, offset, header })
+        Some(StoredRun { page, count, block, offset, header })
     }
 
     /// The first page from `from` on that may be mapped. For a leaf that is not in memory, this is
     /// the leaf's first page. `Err` if branches must be loaded first; they are requested.
     pub(crate) fn first_mapped(&mut self, from: u64) -> Result<Option<u64>, ()> {
         let leaf = from / LEAF_PAGES;
+        if !self.merge_from(leaf / BRANCH_LEAVES) {
+            return Err(());
+        }
         let missing = self.index.unloaded_branches(leaf / BRANCH_LEAVES, u64::MAX);
         let in_first = (from..(leaf + 1) * LEAF_PAGES).end - from;
         if !missing.is_empty() || !self.ready(from, in_first as u32) {
@@ -297,9 +329,9 @@ impl Map {
         &self.index
     }
 
-    /// Memory use of leaves and table, in bytes.
+    /// Memory use of leaves, patches and table, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.memory + self.table.memory()
+        self.memory + self.patch_memory() + self.table.memory()
     }
 
     /// Memory use of the leaves, in bytes.
@@ -317,34 +349,21 @@ impl Map {
         (self.memory / self.leaves.len().max(1) * self.dirty.len()) as u64
     }
 
-    /// The objects to read now. Each is returned once, and the number of concurrent reads is
-    /// limited until [`finish_load`](Self::finish_load) is called.
-    pub(crate) fn take_loads(&mut self) -> Vec<(ObjectName, ObjectRef)> {
-        let count = (MAX_LOADS - self.loads_in_flight).min(self.to_load.len());
-        self.loads_in_flight += count;
-        self.to_load.drain(..count).collect()
-    }
-
-    /// Requests the missing parts of the block table. Returns whether all are loaded.
-    pub(crate) fn request_table(&mut self) -> bool {
-        let missing: Vec<u32> = self.table.unloaded_parts().take(MAX_PART_LOADS).collect();
-        missing.iter().for_each(|part| self.request_part(*part));
-        missing.is_empty()
-    }
-
-    /// Requests the missing branches. Returns whether all are loaded.
-    pub(crate) fn request_branches(&mut self) -> bool {
-        let missing = self.index.unloaded_branches(0, u64::MAX);
-        for (branch, place) in &missing {
-            self.request_branch(*branch, *place);
+    /// Makes the next checkpoint rewrite the objects that are stored in these INodes, up to about `most` bytes. Returns
+    /// `false` if branches must be loaded first; they are requested.
+    pub(crate) fn rewrite_inodes(&mut self, inodes: &BTreeSet<INodeRef>, most: u64) -> bool {
+        let Objects { leaves, branches, parts, patched } = self.index.objects_in(inodes, most);
+        let are_loaded = |map: &mut Self| {
+            branches.iter().filter(|it| !map.branches_ready(*it * BRANCH_PAGES, 1)).count() == 0
+        };
+        if !(if self.index.has_leaves_in(inodes) {
+            self.request_branches()
+        } else {
+            are_loaded(self)
+        }) {
+            return false;
         }
-        missing.is_empty()
-    }
-
-    /// Makes the next checkpoint rewrite all objects that are stored in these INodes. All branches
-    /// must be loaded.
-    pub(crate) fn rewrite_inodes(&mut self, inodes: &BTreeSet<INodeRef>) {
-        let (leaves, branches, parts) = self.index.objects_in(inodes);
+        self.fold(patched.into_iter());
         for leaf in leaves {
             match self.leaves.get_mut(&leaf) {
                 Some(Slot::Loaded { .. }) => {
@@ -366,94 +385,13 @@ impl Map {
             self.table.mark_dirty(part);
             self.request_part(part);
         }
-    }
-
-    /// Takes the bytes of an object that was read. `None` if they are not valid.
-    pub(crate) fn finish_load(&mut self, name: ObjectName, bytes: &[u8]) -> Option<()> {
-        self.loads_in_flight -= 1;
-        match name {
-            ObjectName::Branch(branch) => {
-                self.index.load_branch(branch, bytes)?;
-                for change in self.loading_branches.remove(&branch).unwrap_or_default() {
-                    self.change(clipped_to_branch(change, branch)?);
-                }
-            }
-            ObjectName::Leaf(number) => {
-                let content = Leaf::decode(bytes)?;
-                if let Some(Slot::Loading { leaf, .. }) = self.leaves.get_mut(&number) {
-                    *leaf = Some(content);
-                    self.finish_leaf(number);
-                }
-            }
-            ObjectName::Part(part) => {
-                self.loading_parts.remove(&part);
-                if !self.table.is_loaded(part) {
-                    self.table.load_part(part, bytes)?;
-                }
-                for leaf in std::mem::take(&mut self.waiting_for_parts) {
-                    self.finish_leaf(leaf);
-                }
-            }
-        }
-        Some(())
-    }
-
-    /// Gives up loading an object that cannot be read. Returns the pages that cannot be looked up
-    /// without it, or `None` if the map cannot be used without it.
-    pub(crate) fn give_up_load(&mut self, name: ObjectName) -> Option<Range<u64>> {
-        self.loads_in_flight -= 1;
-        let (first, count) = match name {
-            ObjectName::Leaf(leaf) => match self.leaves.get(&leaf) {
-                Some(Slot::Loading { changes, .. }) if changes.is_empty() => {
-                    self.leaves.remove(&leaf);
-                    self.pending_leaves.remove(&leaf);
-                    (leaf, 1)
-                }
-                _ => return None,
-            },
-            ObjectName::Branch(branch)
-                if self.loading_branches.get(&branch).is_some_and(Vec::is_empty) =>
-            {
-                self.loading_branches.remove(&branch);
-                (branch * BRANCH_LEAVES, BRANCH_LEAVES)
-            }
-            _ => return None,
-        };
-        Some(first * LEAF_PAGES..(first + count) * LEAF_PAGES)
-    }
-
-    /// Finishes loading a leaf once the parts of the table that it refers to are loaded.
-    fn finish_leaf(&mut self, number: u64) {
-        let Some(Slot::Loading { leaf: Some(leaf), .. }) = self.leaves.get(&number) else { return };
-        let mut parts = BTreeSet::new();
-        leaf.lookup(0, LEAF_PAGES as u16, |run| {
-            parts.extend(run.location.map(|location| location.block / PART_NUMBERS));
-        });
-        parts.retain(|part| !self.table.is_loaded(*part));
-        if !parts.is_empty() {
-            parts.into_iter().for_each(|part| self.request_part(part));
-            self.waiting_for_parts.insert(number);
-            return;
-        }
-        if let Some(Slot::Loading { leaf: Some(mut leaf), changes, must_rewrite }) =
-            self.leaves.remove(&number)
-        {
-            self.pending_leaves.remove(&number);
-            if must_rewrite || !changes.is_empty() {
-                self.dirty.insert(number);
-            }
-            for change in changes {
-                apply(number, &mut leaf, change, &mut self.table);
-            }
-            self.memory += leaf.memory();
-            let leaf = Arc::new(leaf);
-            self.leaves.insert(number, Slot::Loaded { leaf, is_touched: true });
-        }
+        true
     }
 
     /// Whether there is anything to store in a checkpoint.
     pub(crate) fn has_changes(&self) -> bool {
-        !self.dirty.is_empty() || !self.dirty_branches.is_empty() || self.table.has_changes()
+        let has_leaves = !self.dirty.is_empty() || !self.dirty_branches.is_empty();
+        has_leaves || self.table.has_changes() || self.patches.has_changes()
     }
 
     /// Whether a checkpoint can be prepared: no queued change waits for a leaf, and everything to
@@ -461,33 +399,8 @@ impl Map {
     pub(crate) fn can_checkpoint(&self) -> bool {
         self.loading_branches.values().all(Vec::is_empty)
             && self.pending_leaves.is_empty()
+            && self.patches.are_settled()
             && self.table.is_dirty_loaded()
-    }
-
-    fn request_branch(&mut self, branch: u64, place: ObjectRef) -> &mut Vec<Change> {
-        let to_load = &mut self.to_load;
-        self.loading_branches.entry(branch).or_insert_with(|| {
-            to_load.push_back((ObjectName::Branch(branch), place));
-            Vec::new()
-        })
-    }
-
-    fn request_leaf(&mut self, leaf: u64, place: ObjectRef, changes: Vec<Change>, rewrite: bool) {
-        if rewrite || !changes.is_empty() {
-            self.pending_leaves.insert(leaf);
-        }
-        let slot = Slot::Loading { leaf: None, changes, must_rewrite: rewrite };
-        self.leaves.insert(leaf, slot);
-        self.to_load.push_back((ObjectName::Leaf(leaf), place));
-    }
-
-    fn request_part(&mut self, part: u32) {
-        if self.table.is_loaded(part) || !self.loading_parts.insert(part) {
-            return;
-        }
-        if let Some(place) = self.index.part(part) {
-            self.to_load.push_back((ObjectName::Part(part), place));
-        }
     }
 }
 
@@ -505,11 +418,6 @@ fn apply(number: u64, leaf: &mut Leaf, change: Change, table: &mut BlockTable) {
 /// The part of a change that affects one leaf. They must overlap.
 fn clipped(change: Change, leaf: u64) -> Change {
     clip(change, leaf * LEAF_PAGES, LEAF_PAGES).unwrap_or(Change { count: 0, ..change })
-}
-
-fn clipped_to_branch(change: Change, branch: u64) -> Option<Change> {
-    let pages = BRANCH_LEAVES * LEAF_PAGES;
-    clip(change, branch * pages, pages)
 }
 
 fn clip(change: Change, first: u64, pages: u64) -> Option<Change> {

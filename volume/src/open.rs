@@ -1,17 +1,20 @@
 //! Opens a volume: locks and recovers it, starts a new log generation, and starts its writer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex};
 use torus_metadata::{
-    Command, Error as MetadataError, Head, Lock, LogPosition, Outcome, Queries, Refusal, SessionId,
-    Snapshot, SnapshotId, Volume as Metadata, WriterId,
+    Command, Error as MetadataError, FeatureLevel, Head, Lock, LogPosition, Outcome, Queries,
+    Refusal, SessionId, Snapshot, SnapshotId, Volume as Metadata, VolumeFormat, WriterId,
 };
 
 use crate::cluster::{Cluster, Services, WindowPlan};
+use crate::format::wanted_format;
+use crate::forwarding::Forwardings;
 use crate::journal::Journal;
 use crate::key::VolumeKey;
 use crate::log::{Identity, WindowBlocks};
@@ -61,6 +64,7 @@ fn open_found(
     options: Options,
 ) -> BoxFuture<'static, Result<Volume, OpenError>> {
     Box::pin(async move {
+        let options = options.for_size(found.size);
         let cipher = cipher(&found, &options).await?;
         let lease = Lease::until(Instant::now() + options.session_ttl);
         let session = open_session(&services.meta, &options).await?;
@@ -145,7 +149,14 @@ async fn lock_and_start(
     if volume.head.is_none() && cluster.pool.space(volume.id).free == 0 {
         return Err(OpenError::NoSpace { name: volume.name });
     }
-    let Recovered { map, replayed, tail } = recover(&cluster, &volume, deadline).await?;
+    cluster.forwardings = Forwardings::of(&volume, None);
+    let budget = (volume.format == VolumeFormat::New).then(|| options.patch_budget());
+    let Recovered { map, replayed, tail } = recover(&cluster, &volume, budget, deadline).await?;
+    if let Some(format) = wanted_format(options, volume.format, &map, epoch, Duration::ZERO) {
+        timeout_at(deadline, cluster.clone().raise_format(format))
+            .await
+            .map_err(|_| OpenError::TimedOut)??;
+    }
     let has_writes = journal.as_ref().is_some_and(|journal| !journal.is_empty());
     let is_map_ahead = replayed || tail.is_some() || has_writes || volume.head.is_none();
     let begun = timeout_at(deadline, start_generation(&mut cluster, &volume, is_map_ahead)).await;
@@ -366,7 +377,11 @@ pub(crate) async fn lock(
     writer: Option<WriterId>,
 ) -> Result<Epoch, OpenError> {
     let former = writer.map(|_| volume.epoch);
+    // The format may have changed since `volume` was read.
+    let may_be_new = volume.format > VolumeFormat::Old
+        || services.meta.level().await? >= FeatureLevel::COMPACTION;
     let command = match volume.needs_new_client() {
+        _ if may_be_new => Command::LockAnyVolume { volume: volume.id, session, writer, former },
         true => Command::LockFedVolume { volume: volume.id, session, writer, former },
         false => Command::LockVolume { volume: volume.id, session, writer, former },
     };
@@ -392,7 +407,15 @@ fn first_head(volume: &Metadata, identity: Identity) -> Head {
         Some(head) => Head { epoch: identity.epoch, position, ..head.clone() },
         None => {
             let (inode, epoch) = (INodeIndex(0), identity.epoch);
-            Head { volume: volume.id, inode, blocks: 0, epoch, position, used_bytes: 0 }
+            Head {
+                volume: volume.id,
+                inode,
+                blocks: 0,
+                epoch,
+                position,
+                used_bytes: 0,
+                adopted: None,
+            }
         }
     }
 }

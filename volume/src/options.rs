@@ -31,6 +31,9 @@ pub struct Options {
     /// Cache of map leaves, in bytes. If changed leaves use it up, writes wait until a checkpoint is
     /// stored.
     pub map_bytes: usize,
+    /// The same for each GiB of the volume, if that is more.
+    pub map_bytes_per_gib: usize,
+    pub aging: Aging,
     /// Returns the time in milliseconds since 1970. Checkpoints store it for display.
     pub wall_clock: fn() -> u64,
     /// Decrypts the key of the encrypted volume with this name.
@@ -58,7 +61,42 @@ pub struct Options {
     pub meter: Option<Arc<Meter>>,
 }
 
+/// When a volume is tidied up. Simulations choose values that make tiny volumes behave like large ones.
+#[derive(Clone, Copy, Debug)]
+pub struct Aging {
+    /// From this size of its stored map on, the volume gets the new format, whose checkpoints cost only what has changed.
+    pub patched_from_bytes: u64,
+    /// Patches are merged when they map this many bytes for each byte of leaves that must then be stored.
+    pub data_per_leaf_byte: u64,
+    /// The fewest blocks that a compaction must free. A forwarding takes two itself, and its last target is not full.
+    pub compacted_blocks_min: u64,
+    /// How long clients must have been quiet before ranges that they have read in sequence are put in order.
+    pub quiet_time: Duration,
+    /// A range is put in order if it is in this many times the blocks that it needs.
+    pub scatter: usize,
+}
+
+impl Default for Aging {
+    fn default() -> Self {
+        Self {
+            patched_from_bytes: 4 << 20,
+            data_per_leaf_byte: 8,
+            compacted_blocks_min: 8,
+            quiet_time: Duration::from_secs(30),
+            scatter: 3,
+        }
+    }
+}
+
 impl Options {
+    /// With the memory for the map of a volume of this size.
+    pub(crate) fn for_size(self, bytes: u64) -> Self {
+        // Thin volumes can have any size.
+        const MAP_BYTES_MAX: usize = 1 << 30;
+        let wanted = self.map_bytes_per_gib.saturating_mul((bytes >> 30) as usize);
+        Self { map_bytes: self.map_bytes.max(wanted.min(MAP_BYTES_MAX)), ..self }
+    }
+
     /// The defaults, for `owner`.
     pub fn new(owner: String, wall_clock: fn() -> u64) -> Self {
         Self {
@@ -69,6 +107,8 @@ impl Options {
             checkpoint_bytes: 256 << 20,
             cache: PageCache::default(),
             map_bytes: 256 << 20,
+            map_bytes_per_gib: 0,
+            aging: Aging::default(),
             wall_clock,
             unlock: |_, _| ready(Err(io::Error::other("this program has no keys"))).boxed(),
             buffer_bytes: 16 << 20,

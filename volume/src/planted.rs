@@ -22,6 +22,16 @@ pub enum InjectedBug {
     CachedVersion = 6,
     /// Whether peers have returned that the window of the log lacks.
     ReturnedPeer = 7,
+    /// Whether a snapshot may have pages that the one before it lacks, because of a restore.
+    Lineage = 8,
+    /// Whether a block that the head no longer needs is the target of a forwarding.
+    ForwardingTarget = 9,
+    /// Whether a page is in a block that was compacted.
+    Forwarded = 10,
+    /// Which of two patches of a page is the newer one.
+    Patches = 11,
+    /// Whether a page was overwritten while it was read to be put in order.
+    Reordered = 12,
 }
 
 #[cfg(feature = "planted")]

@@ -1,10 +1,13 @@
 //! Reads pages from the replicas, checks each page against the CRC in its record, and decrypts it.
 
+mod batch;
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use torus_blockstore::{ByteRange, PeerId, PoolError};
+use torus_metadata::VolumeFormat;
 
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
@@ -60,6 +63,10 @@ impl Piece {
 
     pub(crate) fn hole(pages: u32) -> Self {
         Self::Loaded(Content::Hole(pages * PAGE))
+    }
+
+    pub(crate) fn stored(&self) -> Option<StoredRun> {
+        if let Self::Stored(run) = self { Some(*run) } else { None }
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
@@ -124,38 +131,35 @@ impl StoredRun {
         cache.get(self).map_or(Piece::Stored(self), Piece::data)
     }
 
-    /// Reads and decrypts the pages.
-    async fn fetch(self, cluster: &Cluster) -> Result<Bytes, Error> {
-        let cipher = cluster.cipher.as_ref();
-        let open = |header: &Header, pages: Bytes| match cipher {
-            Some(cipher) => self.decrypt(cipher, header, 0, &pages),
-            None => Some(pages),
-        };
-        let data = self.fetch_with(cluster, cipher.is_some(), open).await?;
-        cluster.cache.put(self, &data);
-        Ok(data)
+    /// The ranges of the header and of the pages. The first may be longer than the header.
+    fn ranges(&self, is_encrypted: bool) -> [ByteRange; 2] {
+        let length = max_header(is_encrypted).min(self.offset - self.header);
+        [
+            ByteRange { offset: self.header, length },
+            ByteRange { offset: self.offset, length: self.count * PAGE },
+        ]
     }
 
-    /// Reads the pages from one replica after another until an intact copy is found that `open` accepts.
-    pub(crate) async fn fetch_with<T>(
+    /// Reads the pages from one replica after another until an intact copy is found that `open` accepts. `None` if their
+    /// block was compacted meanwhile.
+    async fn fetch_with<T>(
         self,
         cluster: &Cluster,
         is_encrypted: bool,
-        open: impl Fn(&Header, Bytes) -> Option<T>,
-    ) -> Result<T, Error> {
-        let (pool, max_header) = (&*cluster.pool, max_header(is_encrypted));
-        let pages = ByteRange { offset: self.offset, length: self.count * PAGE };
-        let is_near = self.offset - self.header <= max_header;
-        let ranges = if is_near {
-            let length = pages.offset + pages.length - self.header;
-            vec![ByteRange { offset: self.header, length }]
-        } else {
-            vec![ByteRange { offset: self.header, length: max_header }, pages]
+        open: &impl Fn(Self, &Header, Bytes) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
+        let (pool, [header, pages]) = (&*cluster.pool, self.ranges(is_encrypted));
+        let ranges = match header.offset + header.length == pages.offset {
+            true => vec![ByteRange { length: header.length + pages.length, ..header }],
+            false => vec![header, pages],
         };
         let mut avoid: Vec<PeerId> = Vec::new();
         let (mut misses, mut waits) = (0, 0);
         loop {
             let found = pool.read(self.block, ranges.clone(), avoid.clone()).await;
+            if found.is_err() && Box::pin(self.has_moved(cluster, misses)).await? {
+                return Ok(None);
+            }
             let (peer, bytes) = match found {
                 Ok(found) => found,
                 Err(PoolError::NoSuchBlock { .. } | PoolError::Unavailable { .. })
@@ -197,8 +201,11 @@ impl StoredRun {
                 Err(source) => return Err(Error::Read { block: self.block, source }),
             };
             let data = bytes.slice(bytes.len() - pages.length as usize..);
-            if let Some(data) = self.verify(&bytes, &data).and_then(|header| open(&header, data)) {
-                return Ok(data);
+            let header = decode_header(&bytes, self.block, self.header).ok();
+            if let Some(data) =
+                header.filter(|it| self.is_intact(it, &data)).and_then(|it| open(self, &it, data))
+            {
+                return Ok(Some(data));
             }
             tracing::warn!(%peer, block = %self.block, "a copy fails its checksum");
             pool.report_corrupt(peer, self.block);
@@ -206,12 +213,20 @@ impl StoredRun {
         }
     }
 
-    /// The header of pages that were read together with it. `None` if they are damaged.
-    fn verify(&self, header: &[u8], pages: &[u8]) -> Option<Header> {
-        let header = decode_header(header, self.block, self.header).ok()?;
-        let first = self.index_in(&header)?;
-        let mut numbered = pages.chunks_exact(PAGE as usize).enumerate();
-        numbered.all(|(index, page)| header.page_is_intact(first + index, page)).then_some(header)
+    /// Whether a forwarding has the pages. Before the last attempt, this waits for the newest metadata.
+    async fn has_moved(self, cluster: &Cluster, misses: u32) -> Result<bool, Error> {
+        let format = cluster.view.read().volume(self.block.volume, |it| it.format);
+        if misses == MAX_MISSES && format > Some(VolumeFormat::Old) {
+            cluster.follow().await?;
+        }
+        Ok(*cluster.resolve(&[self]).await? != [self])
+    }
+
+    fn is_intact(&self, header: &Header, pages: &[u8]) -> bool {
+        let numbered = || pages.chunks_exact(PAGE as usize).enumerate();
+        self.index_in(header).is_some_and(|first| {
+            numbered().all(|(index, page)| header.page_is_intact(first + index, page))
+        })
     }
 
     /// Decrypts pages that follow the first `before` of this run.
@@ -233,15 +248,79 @@ impl StoredRun {
     }
 }
 
+/// Reads runs as they are stored, and passes each to `open`. A run that a compaction has split has several results.
+pub(crate) async fn read_stored<T>(
+    cluster: &Cluster,
+    runs: &[StoredRun],
+    is_encrypted: bool,
+    open: impl Fn(StoredRun, &Header, Bytes) -> Option<T>,
+) -> Result<Vec<T>, Error> {
+    let open = &open;
+    loop {
+        let runs = cluster.resolve(runs).await?;
+        let mut found = batch::read(cluster, &runs, is_encrypted, open).await.into_iter();
+        let complete = runs.iter().map(|run| {
+            let found = found.next().flatten();
+            async move {
+                match found {
+                    None => run.fetch_with(cluster, is_encrypted, open).await,
+                    found => Ok(found),
+                }
+            }
+        });
+        if let Some(all) = try_join_all(complete.collect::<Vec<_>>()).await?.into_iter().collect() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Reads and decrypts runs. Returns them in parts, each with its content.
+pub(crate) async fn read_runs(
+    cluster: &Cluster,
+    runs: &[StoredRun],
+) -> Result<Vec<(StoredRun, Bytes)>, Error> {
+    let cipher = cluster.cipher.as_ref();
+    let open = |run: StoredRun, header: &Header, pages: Bytes| match cipher {
+        Some(cipher) => run.decrypt(cipher, header, 0, &pages),
+        None => Some(pages),
+    };
+    let mut contents = read_stored(cluster, runs, cipher.is_some(), open).await?.into_iter();
+    let mut parts = Vec::with_capacity(contents.len());
+    for run in runs {
+        let mut done = 0;
+        while done < run.count
+            && let Some(content) = contents.next()
+        {
+            let count = content.len() as u32 / PAGE;
+            parts.push((run.part(done, count), content));
+            done += count;
+        }
+    }
+    Ok(parts)
+}
+
 /// Fetches all pieces; their content in order.
 pub(crate) async fn fetch(cluster: &Cluster, pieces: Vec<Piece>) -> Result<Vec<Content>, Error> {
-    try_join_all(pieces.into_iter().map(|piece| async move {
-        match piece {
-            Piece::Loaded(content) => Ok(content),
-            Piece::Stored(run) => run.fetch(cluster).await.map(Content::Data),
+    let runs: Vec<_> = pieces.iter().filter_map(Piece::stored).collect();
+    let mut parts = read_runs(cluster, &runs).await?.into_iter().peekable();
+    // Large reads are not cached, however scattered they are.
+    let is_cached = runs.len() < batch::RUNS_MIN;
+    let mut contents = Vec::with_capacity(pieces.len());
+    for piece in pieces {
+        let Some(run) = piece.stored() else {
+            contents.push(piece.into_content());
+            continue;
+        };
+        while let Some((part, content)) =
+            parts.next_if(|(part, _)| part.page < run.page + u64::from(run.count))
+        {
+            if is_cached {
+                cluster.cache.put(part, &content);
+            }
+            contents.push(Content::Data(content));
         }
-    }))
-    .await
+    }
+    Ok(contents)
 }
 
 /// Trims the [pages of](pages_of) a range to its bytes.

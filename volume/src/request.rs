@@ -5,6 +5,7 @@ use torus_metadata::{SnapshotId, WriterRequestId};
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;
+use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::map::Map;
 use crate::overlay::WriteData;
@@ -64,6 +65,10 @@ pub(crate) enum Request {
     /// Whether the peers confirm that nobody has opened the volume since. `false` if some do not answer.
     CheckFences {
         reply: Reply<bool>,
+    },
+    /// What it takes to find the pages that were moved.
+    Cluster {
+        reply: Reply<Box<Cluster>>,
     },
     Info {
         reply: Reply<Info>,

@@ -159,10 +159,22 @@ async fn relock(
     let session = open_session(meta, options).await?;
     meta.execute(match held {
         Held::Lock { volume, epoch } => Command::RelockVolume { volume, session, epoch },
-        Held::Pin { volume, snapshot } => Command::PinSnapshot { volume, snapshot, session },
+        Held::Pin { volume, snapshot } => pin_command(&**meta, volume, snapshot, session).await?,
         Held::Share { volume } => Command::ShareVolume { volume, session },
     })
     .await?;
     tracing::info!(?held, "took the lock again after the session had expired");
     Ok(session)
+}
+
+pub(crate) async fn pin_command(
+    meta: &dyn MetadataService,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+    session: SessionId,
+) -> Result<Command, MetadataError> {
+    Ok(match meta.level().await? >= FeatureLevel::COMPACTION {
+        true => Command::PinAnySnapshot { volume, snapshot, session },
+        false => Command::PinSnapshot { volume, snapshot, session },
+    })
 }

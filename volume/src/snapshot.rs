@@ -9,13 +9,14 @@ use torus_metadata::{Command, SessionId, Snapshot, Volume as Metadata};
 
 use crate::checkpoint::LeafPlace;
 use crate::cluster::{Cluster, Services};
-use crate::extent::LEAF_PAGES;
+use crate::extent::{LEAF_PAGES, StoredRun};
+use crate::forwarding::Forwardings;
 use crate::key::VolumeKey;
 use crate::log::WindowBlocks;
 use crate::map::Map;
 use crate::open::{QUEUE, cipher, find, find_snapshot};
 use crate::record::PAGE;
-use crate::session::{Held, Lease, keep, open_session};
+use crate::session::{Held, Lease, keep, open_session, pin_command};
 use crate::status::Status;
 use crate::writer::{Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
@@ -75,11 +76,12 @@ async fn pin_and_start(
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
     let (id, head) = (volume.id, snapshot.head.clone());
-    let pin = Command::PinSnapshot { volume: id, snapshot: snapshot.id, session };
-    services.meta.execute(pin).await?;
+    services.meta.execute(pin_command(&*services.meta, id, snapshot.id, session).await?).await?;
     let held = Held::Pin { volume: id, snapshot: snapshot.id };
     let lost = keep(&services.meta, options, session, held, Lease::default());
-    let cluster = Cluster::new(services, volume, Epoch(0), options, cipher);
+    let forwardings = Forwardings::of(volume, Some(snapshot));
+    let cluster =
+        Cluster { forwardings, ..Cluster::new(services, volume, Epoch(0), options, cipher) };
     let mut followed = services.view.follow(id).await?;
     let root = cluster.inodes().root(&head).await?;
     let map = Map::stored(id, volume.block_spec.clone(), head.volume, &root);
@@ -148,6 +150,28 @@ fn add(runs: &mut Runs, bytes: u64, change: Option<Change>) {
     }
 }
 
+/// Where the pages of a range are stored after all compactions, so that a moved page is no change.
+async fn places_now(
+    volume: &Volume,
+    offset: u64,
+    length: u32,
+) -> Result<Vec<(u32, Option<StoredRun>)>, Error> {
+    let (cluster, places) = (volume.cluster().await?, volume.places(offset, length).await?);
+    let runs: Vec<_> = places.iter().filter_map(|(_, run)| *run).collect();
+    let resolved = cluster.resolve(&runs).await?;
+    let (mut resolved, mut now) = (resolved.iter().peekable(), Vec::with_capacity(places.len()));
+    for (count, run) in places {
+        let Some(run) = run else {
+            now.push((count, None));
+            continue;
+        };
+        while let Some(part) = resolved.next_if(|part| part.page < run.page + u64::from(count)) {
+            now.push((part.count, Some(*part)));
+        }
+    }
+    Ok(now)
+}
+
 /// Compares where the pages of a range are stored.
 async fn compare(
     base: &Volume,
@@ -156,7 +180,8 @@ async fn compare(
     length: u32,
     runs: &mut Runs,
 ) -> Result<(), Error> {
-    let (before, after) = (base.places(offset, length).await?, now.places(offset, length).await?);
+    let (before, after) =
+        (places_now(base, offset, length).await?, places_now(now, offset, length).await?);
     let (mut before, mut after) = (before.into_iter(), after.into_iter());
     let (mut left, mut right) = (before.next(), after.next());
     while let (Some((have, was)), Some((want, is))) = (&mut left, &mut right) {

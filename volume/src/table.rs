@@ -2,28 +2,27 @@
 //!
 //! The map refers to a block by its *number*, an index into this table, which keeps extents small.
 //! A block without live pages is *dead*. The next checkpoint removes it from the table, and its
-//! number is reused. The table is stored in parts of 1,024 numbers, which are loaded on demand. A
-//! part's bytes are, little-endian:
+//! number is reused. The table is [stored](format) in parts of 1,024 numbers, which are loaded on demand.
 //!
-//! | offset | size | field  | meaning                                                        |
-//! |-------:|-----:|--------|----------------------------------------------------------------|
-//! |      0 |    4 | count  | numbers in this part                                           |
-//! |      4 |    4 | live…  | live pages of each; 2^32-1 for an unused number                |
-//! |      … |      | blocks | a [`BlockSet`] of the blocks, in order of their numbers        |
+//! A count includes pages that a [patch](crate::map) hides. If a block has only such pages, it can be *retired*: it dies
+//! at once, but its number stays taken until the count is zero.
+
+mod format;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use torus_blockstore::{
-    BlockIndex, BlockKind, BlockRef, BlockSet, BlockSpec, INodeIndex, Seal, VolumeId,
-};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockSpec, INodeIndex, Seal, VolumeId};
 
+pub(crate) use self::format::{blocks_of_part, encode_tally};
 use crate::record::PAGE;
 
 /// Numbers per stored part.
 pub(crate) const PART_NUMBERS: u32 = 1024;
 /// Marks an unused number, in place of its live pages.
-const FREE: u32 = u32::MAX;
+const FREE: u16 = u16::MAX;
+/// Is added to the count of a retired block.
+const RETIRED: u16 = 1 << 15;
 /// Marks an unsealed block, in place of its length.
 const OPEN: u32 = u32::MAX;
 
@@ -44,23 +43,26 @@ impl Entry {
     }
 }
 
-/// An entry in memory. It is kept at 24 bytes, as there is one per block of the volume.
+/// An entry in memory. There is one per block of the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     /// Index into the table's `sources`.
     source: u32,
+    /// The low bits of the block's index.
+    index: u16,
     /// [`FREE`] for an unused number.
-    live: u32,
-    index: BlockIndex,
+    live: u16,
     /// [`OPEN`] while the block is unsealed.
     length: u32,
     crc: u32,
 }
 
+const _: () = assert!(size_of::<Slot>() == 16);
+
 /// The entries of a part. It is copied before it changes while a checkpoint still needs the old one.
 pub(crate) type Part = Arc<Vec<Slot>>;
 
-const FREE_SLOT: Slot = Slot { source: 0, live: FREE, index: BlockIndex(0), length: 0, crc: 0 };
+const FREE_SLOT: Slot = Slot { source: 0, live: FREE, index: 0, length: 0, crc: 0 };
 
 /// Totals of the whole table, including parts that are not loaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,9 +89,9 @@ pub(crate) struct BlockTable {
     parts: Vec<Option<Part>>,
     /// Size of the table, including unused numbers. All parts but the last are full.
     count: u32,
-    /// The generations of this volume and of its parents that the blocks belong to.
-    sources: Vec<(VolumeId, INodeIndex)>,
-    source_numbers: BTreeMap<(VolumeId, INodeIndex), u32>,
+    /// What the names of the blocks have in common: each is a name with the low bits of its index cleared.
+    sources: Vec<BlockRef>,
+    source_numbers: BTreeMap<BlockRef, u32>,
     /// Unused numbers in loaded parts.
     free: BTreeSet<u32>,
     /// Sealed blocks without live pages.
@@ -99,7 +101,9 @@ pub(crate) struct BlockTable {
     /// Sealed blocks of this volume, in loaded parts, of at most `short_length` bytes.
     short: BTreeSet<u32>,
     short_length: u32,
+    /// Parts with any change, and those of them with new blocks.
     dirty: BTreeSet<u32>,
+    renamed: BTreeSet<u32>,
     totals: Totals,
 }
 
@@ -111,7 +115,7 @@ impl BlockTable {
 
     /// A stored table of `count` numbers, with no part loaded.
     pub(crate) fn stored(volume: VolumeId, spec: BlockSpec, count: u32, totals: Totals) -> Self {
-        let (sources, source_numbers, free, dead, short, dirty) = Default::default();
+        let (sources, source_numbers, free, dead, short, dirty, renamed) = Default::default();
         let parts = vec![None; count.div_ceil(PART_NUMBERS) as usize];
         Self {
             volume,
@@ -126,6 +130,7 @@ impl BlockTable {
             short,
             short_length: 0,
             dirty,
+            renamed,
             totals,
         }
     }
@@ -141,7 +146,12 @@ impl BlockTable {
 
     /// Adds a new block of this volume and returns its number. The last part must be loaded.
     pub(crate) fn add(&mut self, inode: INodeIndex, index: BlockIndex) -> u32 {
-        let source = self.source(self.volume, inode);
+        self.add_any(BlockRef { volume: self.volume, kind: BlockKind::Data, inode, index })
+    }
+
+    /// The same for a block that may be a parent's.
+    pub(crate) fn add_any(&mut self, block: BlockRef) -> u32 {
+        let slot = self.slot(block, 0, Seal { length: OPEN, crc: 0 });
         let number = match self.free.pop_first() {
             Some(number) => number,
             None => {
@@ -154,25 +164,37 @@ impl BlockTable {
                 number
             }
         };
-        self.totals.own_blocks += 1;
-        *self.slot_mut(number) = Slot { source, live: 0, index, length: OPEN, crc: 0 };
-        self.dirty.insert(number / PART_NUMBERS);
+        *self.blocks_of(block.volume == self.volume) += 1;
+        *self.slot_mut(number) = slot;
+        self.mark_dirty(number / PART_NUMBERS);
         number
     }
 
-    /// The block with this number. Its part must be loaded.
+    /// The block with this number, unless it is retired. Its part must be loaded.
     pub(crate) fn get(&self, number: u32) -> Option<Entry> {
-        let part = self.parts.get((number / PART_NUMBERS) as usize)?.as_ref()?;
-        self.entry(part.get((number % PART_NUMBERS) as usize)?)
+        self.entry(self.find(number)?)
+    }
+
+    /// The name of any block that the map can refer to.
+    pub(crate) fn block(&self, number: u32) -> Option<BlockRef> {
+        self.find(number).filter(|slot| slot.live != FREE).map(|slot| self.name(slot))
     }
 
     /// The blocks of all loaded parts with their numbers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, Entry)> {
-        let parts = self.parts.iter().zip(0..).filter_map(|(part, at)| Some((part.as_ref()?, at)));
-        parts.flat_map(move |(slots, part)| {
-            let entries = slots.iter().zip(part * PART_NUMBERS..);
-            entries.filter_map(|(slot, number)| Some((number, self.entry(slot)?)))
-        })
+        (0..self.part_count()).flat_map(|part| self.entries_of(part))
+    }
+
+    pub(crate) fn part_count(&self) -> u32 {
+        self.parts.len() as u32
+    }
+
+    /// The blocks of one part, if it is loaded.
+    pub(crate) fn entries_of(&self, part: u32) -> impl Iterator<Item = (u32, Entry)> {
+        let slots = self.parts.get(part as usize).into_iter().flatten().flat_map(|it| it.iter());
+        slots
+            .zip(part * PART_NUMBERS..)
+            .filter_map(|(slot, number)| Some((number, self.entry(slot)?)))
     }
 
     /// Whether the block is this volume's own, not a parent's.
@@ -182,13 +204,14 @@ impl BlockTable {
 
     /// Sets the seal of a block.
     pub(crate) fn sealed(&mut self, number: u32, seal: Seal) {
+        let is_own = self.is_own_number(number);
         let slot = self.slot_mut(number);
         (slot.length, slot.crc) = (seal.length, seal.crc);
         let is_dead = slot.live == 0;
-        self.totals.own_bytes += u64::from(seal.length);
-        self.dirty.insert(number / PART_NUMBERS);
-        if seal.length <= self.short_length {
-            self.short.insert(number);
+        self.mark_dirty(number / PART_NUMBERS);
+        if is_own {
+            self.totals.own_bytes += u64::from(seal.length);
+            self.short.extend((seal.length <= self.short_length).then_some(number));
         }
         if is_dead {
             self.set_dead(number, true);
@@ -198,7 +221,12 @@ impl BlockTable {
     /// Adds pages that are now mapped to this block.
     pub(crate) fn add_live(&mut self, number: u32, pages: u32) {
         let is_own = self.is_own_number(number);
-        self.slot_mut(number).live += pages;
+        let slot = self.slot_mut(number);
+        assert!(
+            u32::from(slot.live) + pages < RETIRED.into(),
+            "block {number} cannot take {pages} pages"
+        );
+        slot.live += pages as u16;
         *self.pages_of(is_own) += u64::from(pages);
         self.set_dead(number, false);
         self.dirty.insert(number / PART_NUMBERS);
@@ -207,15 +235,31 @@ impl BlockTable {
     /// Removes pages that are no longer mapped to this block.
     pub(crate) fn remove_live(&mut self, number: u32, pages: u32) {
         let is_own = self.is_own_number(number);
-        let slot = self.slot_mut(number);
-        assert!(slot.live >= pages, "block {number}: {} live, {pages} displaced", slot.live);
-        slot.live -= pages;
-        let is_dead = slot.live == 0 && slot.length != OPEN;
-        *self.pages_of(is_own) -= u64::from(pages);
         self.dirty.insert(number / PART_NUMBERS);
-        if is_dead {
-            self.set_dead(number, true);
+        let slot = self.slot_mut(number);
+        let live = u32::from(slot.live & !RETIRED);
+        assert!(
+            slot.live != FREE && live >= pages,
+            "block {number}: {live} live, {pages} displaced"
+        );
+        slot.live -= pages as u16;
+        let Slot { live, length, .. } = *slot;
+        if live < RETIRED {
+            *self.pages_of(is_own) -= u64::from(pages);
         }
+        if live == 0 && length != OPEN {
+            self.set_dead(number, true);
+        } else if live == RETIRED && !self.dead.contains(&number) {
+            self.release(number);
+        }
+    }
+
+    /// Lets a sealed block die whose counted pages are all hidden.
+    pub(crate) fn retire(&mut self, number: u32) {
+        let Some(entry) = self.get(number).filter(|entry| entry.live > 0) else { return };
+        *self.pages_of(self.is_own(&entry)) -= u64::from(entry.live);
+        self.slot_mut(number).live |= RETIRED;
+        self.set_dead(number, true);
     }
 
     /// Whether there are dead blocks, which the next checkpoint removes.
@@ -247,7 +291,7 @@ impl BlockTable {
 
     /// Adds a block to the dead ones, or removes it.
     fn set_dead(&mut self, number: u32, is_dead: bool) {
-        let is_own = self.get(number).is_some_and(|entry| self.is_own(&entry));
+        let is_own = self.is_own_number(number);
         if is_dead && self.dead.insert(number) {
             self.own_dead += u64::from(is_own);
         } else if !is_dead && self.dead.remove(&number) {
@@ -262,24 +306,32 @@ impl BlockTable {
         self.own_dead = 0;
         for number in std::mem::take(&mut self.dead) {
             self.short.remove(&number);
-            let Some(entry) = self.get(number) else { continue };
-            if self.is_own(&entry) {
-                own.push(entry.block);
-                self.totals.own_blocks -= 1;
-                self.totals.own_bytes -= u64::from(entry.seal.map_or(0, |seal| seal.length));
-            } else {
-                self.totals.foreign_blocks -= 1;
+            let Some(&slot) = self.find(number) else { continue };
+            let is_own = self.is_own_number(number);
+            *self.blocks_of(is_own) -= 1;
+            if is_own {
+                own.push(self.name(&slot));
+                self.totals.own_bytes -= u64::from(slot.length);
             }
-            *self.slot_mut(number) = FREE_SLOT;
-            self.free.insert(number);
+            if slot.live & !RETIRED == 0 {
+                self.release(number);
+            }
             self.dirty.insert(number / PART_NUMBERS);
         }
         own
     }
 
-    /// The parts that changed since the last call, which must be loaded.
-    pub(crate) fn take_dirty(&mut self) -> BTreeMap<u32, Part> {
-        let part = |number: u32| Some((number, self.parts.get(number as usize)?.clone()?));
+    fn release(&mut self, number: u32) {
+        *self.slot_mut(number) = FREE_SLOT;
+        self.free.insert(number);
+    }
+
+    /// The parts that changed since the last call, which must be loaded, each with whether only its counts did.
+    pub(crate) fn take_dirty(&mut self) -> BTreeMap<u32, (Part, bool)> {
+        let renamed = std::mem::take(&mut self.renamed);
+        let part = |number: u32| {
+            Some((number, (self.parts.get(number as usize)?.clone()?, !renamed.contains(&number))))
+        };
         std::mem::take(&mut self.dirty).into_iter().filter_map(part).collect()
     }
 
@@ -288,14 +340,15 @@ impl BlockTable {
         !self.dirty.is_empty()
     }
 
-    /// Makes the next checkpoint store a part.
+    /// Makes the next checkpoint store a whole part.
     pub(crate) fn mark_dirty(&mut self, part: u32) {
+        self.renamed.insert(part);
         self.dirty.insert(part);
     }
 
     /// Whether all parts that the next checkpoint stores are loaded.
     pub(crate) fn is_dirty_loaded(&self) -> bool {
-        self.dirty.iter().all(|part| self.is_loaded(*part))
+        self.renamed.iter().all(|part| self.is_loaded(*part))
     }
 
     /// Whether a part is loaded.
@@ -308,77 +361,48 @@ impl BlockTable {
         self.parts.iter().zip(0..).filter(|(part, _)| part.is_none()).map(|(_, number)| number)
     }
 
-    /// Encodes one part. All its blocks must be sealed.
-    pub(crate) fn encode_part(&self, slots: &Part) -> Vec<u8> {
-        let mut out = (slots.len() as u32).to_le_bytes().to_vec();
-        let mut blocks = BlockSet::new(self.spec.clone());
-        for slot in &**slots {
-            out.extend_from_slice(&slot.live.to_le_bytes());
-            if let Some(entry) = self.entry(slot) {
-                blocks.push(entry.block, entry.seal.unwrap_or(Seal { length: 0, crc: 0 }));
-            }
-        }
-        out.extend_from_slice(&blocks.encode());
-        out
-    }
-
-    /// Loads a part that [`encode_part`](Self::encode_part) wrote. `None` if the bytes are not
-    /// valid.
-    pub(crate) fn load_part(&mut self, part: u32, bytes: &[u8]) -> Option<()> {
-        let first = part * PART_NUMBERS;
-        let expected = self.count.checked_sub(first)?.min(PART_NUMBERS) as usize;
-        let entries = decode_part(bytes)?;
-        if entries.len() != expected {
-            return None;
-        }
-        let (mut slots, mut dead) = (Vec::with_capacity(PART_NUMBERS as usize), Vec::new());
-        for (entry, number) in entries.into_iter().zip(first..) {
-            let Some(Entry { block, seal, live }) = entry else {
-                self.free.insert(number);
-                slots.push(FREE_SLOT);
-                continue;
-            };
-            let source = self.source(block.volume, block.inode);
-            let Seal { length, crc } = seal.unwrap_or(Seal { length: 0, crc: 0 });
-            slots.push(Slot { source, live, index: block.index, length, crc });
-            if live == 0 {
-                dead.push(number);
-            }
-            if self.is_short(&Entry { block, seal, live }) {
-                self.short.insert(number);
-            }
-        }
-        *self.parts.get_mut(part as usize)? = Some(Arc::new(slots));
-        dead.into_iter().for_each(|number| self.set_dead(number, true));
-        Some(())
-    }
-
     /// Memory use in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.parts.iter().flatten().map(|part| part.capacity() * size_of::<Slot>()).sum()
     }
 
-    fn entry(&self, slot: &Slot) -> Option<Entry> {
-        if slot.live == FREE {
-            return None;
-        }
-        let (volume, inode) = self.sources[slot.source as usize];
-        let block = BlockRef { volume, kind: BlockKind::Data, inode, index: slot.index };
-        let seal = (slot.length != OPEN).then_some(Seal { length: slot.length, crc: slot.crc });
-        Some(Entry { block, seal, live: slot.live })
+    fn find(&self, number: u32) -> Option<&Slot> {
+        self.parts
+            .get((number / PART_NUMBERS) as usize)?
+            .as_ref()?
+            .get((number % PART_NUMBERS) as usize)
     }
 
-    fn source(&mut self, volume: VolumeId, inode: INodeIndex) -> u32 {
-        let sources = &mut self.sources;
-        *self.source_numbers.entry((volume, inode)).or_insert_with(|| {
-            sources.push((volume, inode));
-            sources.len() as u32 - 1
+    fn name(&self, slot: &Slot) -> BlockRef {
+        let source = self.sources[slot.source as usize];
+        BlockRef { index: BlockIndex(source.index.0 | u64::from(slot.index)), ..source }
+    }
+
+    fn entry(&self, slot: &Slot) -> Option<Entry> {
+        let seal = (slot.length != OPEN).then_some(Seal { length: slot.length, crc: slot.crc });
+        (slot.live < RETIRED).then(|| Entry {
+            block: self.name(slot),
+            seal,
+            live: slot.live.into(),
         })
     }
 
-    fn is_own_number(&mut self, number: u32) -> bool {
-        let source = self.slot_mut(number).source;
-        self.sources[source as usize].0 == self.volume
+    fn slot(&mut self, block: BlockRef, live: u16, Seal { length, crc }: Seal) -> Slot {
+        let (sources, index) = (&mut self.sources, block.index.0 as u16);
+        let first = BlockRef { index: BlockIndex(block.index.0 - u64::from(index)), ..block };
+        let source = *self.source_numbers.entry(first).or_insert_with(|| {
+            sources.push(first);
+            sources.len() as u32 - 1
+        });
+        Slot { source, index, live, length, crc }
+    }
+
+    fn is_own_number(&self, number: u32) -> bool {
+        self.block(number).is_some_and(|block| block.volume == self.volume)
+    }
+
+    fn blocks_of(&mut self, is_own: bool) -> &mut u64 {
+        if is_own { &mut self.totals.own_blocks } else { &mut self.totals.foreign_blocks }
     }
 
     fn pages_of(&mut self, is_own: bool) -> &mut u64 {
@@ -397,126 +421,5 @@ impl BlockTable {
     }
 }
 
-/// The entries of a stored part, with `None` for unused numbers. Returns `None` if the bytes are
-/// not valid.
-pub(crate) fn decode_part(bytes: &[u8]) -> Option<Vec<Option<Entry>>> {
-    let count = u32::from_le_bytes(bytes.get(..4)?.try_into().ok()?);
-    let blocks_at = 4 + 4 * usize::try_from(count).ok().filter(|_| count <= PART_NUMBERS)?;
-    let blocks = BlockSet::decode(bytes.get(blocks_at..)?)?;
-    let mut blocks = blocks.iter();
-    let mut entries = Vec::with_capacity(count as usize);
-    for live in bytes[4..blocks_at].chunks_exact(4) {
-        let live = u32::from_le_bytes(live.try_into().ok()?);
-        entries.push(match live {
-            FREE => None,
-            _ => {
-                let found = blocks.next()?;
-                // Without the `crc` layer the table has no checksums, only the peers do.
-                let seal = Seal { length: found.length, crc: found.crc.unwrap_or(0) };
-                Some(Entry { block: found.block, seal: Some(seal), live })
-            }
-        });
-    }
-    blocks.next().is_none().then_some(entries)
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn volume() -> VolumeId {
-        VolumeId::new(7).unwrap()
-    }
-
-    fn table() -> BlockTable {
-        BlockTable::new(volume(), BlockSpec::default())
-    }
-
-    fn add(table: &mut BlockTable, index: u64, pages: u32) -> u32 {
-        let number = table.add(INodeIndex(2), BlockIndex(index));
-        table.add_live(number, pages);
-        table.sealed(number, Seal { length: 4096 * pages, crc: 5 });
-        number
-    }
-
-    #[test]
-    fn a_part_round_trips() {
-        let mut table = table();
-        let numbers: Vec<u32> = (0..3).map(|index| add(&mut table, index, 5)).collect();
-        table.remove_live(numbers[1], 5);
-        table.remove_live(numbers[2], 2);
-        assert_eq!(table.take_dead().len(), 1);
-        let dirty = table.take_dirty();
-        assert_eq!(dirty.keys().collect::<Vec<_>>(), [&0]);
-        let bytes = table.encode_part(&dirty[&0]);
-        let mut loaded = BlockTable::stored(volume(), BlockSpec::default(), 3, table.totals());
-        assert_eq!(loaded.unloaded_parts().collect::<Vec<_>>(), [0]);
-        assert_eq!(loaded.load_part(0, &bytes), Some(()));
-        assert_eq!(loaded.iter().collect::<Vec<_>>(), table.iter().collect::<Vec<_>>());
-        assert_eq!(loaded.get(numbers[2]).map(|entry| entry.live), Some(3));
-        assert_eq!(loaded.add(INodeIndex(9), BlockIndex(0)), numbers[1]);
-        for end in 0..bytes.len() {
-            assert_eq!(decode_part(&bytes[..end]), None, "cut at {end}");
-        }
-    }
-
-    #[test]
-    fn a_block_without_live_pages_is_removed_at_the_next_checkpoint() {
-        let mut table = table();
-        let number = add(&mut table, 0, 2);
-        table.remove_live(number, 1);
-        assert!(!table.has_dead());
-        table.remove_live(number, 1);
-        assert!(table.has_dead());
-        let dead = table.take_dead();
-        assert_eq!(dead.iter().map(BlockRef::to_string).collect::<Vec<_>>(), ["br 7 : 2 : 0"]);
-        assert_eq!((table.get(number), table.totals()), (None, Totals::default()));
-    }
-
-    #[test]
-    fn short_blocks_are_found_until_they_are_dead() {
-        let short = |table: &BlockTable| table.short_blocks().map(|it| it.0).collect::<Vec<_>>();
-        let mut table = table();
-        let numbers = [1, 2, 3, 1].map(|pages| add(&mut table, 0, pages));
-        assert_eq!(short(&table), [0; 0]);
-        table.track_short(2 * 4096);
-        assert_eq!(short(&table), [numbers[0], numbers[1], numbers[3]]);
-        table.remove_live(numbers[1], 2);
-        assert_eq!(short(&table), [numbers[0], numbers[3]]);
-        let (dead, dirty) = (table.take_dead().len(), table.take_dirty());
-        assert_eq!(dead, 1);
-        let mut loaded = BlockTable::stored(volume(), BlockSpec::default(), 4, table.totals());
-        loaded.track_short(2 * 4096);
-        loaded.load_part(0, &table.encode_part(&dirty[&0])).unwrap();
-        assert_eq!(short(&loaded), short(&table));
-        // Its number is used again for a full block.
-        assert_eq!(add(&mut table, 9, 100), numbers[1]);
-        assert_eq!(short(&table), [numbers[0], numbers[3]]);
-    }
-
-    #[test]
-    fn an_open_block_is_not_dead() {
-        let mut table = table();
-        let number = table.add(INodeIndex(2), BlockIndex(0));
-        table.add_live(number, 1);
-        table.remove_live(number, 1);
-        assert!(!table.has_dead());
-        table.sealed(number, Seal { length: 8192, crc: 0 });
-        assert!(table.has_dead());
-    }
-
-    #[test]
-    fn golden_bytes() {
-        let mut table = table();
-        let number = table.add(INodeIndex(2), BlockIndex(3));
-        table.add_live(number, 6);
-        table.sealed(number, Seal { length: 4, crc: 5 });
-        let dirty = table.take_dirty();
-        let bytes = table.encode_part(&dirty[&0]);
-        assert_eq!(bytes[..8], [1, 0, 0, 0, 6, 0, 0, 0]);
-        let blocks = BlockSet::decode(&bytes[8..]).unwrap();
-        let block = blocks.iter().next().unwrap();
-        assert_eq!(block.block.to_string(), "br 7 : 2 : 3");
-        assert_eq!((block.length, block.crc), (4, Some(5)));
-    }
-}
+mod tests;

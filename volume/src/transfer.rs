@@ -5,27 +5,27 @@
 
 mod builder;
 mod layout;
+mod packer;
 mod reader;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use torus_blockstore::{BlockRef, Seal};
+use torus_blockstore::{BlockRef, Epoch};
 use torus_metadata::{Command, Feed, Volume};
 
 pub use self::builder::Builder;
 pub use self::layout::{BlockLayout, page_ranges};
+pub(crate) use self::packer::Packer;
 pub use self::reader::StoredReader;
+use crate::Error;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
-use crate::garbage::is_pinned;
-use crate::log::BlockContent;
+use crate::forwarding::unmarked;
 use crate::record::{Envelope, Header, PAGE};
 use crate::retry::RETRY_DELAY;
-use crate::writer::sweep_now;
-use crate::{Error, Options, Services};
+use crate::sweep::is_before;
 
 /// A writer would wait for ever. A job reports the failure, and is tried again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ pub struct StoredPage {
 
 impl StoredRun {
     /// Its pages, of which `data` has the bytes.
-    fn stored_pages(self, header: &Header, mut data: Bytes) -> Option<Vec<StoredPage>> {
+    pub(crate) fn stored_pages(self, header: &Header, mut data: Bytes) -> Option<Vec<StoredPage>> {
         let page = |(run, index): (Self, _)| StoredPage {
             number: run.page,
             data: data.split_to(PAGE as usize),
@@ -54,27 +54,13 @@ impl StoredRun {
     }
 }
 
-/// Deletes the blocks that nothing needs of a volume without a writer. Returns whether all peers have taken part.
-///
-/// It needs neither the lock nor a key: it deletes only blocks that are older than the head, so it does not matter who
-/// opens the volume meanwhile.
-pub async fn sweep_closed(
-    services: &Services,
-    volume: &Volume,
-    options: &Options,
-) -> Result<bool, Error> {
-    let Some(head) = &volume.head else { return Ok(false) };
-    let cluster = Cluster::new(services, volume, volume.epoch, options, None);
-    sweep_now(&cluster, head, volume.snapshots.iter().map(|it| it.head.clone()).collect()).await
-}
-
 /// Whether a block may be missing because the volume is being filled.
 pub(crate) fn is_to_come(cluster: &Cluster, block: BlockRef) -> bool {
-    let end = |volume: &Volume| {
-        let Some(Feed::Filling { snapshot, .. }) = volume.feed else { return None };
-        Some(volume.snapshots.iter().find(|it| it.id == snapshot)?.head.position)
+    let is_reserved = |volume: &Volume| {
+        let Some(Feed::Filling { snapshot, .. }) = volume.feed else { return false };
+        volume.snapshots.iter().any(|it| it.id == snapshot && is_before(block, &it.head))
     };
-    is_pinned(&block, cluster.view.read().volume(block.volume, end).flatten())
+    cluster.view.read().volume(block.volume, is_reserved) == Some(true)
 }
 
 /// Asks the peer that fills the volume for a page, and pauses. The reader has paused `waits` times before.
@@ -97,12 +83,12 @@ async fn store(
     layout: &BlockLayout,
     pages: &[StoredPage],
 ) -> Result<(), Error> {
-    if cluster.pool.space(block.volume).free == 0 {
+    // A compaction with the epoch of a writer may use the reserve.
+    let may_use_reserve = unmarked(block).is_some() && cluster.identity.epoch > Epoch(0);
+    if cluster.pool.space(block.volume).free == 0 && !may_use_reserve {
         return Err(Error::NoSpace);
     }
     let data = layout.encode(block, pages).ok_or(Error::Misfit { block })?;
-    let content =
-        BlockContent { block, peers: Vec::new(), seal: Seal::of(&data), data: vec![data] };
-    let stored = timeout(STORE_TIMEOUT, cluster.store_block(&content, &mut BTreeSet::new())).await;
+    let stored = timeout(STORE_TIMEOUT, cluster.store_new(block, data)).await;
     stored.map_err(|_| Error::NotStored { block })?
 }

@@ -6,14 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use torus_blockstore::BlockRef;
-use torus_metadata::{Snapshot, SnapshotId, Volume, Window};
+use torus_blockstore::{BlockRef, Epoch};
+use torus_metadata::{Head, Snapshot, SnapshotId, Volume, Window};
 
-use crate::Services;
-use crate::checkpoint::{INodeStore, LoadError};
+use crate::block_bits::BlockBits;
+use crate::checkpoint::{INodeStore, LoadError, Root};
+use crate::cluster::Cluster;
 use crate::extent::StoredRun;
-use crate::map::Map;
+use crate::map::SharedMap;
 use crate::record::PAGE;
+use crate::{Options, Services};
 
 /// The space that a volume uses as of its newest checkpoint, in bytes of one copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,7 +86,8 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
             ..VolumeUsage::default()
         });
     }
-    let (stored, own) = (totals.own_blocks * block_size, totals.own_pages * page);
+    let (stored, own) =
+        (data_blocks(volume, head, &root, block_size) * block_size, totals.own_pages * page);
     Ok(VolumeUsage {
         mapped: own + totals.foreign_pages * page,
         stored,
@@ -98,6 +101,14 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
     })
 }
 
+/// How many data blocks of its own the head has. Until it has adopted all forwardings, that is an estimate.
+fn data_blocks(volume: &Volume, head: &Head, root: &Root, block_size: u64) -> u64 {
+    let unadopted = volume.compaction.forwardings.iter().filter(|it| !it.is_adopted_by(head));
+    let freed: u64 = unadopted.map(|it| it.sources.saturating_sub(it.targets)).sum();
+    let least = (root.totals.own_pages * u64::from(PAGE)).div_ceil(block_size);
+    root.totals.own_blocks.saturating_sub(freed).max(least.min(root.totals.own_blocks))
+}
+
 /// The volume's own blocks that its head and its snapshots need. While nobody
 /// has it open, any other block that peers hold for it is garbage.
 ///
@@ -109,12 +120,37 @@ pub async fn needed_blocks(
 ) -> Result<BTreeSet<BlockRef>, LoadError> {
     let inodes = INodeStore { pool: Arc::clone(&services.pool) };
     let snapshots = volume.snapshots.iter().map(|snapshot| (&snapshot.head, snapshot.keeps_data()));
-    let (mut needed, mut read) = (BTreeSet::new(), BTreeSet::new());
+    let (mut needed, mut read) = (BlockBits::default(), BTreeSet::new());
     for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
         let is_wanted = |part| keeps_data && read.insert(part);
-        inodes.blocks(head, volume.id, is_wanted, |block| _ = needed.insert(block)).await?;
+        inodes
+            .blocks(head.inode_ref(), volume.id, is_wanted, |block| _ = needed.insert(block))
+            .await?;
     }
-    Ok(needed)
+    let sources = inodes
+        .forwarded(volume.id, &volume.compaction.forwardings, |block| _ = needed.insert(block))
+        .await?;
+    Ok(needed.iter().filter(|block| !sources.contains(*block)).collect())
+}
+
+/// Whether [`snapshot_usage`] takes more than about half a second. Then peers record its result from time to time.
+pub fn is_slow_to_count(volume: &Volume, block_size: u32) -> bool {
+    /// Entries of block tables that are read in that time, and what each snapshot costs beside its own.
+    const ENTRIES: u64 = 1 << 20;
+    const PER_SNAPSHOT: u64 = 2048;
+    let entries = |head: &Head| PER_SNAPSHOT + head.used_bytes / u64::from(block_size);
+    !volume.snapshots.is_empty()
+        && volume.snapshots.iter().map(|it| &it.head).chain(&volume.head).map(entries).sum::<u64>()
+            > ENTRIES
+}
+
+/// The result of [`snapshot_usage`] as a peer has last recorded it, if counting is slow. It lacks newer snapshots.
+pub fn recorded_usage(volume: &Volume, block_size: u32) -> Option<SnapshotUsage> {
+    let all = volume.snapshot_bytes.filter(|_| is_slow_to_count(volume, block_size))?;
+    Some(SnapshotUsage {
+        all,
+        own: volume.snapshots.iter().filter_map(|it| Some((it.id, it.own_bytes?))).collect(),
+    })
 }
 
 /// The space that the snapshots of `volume` use. Reads each part of their block tables at most twice.
@@ -125,32 +161,47 @@ pub async fn snapshot_usage(
     services: &Services,
     volume: &Volume,
 ) -> Result<SnapshotUsage, LoadError> {
+    let Some(head) = volume.head.as_ref().filter(|_| !volume.snapshots.is_empty()) else {
+        return Ok(SnapshotUsage::default());
+    };
     let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-    // The blocks that the volume itself does not need, each with the snapshot that needs it if it is the
-    // only one.
-    let mut needed: BTreeMap<BlockRef, Option<SnapshotId>> = BTreeMap::new();
-    let mut readings = BTreeMap::new();
+    let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
+    inodes.blocks(head.inode_ref(), volume.id, |_| true, |block| _ = needed.insert(block)).await?;
+    let of_head = needed.len();
+    let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
     for snapshot @ Snapshot { id, head, .. } in &volume.snapshots {
         // After the second time, the blocks of a part are known to be shared.
         let is_wanted = |part| {
             snapshot.keeps_data()
                 && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2
         };
+        let mut first = BlockBits::default();
         let found = |block| {
-            needed.entry(block).and_modify(|only| *only = None).or_insert(Some(*id));
+            _ = if needed.insert(block) { first.insert(block) } else { shared.insert(block) }
         };
-        inodes.blocks(head, volume.id, is_wanted, found).await?;
+        inodes.blocks(head.inode_ref(), volume.id, is_wanted, found).await?;
+        firsts.push((*id, first));
     }
-    if let Some(head) = &volume.head {
-        inodes.blocks(head, volume.id, |_| true, |block| _ = needed.remove(&block)).await?;
-    }
+    let found = |block| {
+        if !needed.insert(block) {
+            shared.insert(block);
+        }
+    };
+    let sources = inodes.forwarded(volume.id, &volume.compaction.forwardings, found).await?;
     let block_size = u64::from(services.pool.block_size());
-    let mut usage = SnapshotUsage { all: needed.len() as u64 * block_size, ..Default::default() };
-    usage.own.extend(volume.snapshots.iter().map(|snapshot| (snapshot.id, 0)));
-    for id in needed.into_values().flatten() {
-        *usage.own.entry(id).or_default() += block_size;
-    }
-    Ok(usage)
+    let root = inodes.root(head).await?;
+    let of_head = of_head
+        .saturating_sub(root.totals.own_blocks - data_blocks(volume, head, &root, block_size));
+    let all =
+        (needed.iter().filter(|it| !sources.contains(*it)).count() as u64).saturating_sub(of_head);
+    let own = |first: BlockBits| {
+        first.iter().filter(|it| !shared.contains(*it) && !sources.contains(*it)).count() as u64
+            * block_size
+    };
+    Ok(SnapshotUsage {
+        all: all * block_size,
+        own: firsts.into_iter().map(|(id, first)| (id, own(first))).collect(),
+    })
 }
 
 /// Where `count` pages from `page` on are stored, as of the newest checkpoint.
@@ -164,17 +215,8 @@ pub async fn stored_pages(
     count: u32,
 ) -> Result<Vec<StoredRun>, LoadError> {
     let Some(head) = &volume.head else { return Ok(Vec::new()) };
-    let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-    let root = inodes.root(head).await?;
-    let mut map = Map::stored(volume.id, volume.block_spec.clone(), head.volume, &root);
-    while !map.ready(page, count) {
-        for (name, place) in map.take_loads() {
-            let bytes = inodes.object(place).await?;
-            let inode = place.inode;
-            map.finish_load(name, &bytes).ok_or(LoadError::Format { inode })?;
-        }
-    }
-    let mut found = Vec::new();
-    map.lookup(page, count, |run| found.extend(map.resolve(run)));
-    Ok(found)
+    let cluster =
+        Cluster::new(services, volume, Epoch(0), &Options::new(String::new(), || 0), None);
+    let map = SharedMap::open(cluster.inodes(), volume.id, head.inode_ref(), usize::MAX).await?;
+    Ok(cluster.resolve(&map.runs(page, count).await?).await?.into_owned())
 }

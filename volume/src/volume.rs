@@ -7,6 +7,7 @@ use torus_metadata::{SnapshotId, Volume as Metadata};
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;
+use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::overlay::WriteData;
 use crate::read::{Content, Located, pages_of, trim_to};
@@ -263,6 +264,10 @@ impl Volume {
     ) -> Result<Vec<(u32, Option<StoredRun>)>, Error> {
         let (page, count) = pages_of(offset, length);
         self.request(|reply| Request::Places { page, count, reply }).await
+    }
+
+    pub(crate) async fn cluster(&self) -> Result<Box<Cluster>, Error> {
+        self.request(|reply| Request::Cluster { reply }).await
     }
 
     /// Where the leaves of the map are stored that cover a range; `None` for changed ones.

@@ -24,12 +24,14 @@
 //! | `lookup`, `paging` | where a read finds its data, and which parts of the map are in memory |
 //! | `tasks`, `group`, `flatten`, `resize` | what other clients request |
 //! | `collect`, `reclaim`, `sweep` | which blocks are copied and deleted |
+//! | `adopting`, `scans` | when the map follows a compaction; what is read ahead or put in order |
 //!
 //! **What this costs.** One volume uses at most one core for everything but reads from peers, which
 //! their callers fetch. All these files are asked after every event, so what they check each
 //! time must not depend on the size of the volume. A slow step delays all requests to the volume.
 
 mod admission;
+mod adopting;
 mod checkpoints;
 mod collect;
 mod event;
@@ -42,6 +44,7 @@ mod paging;
 mod reads;
 mod reclaim;
 mod resize;
+mod scans;
 mod space;
 mod sweep;
 mod tasks;
@@ -56,13 +59,13 @@ pub(crate) use collect::read_whole;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-pub(crate) use sweep::sweep_now;
 use tokio::sync::{mpsc, oneshot};
 use torus_blockstore::INodeIndex;
-use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
+use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata, VolumeFormat};
 
 use self::event::Event;
 use crate::cluster::Cluster;
+use crate::format::wanted_format;
 use crate::garbage::short_length;
 use crate::groups::Groups;
 use crate::journal::Journal;
@@ -76,6 +79,11 @@ use crate::{Error, Options};
 
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
 const TICK: Duration = Duration::from_secs(5);
+
+/// How long closing waits for a sweep.
+const SWEEP_PATIENCE: Duration = Duration::from_secs(1);
+/// How often a writer asks for a higher format, in ticks.
+const FORMAT_TICKS: u32 = 12;
 
 /// The initial state.
 pub(crate) struct Start {
@@ -110,6 +118,15 @@ pub(crate) struct Writer {
     tasks: tasks::Tasks,
     collector: collect::Collector,
     reclaimer: reclaim::Reclaimer,
+    adopting: adopting::Adopting,
+    scans: scans::Scans,
+    options: Options,
+    format: VolumeFormat,
+    is_raising_format: bool,
+    /// How long the volume has been open.
+    ticks: u32,
+    /// Whether closing waits for a sweep. A peer repeats one that was cut short.
+    awaits_sweep: bool,
     metering: Option<metering::Metering>,
     status: Status,
     /// Why the volume takes no changes: it has failed, or it is a snapshot.
@@ -160,6 +177,13 @@ impl Writer {
             tasks,
             collector: collect::Collector::default(),
             reclaimer: reclaim::Reclaimer::new(&start.metadata),
+            adopting: adopting::Adopting::default(),
+            scans: scans::Scans::default(),
+            options: options.clone(),
+            format: start.metadata.format,
+            is_raising_format: false,
+            ticks: 0,
+            awaits_sweep: true,
             status: start.status,
             stopped: start.stopped,
             closing: None,
@@ -251,6 +275,7 @@ impl Writer {
                 // The requester may be gone.
                 let _ = reply.send(Ok(Info::of(&self.map, log)));
             }
+            Request::Cluster { reply } => _ = reply.send(Ok(Box::new(self.cluster.clone()))),
             Request::Close { reply } => self.close(reply),
             // Dropped, as all other requests of a volume that takes no changes.
             _ if self.stopped.is_some() => {}
@@ -275,6 +300,8 @@ impl Writer {
             self.continue_shrink();
             self.continue_flatten();
             self.join_group();
+            self.continue_adoption();
+            self.continue_ordering();
             self.continue_checkpoints();
             self.collect_garbage();
             self.reclaim_space();
@@ -290,11 +317,34 @@ impl Writer {
         self.reclaimer.tick();
         self.collector.tick();
         self.paging.tick();
+        self.adopting.tick();
+        self.ticks += 1;
+        if self.stopped.is_none() && self.closing.is_none() {
+            self.map.tidy_patches();
+            if self.ticks.is_multiple_of(FORMAT_TICKS) {
+                self.raise_format();
+            }
+        }
         if self.checkpoints.waits_for_branches && !self.checkpoints.is_running() {
             self.rewrite_sparse_inodes();
         }
         self.count_space();
         self.buffer.journal.as_mut().map(Journal::tick);
+    }
+
+    fn raise_format(&mut self) {
+        let wanted = wanted_format(
+            &self.options,
+            self.format,
+            &self.map,
+            self.cluster.identity.epoch,
+            TICK * self.ticks,
+        );
+        if let Some(format) = wanted.filter(|_| !self.is_raising_format) {
+            self.is_raising_format = true;
+            // The writer learns of a lost lock in other ways.
+            self.start(self.cluster.clone().raise_format(format), |_| Event::FormatRaised);
+        }
     }
 
     fn count_space(&mut self) {
@@ -310,6 +360,7 @@ impl Writer {
         self.closing = Some(reply);
         self.collect_last();
         self.reclaimer.close();
+        self.start(tokio::time::sleep(SWEEP_PATIENCE), |()| Event::SweepOverdue);
     }
 
     /// Whether everything is stored and nothing is in progress.
@@ -319,7 +370,8 @@ impl Writer {
             && self.windows.are_committed()
             && self.checkpoints.are_complete(self.log.written())
             && !self.collector.is_busy()
-            && !self.reclaimer.is_closing()
+            && !self.reclaimer.is_deleting()
+            && !(self.awaits_sweep && self.reclaimer.is_sweeping())
             && self.log.open_blocks() == 0
     }
 

@@ -252,6 +252,6 @@ impl Backup<'_> {
             let scheduled = folder.backups().await?.into_iter().filter(|it| it.is_scheduled);
             folder.forget(&plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms)).await?;
         }
-        folder.collect().await
+        folder.collect_if_due(self.begun.number).await
     }
 }

@@ -75,3 +75,11 @@ async fn a_running_backup_keeps_its_base_and_an_abandoned_one_goes() {
 async fn a_running_restore_keeps_its_backup() {
     check("send1 end1 hold1 delete1 read1 release1", "").await;
 }
+
+#[test]
+fn collections_are_rarer_among_many_backups() {
+    let due =
+        |count| (0..6400).filter(|it| super::is_collection_due(1000 + it * 64, count)).count();
+    assert_eq!(due(31), 6400);
+    assert!((90..110).contains(&due(1024)), "{}", due(1024));
+}

@@ -119,6 +119,11 @@ impl Blocks {
         Some(group[at].entry())
     }
 
+    /// In no order.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.idle.values().flatten().map(Idle::entry).chain(self.active.values().copied())
+    }
+
     /// The entry of a block, to change it. [`settle`](Self::settle) must follow.
     pub(super) fn get_mut(&mut self, block: BlockRef) -> Option<&mut Entry> {
         if let Some(entry) = self.remove_idle(block) {

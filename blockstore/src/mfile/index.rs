@@ -63,12 +63,34 @@ impl Index {
         }
     }
 
-    /// Adds a block that was found when the store was opened. Slots may come in any order.
+    /// Adds a block that was found when the store was opened. [`reserve_restored`](Self::reserve_restored) must follow.
     pub(super) fn restore(&mut self, found: &Recovered) {
-        self.reserve(found.slot);
         self.insert(found.block, found.slot, found.state, false);
         self.entry_mut(found.block).is_doubtful = found.is_doubtful;
         self.blocks.settle(found.block);
+    }
+
+    /// Undoes that.
+    pub(super) fn take_restored(&mut self, block: BlockRef) -> Option<Recovered> {
+        let Entry { slot, state, is_doubtful, .. } = self.blocks.remove(block)?;
+        self.uncount(block, slot);
+        Some(Recovered { block, slot, state, is_doubtful })
+    }
+
+    /// Marks the slots of all blocks and `others` as used, and passes them to `used`. Returns the blocks that are not
+    /// sealed.
+    pub(super) fn reserve_restored(
+        &mut self,
+        others: &[SlotIndex],
+        used: impl FnMut(SlotIndex),
+    ) -> Vec<Entry> {
+        let mut slots: Vec<_> = self.blocks.entries().map(|entry| entry.slot).collect();
+        slots.extend(others);
+        // In any other order, most slots would first count as free.
+        slots.sort_unstable_by_key(|slot| slot.whole());
+        slots.iter().for_each(|slot| self.reserve(*slot));
+        slots.into_iter().for_each(used);
+        self.blocks.entries().filter(|entry| entry.state == BlockState::Unsettled).collect()
     }
 
     /// Marks a slot or a cell as used. They may come in any order.

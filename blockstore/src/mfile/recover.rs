@@ -10,16 +10,17 @@
 //! 3. sealed, with a wrong checksum
 //! 4. unverified: its seal entry is damaged
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tracing::warn;
 
 use super::files::Files;
+use super::index::Index;
 use super::slot::{Found, SEAL_LEN, SealEntry, SlotIndex, classify};
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;
-use crate::{BlockRef, BlockState, Error, Geometry, Seal};
+use crate::{BlockRef, BlockState, Error, Geometry};
 
 /// A block that was found.
 pub(super) struct Recovered {
@@ -31,11 +32,10 @@ pub(super) struct Recovered {
 }
 
 /// What the tables say.
-#[derive(Default)]
 pub(super) struct Content {
-    pub(super) blocks: Vec<Recovered>,
-    /// Slots with a block whose name is lost.
-    pub(super) nameless: Vec<SlotIndex>,
+    pub(super) index: Index,
+    /// Whether the name of some block is lost or may be wrong.
+    pub(super) may_hide_blocks: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,40 +46,38 @@ enum Rank {
     Unverified,
 }
 
-#[derive(Clone, Copy)]
-struct Copy {
-    slot: SlotIndex,
-    seal: Option<Seal>,
-    verified: bool,
-}
-
-/// Reads the tables. Frees the slots of redundant copies.
+/// Reads the tables straight into the index, so a start takes no more memory than a running store. Frees the slots of
+/// redundant copies.
 pub(super) fn recover(files: &Files) -> Result<Content, Error> {
-    let mut content = Content::default();
-    let mut copies: BTreeMap<BlockRef, Vec<Copy>> = BTreeMap::new();
-    let mut freed = Vec::new();
     let Geometry { block_size, capacity_blocks } = files.geometry;
+    let mut index = Index::new(files.geometry);
+    let (mut nameless, mut freed, mut shared) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut add = |slot: SlotIndex, found| {
-        let (block, seal, verified) = match found {
+        let (block, state, is_doubtful) = match found {
             Found::Free => return,
             Found::InvalidRef => {
                 warn!(
                     slot = slot.0,
                     "the name of a block is damaged; its slot is not used any more"
                 );
-                content.nameless.push(slot);
-                return;
+                return nameless.push(slot);
             }
             Found::Unverified(block) => {
                 warn!(slot = slot.0, %block, "the seal entry of a block is damaged");
-                (block, None, false)
+                (block, BlockState::Unsettled, true)
             }
-            Found::Open(block) => (block, None, true),
-            Found::Sealed(block, seal) => (block, Some(seal), true),
+            Found::Open(block) => (block, BlockState::Unsettled, false),
+            Found::Sealed(block, seal) => (block, BlockState::Sealed(seal), false),
         };
-        copies.entry(block).or_default().push(Copy { slot, seal, verified });
+        let mut best = Recovered { block, slot, state, is_doubtful };
+        if let Some(mut other) = index.take_restored(block) {
+            if (rank(files, &other), other.slot) < (rank(files, &best), best.slot) {
+                std::mem::swap(&mut best, &mut other);
+            }
+            freed.push(other.slot);
+        }
+        index.restore(&best);
     };
-    let mut shared = BTreeSet::new();
     files.tables.for_each(capacity_blocks, |slot, name, entry| {
         let found = classify(slot, name, entry, block_size);
         let is_unknown = matches!(found, Found::InvalidRef | Found::Unverified(_));
@@ -91,19 +89,18 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
             None => add(slot, found),
         }
     })?;
-    for (block, copies) in copies {
-        let (best, others) = best_of(files, copies);
-        freed.extend(others);
-        let state = best.seal.map_or(BlockState::Unsettled, BlockState::Sealed);
-        let (slot, is_doubtful) = (best.slot, !best.verified);
-        content.blocks.push(Recovered { block, slot, state, is_doubtful });
-    }
-    for slot in content.blocks.iter().map(|found| &found.slot).chain(&content.nameless) {
-        shared.remove(&slot.whole());
+    let mut may_hide_blocks = !nameless.is_empty();
+    for entry in index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole())) {
+        may_hide_blocks |= entry.is_doubtful;
+        if entry.state == BlockState::Unsettled {
+            let start = entry.slot.start(block_size);
+            let evicted = files.data.evict(start..start + u64::from(block_size));
+            evicted.map_err(Error::io("read", &files.data_path))?;
+        }
     }
     let cleared = freed.into_iter().chain(shared).map(|slot| (slot, SealEntry::Clear));
     files.tables.store_seals((&*files.data, &files.data_path, block_size), cleared)?;
-    Ok(content)
+    Ok(Content { index, may_hide_blocks })
 }
 
 /// What the cells of a slot hold. `None` if it is not shared, or its directory cannot be read.
@@ -134,23 +131,17 @@ fn read_cells(
     Some(found.collect())
 }
 
-fn best_of(files: &Files, mut copies: Vec<Copy>) -> (Copy, Vec<SlotIndex>) {
-    if copies.len() > 1 {
-        copies.sort_by_cached_key(|copy| (rank(files, copy), copy.slot));
-    }
-    let others = copies[1..].iter().map(|copy| copy.slot).collect();
-    (copies[0], others)
-}
-
-fn rank(files: &Files, copy: &Copy) -> Rank {
-    match copy.seal {
-        _ if !copy.verified => Rank::Unverified,
-        None => Rank::Unsettled,
+fn rank(files: &Files, copy: &Recovered) -> Rank {
+    match copy.state {
+        _ if copy.is_doubtful => Rank::Unverified,
         // A read error counts as a wrong checksum.
-        Some(seal) => match checksum(&*files.data, files.geometry, copy.slot, seal.length) {
-            Ok(crc) if crc == seal.crc => Rank::SealedValid,
-            _ => Rank::SealedCorrupt,
-        },
+        BlockState::Sealed(seal) => {
+            match checksum(&*files.data, files.geometry, copy.slot, seal.length) {
+                Ok(crc) if crc == seal.crc => Rank::SealedValid,
+                _ => Rank::SealedCorrupt,
+            }
+        }
+        _ => Rank::Unsettled,
     }
 }
 

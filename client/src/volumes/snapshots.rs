@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotOwner, Task, Volume};
 use torus_volume::OpenError;
+use torus_volume::{LoadError, Services, SnapshotUsage, recorded_usage, snapshot_usage};
 
 use super::lineage::steps_to_release;
 use super::opening::{self, abandon, cannot_open, interrupted, maintain};
@@ -184,6 +185,17 @@ pub async fn reclaim(cluster: &Cluster, name: &str) -> Result<Space, Failure> {
     let reclaimed = tokio::time::timeout(RECLAIM_TIMEOUT, volume.reclaim()).await;
     abandon(&volume).await;
     Ok(if matches!(reclaimed, Ok(Ok(true))) { Space::Freed } else { Space::FreedLater })
+}
+
+/// The space of the snapshots of a volume. If counting it would take long, this is what a peer has last recorded.
+pub async fn snapshot_space(
+    services: &Services,
+    volume: &Volume,
+) -> Result<SnapshotUsage, LoadError> {
+    match recorded_usage(volume, services.pool.block_size()) {
+        Some(recorded) => Ok(recorded),
+        None => snapshot_usage(services, volume).await,
+    }
 }
 
 /// Fails if a snapshot is protected, or a mirror needs it. The metadata checks it too, but does not say which one.

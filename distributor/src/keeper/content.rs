@@ -17,17 +17,23 @@ pub(super) fn read(
     ranges: &[ByteRange],
     only_cached: bool,
 ) -> Result<Option<Bytes>, Refusal> {
-    match store.state(block) {
-        None => return Err(Refusal::NoSuchBlock),
-        Some(BlockState::Unsettled) => return Err(Refusal::Unsettled),
-        Some(BlockState::Open { .. } | BlockState::Sealed(_)) => {}
-    }
+    check_readable(store, block)?;
+    read_many(store, ranges.iter().map(|range| (block, *range)), only_cached)
+}
+
+/// The same for ranges of any blocks.
+pub(super) fn read_many(
+    store: &dyn BlockStore,
+    ranges: impl Iterator<Item = (BlockRef, ByteRange)> + Clone,
+    only_cached: bool,
+) -> Result<Option<Bytes>, Refusal> {
     let limit = u64::from(store.geometry().block_size) + u64::from(BODY_EXTRA);
-    let length = usize::try_from(total_length(ranges)).ok();
-    let length = length.filter(|&length| length as u64 <= limit).ok_or(Refusal::Invalid)?;
+    let length: u64 = ranges.clone().map(|(_, range)| u64::from(range.length)).sum();
+    let length =
+        usize::try_from(length).ok().filter(|_| length <= limit).ok_or(Refusal::Invalid)?;
     let mut data = vec![0; length];
     let mut rest = &mut data[..];
-    for range in ranges {
+    for (block, range) in ranges {
         let (part, after) = rest.split_at_mut(range.length as usize);
         let is_read = match only_cached {
             true => store.read_cached(block, range.offset, part),
@@ -39,6 +45,14 @@ pub(super) fn read(
         rest = after;
     }
     Ok(Some(data.into()))
+}
+
+pub(super) fn check_readable(store: &dyn BlockStore, block: BlockRef) -> Result<(), Refusal> {
+    match store.state(block) {
+        None => Err(Refusal::NoSuchBlock),
+        Some(BlockState::Unsettled) => Err(Refusal::Unsettled),
+        Some(BlockState::Open { .. } | BlockState::Sealed(_)) => Ok(()),
+    }
 }
 
 /// The total length of the ranges.

@@ -140,7 +140,7 @@ impl Connection {
     pub(super) fn send(&self, request: Request, reply: Reply) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let begins_block = request.begins_block();
-        let is_read = matches!(request, Request::Read { .. });
+        let is_read = request.read_bytes().is_some();
         let is_seal = matches!(request, Request::Seal { .. });
         let (op, flags, body) = request.encode();
         let is_bulk = body.payload.length() >= BULK;
@@ -289,14 +289,15 @@ fn broken_pipe() -> LinkError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::Status;
-    use crate::protocol::encode_reply;
     use bytes::Bytes;
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex, split};
     use torus_blockstore::{
         Append, BlockIndex, BlockKind, BlockRef, Epoch, Geometry, INodeIndex, VolumeId,
     };
+
+    use super::*;
+    use crate::Status;
+    use crate::protocol::encode_reply;
 
     const TARGET: Target = Target {
         cluster: Uuid::from_u128(7),

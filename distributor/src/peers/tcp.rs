@@ -19,7 +19,6 @@ use uuid::Uuid;
 use super::connection::{BULK, REQUEST_TIMEOUT, Reply, Target};
 use super::link::Link;
 use super::{Health, HealthMap, PeerFuture, Peers};
-use crate::keeper::total_length;
 use crate::{PeerError, PeerServer, Request, Usage};
 
 type Links = BTreeMap<PeerId, Arc<PeerLinks>>;
@@ -78,8 +77,8 @@ impl PeerLinks {
     }
 
     fn send(&self, request: Request, reply: Reply) {
-        if let Request::Read { ranges, .. } = &request {
-            let large = self.large_reads.as_ref().filter(|_| total_length(ranges) >= BULK as u64);
+        if let Some(bytes) = request.read_bytes() {
+            let large = self.large_reads.as_ref().filter(|_| bytes >= BULK as u64);
             let ReadLink { link, needed } = large.unwrap_or(&self.reads);
             if link.is_up() {
                 return link.send(request, reply);

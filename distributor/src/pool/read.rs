@@ -21,7 +21,7 @@ use crate::protocol::LIST_MAX;
 use crate::{Health, PeerError, Peers, Refusal, Request, Response};
 
 /// The time without a reply after which another peer is tried too.
-const HEDGE_DELAY: Duration = Duration::from_secs(1);
+pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 type Answer = BoxFuture<'static, (PeerId, Result<Bytes, PeerError>)>;
 
@@ -145,7 +145,7 @@ impl BlockRead {
 
 impl Shared {
     /// The healthy peers that should have the block, the nearest first.
-    fn good_places(&self, block: &BlockRef) -> Vec<PeerId> {
+    pub(super) fn good_places(&self, block: &BlockRef) -> Vec<PeerId> {
         let Some(ring) = self.rings.current() else { return Vec::new() };
         // For a volume that is not followed, all peers are tried in the order of the ring.
         let mut places = self.rings.places(&ring, block, &BTreeSet::new()).unwrap_or_default();

@@ -17,6 +17,7 @@
 //! | 10 | suspect |                        | block                                                    |
 //! | 11 | status  |                        |                                                          |
 //! | 12 | full status |                    |                                                          |
+//! | 13 | read many |                      | block, `u32` offset and `u32` length of each range       |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`Keeper`](crate::Keeper) for their
 //! rules.
@@ -28,6 +29,7 @@ use torus_metadata::RingVersion;
 
 use super::LIST_MAX;
 use super::frame::{Body, Frame};
+use crate::keeper::total_length;
 
 /// Asks for the states of blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +83,8 @@ pub enum Request {
     Status,
     /// The status with all its fields. A daemon without feature level 9 answers [`Invalid`](crate::Refusal::Invalid).
     FullStatus,
+    /// Fails as a whole if any range cannot be read. Like the one above, it needs feature level 9.
+    ReadMany(Vec<(BlockRef, ByteRange)>),
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -95,6 +99,7 @@ pub(super) const LIST: u8 = 9;
 pub(super) const SUSPECT: u8 = 10;
 pub(super) const STATUS: u8 = 11;
 pub(super) const FULL_STATUS: u8 = 12;
+pub(super) const READ_MANY: u8 = 13;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -108,6 +113,17 @@ impl Request {
             Request::Append(append) => append.offset == 0,
             Request::Put { .. } => true,
             _ => false,
+        }
+    }
+
+    /// How many bytes it reads, if it is a read of ranges.
+    pub(crate) fn read_bytes(&self) -> Option<u64> {
+        match self {
+            Request::Read { ranges, .. } => Some(total_length(ranges)),
+            Request::ReadMany(ranges) => {
+                Some(ranges.iter().map(|(_, range)| u64::from(range.length)).sum())
+            }
+            _ => None,
         }
     }
 
@@ -139,6 +155,7 @@ impl Request {
             Request::Suspect { block } => (SUSPECT, 0, encode(&block)),
             Request::Status => (STATUS, 0, Vec::new()),
             Request::FullStatus => (FULL_STATUS, 0, Vec::new()),
+            Request::ReadMany(ranges) => (READ_MANY, 0, encode(&ranges)),
         };
         (op, flags, Body { fields, payload })
     }
@@ -201,10 +218,12 @@ impl Request {
             SUSPECT => Request::Suspect { block: Field::take(fields)? },
             STATUS => Request::Status,
             FULL_STATUS => Request::FullStatus,
+            READ_MANY => Request::ReadMany(Field::take(fields)?),
             _ => return None,
         };
         let count = match &request {
             Request::Read { ranges, .. } => ranges.len(),
+            Request::ReadMany(ranges) => ranges.len(),
             Request::State(StateQuery { blocks, .. }) | Request::Delete { blocks, .. } => {
                 blocks.len()
             }
@@ -216,9 +235,10 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
+    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
+
     use super::*;
     use crate::protocol::frame::Head;
-    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
 
     fn block() -> BlockRef {
         BlockRef {
@@ -283,6 +303,8 @@ mod tests {
         check(Request::Suspect { block }, 10, 0, &[BLOCK]);
         check(Request::Status, 11, 0, &[]);
         check(Request::FullStatus, 12, 0, &[]);
+        let ranges = vec![(block, ByteRange { offset: 1, length: 2 })];
+        check(Request::ReadMany(ranges), 13, 0, &[BLOCK, &bytes]);
     }
 
     proptest::proptest! {

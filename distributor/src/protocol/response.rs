@@ -4,7 +4,7 @@
 //!
 //! | reply to            | body on success                                                      |
 //! |---------------------|----------------------------------------------------------------------|
-//! | read                | the data of all ranges                                               |
+//! | read, read many     | the data of all ranges                                               |
 //! | fetch               | state, then the content if the block exists                          |
 //! | fence               | `u64` highest epoch seen                                             |
 //! | state               | the state of each block, in the order of the request                 |
@@ -32,7 +32,7 @@ use torus_blockstore::{BlockRef, BlockState, Epoch, Payload};
 use torus_metadata::{Revision, RingVersion};
 
 use super::frame::{Body, Frame};
-use super::request::{FENCE, FETCH, FULL_STATUS, LIST, READ, STATE, STATUS};
+use super::request::{FENCE, FETCH, FULL_STATUS, LIST, READ, READ_MANY, STATE, STATUS};
 use crate::{FrameError, Redundancy, Refusal};
 
 /// The status of a peer: its space usage and the progress of rebalancing.
@@ -139,7 +139,7 @@ impl Response {
 
     fn decode(op: u8, body: &mut Bytes) -> Option<Self> {
         Some(match op {
-            READ => Response::Data(std::mem::take(body)),
+            READ | READ_MANY => Response::Data(std::mem::take(body)),
             FETCH => {
                 let state: Option<BlockState> = Field::take(body)?;
                 Response::Fetched(state.map(|state| (state, std::mem::take(body))))
@@ -249,9 +249,10 @@ pub(super) fn refusal_from_code(code: u8, detail: u64) -> Refusal {
 
 #[cfg(test)]
 mod tests {
+    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex, Seal, VolumeId};
+
     use super::*;
     use crate::protocol::frame::{Head, REPLY};
-    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex, Seal, VolumeId};
 
     fn frame(op: u8, status: u8, body: &[u8]) -> Frame {
         let head = Head { op: op | REPLY, flags: 0, status, id: 1 };

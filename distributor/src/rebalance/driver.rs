@@ -1,5 +1,5 @@
 //! Starts passes over all local blocks: when the ring, a volume or a peer has changed, and every
-//! few minutes.
+//! few minutes; less often in a large store.
 //!
 //! Scripts stop the next host when all peers say that no block is unchecked and none lacks a copy. So a count holds only
 //! while [`Changes::confirm_count`] finds that nothing has changed since it began. Only that function calls the blocks
@@ -25,19 +25,21 @@ use crate::keeper::Keeper;
 use crate::rings::Rings;
 use crate::{HealthMap, PeerServer, Peers};
 
-/// The longest time between two passes.
+/// The longest time between two passes of a small store.
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// Copies are counted again when blocks were added, sealed or deleted. That may take a twentieth of the
-/// time, but need not happen more often than this.
+/// Copies are counted again when blocks were added, sealed or deleted, but not more often than this.
 const MIN_RECOUNT: Duration = Duration::from_secs(20);
-const RECOUNT_SHARE: u32 = 20;
+/// Counts take at most this part of the time while copies are missing, and otherwise. A failure starts one at once.
+const SHARE_WITH_GAPS: u32 = 20;
+const ROUTINE_SHARE: u32 = 1000;
+const ROUTINE_MAX: Duration = Duration::from_secs(4 * 3600);
 
 /// The delay before another pass if the last one was not complete. It doubles after each pass that
 /// made no progress.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
-/// While clients use this peer, copies take a third of the time, also on a slow disk.
+/// While clients are [held up](crate::load), copies take a third of the time, also on a slow disk.
 const PACE: Pace = Pace {
     active_for: Duration::from_millis(200),
     rest_factor: 2,
@@ -140,10 +142,14 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
             backoff.reset();
         }
         let delay = backoff.pause();
-        let soonest = if outcome.found_gaps { delay } else { MIN_RECOUNT };
         // More than a millisecond for each block was not work, but a wait for a slow peer.
         let work = outcome.counting.min(Duration::from_millis(blocks.0));
-        let recount = (work * RECOUNT_SHARE).clamp(soonest, PERIOD);
+        let recount = match outcome.found_gaps {
+            true => (work * SHARE_WITH_GAPS).clamp(delay, PERIOD),
+            // A store that takes less than a second to count is not worth an outdated number.
+            false if work < Duration::from_secs(1) => (work * SHARE_WITH_GAPS).max(MIN_RECOUNT),
+            false => (work * ROUTINE_SHARE).min(ROUTINE_MAX),
+        };
         // Blocks that came or went during the pass count as a change too: it may have missed them.
         let keeper = &context.keeper;
         let next = async move {

@@ -16,7 +16,7 @@ use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
-use super::push::move_one;
+use super::push::{Urgency, move_one};
 use super::redundancy::{Copies, Redundancy};
 use super::repair::settle;
 use super::windows::other_placements;
@@ -60,7 +60,7 @@ pub(super) struct Outcome {
     pub(super) counting: Duration,
     /// Whether a copy was moved, settled or dropped.
     pub(super) made_progress: bool,
-    /// Whether the ring changed during the pass or the metadata service did not answer.
+    /// Whether the ring changed during the pass, a peer failed during its moves, or the metadata service did not answer.
     pub(super) is_interrupted: bool,
 }
 
@@ -89,6 +89,8 @@ pub(super) struct Pass<'a> {
     on_one_host: u64,
     /// The peers on other hosts.
     elsewhere: BTreeSet<PeerId>,
+    /// The peers that were up when the count began.
+    counted: Vec<PeerId>,
     began: Instant,
     bytes_before: u64,
 }
@@ -142,6 +144,11 @@ impl<'a> Pass<'a> {
             survey: Some(Survey { wrong: Vec::new(), others }),
             redundancy: others,
             on_one_host: 0,
+            counted: context
+                .others()
+                .into_iter()
+                .filter(|peer| context.peers.is_up(*peer))
+                .collect(),
             began,
             bytes_before,
         };
@@ -163,6 +170,7 @@ impl<'a> Pass<'a> {
         }
         for round in std::mem::take(&mut self.rounds) {
             if !self.is_current() {
+                self.outcome.is_interrupted = true;
                 return None;
             }
             // What is left is counted again.
@@ -199,10 +207,13 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Whether the ring has not changed since the start of the pass.
+    /// Whether the ring has not changed since the start of the pass. Moves also end when a peer fails: they can take days,
+    /// and the copies must be counted again.
     fn is_current(&self) -> bool {
         let current = self.context.rings.current().map(|ring| ring.version());
+        let is_up = |peer: &PeerId| self.context.peers.is_up(*peer);
         current == Some(self.ring.version())
+            && (self.round == Round::Count || self.counted.iter().all(is_up))
     }
 
     async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
@@ -406,10 +417,14 @@ impl<'a> Pass<'a> {
                 self.outcome.to_retry += plan.steps.len() as u64;
             } else {
                 for step in plan.steps {
-                    let can_wait = is_healing && copies.margin() > 1;
+                    let urgency = match copies.margin() {
+                        2.. if is_healing => Urgency::CanWait,
+                        ..2 if copies.wanted > 1 => Urgency::LastCopy,
+                        _ => Urgency::Normal,
+                    };
                     let (context, block, seal) = (self.context.clone(), sealed.block, sealed.seal);
                     let moved = async move {
-                        (at, step, move_one(context, block, seal, step, can_wait).await)
+                        (at, step, move_one(context, block, seal, step, urgency).await)
                     };
                     moves.push(moved.boxed());
                 }
@@ -435,6 +450,9 @@ impl<'a> Pass<'a> {
                 self.outcome.to_retry += 1;
             }
             self.show_progress();
+            if !self.is_current() {
+                return;
+            }
         }
     }
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
-use torus_blockstore::{BlockRef, BlockState};
+use tokio::time::{Instant, sleep};
+use torus_blockstore::{BlockRef, BlockState, ScrubPosition};
 use torus_metadata::{Scrub, now_ms};
 
 use super::context::Context;
@@ -12,26 +12,28 @@ use crate::Keeper;
 
 /// The time in which every copy is verified once.
 const PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
-/// The longest pause between two blocks, also of a nearly empty store.
+/// The longest pause between two blocks, also of a nearly empty store. The position is saved this often.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// Number of blocks that are listed together.
 const PAGE: usize = 512;
 
-/// Verifies a block at a time, and lets damaged ones be repaired. `seed` determines the first block:
-/// peers that started at the same one would verify all copies of a block at the same time, and a
-/// peer that restarts often would never reach the last ones.
+/// Verifies a block at a time, and lets damaged ones be repaired. It goes on where it was before a restart. `seed`
+/// determines the very first block: peers that started at the same one would verify all copies of a block at the same time.
 pub(super) async fn scrub(context: Context, seed: u64) {
-    let start = nth_block(&context, seed);
-    let mut last = start;
+    let saved = context.run_blocking(|keeper| keeper.store().saved_scrub()).await.flatten();
+    let mut position = saved.unwrap_or_else(|| {
+        let start = nth_block(&context, seed);
+        ScrubPosition { start, last: start, ..ScrubPosition::default() }
+    });
+    let (store, mut saved_at) = (context.keeper.store(), Instant::now());
     loop {
-        let store = context.keeper.store();
+        context.keeper.counters().scrub = position;
         sleep(pause(store.stored_blocks())).await;
-        let next = store.list(last, 1).pop();
-        let before = std::mem::replace(&mut last, next.map(|(block, _)| block));
-        context.keeper.counters().scrubbed += 1;
-        if reaches(before, last, start) {
-            let mut counters = context.keeper.counters();
-            (counters.scrubbed, counters.scrub_ended_ms) = (0, Some(now_ms()));
+        let next = store.list(position.last, 1).pop();
+        let before = std::mem::replace(&mut position.last, next.map(|(block, _)| block));
+        position.verified += 1;
+        if reaches(before, position.last, position.start) {
+            (position.verified, position.ended_ms) = (0, Some(now_ms()));
         }
         if let Some((block, BlockState::Sealed(_))) = next
             && context.run_blocking(move |keeper| keeper.is_good(block)).await == Some(false)
@@ -39,14 +41,21 @@ pub(super) async fn scrub(context: Context, seed: u64) {
             tracing::warn!(%block, "the scrub found a damaged copy");
             context.keeper.suspect(block);
         }
+        if saved_at.elapsed() >= MAX_PAUSE {
+            saved_at = Instant::now();
+            let saved = context.run_blocking(move |keeper| keeper.store().save_scrub(&position));
+            if let Some(Err(error)) = saved.await {
+                tracing::warn!(%error, "cannot record how far the scrub is; a restart will repeat a part of it");
+            }
+        }
     }
 }
 
 pub(crate) fn scrub_progress(keeper: &Keeper) -> Scrub {
     let (blocks, counters) = (keeper.store().stored_blocks(), *keeper.counters());
     let left_ms =
-        pause(blocks).as_millis() * u128::from(blocks.saturating_sub(counters.scrubbed) + 1);
-    Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub_ended_ms }
+        pause(blocks).as_millis() * u128::from(blocks.saturating_sub(counters.scrub.verified) + 1);
+    Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub.ended_ms }
 }
 
 /// Whether a step comes to `start` or passes it. `None` is after the last block and before the first.

@@ -320,8 +320,15 @@ async fn blocks_of_an_open_window_are_kept_until_a_checkpoint_includes_them() {
     .await;
     assert!(cluster.nodes[..2].iter().all(has_all));
     let position = LogPosition { inode: INodeIndex(1), block: block(21).index, offset: 0 };
-    let head =
-        Head { volume: volume(1), inode: INodeIndex(2), blocks: 1, epoch, position, used_bytes: 0 };
+    let head = Head {
+        volume: volume(1),
+        inode: INodeIndex(2),
+        blocks: 1,
+        epoch,
+        position,
+        used_bytes: 0,
+        adopted: None,
+    };
     cluster.metadata.execute(Command::CommitHead { volume: volume(1), head }).await.unwrap();
     wait_until_balanced(&cluster, 20).await;
     check_contents(&cluster, 20).await;
@@ -345,8 +352,15 @@ async fn blocks_written_with_an_old_ring_are_moved() {
         cluster.pool.put(old, block(index), epoch, content(index)).await.unwrap();
     }
     let position = LogPosition { inode: INodeIndex(1), block: block(4).index, offset: 0 };
-    let head =
-        Head { volume: volume(1), inode: INodeIndex(2), blocks: 1, epoch, position, used_bytes: 0 };
+    let head = Head {
+        volume: volume(1),
+        inode: INodeIndex(2),
+        blocks: 1,
+        epoch,
+        position,
+        used_bytes: 0,
+        adopted: None,
+    };
     cluster.metadata.execute(Command::CommitHead { volume: volume(1), head }).await.unwrap();
     wait_until_balanced(&cluster, 3).await;
 }

@@ -39,10 +39,11 @@ pub(super) fn windows_of(volume: &Volume, block: BlockRef) -> impl Iterator<Item
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::testing::{block, volume};
     use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex};
     use torus_metadata::{Head, LogPosition};
+
+    use super::*;
+    use crate::testing::{block, volume};
 
     /// Volume 1 with a window of blocks 0 to 7, and a head at block 4 of the log of volume `owner`.
     fn example(owner: u64) -> Volume {
@@ -55,6 +56,7 @@ mod tests {
             epoch: Epoch(1),
             position,
             used_bytes: 0,
+            adopted: None,
         };
         let window = Window {
             epoch: Epoch(1),

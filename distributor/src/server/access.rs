@@ -29,6 +29,7 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
         Request::Read { block, .. } | Request::Fetch { block } | Request::Suspect { block } => {
             may_read(block)
         }
+        Request::ReadMany(ranges) => ranges.iter().all(|(block, _)| may_read(block)),
         Request::State(StateQuery { blocks, .. }) => blocks.iter().all(may_read),
         Request::List { volume, .. } => volume.is_some_and(|volume| may(volume, Access::Read)),
         Request::Status | Request::FullStatus => true,

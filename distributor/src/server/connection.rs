@@ -18,7 +18,6 @@ use torus_metadata::ConnectedUser;
 use super::access::allows;
 use super::{Identity, PeerServer, Responder};
 use crate::counters::Counted;
-use crate::keeper::total_length;
 use crate::outbox::Outbox;
 use crate::protocol::frame::{self, Frame, FrameReader, Head, REPLY};
 use crate::protocol::hello::{Hello, Welcome};
@@ -237,10 +236,9 @@ impl Session<'_> {
     /// The largest possible size of the reply, in bytes.
     fn reply_bytes(&self, request: &Request) -> u64 {
         match request {
-            Request::Read { ranges, .. } => total_length(ranges),
             Request::Fetch { .. } => self.block_size.into(),
             Request::List { .. } => LIST_MAX as u64 * 36,
-            _ => 0,
+            other => other.read_bytes().unwrap_or(0),
         }
     }
 

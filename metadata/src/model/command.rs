@@ -1,4 +1,4 @@
-//! Commands change the state through the log, and events report what they have changed.
+//! Commands change the state through the log.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,11 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
-use crate::model::healing::Healing;
-use crate::model::refusal::Refusal;
-use crate::model::{
-    AuditEntry, AuthorityId, GlobalMetadata, Group, Head, Incident, IssuedCredentials, NodeId,
-    Peer, ProtectedKey, Provision, Revision, Ring, Session, SessionId, Site, SnapshotId, Step,
-    Task, Token, TokenId, Transaction, Volume, VolumeSetting, Window, WriterId, WriterRequestId,
+use super::{
+    AuditEntry, AuthorityId, ContentVersion, Forwarding, GlobalMetadata, Head, Healing, Incident,
+    IssuedCredentials, Peer, ProtectedKey, Provision, Ring, SessionId, Site, SnapshotId, Step,
+    Task, Token, TokenId, Transaction, VolumeFormat, VolumeSetting, Window, WriterId,
+    WriterRequestId,
 };
 
 /// A change of the state.
@@ -496,89 +495,79 @@ pub enum Command {
     /// Records that an incomplete volume has all its data, as the rest was overwritten.
     #[n(73)]
     MarkComplete(#[n(0)] VolumeId),
-}
-
-/// The result of a successful command.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Applied {
-    /// The revision after the command.
-    #[n(0)]
-    pub revision: Revision,
-    #[n(1)]
-    pub outcome: Outcome,
-}
-
-/// What a command returns.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(clippy::large_enum_variant, reason = "moved once a command")]
-pub enum Outcome {
-    #[n(0)]
-    Done,
-    #[n(1)]
-    Volume(#[n(0)] Volume),
-    #[n(2)]
-    Session(#[n(0)] SessionId),
-    #[n(3)]
-    Epoch(#[n(0)] Epoch),
-    #[n(4)]
-    INode(#[n(0)] INodeIndex),
-    #[n(5)]
-    Node(#[n(0)] NodeId),
-    #[n(6)]
-    Snapshot(#[n(0)] SnapshotId),
-    #[n(7)]
-    Requested(#[n(0)] WriterRequestId),
-}
-
-/// The state machine's response to a command: the same on every member.
-pub type Response = Result<Applied, Refusal>;
-
-/// A change of the state, as watches report it.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(clippy::large_enum_variant, reason = "the largest is by far the most frequent")]
-pub enum Event {
-    #[n(0)]
-    Initialised(#[n(0)] GlobalMetadata),
-    #[n(1)]
-    PeerChanged(#[n(0)] Peer),
-    #[n(2)]
-    PeerRemoved(#[n(0)] PeerId),
-    #[n(3)]
-    RingChanged(#[n(0)] Ring),
-    /// Created, or its head, windows, lock or size changed.
-    #[n(4)]
-    VolumeChanged(#[n(0)] Volume),
-    #[n(5)]
-    VolumeDeleted(#[n(0)] VolumeId),
-    #[n(6)]
-    SessionOpened(#[n(0)] Session),
-    #[n(7)]
-    SessionEnded(#[n(0)] SessionId),
-    #[n(8)]
-    GroupChanged(#[n(0)] Group),
-    #[n(20)]
-    HealingChanged(#[n(0)] Healing),
-}
-
-/// A kind of events that can be watched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-#[cbor(index_only)]
-pub enum EventKind {
-    #[n(0)]
-    Cluster,
-    #[n(1)]
-    Peer,
-    #[n(2)]
-    Ring,
-    #[n(3)]
-    Volume,
-    #[n(4)]
-    Session,
-    #[n(5)]
-    Member,
-}
-
-impl EventKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Cluster, Self::Peer, Self::Ring, Self::Volume, Self::Session, Self::Member];
+    /// As `LockFedVolume`, by a client that knows the [new format](VolumeFormat::New).
+    #[n(74)]
+    LockAnyVolume {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        session: SessionId,
+        #[n(2)]
+        writer: Option<WriterId>,
+        #[n(3)]
+        former: Option<Epoch>,
+    },
+    /// As `PinSnapshot`, by such a client.
+    #[n(75)]
+    PinAnySnapshot {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        snapshot: SnapshotId,
+        #[n(2)]
+        session: SessionId,
+    },
+    /// Raises the format as far as no older client is in the way. Only for a writer that knows the new one.
+    #[n(76)]
+    RaiseFormat {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        epoch: Epoch,
+        #[n(2)]
+        format: VolumeFormat,
+    },
+    /// Gives the volume the new format, and reserves the INode indexes of a forwarding; returns the first. A compaction
+    /// that is running can no longer end.
+    #[n(77)]
+    BeginCompaction(#[n(0)] VolumeId),
+    /// Commits the result of a compaction, or gives it up.
+    #[n(78)]
+    EndCompaction {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        id: INodeIndex,
+        #[n(2)]
+        forwarding: Option<Forwarding>,
+    },
+    /// Adds forwardings that were found on the peers after a restore of the metadata.
+    #[n(79)]
+    RecoverForwardings {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        found: Vec<Forwarding>,
+        /// Whether all peers have answered. Then there are no others.
+        #[n(2)]
+        is_complete: bool,
+    },
+    /// Makes a closed volume clean, unless it has changed since its sweep began.
+    #[n(80)]
+    MarkSwept {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        version: ContentVersion,
+    },
+    /// Records what deleting all snapshots, and each one alone, would free.
+    #[n(81)]
+    RecordSpace {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        all: u64,
+        #[n(2)]
+        own: Vec<(SnapshotId, u64)>,
+    },
 }

@@ -35,6 +35,10 @@ pub struct Healing {
     /// slowing down clients.
     #[n(2)]
     pub rebuild_rate: Option<u64>,
+    /// How many bytes a second each peer tries to copy even if that slows down clients. The limit above still holds.
+    /// In a command, 0 removes it. `None` keeps it, as older programs do not know it.
+    #[n(3)]
+    pub rebuild_rate_min: Option<u64>,
 }
 
 impl Healing {
@@ -46,11 +50,24 @@ impl Healing {
         let absent = presence.absent_ms().zip(self.after_ms);
         !self.is_in_maintenance && absent.is_some_and(|(ms, after)| ms >= after)
     }
+
+    /// The settings after a command that has `new`.
+    pub(crate) fn changed_to(self, new: Self) -> Self {
+        Self {
+            rebuild_rate_min: new.rebuild_rate_min.or(self.rebuild_rate_min).filter(|it| *it > 0),
+            ..new
+        }
+    }
 }
 
 impl Default for Healing {
     fn default() -> Self {
-        Self { after_ms: Some(600_000), is_in_maintenance: false, rebuild_rate: None }
+        Self {
+            after_ms: Some(600_000),
+            is_in_maintenance: false,
+            rebuild_rate: None,
+            rebuild_rate_min: None,
+        }
     }
 }
 
@@ -176,10 +193,11 @@ pub(crate) fn counts(presence: Presence, healing: Healing, unknown_too: bool) ->
 
 #[cfg(test)]
 mod tests {
+    use expect_test::{Expect, expect};
+
     use super::*;
     use crate::fixtures;
     use crate::model::SessionId;
-    use expect_test::{Expect, expect};
 
     /// Prints the next step for a ring with `copies` copies. `members` has a word for each peer: its
     /// presence (`+` present, `?` unknown, a number for the minutes of its absence), `x` if it is

@@ -15,7 +15,7 @@
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
-//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume |
+//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -30,6 +30,8 @@ impl FeatureLevel {
     pub const OWN: Self = Self(9);
     /// From this level on, snapshots have owners, and the metadata knows who shares a volume.
     pub const OWNERS: Self = Self(9);
+    /// From this level on, volumes can have the [new format](super::VolumeFormat::New).
+    pub const COMPACTION: Self = Self(9);
     /// From this level on, the CSI driver works, and clients can share a volume.
     pub const CSI: Self = Self(8);
     /// From this level on, there are schedules, backups and mirrors.
@@ -55,6 +57,7 @@ impl Command {
     #[expect(clippy::too_many_lines, reason = "a table of the commands")]
     pub fn level(&self) -> FeatureLevel {
         match self {
+            Self::SetHealing(Healing { rebuild_rate_min: Some(_), .. }) => FeatureLevel(9),
             Self::Init { .. }
             | Self::AllocateNode { .. }
             | Self::RegisterPeer(_)
@@ -126,9 +129,17 @@ impl Command {
             | Self::WantLock(_)
             | Self::AskSeveralWriters { .. }
             | Self::TakeStep { .. } => FeatureLevel(8),
-            Self::DescribePeer { .. } | Self::ShareVolume { .. } | Self::MarkComplete(_) => {
-                FeatureLevel(9)
-            }
+            Self::DescribePeer { .. }
+            | Self::ShareVolume { .. }
+            | Self::MarkComplete(_)
+            | Self::LockAnyVolume { .. }
+            | Self::PinAnySnapshot { .. }
+            | Self::RaiseFormat { .. }
+            | Self::BeginCompaction(_)
+            | Self::EndCompaction { .. }
+            | Self::RecoverForwardings { .. }
+            | Self::MarkSwept { .. }
+            | Self::RecordSpace { .. } => FeatureLevel(9),
         }
     }
 }

@@ -8,8 +8,8 @@ use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner, VolumeSetting,
-    WriterId, WriterRequestId,
+    Compaction, Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner,
+    VolumeFormat, VolumeSetting, WriterId, WriterRequestId,
 };
 
 /// A block volume.
@@ -103,6 +103,24 @@ pub struct Volume {
     #[n(29)]
     #[cbor(default)]
     pub is_incomplete: bool,
+    #[n(30)]
+    #[cbor(default)]
+    pub format: VolumeFormat,
+    /// Grows whenever the head goes back to a snapshot. So of two maps with the same number, the later one has no old
+    /// page that the earlier one lacks. 0 until a client of level 9 opens the volume: then nothing is known.
+    #[n(31)]
+    #[cbor(default)]
+    pub lineage: u64,
+    #[n(32)]
+    #[cbor(default)]
+    pub compaction: Compaction,
+    /// If there are any, the volume would be [clean](Self::is_clean) had these snapshots not been deleted.
+    #[n(33)]
+    #[cbor(default)]
+    pub unswept: BTreeSet<SnapshotId>,
+    /// What deleting all snapshots would free, as a peer has last counted it. Only if that takes long.
+    #[n(34)]
+    pub snapshot_bytes: Option<u64>,
 }
 
 /// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
@@ -202,6 +220,11 @@ impl Volume {
             sharers: BTreeMap::new(),
             continuous_since: None,
             is_incomplete: false,
+            format: VolumeFormat::Old,
+            lineage: 0,
+            compaction: Compaction::default(),
+            unswept: BTreeSet::new(),
+            snapshot_bytes: None,
         }
     }
 
@@ -286,6 +309,17 @@ pub struct Snapshot {
     /// `None` for those of users, and for all that were taken before level 9.
     #[n(9)]
     pub owner: Option<SnapshotOwner>,
+    /// That of [its volume](Volume::lineage) at the time.
+    #[n(10)]
+    #[cbor(default)]
+    pub lineage: u64,
+    /// What deleting only this one would free; see [`Volume::snapshot_bytes`].
+    #[n(11)]
+    pub own_bytes: Option<u64>,
+    /// The `readers` that know the [new format](VolumeFormat::New).
+    #[n(12)]
+    #[cbor(default)]
+    pub new_readers: BTreeSet<SessionId>,
 }
 
 impl Snapshot {
@@ -410,6 +444,9 @@ pub struct Head {
     /// Bytes of data that `volume` has in blocks of its own; shown in lists of volumes.
     #[n(5)]
     pub used_bytes: u64,
+    /// Its map names no source of the volume's [forwardings](super::Forwarding) up to this one.
+    #[n(6)]
+    pub adopted: Option<INodeIndex>,
 }
 
 impl Head {

@@ -267,9 +267,13 @@ fn sender(command: &Command) -> Sender<'_> {
     match command {
         Command::OpenSession { .. } => Sender::Everybody,
         Command::CloseSession(session) => Sender::Owner(*session),
-        Command::PinSnapshot { volume, .. } | Command::WantPage { volume, .. } => Sender::User(*volume, Access::Read),
+        Command::PinSnapshot { volume, .. }
+        | Command::PinAnySnapshot { volume, .. }
+        | Command::WantPage { volume, .. } => Sender::User(*volume, Access::Read),
         Command::LockVolume { volume, .. }
         | Command::LockFedVolume { volume, .. }
+        | Command::LockAnyVolume { volume, .. }
+        | Command::RaiseFormat { volume, .. }
         | Command::RelockVolume { volume, .. }
         | Command::UnlockVolume { volume, .. }
         | Command::ReserveINodes { volume, .. }
@@ -340,6 +344,11 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::RenewCredentials { .. }
         | Command::CreateOwnVolume { .. }
         | Command::RecordIncident(_)
+        | Command::BeginCompaction(_)
+        | Command::EndCompaction { .. }
+        | Command::RecoverForwardings { .. }
+        | Command::MarkSwept { .. }
+        | Command::RecordSpace { .. }
         | Command::Transact(_)
         | Command::RecordChange(_) => Sender::Daemon,
     }

@@ -34,7 +34,7 @@ impl State {
             return Err(Refusal::NotFilled { name: parent.name.clone() });
         }
         let Snapshot { size, head, .. } = parent.snapshot(snapshot)?;
-        let head = Head { epoch: Epoch(0), position: LOG_START, ..head.clone() };
+        let head = Head { epoch: Epoch(0), position: LOG_START, adopted: None, ..head.clone() };
         Ok(NewVolume {
             name,
             size: *size,

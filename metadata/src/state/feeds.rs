@@ -17,6 +17,7 @@ impl State {
     pub(super) fn check_feed(&self, command: &Command) -> Result<(), Refusal> {
         let (Command::LockVolume { volume, .. }
         | Command::LockFedVolume { volume, .. }
+        | Command::LockAnyVolume { volume, .. }
         | Command::RelockVolume { volume, .. }
         | Command::SnapshotClosed { volume, .. }
         | Command::ResizeVolume { volume, .. }
@@ -118,6 +119,7 @@ fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
             volume.size = snapshot.as_ref().map_or(volume.size, |it| it.size);
             volume.head = snapshot.map(|it| it.head);
             volume.windows.clear();
+            volume.begin_lineage();
             fence(volume);
         }
         VolumeEdit::Complete { name, size, created_ms, key } if has_no_users => {
@@ -156,7 +158,8 @@ fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
 fn fence(volume: &mut Volume) {
     volume.epoch.0 += 1;
     volume.inode_index.0 += 1;
-    (volume.is_clean, volume.writer) = (false, None);
+    volume.writer = None;
+    volume.mark_unclean();
     if let Some(head) = &mut volume.head {
         head.position = LogPosition { inode: volume.inode_index, block: BlockIndex(0), offset: 0 };
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use torus_blockstore::{Epoch, INodeIndex, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, Group, Refusal, Revision, RingVersion, SnapshotId, Table};
+use crate::model::{Event, Group, LastKnown, Refusal, Revision, RingVersion, SnapshotId, Table};
 
 /// The counters start from zero in 2020.
 const ZERO_MS: u64 = 1_577_836_800_000;
@@ -55,11 +55,18 @@ impl State {
         assert!(ended.is_ok(), "the end of sessions is never refused");
         self.revision = Revision(REVISIONS.advance(self.revision.0, seconds));
         for volume in self.volumes.values_mut().chain(self.trash.values_mut()) {
+            let running = volume.compaction.running.take().map(|id| INodeIndex(id.0 - 1));
+            if let Some(head) = &volume.head {
+                let forwarding = running.unwrap_or(volume.inode_index);
+                let last =
+                    LastKnown { forwarding, snapshot: volume.last_snapshot_id, head: head.inode };
+                volume.compaction.lost_after.get_or_insert(last);
+            }
             volume.epoch = Epoch(EPOCHS.advance(volume.epoch.0, seconds));
             volume.inode_index = INodeIndex(INODES.advance(volume.inode_index.0, seconds));
             let snapshots = SNAPSHOTS.advance(volume.last_snapshot_id.0, seconds);
             volume.last_snapshot_id = SnapshotId(snapshots);
-            volume.is_clean = false;
+            volume.mark_unclean();
             // Another writer may have followed, which this state does not know.
             volume.writer = None;
         }

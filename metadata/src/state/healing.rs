@@ -48,6 +48,7 @@ impl State {
         if healing.after_ms.is_some_and(|ms| !Healing::AFTER_MS.contains(&ms)) {
             return Err(Refusal::HEAL_AFTER);
         }
+        let healing = self.healing.changed_to(healing);
         if healing == self.healing {
             return Change::nothing();
         }

@@ -64,7 +64,9 @@ impl State {
         let volume = self.volume_of_epoch(volume, epoch)?;
         match volume.lock.take() {
             Some(_) => {
-                volume.is_clean = swept_snapshots == Some(volume.snapshots.len() as u64);
+                let is_swept = swept_snapshots == Some(volume.snapshots.len() as u64);
+                volume.is_clean = is_swept && volume.compaction.changed_in != Some(epoch);
+                volume.unswept.clear();
                 requests::fail_all(volume);
                 Change::done(vec![Event::VolumeChanged(volume.clone())])
             }

@@ -94,7 +94,7 @@ impl State {
             let before = volume.snapshots.len();
             volume.snapshots.retain(|it| !it.is_retired || cloned.contains(&(*id, it.id)));
             if volume.snapshots.len() < before {
-                volume.is_clean = false;
+                volume.mark_unclean();
                 events.push(Event::VolumeChanged(volume.clone()));
             }
         }

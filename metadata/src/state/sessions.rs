@@ -53,6 +53,7 @@ fn release_session(volume: &mut Volume, session: SessionId) -> bool {
     }
     let mut read = volume.sharers.remove(&session).is_some();
     for snapshot in &mut volume.snapshots {
+        snapshot.new_readers.remove(&session);
         read |= snapshot.readers.remove(&session);
     }
     wrote || read

@@ -12,6 +12,9 @@ use crate::model::{
     WriterRequestId,
 };
 
+/// After this many deletions, a sweep looks at all blocks.
+const UNSWEPT_MAX: usize = 64;
+
 impl State {
     pub(super) fn commit_snapshot(
         &mut self,
@@ -79,6 +82,14 @@ impl State {
         let position = LogPosition { inode: volume.inode_index, block: BlockIndex(0), offset: 0 };
         volume.head = Some(Head { epoch, position, ..head });
         volume.size = size;
+        // A volume that goes back to its newest snapshot still descends from all of them.
+        if volume
+            .snapshots
+            .last()
+            .is_none_or(|it| (it.id, it.lineage) != (snapshot, volume.lineage))
+        {
+            volume.begin_lineage();
+        }
         release_checkpoint(volume, &former);
         if let Some(parent) = &mut volume.parent {
             parent.needed_by_head = needs_parent;
@@ -102,7 +113,14 @@ impl State {
         let head = found.head.clone();
         let volume = self.volume_mut(id)?;
         volume.snapshots.retain(|kept| kept.id != snapshot);
+        let mut unswept = std::mem::take(&mut volume.unswept);
+        let is_known = volume.lineage > 0 && (volume.is_clean || !unswept.is_empty());
         release_checkpoint(volume, &head);
+        volume.is_clean &= !volume.drop_adopted();
+        if is_known && !volume.is_clean && unswept.len() < UNSWEPT_MAX {
+            unswept.insert(snapshot);
+            volume.unswept = unswept;
+        }
         clones::release_parent(volume);
         let mut events = vec![Event::VolumeChanged(volume.clone())];
         let is_clone = |clone: &Volume| {
@@ -117,13 +135,17 @@ impl State {
         volume: VolumeId,
         snapshot: SnapshotId,
         session: SessionId,
+        is_new: bool,
     ) -> Result<Change, Refusal> {
         if !self.sessions.contains_key(&session) {
             return Err(Refusal::NoSuchSession);
         }
         let volume = self.volume_mut(volume)?;
         let found = volume.snapshots.iter_mut().find(|kept| kept.id == snapshot);
-        match found.map(|snapshot| snapshot.readers.insert(session)) {
+        let pin = |it: &mut Snapshot| {
+            it.readers.insert(session) | (is_new && it.new_readers.insert(session))
+        };
+        match found.map(pin) {
             Some(true) => Change::done(vec![Event::VolumeChanged(volume.clone())]),
             Some(false) => Change::nothing(),
             None => Err(Refusal::NoSuchSnapshot { volume: volume.name.clone() }),
@@ -158,7 +180,9 @@ impl Head {
 pub(super) fn release_checkpoint(volume: &mut Volume, head: &Head) {
     let mut others = volume.head.iter().chain(volume.snapshots.iter().map(|kept| &kept.head));
     let is_needed = others.any(|kept| kept.has_inode_of(head));
-    volume.is_clean &= is_needed || head.volume != volume.id;
+    if !is_needed && head.volume == volume.id {
+        volume.mark_unclean();
+    }
 }
 
 /// Keeps the head under a name.
@@ -188,6 +212,9 @@ pub(super) fn add_snapshot(
         is_protected: false,
         is_retired: false,
         owner,
+        lineage: volume.lineage,
+        own_bytes: None,
+        new_readers: [].into(),
     });
     Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
 }

@@ -8,6 +8,7 @@ use crate::fixtures;
 use crate::model::{Command, FeatureLevel};
 
 mod clones;
+mod compaction;
 mod feeds;
 mod generation;
 mod heads;

@@ -90,6 +90,8 @@ impl State {
             parent,
             key,
             has_copied_pages: source.is_some_and(|it| it.has_copied_pages),
+            format: source.map(|it| it.format).unwrap_or_default(),
+            lineage: source.map_or(0, |it| it.lineage.min(1)),
             is_incomplete: source.is_some_and(|it| it.is_incomplete),
             ..Volume::new(id, name, size, block_spec)
         })

@@ -58,7 +58,7 @@ impl State {
             return Err(Refusal::WINDOW_LIMIT);
         }
         volume.windows.push(window);
-        volume.is_clean = false;
+        volume.mark_unclean();
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
@@ -74,6 +74,9 @@ impl State {
         check_head_order(volume, &head)?;
         let position = head.position;
         volume.head = Some(head);
+        if volume.drop_adopted() {
+            volume.mark_unclean();
+        }
         let dropped: BTreeSet<_> = volume
             .windows
             .extract_if(.., |window| lies_before(window, position))

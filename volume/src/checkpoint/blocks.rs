@@ -1,32 +1,69 @@
 //! Finds the blocks that a checkpoint needs.
 
+use futures::future::OptionFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
-use torus_metadata::Head;
+use torus_metadata::Forwarding;
 
+use super::ObjectRef;
 use super::inode_store::{INodeStore, LoadError, inode_block};
-use crate::table::decode_part;
+use crate::block_bits::BlockBits;
+use crate::forwarding::{manifest_block, marked};
+use crate::table::blocks_of_part;
+
+/// Parts that are read at the same time.
+const READS: usize = 8;
 
 impl INodeStore {
     /// Passes the blocks of `volume` that a checkpoint needs to `found`: the data blocks of its map and
     /// the blocks of its INodes. Checkpoints share parts of their tables: only those are read that `is_wanted`.
     pub(crate) async fn blocks(
         &self,
-        head: &Head,
+        inode: INodeRef,
         volume: VolumeId,
         mut is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
-        let inode = head.inode_ref();
-        let root = self.root(head).await?;
-        for place in root.parts.values().filter(|it| is_wanted((it.inode, it.offset))) {
-            let part = decode_part(&self.object(*place).await?);
-            let entries = part.ok_or(LoadError::Format { inode })?.into_iter().flatten();
-            entries.map(|entry| entry.block).filter(|it| it.volume == volume).for_each(&mut found);
+        let root = self.root_of(inode).await?;
+        let mut parts: Vec<_> = root
+            .parts
+            .iter()
+            .map(|(part, place)| (*place, root.tallies.get(part).copied()))
+            .collect();
+        parts.retain(|(part, tally)| {
+            is_wanted((tally.unwrap_or(*part).inode, tally.unwrap_or(*part).offset))
+        });
+        let read = |(part, tally): (ObjectRef, Option<ObjectRef>)| async move {
+            let tally =
+                OptionFuture::from(tally.map(|place| self.object(place))).await.transpose()?;
+            blocks_of_part(&self.object(part).await?, tally.as_deref())
+                .ok_or(LoadError::Format { inode })
+        };
+        let mut parts = stream::iter(parts).map(read).buffered(READS);
+        while let Some(blocks) = parts.try_next().await? {
+            blocks.filter(|it| it.volume == volume).for_each(&mut found);
         }
         for (name, inode) in root.inodes.iter().filter(|(name, _)| name.volume == volume) {
             blocks_of_inode(*name, inode.length, self.pool.block_size()).for_each(&mut found);
         }
         Ok(())
+    }
+
+    /// Passes all blocks of these forwardings to `found`. Returns their sources, which nothing needs any more, although
+    /// tables and earlier forwardings name them.
+    pub(crate) async fn forwarded(
+        &self,
+        volume: VolumeId,
+        forwardings: &[Forwarding],
+        mut found: impl FnMut(BlockRef),
+    ) -> Result<BlockBits, LoadError> {
+        let mut sources = BlockBits::default();
+        for Forwarding { id, map, length, .. } in forwardings {
+            sources.add_groups(self.manifest(volume, *id, *length).await?.sources.groups());
+            found(manifest_block(volume, *id));
+            self.blocks(marked(volume, *map), volume, |_| true, &mut found).await?;
+        }
+        Ok(sources)
     }
 }
 

@@ -32,6 +32,16 @@
 //! |     96 |   40 | branch…       | u64 number, place                                             |
 //! |      … |   40 | part…         | u64 number, place                                             |
 //! |      … |   32 | INode…        | [`INodeRef`], u64 length, u64 bytes of objects in use          |
+//!
+//! From level 9 on, a root with tallies or patches has this in front, so older programs do not take it for a root:
+//!
+//! | offset | size | field         | meaning                                                       |
+//! |-------:|-----:|---------------|---------------------------------------------------------------|
+//! |      0 |    4 | mark          | 2^32-1                                                        |
+//! |      4 |    4 | tallies       | number of tallies                                             |
+//! |      8 |    4 | patches       | number of patches                                             |
+//! |     12 |   36 | tally…        | u32 number of its part, place                                 |
+//! |      … |   48 | patch…        | u64 number of its branch, place, u64 pages; the oldest first  |
 
 use std::collections::BTreeMap;
 
@@ -47,9 +57,10 @@ pub(super) const HEADER_LEN: usize = 72;
 const MAGIC: [u8; 4] = *b"TIND";
 const VERSION: u32 = 2;
 const CRC: usize = 68;
-const ENTRY_LEN: usize = 40;
+pub(super) const ENTRY_LEN: usize = 40;
 const ROOT_FIXED: usize = 96;
 const INODE_LEN: usize = 32;
+const EXTENDED: u32 = u32::MAX;
 
 /// Where an object is stored, with its length and checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +71,14 @@ pub(crate) struct ObjectRef {
     /// In bytes.
     pub(crate) length: u32,
     pub(crate) crc: u32,
+}
+
+/// A stored patch of a branch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PatchRef {
+    pub(crate) place: ObjectRef,
+    /// How many it changes.
+    pub(crate) pages: u64,
 }
 
 impl Field for ObjectRef {
@@ -124,6 +143,8 @@ pub(super) fn decode_branch(bytes: &[u8], branch: u64) -> Option<BTreeMap<u64, O
 pub(crate) struct Root {
     pub(crate) branches: BTreeMap<u64, ObjectRef>,
     pub(crate) parts: BTreeMap<u32, ObjectRef>,
+    pub(crate) tallies: BTreeMap<u32, ObjectRef>,
+    pub(crate) patches: BTreeMap<u64, Vec<PatchRef>>,
     pub(crate) inodes: BTreeMap<INodeRef, Inode>,
     /// Size of the block table.
     pub(crate) numbers: u32,
@@ -136,7 +157,22 @@ pub(crate) struct Root {
 impl Root {
     /// Encoded size in bytes with this many INodes.
     pub(super) fn length(&self, inodes: usize) -> usize {
-        ROOT_FIXED + (self.branches.len() + self.parts.len()) * ENTRY_LEN + inodes * INODE_LEN
+        let entries = self.branches.len() + self.parts.len();
+        self.extension().len() + ROOT_FIXED + entries * ENTRY_LEN + inodes * INODE_LEN
+    }
+
+    fn extension(&self) -> Vec<u8> {
+        let patches = self
+            .patches
+            .iter()
+            .flat_map(|(branch, all)| all.iter().map(|it| (*branch, it.place, it.pages)));
+        let (patches, mut out) = (patches.collect::<Vec<_>>(), Vec::new());
+        if !(self.tallies.is_empty() && patches.is_empty()) {
+            (EXTENDED, self.tallies.len() as u32, patches.len() as u32).put(&mut out);
+            self.tallies.iter().for_each(|(part, place)| (*part, *place).put(&mut out));
+            patches.put(&mut out);
+        }
+        out
     }
 
     /// Decodes the root from the complete stream of an INode.
@@ -148,7 +184,7 @@ impl Root {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.length(self.inodes.len()));
+        let mut out = self.extension();
         let counts = [self.branches.len(), self.parts.len(), self.inodes.len()];
         for count in counts.map(|count| u32::try_from(count).unwrap_or(u32::MAX)) {
             count.put(&mut out);
@@ -164,7 +200,16 @@ impl Root {
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let (mut tallies, mut patches) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
         let from = &mut bytes;
+        if from.starts_with(&EXTENDED.to_le_bytes()) {
+            let (_, tally_count, patch_count) = <(u32, u32, u32)>::take(from)?;
+            tallies = (0..tally_count).map(|_| Field::take(from)).collect::<Option<_>>()?;
+            for _ in 0..patch_count {
+                let (branch, place, pages) = Field::take(from)?;
+                patches.entry(branch).or_default().push(PatchRef { place, pages });
+            }
+        }
         let (branches, parts, (inodes, numbers)) = <(u32, u32, (u32, u32))>::take(from)?;
         let [own_blocks, own_bytes, own_pages, foreign_blocks, foreign_pages] = Field::take(from)?;
         let [client, log, copied, written_inodes, made_ms] = Field::take(from)?;
@@ -177,6 +222,8 @@ impl Root {
                 })
                 .collect::<Option<_>>()?,
             inodes: (0..inodes).map(|_| Field::take(from)).collect::<Option<_>>()?,
+            tallies,
+            patches,
             numbers,
             totals: Totals { own_blocks, own_bytes, own_pages, foreign_blocks, foreign_pages },
             written: Written { client, log, copied, inodes: written_inodes },
@@ -188,11 +235,23 @@ impl Root {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use torus_blockstore::{INodeIndex, VolumeId};
+
+    use super::*;
 
     fn inode() -> INodeRef {
         INodeRef { volume: VolumeId::new(3).unwrap(), inode: INodeIndex(9) }
+    }
+
+    #[test]
+    fn golden_bytes_of_tallies_and_patches() {
+        let patches = [(7, vec![PatchRef { place: place(), pages: 8 }; 2])].into();
+        let root = Root { tallies: [(5, place())].into(), patches, ..Root::default() };
+        let (bytes, place) = (root.encode(), encode(&place()));
+        let patch = [&7_u64.to_le_bytes()[..], &place, &8_u64.to_le_bytes()].concat();
+        let front = [255, 255, 255, 255, 1, 0, 0, 0, 2, 0, 0, 0, 5, 0, 0, 0];
+        assert_eq!(bytes, [&front[..], &place, &patch, &patch, &Root::default().encode()].concat());
+        assert_eq!((root.length(0), Root::decode(&bytes)), (bytes.len(), Some(root)));
     }
 
     fn place() -> ObjectRef {
@@ -222,6 +281,8 @@ mod tests {
     #[test]
     fn a_root_round_trips() {
         let root = Root {
+            tallies: BTreeMap::new(),
+            patches: BTreeMap::new(),
             branches: BTreeMap::from([(0, place()), (7, place())]),
             parts: BTreeMap::from([(1, place())]),
             inodes: BTreeMap::from([(inode(), Inode { length: 10, live: 5 })]),

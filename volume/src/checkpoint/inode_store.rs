@@ -32,7 +32,10 @@ pub(crate) struct INodeStore {
 impl INodeStore {
     /// The root of a head's checkpoint.
     pub(crate) async fn root(&self, head: &Head) -> Result<Root, LoadError> {
-        let inode = head.inode_ref();
+        self.root_of(head.inode_ref()).await
+    }
+
+    pub(crate) async fn root_of(&self, inode: INodeRef) -> Result<Root, LoadError> {
         let header = |bytes: &Bytes| format::decode_header(bytes, inode).map(|(_, root)| root);
         let place = self.verified(inode, 0, HEADER_LEN as u32, header).await?;
         let bytes = self.object(place).await?;

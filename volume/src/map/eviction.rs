@@ -37,6 +37,18 @@ impl Map {
         self.memory <= limit
     }
 
+    /// Frees memory of all kinds while no checkpoint is in progress.
+    pub(crate) fn evict_unchanged(&mut self, limit: usize) {
+        const BRANCHES: usize = 128;
+        self.evict(limit, None);
+        if self.patch_memory() > limit {
+            self.evict_patches(limit, None);
+        }
+        if self.index.loaded_branches() > 2 * BRANCHES {
+            self.unload_branches(BRANCHES);
+        }
+    }
+
     /// Drops unchanged branches with their leaves, except for the `kept` that were loaded last. No checkpoint may be in
     /// progress: what it stores cannot be read yet.
     pub(crate) fn unload_branches(&mut self, kept: usize) {

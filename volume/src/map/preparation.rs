@@ -5,16 +5,19 @@ use std::sync::Arc;
 
 use torus_blockstore::{BlockRef, Epoch, INodeRef};
 
+use super::patching::Layer;
 use super::{Map, Slot};
 use crate::checkpoint::{BRANCH_LEAVES, Dead, Prepared, Root, Stream};
 use crate::extent::Leaf;
-use crate::table::Part;
+use crate::table::{Part, encode_tally};
 
 /// What the map had when a checkpoint was begun, as far as it is not encoded yet.
 #[derive(Debug)]
 pub(super) struct Preparation {
     pub(super) leaves: BTreeMap<u64, Arc<Leaf>>,
-    parts: BTreeMap<u32, Part>,
+    /// Each with whether a tally is enough.
+    parts: BTreeMap<u32, (Part, bool)>,
+    patches: BTreeMap<u64, Vec<Layer>>,
     branches: BTreeSet<u64>,
     stream: Stream,
     epoch: Epoch,
@@ -41,6 +44,7 @@ impl Map {
         self.preparation = Some(Preparation {
             leaves: std::mem::take(&mut self.dirty).into_iter().filter_map(leaf).collect(),
             parts: self.table.take_dirty(),
+            patches: self.patches.take_dirty(),
             branches: std::mem::take(&mut self.dirty_branches),
             stream: Stream::new(inode),
             epoch,
@@ -64,9 +68,18 @@ impl Map {
                 self.index.put_leaf(number, place);
                 drop(leaf);
                 self.tidy_leaf(number);
-            } else if let Some((number, part)) = now.parts.pop_first() {
-                let place = now.stream.append(|out| out.extend(self.table.encode_part(&part)));
-                self.index.put_part(number, place);
+            } else if let Some((number, (part, only_counts))) = now.parts.pop_first() {
+                if only_counts && self.patches.are_allowed() {
+                    self.index.put_tally(
+                        number,
+                        now.stream.append(|out| out.extend(encode_tally(&part))),
+                    );
+                } else {
+                    let place = now.stream.append(|out| out.extend(self.table.encode_part(&part)));
+                    self.index.put_part(number, place);
+                }
+            } else if let Some((branch, layers)) = now.patches.pop_first() {
+                self.index.put_patches(branch, self.patches.store(branch, layers, &mut now.stream));
             } else if let Some(branch) = now.branches.pop_first() {
                 self.index.store_branch(branch, &mut now.stream);
             } else {

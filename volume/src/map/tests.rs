@@ -1,9 +1,12 @@
 //! Stores maps, loads them on demand, changes them while they are loading, and evicts leaves.
 
-use super::*;
-use crate::checkpoint::Dead;
+mod patches;
+
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, Seal};
+
+use super::*;
+use crate::checkpoint::Dead;
 
 fn volume() -> VolumeId {
     VolumeId::new(1).unwrap()
@@ -224,7 +227,7 @@ fn live_objects_of_old_inodes_are_rewritten() {
     map.set(0, 1, Some(location.advanced(2)));
     let dead = streams.prepare(&mut map, 3);
     assert_eq!(dead.inodes, [], "it still has a live leaf");
-    map.rewrite_inodes(&BTreeSet::from([inode(2)]));
+    assert!(map.rewrite_inodes(&BTreeSet::from([inode(2)]), 1 << 20));
     let dead = streams.prepare(&mut map, 4);
     assert_eq!(dead.inodes.iter().map(|(name, _)| *name).collect::<Vec<_>>(), [inode(2)]);
 }

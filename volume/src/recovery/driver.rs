@@ -16,7 +16,7 @@ use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
 use crate::extent::Location;
 use crate::log::BlockContent;
-use crate::map::Map;
+use crate::map::{Budget, Map};
 use crate::overlay::Overlay;
 use crate::planted::{InjectedBug, is_planted};
 use crate::record::{ExtentKind, Header, PAGE, UNIT};
@@ -84,10 +84,11 @@ struct Found {
 }
 
 /// Recovers `volume` for the new writer of `cluster`. Fails at `deadline` if peers that are needed
-/// do not answer.
+/// do not answer. With a `budget`, the log is replayed into patches.
 pub(crate) async fn recover(
     cluster: &Cluster,
     volume: &Volume,
+    budget: Option<Budget>,
     deadline: Instant,
 ) -> Result<Recovered, OpenError> {
     let Some(head) = &volume.head else {
@@ -96,7 +97,8 @@ pub(crate) async fn recover(
         return Ok(Recovered { map, replayed: false, tail: None });
     };
     let recovery = Recovery { cluster, volume, head, deadline, fenced: Mutex::default() };
-    let map = recovery.load().await?;
+    let mut map = recovery.load().await?;
+    budget.inspect(|budget| map.allow_patches(*budget));
     recovery.replay(map).await
 }
 

@@ -4,38 +4,32 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use futures::future::try_join_all;
-use futures::{StreamExt, TryStreamExt, stream};
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Epoch, INodeRef, Seal, VolumeId};
-use torus_metadata::{Followed, Head, LogPosition};
+use torus_blockstore::{BlockIndex, Epoch, INodeRef, VolumeId};
+use torus_metadata::{Followed, Head, LogPosition, VolumeFormat};
 
-use super::{BlockLayout, StoredPage, store};
-use crate::checkpoint::LoadError;
+use super::{Packer, StoredPage};
+use crate::adoption::{Adoption, Need};
 use crate::cluster::Cluster;
-use crate::garbage::{GarbageLimit, survey};
+use crate::forwarding::marked;
+use crate::garbage::{GarbageLimit, Survey};
 use crate::log::Identity;
 use crate::map::Map;
 use crate::record::{ExtentKind, PAGE};
+use crate::sweep::sweep_now;
 use crate::table::Entry;
-use crate::writer::{read_whole, sweep_now};
+use crate::writer::read_whole;
 use crate::{Error, OpenError, Options, Services};
 
 /// Pages that are collected before blocks are made of them: as many as the largest block has.
 const BATCH: usize = 8192;
-/// Blocks that are stored at the same time.
-const STORES: usize = 8;
 /// Garbage that is always allowed.
 const GARBAGE_BLOCKS: u64 = 16;
 
 /// Changes the head of a volume that has a feed. It must not be used after an error.
 pub struct Builder {
-    cluster: Cluster,
-    followed: Followed,
+    packer: Packer,
+    _followed: Followed,
     options: Options,
-    map: Map,
-    next: BlockIndex,
-    /// Pages that are in no block yet.
-    pending: Vec<StoredPage>,
 }
 
 impl Builder {
@@ -50,16 +44,27 @@ impl Builder {
         let volume = followed.newest.borrow().1.clone();
         let mut cluster = Cluster::new(services, &volume, epoch, options, None);
         cluster.identity.inode = cluster.clone().reserve_inodes(1).await?[0];
-        let map = match &volume.head {
+        let mut map = match &volume.head {
             Some(head) => {
                 Map::stored(id, volume.block_spec, head.volume, &cluster.inodes().root(head).await?)
             }
             None => Map::new(id, volume.block_spec),
         };
-        let options = options.clone();
-        let mut builder =
-            Self { cluster, followed, options, map, next: BlockIndex(0), pending: Vec::new() };
-        builder.load().await?;
+        if volume.format == VolumeFormat::New {
+            map.allow_patches(options.patch_budget());
+        }
+        let packer = Packer {
+            cluster,
+            map,
+            next: BlockIndex(0),
+            is_encrypted: volume.key.is_some(),
+            pending: Vec::new(),
+        };
+        let mut builder = Self { packer, _followed: followed, options: options.clone() };
+        builder.packer.load().await?;
+        if volume.compaction.lost_after.is_none() {
+            builder.adopt().await?;
+        }
         if volume.head.is_none() {
             builder.checkpoint().await?;
         }
@@ -69,81 +74,93 @@ impl Builder {
     /// Maps pages to blocks of their own, in this order. [`StoredReader::fill`](super::StoredReader::fill) stores these later.
     pub async fn reserve(&mut self, mut pages: &[u64]) -> Result<(), Error> {
         while !pages.is_empty() {
-            let layout = self.layout(pages);
+            let layout = self.packer.layout(pages);
             pages = &pages[layout.pages().count()..];
-            self.add(&layout);
+            self.packer.add(&layout);
         }
-        self.load().await
+        self.packer.load().await
     }
 
     /// Writes pages. Between two commits, no page may be both written and zeroed.
     pub async fn write(&mut self, pages: Vec<StoredPage>) -> Result<(), Error> {
-        self.pending.extend(pages);
-        if self.pending.len() < BATCH { Ok(()) } else { self.store_pending(false).await }
+        self.packer.pending.extend(pages);
+        if self.packer.pending.len() < BATCH {
+            Ok(())
+        } else {
+            self.packer.store_pending(false).await
+        }
     }
 
     pub fn zero(&mut self, pages: Range<u64>) {
-        self.map.set(pages.start, (pages.end - pages.start) as u32, None);
+        self.packer.map.set(pages.start, (pages.end - pages.start) as u32, None);
     }
 
     /// Moves the head to what was done so far.
     pub async fn commit(&mut self) -> Result<(), Error> {
-        self.store_pending(true).await?;
-        if self.map.has_changes() { self.checkpoint().await } else { Ok(()) }
+        self.packer.store_pending(true).await?;
+        if self.packer.map.has_changes() { self.checkpoint().await } else { Ok(()) }
     }
 
     /// Copies the live pages of the emptiest blocks while there is too much garbage.
     pub async fn collect_garbage(&mut self) -> Result<(), Error> {
-        let Identity { inode, block_size, .. } = self.cluster.identity;
+        let Identity { inode, block_size, .. } = self.packer.cluster.identity;
         let limit =
             GarbageLimit { least: GARBAGE_BLOCKS * u64::from(block_size), to_free: 0, spare: 0 };
         let mut before = u64::MAX;
         loop {
-            self.store_pending(true).await?;
-            let totals = self.map.table.totals();
-            let stored = (totals.own_blocks - self.map.table.own_dead()) * u64::from(block_size);
+            self.packer.store_pending(true).await?;
+            let totals = self.packer.map.table.totals();
+            let stored =
+                (totals.own_blocks - self.packer.map.table.own_dead()) * u64::from(block_size);
             let live = totals.own_pages * u64::from(PAGE);
             let garbage = stored.saturating_sub(live);
             if garbage >= before || garbage <= limit.allowed(live, garbage) {
                 return Ok(());
             }
             before = garbage;
-            while !self.map.request_table() {
-                self.load().await?;
+            while !self.packer.map.request_table() {
+                self.packer.load().await?;
             }
-            for number in
-                survey(&self.map.table, block_size, None, (inode, self.next), limit).victims
-            {
-                let pages = self.live_pages(number).await?;
-                self.write(pages).await?;
+            let mut survey = Survey::new(block_size, None, (inode, self.packer.next), limit);
+            while !survey.step(&self.packer.map.table) {}
+            let mut copied = Vec::new();
+            for number in survey.victims() {
+                if let Some(pages) = self.live_pages(number).await? {
+                    self.write(pages).await?;
+                    copied.push(number);
+                }
+            }
+            self.packer.store_pending(true).await?;
+            if self.packer.map.has_patches() {
+                copied.into_iter().for_each(|number| self.packer.map.table.retire(number));
             }
         }
     }
 
     /// Deletes the blocks that neither the committed head nor a snapshot needs.
     pub async fn sweep(&self) -> Result<(), Error> {
-        let volume = self.cluster.follow().await?.newest.borrow().1.clone();
-        let Some(head) = volume.head.filter(|_| volume.epoch == self.cluster.identity.epoch) else {
+        let volume = self.packer.cluster.follow().await?.newest.borrow().1.clone();
+        if volume.head.is_none() || volume.epoch != self.packer.cluster.identity.epoch {
             return Err(Error::TakenOver { newest: volume.epoch });
-        };
-        sweep_now(&self.cluster, &head, volume.snapshots.into_iter().map(|it| it.head).collect())
-            .await
-            .map(drop)
+        }
+        sweep_now(&self.packer.cluster, &volume).await.map(drop)
     }
 
-    /// None of a block that cannot be read now. It stays then.
-    async fn live_pages(&mut self, number: u32) -> Result<Vec<StoredPage>, Error> {
+    /// `None` for a block that cannot be read now. It stays then.
+    async fn live_pages(&mut self, number: u32) -> Result<Option<Vec<StoredPage>>, Error> {
         let mut pages = BTreeMap::new();
-        if let Some(Entry { block, seal: Some(seal), .. }) = self.map.table.get(number)
-            && let Some((headers, bytes)) = read_whole(&self.cluster, block, seal.length).await
+        if let Some(Entry { block, seal: Some(seal), .. }) = self.packer.map.table.get(number)
+            && let Some((headers, bytes)) =
+                read_whole(&self.packer.cluster, block, seal.length).await
         {
             for header in &headers {
                 for extent in header.extents.iter().filter(|it| it.kind == ExtentKind::Data) {
-                    while !self.map.ready(extent.page, extent.count) {
-                        self.load().await?;
+                    while !self.packer.map.ready(extent.page, extent.count) {
+                        self.packer.load().await?;
                     }
-                    self.map.lookup(extent.page, extent.count, |run| {
+                    self.packer.map.lookup(extent.page, extent.count, |run| {
                         let live = self
+                            .packer
                             .map
                             .resolve(run)
                             .filter(|it| (it.block, it.header) == (block, header.place.offset));
@@ -154,88 +171,45 @@ impl Builder {
                     });
                 }
             }
+            return Ok(Some(pages.into_values().collect()));
         }
-        Ok(pages.into_values().collect())
+        Ok(None)
     }
 
-    fn layout(&self, pages: &[u64]) -> BlockLayout {
-        let is_encrypted = self.followed.newest.borrow().1.key.is_some();
-        BlockLayout::fill(pages, self.cluster.identity.block_size, is_encrypted)
-    }
-
-    /// Adds a block to the map.
-    fn add(&mut self, layout: &BlockLayout) -> BlockRef {
-        let (Identity { volume, inode, .. }, index) = (self.cluster.identity, self.next);
-        self.next.0 += 1;
-        let number = self.map.table.add(inode, index);
-        layout.locate(number, |page, count, location| self.map.set(page, count, Some(location)));
-        // The data may not be known yet. Peers have the CRC of the block, and records those of its pages.
-        self.map.table.sealed(number, Seal { length: layout.length(), crc: 0 });
-        BlockRef { volume, kind: BlockKind::Data, inode, index }
-    }
-
-    /// Without `all`, the last block waits for more pages.
-    async fn store_pending(&mut self, all: bool) -> Result<(), Error> {
-        let numbers: Vec<_> = self.pending.iter().map(|page| page.number).collect();
-        let (mut blocks, mut start) = (Vec::new(), 0);
-        while start < numbers.len() {
-            let layout = self.layout(&numbers[start..]);
-            let end = start + layout.pages().count();
-            if end == numbers.len() && !all {
-                break;
+    /// Makes the map independent of the forwardings from the time when the volume had a writer.
+    async fn adopt(&mut self) -> Result<(), Error> {
+        let (cluster, volume) = (self.packer.cluster.clone(), self.packer.cluster.identity.volume);
+        for forwarding in cluster.needed_forwardings(volume) {
+            let mut adoption = Adoption::new(
+                cluster.open_moves(volume, forwarding).await?,
+                marked(volume, forwarding.id),
+            );
+            while let Some(need) = adoption.step(&mut self.packer.map, &cluster.cache) {
+                self.packer.load().await?;
+                if let Need::Runs(page) = need {
+                    adoption.take_runs(adoption.moves.map.next_runs(page).await?);
+                    if self.packer.is_map_full() {
+                        self.checkpoint().await?;
+                    }
+                }
             }
-            blocks.push((self.add(&layout), layout, start..end));
-            start = end;
+            self.packer.cluster.forwardings.adopt(volume, forwarding.id);
+            self.checkpoint().await?;
         }
-        let stores = blocks.iter().map(|(block, layout, range)| {
-            store(&self.cluster, *block, layout, &self.pending[range.clone()])
-        });
-        stream::iter(stores).buffer_unordered(STORES).try_collect::<()>().await?;
-        self.pending.drain(..start);
-        self.load().await
-    }
-
-    /// Reads what the map waits for.
-    async fn load(&mut self) -> Result<(), Error> {
-        loop {
-            let loads = self.map.take_loads();
-            if loads.is_empty() {
-                return Ok(());
-            }
-            let objects =
-                try_join_all(loads.iter().map(|(_, place)| self.cluster.clone().load(*place)))
-                    .await?;
-            for ((name, place), bytes) in loads.into_iter().zip(objects) {
-                self.map
-                    .finish_load(name, &bytes)
-                    .ok_or(LoadError::Format { inode: place.inode })?;
-            }
-        }
+        Ok(())
     }
 
     async fn checkpoint(&mut self) -> Result<(), Error> {
-        let Identity { volume, inode: generation, epoch, block_size } = self.cluster.identity;
-        let sparse = self.map.index().sparse_inodes(block_size);
-        if !sparse.is_empty() {
-            while !self.map.request_branches() {
-                self.load().await?;
-            }
-            self.map.rewrite_inodes(&sparse);
-            self.load().await?;
-        }
-        let inode = self.cluster.clone().reserve_inodes(1).await?[0];
-        self.map.prepare(INodeRef { volume, inode }, epoch, (self.options.wall_clock)());
-        let Some(prepared) = self.map.encode(usize::MAX) else { unreachable!("there is no limit") };
-        let head = Head {
-            volume,
-            inode,
-            blocks: (prepared.stream.len() as u64).div_ceil(block_size.into()),
-            epoch,
-            position: LogPosition { inode: generation, block: self.next, offset: 0 },
-            used_bytes: self.map.table.totals().own_pages * u64::from(PAGE),
-        };
-        self.cluster.store(prepared.inode, prepared.stream.into(), head).await?;
-        self.map.evict(self.options.map_bytes, None);
-        Ok(())
+        let Identity { volume, inode: generation, epoch, .. } = self.packer.cluster.identity;
+        let inode = self.packer.cluster.clone().reserve_inodes(1).await?[0];
+        let blocks =
+            self.packer.store_map(INodeRef { volume, inode }, (self.options.wall_clock)()).await?;
+        let Packer { cluster, map, next, .. } = &self.packer;
+        let position = LogPosition { inode: generation, block: *next, offset: 0 };
+        let (used_bytes, adopted) =
+            (map.table.totals().own_pages * u64::from(PAGE), cluster.forwardings.adopted());
+        cluster
+            .commit_head(Head { volume, inode, blocks, epoch, position, used_bytes, adopted })
+            .await
     }
 }

@@ -2,19 +2,17 @@
 
 use std::ops::Range;
 
-use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockRef, ByteRange, Epoch};
 use torus_metadata::{Snapshot, Volume as Metadata};
 
 use super::{BlockLayout, StoredPage, page_ranges, store};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
+use crate::forwarding::Forwardings;
+use crate::read::read_stored;
 use crate::record::PAGE;
 use crate::snapshot::open_found;
 use crate::{Change, Error, OpenError, Options, Services, Volume, changes};
-
-/// Requests of one read that are in flight.
-const READS: usize = 4;
 
 /// An open snapshot whose pages are not decrypted. Ranges are in pages, and shorter than 4 GiB.
 pub struct StoredReader {
@@ -34,7 +32,10 @@ impl StoredReader {
     ) -> Result<Self, OpenError> {
         Ok(Self {
             snapshot: open_found(services, volume, snapshot, options, None).await?,
-            cluster: Cluster::new(services, volume, Epoch(0), options, None),
+            cluster: Cluster {
+                forwardings: Forwardings::of(volume, Some(snapshot)),
+                ..Cluster::new(services, volume, Epoch(0), options, None)
+            },
             is_encrypted: volume.key.is_some(),
         })
     }
@@ -79,12 +80,9 @@ impl StoredReader {
         for range in page_ranges(pages) {
             runs.extend(self.runs(range).await?);
         }
-        let read = |run: StoredRun| {
-            run.fetch_with(&self.cluster, self.is_encrypted, move |header, data| {
-                run.stored_pages(header, data)
-            })
-        };
-        stream::iter(runs).map(read).buffered(READS).try_concat().await
+        let pages =
+            read_stored(&self.cluster, &runs, self.is_encrypted, StoredRun::stored_pages).await?;
+        Ok(pages.into_iter().flatten().collect())
     }
 
     /// The blocks that a [`Builder`](super::Builder) has reserved for the pages of this range.

@@ -188,10 +188,11 @@ impl MemoryPool {
             let seen = peer.epochs.entry(volume).or_default();
             if peer.down {
                 failed.push(id);
-            } else if *seen > epoch {
+            } else if *seen > epoch && epoch != Epoch(0) {
+                // The epoch of repairs is never fenced.
                 fenced = Some(*seen);
             } else {
-                *seen = epoch;
+                *seen = epoch.max(*seen);
                 if !act(peer) {
                     failed.push(id);
                 }

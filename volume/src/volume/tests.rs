@@ -22,6 +22,7 @@ use super::pool::{MemoryPool, peer};
 use super::*;
 use crate::{Groups, KeyCost, OpenError, Options, PageCache, Services, VolumeKey, new_key, open};
 
+mod aging;
 mod continuing;
 mod groups;
 mod returns;

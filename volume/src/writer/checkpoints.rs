@@ -17,7 +17,7 @@ use torus_blockstore::{INodeIndex, INodeRef};
 use torus_metadata::{Command, Head, LogPosition, Outcome, SnapshotId};
 
 use super::{Event, Writer};
-use crate::checkpoint::Prepared;
+use crate::checkpoint::{MAX_REWRITE, Prepared};
 use crate::cluster::Cluster;
 use crate::overlay::Overlay;
 use crate::record::PAGE;
@@ -273,7 +273,7 @@ impl Writer {
         let progress = Progress {
             written,
             changed: self.map.dirty_bytes(),
-            has_changes: self.map.has_changes(),
+            has_changes: self.has_map_changed(),
             dead: self.map.table.own_dead() * u64::from(self.cluster.identity.block_size),
             dead_limit: self.dead_limit(),
             must_close: self.closing.is_some()
@@ -299,11 +299,16 @@ impl Writer {
         limit.min(space.free.max(MIN_DEAD_BLOCKS * block_size))
     }
 
+    fn has_map_changed(&self) -> bool {
+        self.map.has_changes()
+            || self.cluster.forwardings.adopted() != self.checkpoints.head.adopted
+    }
+
     /// Whether the head has everything that was accepted, and nothing else needs a new checkpoint.
     fn is_head_current(&self) -> bool {
         self.buffer.writes.is_empty()
             && self.checkpoints.are_complete(self.log.written())
-            && !(self.checkpoints.is_due && self.map.has_changes())
+            && !(self.checkpoints.is_due && self.has_map_changed())
             // The first head of a clone is its parent's.
             && self.checkpoints.head.volume == self.cluster.identity.volume
     }
@@ -355,6 +360,7 @@ impl Writer {
             epoch: identity.epoch,
             position: LogPosition { inode: identity.inode, block: next, offset: 0 },
             used_bytes: self.map.table.totals().own_pages * u64::from(PAGE),
+            adopted: self.cluster.forwardings.adopted(),
         };
         let size = self.committed_size();
         self.checkpoints.begin(head, size, written);
@@ -423,16 +429,16 @@ impl Writer {
         self.reclaimer.checkpoint_committed();
         self.paging.checkpoint_stored();
         self.collector.checkpoint_stored();
+        self.map.tidy_patches();
+        self.raise_format();
         self.rewrite_sparse_inodes();
     }
 
     /// Makes the next checkpoint rewrite the live objects of INodes that are mostly garbage.
     pub(super) fn rewrite_sparse_inodes(&mut self) {
         let sparse = self.map.index().sparse_inodes(self.cluster.identity.block_size);
-        self.checkpoints.waits_for_branches = !sparse.is_empty() && !self.map.request_branches();
-        if !sparse.is_empty() && !self.checkpoints.waits_for_branches {
-            self.map.rewrite_inodes(&sparse);
-        }
+        self.checkpoints.waits_for_branches =
+            !sparse.is_empty() && !self.map.rewrite_inodes(&sparse, MAX_REWRITE);
     }
 }
 

@@ -14,19 +14,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, ByteRange, PeerId, Space};
-use torus_metadata::{LogPosition, Snapshot};
+use torus_metadata::{Snapshot, Volume, VolumeFormat};
 
 use super::event::Victim;
 use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
-use crate::garbage::{
-    GarbageLimit, MERGED_AT_ONCE, has_excess_garbage, is_pinned, spare_garbage, survey,
-};
+use crate::garbage::{GarbageLimit, MERGED_AT_ONCE, Survey, has_excess_garbage, spare_garbage};
 use crate::overlay::Overlay;
 use crate::record::{ExtentKind, Header, PAGE};
 use crate::recovery::whole_records;
+use crate::sweep::Moment;
 
 /// Concurrent victims while clients are busy, and while they are idle or space is short.
 const VICTIMS_WHEN_BUSY: usize = 1;
@@ -52,8 +51,13 @@ pub(super) struct Collector {
     is_last: bool,
     /// Whether garbage grows faster than one victim at a time frees it.
     is_behind: bool,
-    /// The position of the newest snapshot that is not rotated, if there is a rotated one.
-    lasting: Option<Option<LogPosition>>,
+    /// The surveys that must find nothing before the next pause, the last one first.
+    surveys: Vec<Survey>,
+    pub(super) is_yielding: bool,
+    /// Whether peers compact the blocks of snapshots. To copy them here would store them twice, and look like a change.
+    leaves_pinned: bool,
+    /// Otherwise: the newest snapshot that is not rotated, if there is a rotated one.
+    lasting: Option<Option<Moment>>,
 }
 
 impl Collector {
@@ -76,10 +80,15 @@ impl Collector {
         self.found_nothing_at = None;
     }
 
-    pub(super) fn snapshots_changed(&mut self, snapshots: &[Snapshot]) {
-        let lasting =
-            snapshots.iter().filter(|it| !it.is_rotated()).map(|it| it.head.position).max();
-        self.lasting = snapshots.iter().any(Snapshot::is_rotated).then_some(lasting);
+    pub(super) fn metadata_changed(&mut self, volume: &Volume) {
+        self.leaves_pinned = volume.format == VolumeFormat::New;
+        let lasting = volume
+            .snapshots
+            .iter()
+            .rfind(|it| !it.is_rotated())
+            .map(|it| Moment::of(volume.id, it));
+        self.lasting = (!self.leaves_pinned && volume.snapshots.iter().any(Snapshot::is_rotated))
+            .then_some(lasting);
     }
 
     /// Retries blocks that could not be read.
@@ -94,7 +103,11 @@ impl Collector {
     }
 
     fn is_idle(&self) -> bool {
-        self.last_request.is_none_or(|last| last.elapsed() >= IDLE)
+        self.is_quiet_for(IDLE)
+    }
+
+    pub(super) fn is_quiet_for(&self, time: Duration) -> bool {
+        self.last_request.is_none_or(|last| last.elapsed() >= time)
     }
 }
 
@@ -156,18 +169,22 @@ impl Writer {
     }
 
     /// The short blocks that can be merged. Those that a snapshot needs too are freed only when it is
-    /// deleted, so they are left alone while space is missing.
+    /// deleted, so they are left alone while space is missing, or if peers compact them.
     fn short_blocks(&self, to_free: u64) -> Vec<(u32, BlockRef)> {
-        let pinned = self.reclaimer.pinned().filter(|_| to_free > 0);
+        let pinned =
+            self.reclaimer.pinned().filter(|_| to_free > 0 || self.collector.leaves_pinned);
         let skipped = &self.collector.skipped;
-        let is_free = |block: &BlockRef| !skipped.contains(block) && !is_pinned(block, pinned);
+        let is_free = |block: &BlockRef| {
+            !skipped.contains(block) && !pinned.is_some_and(|it| it.follows(*block))
+        };
         self.map.table.short_blocks().filter(|(_, block)| is_free(block)).collect()
     }
 
     fn choose_victims(&mut self, space: Space, to_free: u64) {
         let has_foreign = self.map.table.totals().foreign_pages > 0;
         if !self.tasks.flattening.is_empty() && has_foreign {
-            if self.map.request_table() {
+            // The sources of a forwarding cannot be read.
+            if self.next_forwarding().is_none() && self.map.request_table() {
                 let (table, skipped) = (&self.map.table, &self.collector.skipped);
                 let foreign = table.iter().filter(|(_, entry)| !table.is_own(entry));
                 let blocks = foreign.map(|(number, entry)| (number, entry.block));
@@ -175,6 +192,9 @@ impl Writer {
                     blocks.filter(|(_, block)| !skipped.contains(block)).collect();
             }
             return;
+        }
+        if !self.collector.surveys.is_empty() {
+            return self.continue_survey();
         }
         if !std::mem::replace(&mut self.collector.has_counted_short, true) {
             let short = self.short_blocks(to_free);
@@ -185,7 +205,10 @@ impl Writer {
         }
         let (stored, live) = self.stored_and_live();
         let (written, least) = (self.log.written(), self.least_garbage());
-        let is_paused = self.collector.found_nothing_at.is_some_and(|at| written < at + least / 2);
+        let pause = (least / 2).max(stored / 1024);
+        // Putting a range in order makes whole blocks dead.
+        let is_paused = self.collector.found_nothing_at.is_some_and(|at| written < at + pause)
+            || (to_free == 0 && self.is_ordering());
         let mut limit = GarbageLimit { least, to_free, spare: spare_garbage(live, space) };
         let garbage = stored.saturating_sub(live);
         let tolerated = limit.allowed(live, garbage) + limit.allowed(live, u64::MAX) / 8;
@@ -201,21 +224,49 @@ impl Writer {
             self.log.end().map_or_else(Default::default, |end| end.0),
         );
         let block_size = self.cluster.identity.block_size;
-        let choose =
-            |pinned, limit| survey(&self.map.table, block_size, pinned, end, limit).victims;
-        let mut victims = choose(self.reclaimer.pinned(), limit);
         // With a schedule there is always a new snapshot, so old blocks would never be collected. Their copies
         // take space until the snapshots are replaced, so half of them may be garbage.
-        if let Some(lasting) = self.collector.lasting.filter(|_| victims.is_empty() && to_free == 0)
-        {
-            victims = choose(lasting, GarbageLimit { spare: live * 2 / 3, ..limit });
+        let lasting = self.collector.lasting.filter(|_| to_free == 0);
+        let of_rotated = lasting.map(|it| {
+            Survey::new(block_size, it, end, GarbageLimit { spare: live * 2 / 3, ..limit })
+        });
+        self.collector.surveys.extend(of_rotated.into_iter().chain([Survey::new(
+            block_size,
+            self.reclaimer.pinned(),
+            end,
+            limit,
+        )]));
+        self.continue_survey();
+    }
+
+    /// Takes steps until one is not the last of its survey.
+    fn continue_survey(&mut self) {
+        while let Some(mut survey) = self.collector.surveys.pop() {
+            if !survey.step(&self.map.table) {
+                self.collector.surveys.push(survey);
+                if !std::mem::replace(&mut self.collector.is_yielding, true) {
+                    self.start(tokio::task::yield_now(), |()| Event::SurveyDue);
+                }
+                return;
+            }
+            let blocks = survey
+                .victims()
+                .into_iter()
+                .filter_map(|number| Some((number, self.map.table.get(number)?.block)));
+            self.collector.victims =
+                blocks.filter(|(_, block)| !self.collector.skipped.contains(block)).collect();
+            if !self.collector.victims.is_empty() {
+                self.collector.surveys.clear();
+            }
         }
-        let block = |number| Some((number, self.map.table.get(number)?.block));
-        let blocks = victims.into_iter().filter_map(block);
-        let skipped = &self.collector.skipped;
-        self.collector.victims = blocks.filter(|(_, block)| !skipped.contains(block)).collect();
-        let found_nothing = self.collector.victims.is_empty();
-        self.collector.found_nothing_at = found_nothing.then_some(written);
+        self.collector.found_nothing_at =
+            self.collector.victims.is_empty().then_some(self.log.written());
+    }
+
+    /// Whether the block is left to the peers, although it may have been chosen before the newest snapshot.
+    fn is_left(&self, block: BlockRef) -> bool {
+        let is_pinned = self.reclaimer.pinned().is_some_and(|it| it.follows(block));
+        self.collector.leaves_pinned && is_pinned && block.volume == self.cluster.identity.volume
     }
 
     /// Garbage that is always allowed, in bytes: half a window of the log. After a survey without
@@ -227,10 +278,10 @@ impl Writer {
     fn read_victim(&mut self, number: u32, block: BlockRef) {
         let entry = self.map.table.get(number);
         let entry = entry.filter(|entry| entry.block == block && entry.live > 0);
-        let Some((entry, seal)) = entry.and_then(|entry| Some((entry, entry.seal?))) else {
+        let Some(seal) = entry.and_then(|entry| entry.seal) else {
             return;
         };
-        if self.log.is_open_block(entry.block) {
+        if self.log.is_open_block(block) || self.is_left(block) {
             return;
         }
         self.collector.reading += 1;
@@ -266,8 +317,8 @@ impl Writer {
     fn copy_forward(&mut self, victim: Victim) -> Option<Victim> {
         let Some((headers, bytes)) = &victim.content else { return None };
         let entry = self.map.table.get(victim.number);
-        if entry.is_none_or(|entry| entry.block != victim.block) {
-            // The block died while it was read.
+        if entry.is_none_or(|entry| entry.block != victim.block) || self.is_left(victim.block) {
+            // The block died, or a snapshot was taken, while it was read.
             return None;
         }
         let mut is_ready = true;
@@ -282,7 +333,6 @@ impl Writer {
         if !is_ready {
             return Some(victim);
         }
-        let mut copies = Overlay::default();
         let mut originals = BTreeMap::new();
         for header in headers {
             for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
@@ -290,26 +340,21 @@ impl Writer {
                     let record = (victim.block, header.place.offset);
                     let is_live = |run: &StoredRun| (run.block, run.header) == record;
                     let live = self.map.resolve(run).filter(is_live);
-                    for page in live.into_iter().flat_map(StoredRun::pages) {
-                        // The record may have older versions of the page too.
-                        if originals.insert(page.page, page).is_none() {
-                            let content = &bytes[page.offset as usize..][..PAGE as usize];
-                            // A slice would keep the whole block in memory.
-                            copies.write(page.page, Bytes::copy_from_slice(content));
-                        }
-                    }
+                    // The record may have older versions of a page too.
+                    originals.extend(
+                        live.into_iter().flat_map(StoredRun::pages).map(|it| (it.page, it)),
+                    );
                 });
             }
         }
-        let copied = copies.pages();
-        // Pages that clients use stay in the cache, and no others enter it.
-        let ops = self.log.append(&mut copies, &mut self.map, u64::MAX, |run, _| {
-            run.pages().for_each(|copy| self.cluster.cache.moved(originals[&copy.page], copy));
-        });
-        ops.into_iter().for_each(|op| self.send(op));
-        self.map.written.copied += (copied - copies.pages()) * u64::from(PAGE);
+        let content = |page: &StoredRun| &bytes[page.offset as usize..][..PAGE as usize];
+        let is_copied = self.append_copies(
+            &originals.into_values().map(|page| (page, content(&page))).collect::<Vec<_>>(),
+        );
         let left = self.map.table.get(victim.number).map_or(0, |entry| entry.live);
-        if left > 0 && copies.is_empty() {
+        if is_copied && self.map.has_patches() {
+            self.map.table.retire(victim.number);
+        } else if is_copied && left > 0 {
             tracing::warn!(
                 volume = %self.cluster.identity.volume,
                 number = victim.number,
@@ -319,6 +364,26 @@ impl Writer {
             self.collector.skipped.insert(victim.block);
         }
         None
+    }
+
+    /// Writes single pages again, which are in the order of the volume. Returns whether the log had room for all.
+    pub(super) fn append_copies(&mut self, pages: &[(StoredRun, &[u8])]) -> bool {
+        let mut copies = Overlay::default();
+        for run in pages.chunk_by(|a, b| a.0.page + 1 == b.0.page) {
+            // Slices would keep whole blocks in memory.
+            copies.write(
+                run[0].0.page,
+                Bytes::from(run.iter().map(|(_, content)| *content).collect::<Vec<_>>().concat()),
+            );
+        }
+        // Pages that clients use stay in the cache, and no others enter it.
+        let original = |page: u64| pages[pages.partition_point(|(it, _)| it.page < page)].0;
+        let ops = self.log.append(&mut copies, &mut self.map, u64::MAX, |run, _| {
+            run.pages().for_each(|copy| self.cluster.cache.moved(original(copy.page), copy));
+        });
+        ops.into_iter().for_each(|op| self.send(op));
+        self.map.written.copied += (pages.len() as u64 - copies.pages()) * u64::from(PAGE);
+        copies.is_empty()
     }
 }
 

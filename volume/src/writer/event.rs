@@ -5,19 +5,23 @@
 mod tests;
 
 use bytes::Bytes;
+use torus_blockstore::VolumeId;
 use torus_blockstore::{
     BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, Protection, ReplicationError,
 };
 use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequestId};
 
 use super::Writer;
-use super::reclaim::Swept;
 use crate::Error;
+use crate::adoption::NextRuns;
 use crate::checkpoint::LoadError;
+use crate::extent::StoredRun;
+use crate::forwarding::Moves;
 use crate::log::WindowBlocks;
 use crate::map::ObjectName;
 use crate::record::Header;
 use crate::request::{Reply, Request, Requester};
+use crate::sweep::Swept;
 
 /// The first three come from outside. Each other one ends an operation that the writer has started.
 #[derive(strum::IntoStaticStr)]
@@ -54,6 +58,19 @@ pub(super) enum Event {
     Flattened(Vec<Requester<()>>, Result<(), Error>),
     /// The metadata knows of a rejected request, or of a step of a group.
     Reported,
+    /// The metadata has answered the request for a higher format.
+    FormatRaised,
+    /// Other tasks have run, so a survey or an adoption can take its next step.
+    SurveyDue,
+    AdoptionDue,
+    /// The forwarding with this ID, of this volume or an ancestor.
+    MovesOpened(VolumeId, INodeIndex, Result<Moves, LoadError>),
+    MovesRead(Result<NextRuns, LoadError>),
+    ReadAhead,
+    /// The scattered pages of the chunk with this number.
+    ChunkRead(u64, Result<Vec<(StoredRun, Bytes)>, Error>),
+    /// Closing has waited long enough for a sweep.
+    SweepOverdue,
     VictimRead(Victim),
     /// This many blocks were deleted, except on some peers.
     Deleted(u64, Result<Vec<PeerId>, Error>),
@@ -121,6 +138,14 @@ impl Writer {
             Event::Flattened(waiting, result) => {
                 waiting.into_iter().for_each(|it| self.answer(it, result.clone()))
             }
+            Event::FormatRaised => self.is_raising_format = false,
+            Event::SurveyDue => self.collector.is_yielding = false,
+            Event::AdoptionDue => self.adopting.is_due = true,
+            Event::MovesOpened(volume, id, moves) => self.moves_opened(volume, id, moves),
+            Event::MovesRead(runs) => self.moves_read(runs),
+            Event::ReadAhead => self.scans.is_reading_ahead = false,
+            Event::ChunkRead(chunk, parts) => self.chunk_read(chunk, parts),
+            Event::SweepOverdue => self.awaits_sweep = false,
             Event::VictimRead(victim) => self.collected(victim),
             Event::Deleted(count, Ok(failed)) => self.deleted(count, &failed),
             Event::SpaceReported(count) => self.reclaimer.reported(count),

@@ -8,6 +8,7 @@ use torus_metadata::{Command, Refusal};
 
 use super::{Event, Writer};
 use crate::Error;
+use crate::checkpoint::MAX_REWRITE;
 use crate::request::Requester;
 
 impl Writer {
@@ -15,6 +16,7 @@ impl Writer {
     pub(super) fn flatten(&mut self, requester: Requester<()>) {
         self.tasks.flattening.push(requester);
         self.collector.map_changed();
+        self.adopting.is_due = true;
     }
 
     /// Commits that the parent is no longer needed, when the head's checkpoint has no reference to
@@ -30,8 +32,7 @@ impl Writer {
         let is_own = self.checkpoints.head.volume == volume;
         if totals.foreign_blocks == 0 && foreign.is_empty() && is_own {
             self.commit_flattened();
-        } else if self.map.request_branches() {
-            self.map.rewrite_inodes(&foreign);
+        } else if self.map.rewrite_inodes(&foreign, MAX_REWRITE.max(self.paging.limit as u64)) {
             // A clone of an empty volume has nothing to rewrite, but still needs a checkpoint of
             // its own.
             (self.checkpoints.is_map_ahead, self.checkpoints.is_due) = (true, true);

@@ -20,11 +20,17 @@ impl Writer {
             return request.refuse(error);
         }
         let is_ready = match request {
-            Request::Leaves { .. } => self.map.branches_ready(page, count),
+            Request::Leaves { .. } => self.map.stored_leaves_ready(page, count),
             _ => self.map.ready(page, count),
         };
         match (is_ready, &self.stopped) {
-            (true, _) => self.answer_lookup(request),
+            (true, _) => {
+                let is_read = matches!(request, Request::Read { .. });
+                self.answer_lookup(request);
+                if is_read {
+                    self.note_read(page, count);
+                }
+            }
             (false, None | Some(Error::ReadOnly)) => self.paging.parked.push(request),
             // A failed volume serves only what is loaded.
             (false, Some(_)) => {}

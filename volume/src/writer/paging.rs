@@ -15,6 +15,9 @@ const BRANCH_BYTES: usize = 32 << 10;
 /// Garbage collection may need a branch for each page of a record at once.
 const MIN_BRANCHES: usize = 128;
 
+/// Patches may take half of what leaves may take, and at least this many bytes.
+const MIN_PATCH_BYTES: usize = 4 << 20;
+
 /// The requests that wait for the map, and its memory.
 pub(super) struct Paging {
     pub(super) parked: Vec<Request>,
@@ -24,13 +27,22 @@ pub(super) struct Paging {
     pub(super) limit: usize,
     /// Leaves are evicted when they take more memory than this, in bytes.
     evict_above: usize,
+    /// The same for patches.
+    evict_patches_above: usize,
     /// Branches are unloaded when there are more than these.
     unload_above: usize,
 }
 
 impl Paging {
     pub(super) fn new(limit: usize) -> Self {
-        Self { parked: Vec::new(), lost: Vec::new(), limit, evict_above: limit, unload_above: 0 }
+        Self {
+            parked: Vec::new(),
+            lost: Vec::new(),
+            limit,
+            evict_above: limit,
+            evict_patches_above: 0,
+            unload_above: 0,
+        }
     }
 
     /// The error for requests to pages whose part of the map cannot be read.
@@ -42,7 +54,7 @@ impl Paging {
 
     pub(super) fn tick(&mut self) {
         self.lost.clear();
-        self.unload_above = 0;
+        (self.unload_above, self.evict_patches_above) = (0, 0);
     }
 
     /// The leaves that the checkpoint stored can be evicted now.
@@ -59,6 +71,11 @@ impl Writer {
             self.start(loaded, move |bytes| Event::MapLoaded(name, bytes));
         }
         self.unload_branches();
+        if self.map.patch_memory() > self.paging.evict_patches_above {
+            let limit = (self.paging.limit / 2).max(MIN_PATCH_BYTES);
+            self.map.evict_patches(limit, self.checkpoints.running_inode());
+            self.paging.evict_patches_above = self.map.patch_memory().max(limit) + limit / 8;
+        }
         if self.map.leaf_memory() <= self.paging.evict_above {
             return;
         }
@@ -98,6 +115,7 @@ impl Writer {
         };
         match loaded {
             Ok(()) => {
+                self.adopting.is_due = true;
                 for request in std::mem::take(&mut self.paging.parked) {
                     self.look_up(request);
                 }

@@ -6,7 +6,7 @@
 //!   unless a snapshot may need them: those that are older than a snapshot are kept.
 //! - A *sweep* finds everything else: the blocks of deleted snapshots and of heads that a restore
 //!   replaced, and what crashed writers, absent peers and interrupted moves have left. It runs when
-//!   there may be such blocks, and every hour.
+//!   there may be such blocks, and every hour. It also deletes the sources of forwardings.
 //!
 //! Both ways end in one queue. Its blocks are deleted when all reads that may use them have ended.
 //!
@@ -14,25 +14,34 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use torus_blockstore::{BlockKind, BlockRef, INodeRef, PeerId};
-use torus_metadata::{Head, LogPosition, SnapshotId, Volume as Metadata};
+use torus_blockstore::{BlockKind, BlockRef, INodeIndex, INodeRef, PeerId, VolumeId};
+use torus_metadata::{Compaction, Head, SnapshotId, Volume as Metadata};
 
 use super::Reply;
 use super::reads::{Mark, Reads};
 use crate::Error;
+use crate::block_bits::BlockBits;
 use crate::checkpoint::{Dead, blocks_of_inode};
+use crate::forwarding::unmarked;
+use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
+use crate::sweep::{DELETED_AT_ONCE, Kept, Moment, Scope, Sweep, Swept, open_from};
 
 /// Delay before a sweep is repeated that failed or missed peers, in ticks (fifteen seconds).
 const RETRY_TICKS: u32 = 3;
 /// Interval of sweeps, in ticks (an hour).
 const SWEEP_TICKS: u32 = 720;
 
+/// Deletions that run at the same time.
+const DELETIONS_MAX: usize = 16;
+
 /// Why the peers may store blocks that nothing needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Reasons {
-    /// A snapshot was deleted, or the last writer left something behind.
+    /// Any block may be unneeded, for example as the last writer left something behind.
     is_urgent: bool,
+    /// These snapshots were deleted, or forwardings were dropped. A sweep of a few blocks is enough.
+    deleted: Option<BTreeSet<SnapshotId>>,
     /// Dead blocks were kept for a snapshot that may not need them. That is so if it was taken
     /// before a restore of an older one.
     has_kept_blocks: bool,
@@ -40,36 +49,14 @@ struct Reasons {
     peers: BTreeSet<PeerId>,
 }
 
-/// The blocks that only snapshots need, each under the checkpoint of one of them.
-pub(super) type Kept = BTreeMap<INodeRef, Vec<BlockRef>>;
-
-/// A sweep to be made.
-#[derive(Debug)]
-pub(super) struct Sweep {
-    /// The heads of the snapshots that keep data.
-    pub(super) snapshots: Vec<Head>,
-    /// The same for a snapshot that keeps only its map.
-    pub(super) map: Option<Head>,
-    /// What former sweeps have found.
-    pub(super) kept: Kept,
-    /// If not empty, the sweep is only useful when one of these peers answers.
-    pub(super) awaited: BTreeSet<PeerId>,
-    /// To be held while the table of the current head is read, which keeps its blocks.
-    pub(super) reader: ReadGuard,
-}
-
-/// The result of a sweep.
-#[derive(Debug)]
-pub(super) struct Swept {
-    /// Blocks that nothing needs.
-    pub(super) unneeded: Vec<BlockRef>,
-    /// Peers that did not list their blocks.
-    pub(super) missed: BTreeSet<PeerId>,
-    pub(super) kept: Kept,
-}
-
 pub(super) struct Reclaimer {
-    snapshots: BTreeMap<SnapshotId, Head>,
+    volume: VolumeId,
+    lineage: u64,
+    compaction: Compaction,
+    /// Compactions from this ID on may not have ended.
+    open_from: INodeIndex,
+    /// With their checkpoints.
+    snapshots: BTreeMap<SnapshotId, (Moment, INodeRef)>,
     /// The one of them that keeps only its map. No such snapshot is taken while the volume is open.
     map: Option<SnapshotId>,
     kept: Kept,
@@ -77,7 +64,8 @@ pub(super) struct Reclaimer {
     /// Blocks that the checkpoint in progress no longer needs, but the current head does.
     dead: Vec<BlockRef>,
     /// Blocks that nothing needs, oldest first. Reads that started before the mark may use them.
-    queue: VecDeque<(Mark, Vec<BlockRef>)>,
+    queue: VecDeque<(Mark, BlockBits)>,
+    queued: u64,
     deletions: usize,
     /// Number of blocks whose deletion has started, but whose space the peers may not report as
     /// free yet.
@@ -94,19 +82,23 @@ pub(super) struct Reclaimer {
 
 impl Reclaimer {
     pub(super) fn new(volume: &Metadata) -> Self {
-        let snapshots =
-            volume.snapshots.iter().map(|snapshot| (snapshot.id, snapshot.head.clone()));
-        let is_urgent = !volume.is_clean;
+        let is_urgent = !volume.is_clean && volume.unswept.is_empty();
+        let deleted = Some(volume.unswept.clone()).filter(|it| !it.is_empty());
         Self {
-            snapshots: snapshots.collect(),
+            volume: volume.id,
+            lineage: volume.lineage,
+            compaction: volume.compaction.clone(),
+            open_from: open_from(volume),
+            snapshots: snapshots_of(volume).collect(),
             map: volume.snapshots.iter().find(|it| !it.keeps_data()).map(|it| it.id),
             kept: Kept::new(),
             reads: Reads::default(),
             dead: Vec::new(),
             queue: VecDeque::new(),
+            queued: 0,
             deletions: 0,
             unreported: 0,
-            reasons: Reasons { is_urgent, ..Reasons::default() },
+            reasons: Reasons { is_urgent, deleted, ..Reasons::default() },
             sweeping: None,
             ticks_to_sweep: if is_urgent { 0 } else { SWEEP_TICKS },
             must_repeat: false,
@@ -154,7 +146,8 @@ impl Reclaimer {
     }
 
     fn is_busy(&self) -> bool {
-        let is_sweeping = self.sweeping.is_some() || self.ticks_to_sweep == 0;
+        let is_sweeping =
+            self.sweeping.is_some() || self.ticks_to_sweep == 0 || self.reasons.deleted.is_some();
         is_sweeping || self.deletions > 0 || !self.queue.is_empty()
     }
 
@@ -166,8 +159,7 @@ impl Reclaimer {
 
     /// Number of blocks whose space the peers are about to report as free.
     pub(super) fn pending_blocks(&self) -> u64 {
-        let queued = self.queue.iter().map(|(_, blocks)| blocks.len()).sum::<usize>();
-        (self.dead.len() + queued) as u64 + self.unreported
+        self.dead.len() as u64 + self.queued + self.unreported
     }
 
     /// The volume is being closed. Peers that missed deletions are retried once. A sweep for other
@@ -178,10 +170,13 @@ impl Reclaimer {
         }
     }
 
-    /// Whether closing must wait for work in progress. It does not wait for reads, which may never
-    /// end.
-    pub(super) fn is_closing(&self) -> bool {
-        self.deletions > 0 || self.sweeping.is_some()
+    /// Whether closing must wait for deletions. It does not wait for reads, which may never end.
+    pub(super) fn is_deleting(&self) -> bool {
+        self.deletions > 0
+    }
+
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.sweeping.is_some()
     }
 
     /// These peers failed an append. They may hold blocks that no other peer has and that no table
@@ -193,7 +188,8 @@ impl Reclaimer {
 
     /// A snapshot of this head was taken.
     pub(super) fn pin(&mut self, id: SnapshotId, head: &Head) {
-        self.snapshots.insert(id, head.clone());
+        self.snapshots
+            .insert(id, (Moment::new(self.volume, id, head, self.lineage), head.inode_ref()));
     }
 
     /// Only this writer takes snapshots; other clients delete them. So a snapshot that the metadata
@@ -201,46 +197,70 @@ impl Reclaimer {
     /// whose commit was never answered.
     pub(super) fn metadata_changed(&mut self, volume: &Metadata) {
         let exist: BTreeSet<SnapshotId> = volume.snapshots.iter().map(|it| it.id).collect();
-        let known = self.snapshots.len();
-        self.snapshots.retain(|id, _| exist.contains(id) || *id > volume.last_snapshot_id);
-        if self.snapshots.len() < known {
-            self.reasons.is_urgent = true;
-            self.ticks_to_sweep = 0;
+        let is_deleted = |id: &SnapshotId| !exist.contains(id) && *id <= volume.last_snapshot_id;
+        let deleted: BTreeSet<_> = self.snapshots.keys().copied().filter(is_deleted).collect();
+        self.snapshots.retain(|id, _| !deleted.contains(id));
+        self.snapshots.extend(snapshots_of(volume));
+        let (old, new) = (
+            std::mem::replace(&mut self.compaction, volume.compaction.clone()),
+            &volume.compaction,
+        );
+        (self.lineage, self.open_from) = (volume.lineage, open_from(volume));
+        let has_compacted = new.forwardings.iter().any(|it| !old.forwardings.contains(it))
+            || old.running.is_some_and(|id| new.running != Some(id))
+            || old.lost_after != new.lost_after;
+        let is_unknown = self.lineage == 0 || self.map.take_if(|id| deleted.contains(id)).is_some();
+        if has_compacted || (is_unknown && !deleted.is_empty()) {
+            (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0);
+        } else if !deleted.is_empty() || new.forwardings.len() < old.forwardings.len() {
+            self.reasons.deleted.get_or_insert_default().extend(deleted);
         }
-        self.snapshots.extend(volume.snapshots.iter().map(|it| (it.id, it.head.clone())));
     }
 
-    /// The end of the log that snapshots may need.
-    pub(super) fn pinned(&self) -> Option<LogPosition> {
-        self.snapshots.values().map(|head| head.position).max()
+    /// The newest snapshot. Any block before it may be needed.
+    pub(super) fn pinned(&self) -> Option<Moment> {
+        self.snapshots.last_key_value().map(|(_, (moment, _))| *moment)
     }
 
     /// A checkpoint that does not need these blocks is prepared.
     pub(super) fn mark_pending(&mut self, dead: &Dead, block_size: u32) {
         let inodes = dead.inodes.iter();
         let inodes = inodes.flat_map(|(name, length)| blocks_of_inode(*name, *length, block_size));
+        let (pinned, with_data) =
+            (self.pinned(), self.snapshots.iter().rfind(|(id, _)| Some(**id) != self.map));
+        let is_forwarded = |block| {
+            self.compaction.forwardings.iter().any(|it| Some(it.id) == unmarked(block))
+                && !is_planted(InjectedBug::ForwardingTarget)
+        };
         let may_be_needed = |block: &BlockRef| {
-            let keeps = |id| block.kind == BlockKind::INode || Some(id) != self.map;
-            self.snapshots.iter().any(|(id, head)| keeps(*id) && is_before(block, head))
+            let keeper = if block.kind == BlockKind::INode {
+                pinned
+            } else {
+                with_data.map(|(_, (moment, _))| *moment)
+            };
+            keeper.is_some_and(|it| it.follows(*block)) || is_forwarded(*block)
         };
         let (kept, free): (Vec<BlockRef>, Vec<BlockRef>) =
             dead.blocks.iter().copied().chain(inodes).partition(may_be_needed);
-        self.reasons.has_kept_blocks |= !kept.is_empty();
+        let is_certain =
+            self.map.is_none() && pinned.is_none_or(|it| it.continues_in(self.lineage));
+        self.reasons.has_kept_blocks |= !kept.is_empty() && !is_certain;
         self.dead.extend(free);
     }
 
     /// The checkpoint is the head now.
     pub(super) fn checkpoint_committed(&mut self) {
         let dead = std::mem::take(&mut self.dead);
-        self.delete(dead);
+        self.delete(dead.into_iter().collect());
         if std::mem::take(&mut self.must_repeat) {
             self.ticks_to_sweep = 0;
         }
     }
 
     /// Deletes blocks that reads from now on cannot find.
-    fn delete(&mut self, blocks: Vec<BlockRef>) {
+    fn delete(&mut self, blocks: BlockBits) {
         if !blocks.is_empty() {
+            self.queued += blocks.len();
             self.queue.push_back((self.reads.mark(), blocks));
         }
     }
@@ -250,14 +270,21 @@ impl Reclaimer {
         let mut blocks = Vec::new();
         while let Some((mark, next)) = self.queue.front_mut()
             && self.reads.is_passed(*mark)
+            && self.deletions < DELETIONS_MAX
+            && blocks.len() < DELETED_AT_ONCE
         {
-            blocks.append(next);
-            self.queue.pop_front();
+            let start = blocks.len();
+            blocks.extend(next.iter().take(DELETED_AT_ONCE));
+            blocks[start..].iter().for_each(|block| _ = next.remove(*block));
+            if next.is_empty() {
+                self.queue.pop_front();
+            }
         }
         if blocks.is_empty() {
             return None;
         }
         self.deletions += 1;
+        self.queued -= blocks.len() as u64;
         self.unreported += blocks.len() as u64;
         Some(blocks)
     }
@@ -282,26 +309,49 @@ impl Reclaimer {
     /// Starts a sweep if one is due. One that is not `final` frees what it can for a checkpoint that waits
     /// for space, and is repeated after that.
     pub(super) fn begin_sweep(&mut self, is_closing: bool, is_final: bool) -> Option<Sweep> {
-        let awaited = match self.reasons.is_urgent {
+        if self.sweeping.is_some() {
+            return None;
+        }
+        let is_partial = is_final && self.ticks_to_sweep > 0;
+        if !is_partial && self.reasons.deleted.take().is_some() {
+            (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0);
+        }
+        let awaited = match self.reasons.is_urgent || is_partial {
             true => BTreeSet::new(),
             false => self.reasons.peers.clone(),
         };
         let is_useful = !is_closing || !awaited.is_empty() || !is_final;
-        if self.ticks_to_sweep > 0 || !is_useful || self.sweeping.is_some() {
+        let is_due =
+            if is_partial { self.reasons.deleted.is_some() } else { self.ticks_to_sweep == 0 };
+        if !is_due || !is_useful {
             return None;
         }
-        self.sweeping = Some(self.reasons.clone());
-        (self.ticks_to_sweep, self.must_repeat) = (RETRY_TICKS, !is_final);
-        if is_final {
-            (self.reasons, self.ticks_to_sweep) = (Reasons::default(), SWEEP_TICKS);
-        }
-        let exist: BTreeSet<_> = self.snapshots.values().map(Head::inode_ref).collect();
-        self.kept.retain(|checkpoint, _| exist.contains(checkpoint));
         let mut snapshots = self.snapshots.clone();
-        let map = self.map.and_then(|id| snapshots.remove(&id));
+        let map = self.map.and_then(|id| snapshots.remove(&id)).map(|(_, checkpoint)| checkpoint);
+        let moments: Vec<_> = snapshots.values().map(|(moment, _)| *moment).collect();
+        let deleted = self.reasons.deleted.take();
+        let scope =
+            deleted.map_or_else(Scope::all, |ids| Scope::of_deleted(&ids, &moments, self.lineage));
+        if is_partial {
+            // If it fails, a whole sweep follows.
+            self.sweeping = Some(Reasons { is_urgent: true, ..Reasons::default() });
+        } else {
+            self.sweeping = Some(self.reasons.clone());
+            (self.ticks_to_sweep, self.must_repeat) = (RETRY_TICKS, !is_final);
+            if is_final {
+                (self.reasons, self.ticks_to_sweep) = (Reasons::default(), SWEEP_TICKS);
+            }
+        }
+        let exist: BTreeSet<_> =
+            self.snapshots.values().map(|(_, checkpoint)| checkpoint).collect();
+        self.kept.retain(|checkpoint, _| exist.contains(checkpoint));
         Some(Sweep {
+            scope,
             snapshots: snapshots.into_values().collect(),
             map,
+            forwardings: self.compaction.forwardings.clone(),
+            // The metadata may have a newer head, for which it has dropped a forwarding.
+            open_from: if is_final { self.open_from } else { INodeIndex(0) },
             kept: self.kept.clone(),
             awaited,
             reader: self.reader(),
@@ -331,16 +381,8 @@ impl Reclaimer {
     }
 }
 
-/// Whether the block was written before the checkpoint of this head. Only then may the head need
-/// it. Later blocks belong to the log after it, to later checkpoints, or to a later writer.
-pub(super) fn is_before(block: &BlockRef, head: &Head) -> bool {
-    let LogPosition { inode, block: index, .. } = head.position;
-    match block.kind {
-        BlockKind::Data => (block.inode, block.index) < (inode, index),
-        BlockKind::INode => {
-            block.inode < inode || (head.volume == block.volume && block.inode <= head.inode)
-        }
-    }
+fn snapshots_of(volume: &Metadata) -> impl Iterator<Item = (SnapshotId, (Moment, INodeRef))> {
+    volume.snapshots.iter().map(|it| (it.id, (Moment::of(volume.id, it), it.head.inode_ref())))
 }
 
 #[cfg(test)]

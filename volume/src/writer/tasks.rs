@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use torus_metadata::{Command, Revision, Task, Volume, WriterRequest, WriterRequestId};
+use torus_metadata::{
+    Command, Revision, Task, Volume, VolumeFormat, WriterRequest, WriterRequestId,
+};
 
 use super::group::Group;
 use super::resize::Resizing;
@@ -52,7 +54,13 @@ impl Writer {
         self.tasks.started.retain(|request| open.contains(request));
         self.tasks.group.retain(&open);
         self.reclaimer.metadata_changed(&volume);
-        self.collector.snapshots_changed(&volume.snapshots);
+        self.collector.metadata_changed(&volume);
+        self.cluster.forwardings.follow(&volume);
+        self.adopting.metadata_changed(&volume);
+        self.format = volume.format;
+        if volume.format == VolumeFormat::New {
+            self.map.allow_patches(self.options.patch_budget());
+        }
         for request in volume.requests {
             if self.stopped.is_none() && self.tasks.started.insert(request.id) {
                 self.begin(request.clone());

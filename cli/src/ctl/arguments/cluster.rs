@@ -31,6 +31,12 @@ pub(crate) enum Setting {
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },
+    /// How fast each peer copies blocks even if that slows down clients
+    MinRebuildRate {
+        /// Bytes a second, such as 20MiB; 'auto': copies take a third of the time while clients are busy
+        #[arg(value_name = "BYTES")]
+        rate: RebuildRate,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -23,17 +23,22 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
         ClusterCommand::Set(Setting::RebuildRate { rate: RebuildRate(rebuild_rate) }) => {
             Healing { rebuild_rate: *rebuild_rate, ..healing }
         }
+        ClusterCommand::Set(Setting::MinRebuildRate { rate: RebuildRate(rebuild_rate_min) }) => {
+            Healing { rebuild_rate_min: *rebuild_rate_min, ..healing }
+        }
         ClusterCommand::Maintenance { state } => {
             Healing { is_in_maintenance: *state == Switch::On, ..healing }
         }
     };
-    cluster.execute(Command::SetHealing(new)).await?;
+    let rebuild_rate_min = new.rebuild_rate_min.or(healing.rebuild_rate_min.and(Some(0)));
+    cluster.execute(Command::SetHealing(Healing { rebuild_rate_min, ..new })).await?;
     Ok(report(new))
 }
 
 fn report(healing: Healing) -> Report {
     let after = healing.after_ms.map_or("off".to_owned(), span);
-    let rate = healing.rebuild_rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate)));
+    let [rate, least] = [healing.rebuild_rate, healing.rebuild_rate_min]
+        .map(|rate| rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate))));
     let maintenance = if healing.is_in_maintenance { "on" } else { "off" };
     let meaning = match healing {
         Healing { is_in_maintenance: true, .. } => {
@@ -46,7 +51,7 @@ fn report(healing: Healing) -> Report {
     };
     Report::new(
         format!(
-            "heal-after    {after}\nrebuild-rate  {rate}\nmaintenance   {maintenance}\n\n{meaning}\n"
+            "heal-after        {after}\nrebuild-rate      {rate}\nmin-rebuild-rate  {least}\nmaintenance       {maintenance}\n\n{meaning}\n"
         ),
         records::healing(&healing),
     )
@@ -61,15 +66,21 @@ mod tests {
     #[test]
     fn settings_are_shown_with_their_effect() {
         expect![[r#"
-            heal-after    10m
-            rebuild-rate  auto
-            maintenance   off
+            heal-after        10m
+            rebuild-rate      auto
+            min-rebuild-rate  auto
+            maintenance       off
 
             Blocks of peers that are absent for longer than heal-after are copied to others.
         "#]]
         .assert_eq(&report(Healing::default()).text);
-        let off = Healing { after_ms: None, is_in_maintenance: true, rebuild_rate: Some(50 << 20) };
-        expect![[r#"{"heal_after_ms":null,"maintenance":true,"rebuild_rate":52428800}"#]]
+        let off = Healing {
+            after_ms: None,
+            is_in_maintenance: true,
+            rebuild_rate: Some(50 << 20),
+            rebuild_rate_min: None,
+        };
+        expect![[r#"{"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
             .assert_eq(&report(off).json.to_string());
     }
 

@@ -145,9 +145,9 @@ async fn create(
 
 fn describe(space: Space) -> &'static str {
     match space {
-        Space::NoneUsed => "It took no space of its own.",
-        Space::Freed => "Its space was freed.",
-        Space::FreedSoon => "Its space is freed within a minute.",
+        Space::NoneUsed => "It had no blocks of its own.",
+        Space::Freed => "Its own blocks were freed.",
+        Space::FreedSoon => "Its own blocks are freed within a minute.",
         Space::FreedLater => "Its space is freed later, when all peers answer.",
         Space::InTrash => "Its deleted volume is in the trash now.",
     }

@@ -52,7 +52,7 @@ prop_compose! {
         position in positions(),
     ) -> Head {
         let (inode, blocks, epoch, used_bytes) = numbers;
-        Head { volume, inode: INodeIndex(inode), blocks, epoch: Epoch(epoch), position, used_bytes }
+        Head { volume, inode: INodeIndex(inode), blocks, epoch: Epoch(epoch), position, used_bytes, adopted: (inode % 2 == 0).then_some(INodeIndex(blocks)) }
     }
 }
 
@@ -65,7 +65,7 @@ prop_compose! {
         readers in proptest::collection::btree_set(any::<u64>().prop_map(SessionId), 0..3),
     ) -> Snapshot {
         let (id, size, created_ms) = numbers;
-        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0, is_retired: id % 3 == 0, owner: (id % 5 == 0).then_some(crate::model::SnapshotOwner::Fill) }
+        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0, is_retired: id % 3 == 0, owner: (id % 5 == 0).then_some(crate::model::SnapshotOwner::Fill), lineage: size, own_bytes: size.checked_sub(id), new_readers: [SessionId(id)].into() }
     }
 }
 
@@ -158,6 +158,11 @@ prop_compose! {
             sharers: [(SessionId(size), name.clone())].into(),
             continuous_since: Some(epoch),
             is_incomplete: true,
+            format: crate::model::VolumeFormat::Upgradable,
+            lineage: size,
+            compaction: crate::model::Compaction { running: Some(INodeIndex(size)), ..Default::default() },
+            unswept: [last_snapshot_id].into(),
+            snapshot_bytes: Some(size),
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {
                 controller: torus_dial::Name::from_text(&name),
@@ -241,6 +246,7 @@ fn healing() -> impl Strategy<Value = Healing> {
             after_ms,
             is_in_maintenance,
             rebuild_rate,
+            rebuild_rate_min: after_ms,
         },
     )
 }
@@ -324,7 +330,16 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
 }
 
 fn csi_commands() -> impl Strategy<Value = Command> {
-    (volumes(), tasks(), 0..7_usize).prop_map(|(it, task, kind)| {
+    (volumes(), tasks(), 0..17_usize).prop_map(|(it, task, kind)| {
+        let (version, id, session) = (it.content_version(), it.inode_index, SessionId(7));
+        let forwarding = crate::model::Forwarding {
+            id,
+            keeper: it.last_snapshot_id,
+            map: id,
+            length: 1,
+            sources: 2,
+            targets: it.size,
+        };
         let Volume { id: volume, name, size, epoch, last_snapshot_id: snapshot, tenancy, .. } = it;
         let (spec, source) = (Some(it.block_spec), Some((volume, snapshot)));
         let settings = vec![crate::model::VolumeSetting::Iops(size)];
@@ -344,6 +359,14 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::WantLock(volume),
             Command::ShareVolume { volume, session: SessionId(7) },
             Command::MarkComplete(volume),
+            Command::LockAnyVolume { volume, session, writer: None, former: Some(epoch) },
+            Command::PinAnySnapshot { volume, snapshot, session },
+            Command::RaiseFormat { volume, epoch, format: crate::model::VolumeFormat::New },
+            Command::BeginCompaction(volume),
+            Command::EndCompaction { volume, id, forwarding: Some(forwarding) },
+            Command::RecoverForwardings { volume, found: vec![forwarding], is_complete: true },
+            Command::MarkSwept { volume, version },
+            Command::RecordSpace { volume, all: size, own: vec![(snapshot, size)] },
             Command::AskSeveralWriters { volumes: vec![volume], task },
             Command::TakeStep { volume, epoch, request, group: vec![volume], step },
         ];

@@ -90,7 +90,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         Command::SetRing(ring) => ring_changes(state, ring)
             .unwrap_or_else(|| format!("change the ring to version {}", ring.version.0)),
         Command::SetVotersMax(count) => format!("set the number of voters to {count}"),
-        Command::SetHealing(new) => setting_changes(&state.healing, new)?,
+        Command::SetHealing(new) => setting_changes(&state.healing, &state.healing.changed_to(*new))?,
         Command::ForgetLostVolumes => "forget lost volumes".to_owned(),
         Command::CreateToken(token) => format!("create token {}", token.id.0),
         Command::RevokeToken(token) => format!("revoke token {}", token.0),
@@ -132,6 +132,14 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::MarkComplete(_)
         | Command::TakeStep { .. }
         | Command::LockFedVolume { .. }
+        | Command::LockAnyVolume { .. }
+        | Command::PinAnySnapshot { .. }
+        | Command::RaiseFormat { .. }
+        | Command::BeginCompaction(_)
+        | Command::EndCompaction { .. }
+        | Command::RecoverForwardings { .. }
+        | Command::MarkSwept { .. }
+        | Command::RecordSpace { .. }
         | Command::RecordChange(_) => return None,
     })
 }
@@ -167,11 +175,13 @@ fn ring_changes(state: &State, new: &Ring) -> Option<String> {
 fn setting_changes(old: &Healing, new: &Healing) -> Option<String> {
     let texts = |it: &Healing| {
         let after = it.after_ms.map(|ms| format!("{:?}", Duration::from_millis(ms)));
-        let rate = it.rebuild_rate.map(|rate| format!("{}/s", Size(rate)));
+        let [rate, least] = [it.rebuild_rate, it.rebuild_rate_min]
+            .map(|rate| rate.map(|rate| format!("{}/s", Size(rate))));
         [
             format!("maintenance {}", if it.is_in_maintenance { "on" } else { "off" }),
             format!("set heal-after to {}", after.as_deref().unwrap_or("off")),
             format!("set rebuild-rate to {}", rate.as_deref().unwrap_or("auto")),
+            format!("set min-rebuild-rate to {}", least.as_deref().unwrap_or("auto")),
         ]
     };
     let former = texts(old);

@@ -96,6 +96,12 @@ impl Known {
             WatchItem::Progress(revision) => self.position = Some(revision),
             WatchItem::Events { revision, events } => {
                 self.position = Some(revision);
+                // One command can change a volume twice, and the last state counts.
+                for event in events.iter().rev() {
+                    if let Event::VolumeChanged(volume) = event {
+                        self.update(revision, volume);
+                    }
+                }
                 events.into_iter().for_each(|event| self.apply_event(revision, event));
             }
         }
@@ -130,9 +136,6 @@ impl Known {
     }
 
     fn apply_event(&mut self, revision: Revision, event: Event) {
-        if let Event::VolumeChanged(volume) = &event {
-            self.update(revision, volume);
-        }
         if Some(revision) <= self.revision {
             return;
         }

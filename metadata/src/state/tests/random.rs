@@ -84,7 +84,15 @@ fn command(state: &State, (kind, a, b, c): Draw) -> Command {
         }
         16 | 17 => Command::ReserveINodes { volume, epoch, count: 1 + u64::from(b % 3) },
         18..=20 => {
-            let own = Head { volume, inode, blocks: 1, epoch, position: log, used_bytes: 0 };
+            let own = Head {
+                volume,
+                inode,
+                blocks: 1,
+                epoch,
+                position: log,
+                used_bytes: 0,
+                adopted: None,
+            };
             let same = drawn.and_then(|v| v.head.clone()).filter(|_| b.is_multiple_of(4));
             let head = same.map_or(own, |same| Head { epoch, position: log, ..same });
             Command::CommitHead { volume, head }

@@ -174,6 +174,7 @@ pub(super) fn parse(line: &str) -> Command {
             after_ms: (words[1] != "off").then(|| at(1)),
             is_in_maintenance: words.len() > 2,
             rebuild_rate: None,
+            rebuild_rate_min: None,
         }),
         "open" => Command::OpenSession { owner: words[1].to_owned(), ttl_ms: number(words[2]) },
         "close" => Command::CloseSession(SessionId(at(1))),
@@ -219,6 +220,7 @@ pub(super) fn parse(line: &str) -> Command {
                 epoch: epoch(2),
                 position: position(4),
                 used_bytes: 0,
+                adopted: None,
             };
             Command::CommitHead { volume, head }
         }
@@ -226,8 +228,15 @@ pub(super) fn parse(line: &str) -> Command {
         "head-of" => {
             let owner = VolumeId::new(at(3)).unwrap();
             let (inode, blocks, position) = (INodeIndex(at(4)), at(5), position(6));
-            let head =
-                Head { volume: owner, inode, blocks, epoch: epoch(2), position, used_bytes: 0 };
+            let head = Head {
+                volume: owner,
+                inode,
+                blocks,
+                epoch: epoch(2),
+                position,
+                used_bytes: 0,
+                adopted: None,
+            };
             Command::CommitHead { volume: volume(), head }
         }
         // snapshot VOLUME EPOCH NAME [ASK]: of 4096 bytes

@@ -145,6 +145,7 @@ fn peers(answers: &Answers) {
          peer log-level 2 info
          cluster set heal-after 20m
          cluster set rebuild-rate 100MiB
+         cluster set min-rebuild-rate 10MiB
          cluster maintenance on
          cluster get",
     );

@@ -265,7 +265,7 @@ impl Cluster {
         }
     }
 
-    async fn execute(&self, command: Command) -> Result<Outcome, Error> {
+    pub(crate) async fn execute(&self, command: Command) -> Result<Outcome, Error> {
         self.metadata.service.execute(command).await.map(|applied| applied.outcome)
     }
 
@@ -361,6 +361,7 @@ impl Cluster {
             cache: PageCache::new(swarm.cache_bytes).unwrap_or_default(),
             buffer_bytes: swarm.buffer_bytes,
             map_bytes: swarm.map_bytes,
+            aging: swarm.aging,
             unlock: |_, key| {
                 ready(VolumeKey::new(&key, b"secret").map_err(io::Error::other)).boxed()
             },

@@ -19,6 +19,7 @@
 
 mod check;
 mod cluster;
+mod compaction;
 mod connection;
 mod deletions;
 mod enumeration;
@@ -118,6 +119,7 @@ fn op_number(request: &Request) -> u64 {
         Request::Suspect { .. } => 10,
         Request::Status => 11,
         Request::FullStatus => 12,
+        Request::ReadMany(_) => 13,
     }
 }
 
@@ -126,7 +128,7 @@ fn command_number(command: &Command) -> u64 {
     match command {
         Command::OpenSession { .. } => 1,
         Command::CloseSession(_) => 2,
-        Command::LockVolume { .. } => 3,
+        Command::LockVolume { .. } | Command::LockAnyVolume { .. } => 3,
         Command::RelockVolume { .. } => 4,
         Command::UnlockVolume { .. } => 5,
         Command::ReserveINodes { .. } => 6,

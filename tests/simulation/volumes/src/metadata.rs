@@ -174,7 +174,8 @@ impl Endpoint {
             }
             result => result,
         };
-        if let Command::LockVolume { volume, writer, .. } = command
+        if let Command::LockVolume { volume, writer, .. }
+        | Command::LockAnyVolume { volume, writer, .. } = command
             && let Ok(Applied { outcome: Outcome::Epoch(epoch), .. }) = result
         {
             let (process, has_writer) = (self.process.number, writer.is_some());

@@ -1,7 +1,7 @@
 //! Injected bugs, which show what kinds of bugs the simulation finds.
 //!
 //! They are injected at the boundaries of the simulation (disk, peers, metadata, pool), without
-//! changes in the product. Only seven are inside the volume, behind its feature `planted`. The
+//! changes in the product. Only some are inside the volume, behind its feature `planted`. The
 //! numbers are from the list in the issue; M10 and M11 are about Raft, M14 about the scrub.
 
 use std::collections::BTreeMap;
@@ -69,6 +69,16 @@ pub enum Mutation {
     PeersAreEnough,
     /// M27: a writer that has all copies does not use a host that has returned.
     PeersAreComplete,
+    /// M29: sweeps and compactions take a snapshot after a restore for a descendant of the one before.
+    RestoreIgnored,
+    /// M30: a writer deletes a target that only a forwarding still needs.
+    TargetDeleted,
+    /// M31: readers do not follow forwardings.
+    ForwardingIgnored,
+    /// M32: an older patch hides a newer one.
+    PatchesReversed,
+    /// M33: a range is put in order although it was overwritten meanwhile.
+    ReorderedUnchecked,
 }
 
 impl Mutation {
@@ -83,6 +93,11 @@ impl Mutation {
             Self::CacheUnchecked => Some(torus_volume::InjectedBug::CachedPage),
             Self::CacheOutdated => Some(torus_volume::InjectedBug::CachedVersion),
             Self::ReturnIgnored => Some(torus_volume::InjectedBug::ReturnedPeer),
+            Self::RestoreIgnored => Some(torus_volume::InjectedBug::Lineage),
+            Self::TargetDeleted => Some(torus_volume::InjectedBug::ForwardingTarget),
+            Self::ForwardingIgnored => Some(torus_volume::InjectedBug::Forwarded),
+            Self::PatchesReversed => Some(torus_volume::InjectedBug::Patches),
+            Self::ReorderedUnchecked => Some(torus_volume::InjectedBug::Reordered),
             _ => None,
         }
     }
@@ -110,6 +125,11 @@ impl PlantedBug for Mutation {
         Self::ReturnIgnored,
         Self::PeersAreEnough,
         Self::PeersAreComplete,
+        Self::RestoreIgnored,
+        Self::TargetDeleted,
+        Self::ForwardingIgnored,
+        Self::PatchesReversed,
+        Self::ReorderedUnchecked,
     ];
 
     fn name(self) -> &'static str {
@@ -134,6 +154,11 @@ impl PlantedBug for Mutation {
             Self::ReturnIgnored => "M23",
             Self::PeersAreEnough => "M26",
             Self::PeersAreComplete => "M27",
+            Self::RestoreIgnored => "M29",
+            Self::TargetDeleted => "M30",
+            Self::ForwardingIgnored => "M31",
+            Self::PatchesReversed => "M32",
+            Self::ReorderedUnchecked => "M33",
         }
     }
 
@@ -147,6 +172,11 @@ impl PlantedBug for Mutation {
                 | Self::CacheUnchecked
                 | Self::CacheOutdated
                 | Self::ReturnIgnored
+                | Self::RestoreIgnored
+                | Self::TargetDeleted
+                | Self::ForwardingIgnored
+                | Self::PatchesReversed
+                | Self::ReorderedUnchecked
         );
         !is_in_volume || cfg!(feature = "planted")
     }

@@ -403,7 +403,7 @@ impl Node {
         }
         let in_place = match &request {
             Request::Append(_) | Request::Suspect { .. } | Request::Status => true,
-            Request::Read { .. } => self.network.coin(),
+            Request::Read { .. } | Request::ReadMany(_) => self.network.coin(),
             Request::State(query) => !query.verify,
             _ => false,
         };

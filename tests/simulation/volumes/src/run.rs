@@ -12,6 +12,7 @@ use torus_simulation::{Report, Trace};
 use super::Context;
 use super::check;
 use super::cluster::{Cluster, volume_name};
+use super::compaction;
 use super::deletions;
 use super::full;
 use super::groups;
@@ -133,6 +134,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
         snapshots::check_all(cluster, &volume).await?;
         restores::restore_again(cluster, &volume).await?;
         idle::check_returns(cluster, &volume).await?;
+        compaction::abandon(cluster, &volume).await;
         check::check_space(cluster, &volume).await?;
     }
     groups::check_groups(cluster)?;

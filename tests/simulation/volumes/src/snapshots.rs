@@ -13,6 +13,7 @@ use torus_volume::OpenError;
 
 use super::chain;
 use super::cluster::{Client, Cluster, Tracked};
+use super::compaction;
 use super::oracle::History;
 use super::upkeep;
 use super::workload::{Failure, User, read_whole};
@@ -40,6 +41,10 @@ async fn use_until_dropped(cluster: Arc<Cluster>, volume: Tracked) {
         let upkeep = upkeep::maintain(Arc::clone(&cluster), volume.clone());
         AbortOnDropHandle::new(tokio::spawn(upkeep))
     });
+    let _peer = AbortOnDropHandle::new(tokio::spawn(compaction::look_after(
+        Arc::clone(&cluster),
+        volume.clone(),
+    )));
     let chance = Chance::new(seed, &format!("snapshots of {}", volume.name));
     let mut clones = Vec::new();
     loop {

@@ -6,7 +6,9 @@
 use std::ops::Range;
 
 use torus_simulation::Chance;
+use torus_volume::Aging;
 
+use super::compaction::draw_aging;
 use super::hosts::Layout;
 
 /// The settings of one run.
@@ -66,6 +68,7 @@ pub(crate) struct Swarm {
     pub(crate) cache_bytes: usize,
     pub(crate) buffer_bytes: usize,
     pub(crate) map_bytes: usize,
+    pub(crate) aging: Aging,
     pub(crate) ttl_ms: u64,
     pub(crate) deletions: bool,
     pub(crate) groups: bool,
@@ -125,6 +128,7 @@ impl Swarm {
             cache_bytes: 128 << 10,
             buffer_bytes: 64 << 10,
             map_bytes: 1 << 20,
+            aging: Aging::default(),
             ttl_ms: 1000,
             deletions: off,
             groups: off,
@@ -204,6 +208,7 @@ impl Swarm {
             cache_bytes: 128 << 10,
             buffer_bytes: *chance.pick(&[64, 256]) << 10,
             map_bytes: *chance.pick(&[1 << 10, 1 << 20]),
+            aging: draw_aging(seed),
             ttl_ms: *chance.pick(&[1000, 5000]),
             deletions: on(40),
             groups: on(70),
@@ -228,6 +233,7 @@ impl Swarm {
             window_blocks: *chance.pick(&[2, 4, 16]),
             checkpoint_bytes: *chance.pick(&[128, 1024]) << 10,
             map_bytes: *chance.pick(&[1 << 10, 1 << 20]),
+            aging: draw_aging(seed),
             journals: chance.percent(50),
             encrypted: chance.percent(30),
             ..Self::quiet(nodes, replication)

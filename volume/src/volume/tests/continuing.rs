@@ -23,7 +23,7 @@ impl Host {
 }
 
 impl World {
-    fn open_with(&mut self, options: Options) -> Result<Volume, OpenError> {
+    pub(super) fn open_with(&mut self, options: Options) -> Result<Volume, OpenError> {
         let services = self.services();
         self.client().block_on(open(services, "v", options))
     }

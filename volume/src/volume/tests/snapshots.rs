@@ -29,7 +29,7 @@ impl World {
         self.try_execute(Command::DeleteSnapshot { volume: id, snapshot, force: false })
     }
 
-    fn clone_volume(&self, volume: &str, snapshot: &str, name: &str) {
+    pub(super) fn clone_volume(&self, volume: &str, snapshot: &str, name: &str) {
         let (volume, snapshot) = (self.metadata(volume).id, self.snapshot_id(volume, snapshot));
         self.execute(Command::CloneVolume { volume, snapshot, name: name.into() });
     }

@@ -6,6 +6,7 @@ use torus_metadata::{Head, LogPosition, Outcome};
 use super::*;
 use crate::extent::Location;
 use crate::map::Map;
+use crate::{Compactor, Surveys};
 
 /// The pages of a leaf of the map.
 const LEAF: u64 = crate::extent::LEAF_PAGES;
@@ -39,7 +40,15 @@ impl World {
             blocks += 1;
         }
         let position = LogPosition { inode: log, block: BlockIndex(pages), offset: 0 };
-        let head = Head { volume, inode: inode.inode, blocks, epoch, position, used_bytes: 0 };
+        let head = Head {
+            volume,
+            inode: inode.inode,
+            blocks,
+            epoch,
+            position,
+            used_bytes: 0,
+            adopted: None,
+        };
         self.execute(Command::CommitHead { volume, head });
         self.execute(Command::CloseSession(session));
         stream.len()
@@ -309,13 +318,18 @@ fn small_changes_between_snapshots_take_space_in_proportion() {
     const KEPT: u64 = 3;
     let mut world = World::new(3, 2);
     let volume = world.open();
-    let mut most = 0;
+    let (mut most, mut surveys) = (0, Surveys::default());
     world.run(async {
         for number in 0..300 {
             write_page(&volume, number).await;
             volume.snapshot(&format!("s{number}"), 0).await.unwrap();
             if let Some(old) = number.checked_sub(KEPT) {
                 world.delete_snapshot("v", &format!("s{old}")).unwrap();
+            }
+            let (services, now) = (world.services(), world.metadata("v"));
+            let begun = Compactor::begin(&services, &now, &World::options(), &mut surveys).await;
+            if let Some(mut compactor) = begun.unwrap() {
+                while compactor.step().await.unwrap().is_none() {}
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
             most = most.max(world.pool.blocks().len());

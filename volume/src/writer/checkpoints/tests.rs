@@ -9,8 +9,15 @@ use super::*;
 fn checkpoints() -> Checkpoints {
     let volume = VolumeId::new(1).unwrap();
     let position = LogPosition { inode: INodeIndex(1), block: BlockIndex(0), offset: 0 };
-    let head =
-        Head { volume, inode: INodeIndex(0), blocks: 0, epoch: Epoch(1), position, used_bytes: 0 };
+    let head = Head {
+        volume,
+        inode: INodeIndex(0),
+        blocks: 0,
+        epoch: Epoch(1),
+        position,
+        used_bytes: 0,
+        adopted: None,
+    };
     let options = Options { checkpoint_bytes: 100, ..Options::new(String::new(), || 0) };
     Checkpoints::new(head, Vec::new(), &options)
 }

@@ -4,8 +4,10 @@ use std::fmt::Write;
 
 use expect_test::{Expect, expect};
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, VolumeId};
+use torus_metadata::LogPosition;
 
 use super::*;
+use crate::sweep::is_before;
 
 fn volume() -> VolumeId {
     VolumeId::new(1).unwrap()
@@ -20,7 +22,7 @@ fn block(index: u64) -> BlockRef {
 fn head(block: u64) -> Head {
     let position = LogPosition { inode: INodeIndex(1), block: BlockIndex(block), offset: 0 };
     let (volume, inode, epoch) = (volume(), INodeIndex(9), Epoch(1));
-    Head { volume, inode, blocks: 1, epoch, position, used_bytes: 0 }
+    Head { volume, inode, blocks: 1, epoch, position, used_bytes: 0, adopted: None }
 }
 
 fn metadata(is_clean: bool, last_snapshot_id: u64) -> Metadata {
@@ -74,7 +76,11 @@ fn check(is_clean: bool, script: &str, expected: Expect) {
             "deleted" => reclaimer.deleted(&peers(&numbers)),
             "swept" => {
                 let missed = peers(&numbers_in(missed)).into_iter().collect();
-                reclaimer.swept(Some(Swept { kept: Kept::new(), unneeded: blocks(), missed }));
+                reclaimer.swept(Some(Swept {
+                    kept: Kept::new(),
+                    unneeded: Vec::into_iter(blocks()).collect(),
+                    missed,
+                }));
             }
             "unswept" => reclaimer.swept(None),
             "ticks" => (0..numbers[0]).for_each(|_| reclaimer.tick()),
@@ -319,8 +325,8 @@ fn a_head_only_needs_blocks_from_before_it() {
     let inode = |index| BlockRef { kind: BlockKind::INode, inode: INodeIndex(index), ..block(0) };
     let later = BlockRef { inode: INodeIndex(2), ..block(0) };
     let blocks = [block(4), block(5), later, inode(9), inode(10)];
-    assert_eq!(blocks.map(|it| is_before(&it, &head(5))), [true, false, false, true, false]);
+    assert_eq!(blocks.map(|it| is_before(it, &head(5))), [true, false, false, true, false]);
     // A clone without a checkpoint of its own.
     let foreign = Head { volume: VolumeId::new(2).unwrap(), ..head(5) };
-    assert_eq!([0, 1, 9].map(|it| is_before(&inode(it), &foreign)), [true, false, false]);
+    assert_eq!([0, 1, 9].map(|it| is_before(inode(it), &foreign)), [true, false, false]);
 }

@@ -11,10 +11,10 @@ use torus_client::records::volumes::{ListedSnapshot, VolumeResult};
 use torus_client::size::Bytes;
 use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection::{is_pattern, matches, means};
+use torus_client::volumes::snapshots::snapshot_space;
 use torus_client::{Code, Failure, records};
 use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
-use torus_volume::snapshot_usage;
 
 use crate::ctl::arguments::{LabelFilter, SnapshotOrder};
 use crate::report::{Report, cell, table};
@@ -83,7 +83,7 @@ pub(super) async fn run(
 async fn measure(cluster: &Cluster, rows: &mut [Row<'_>]) -> Result<(), Failure> {
     let connection = cluster.connect_for_blocks().await?;
     for rows in rows.chunk_by_mut(|a, b| a.volume.id == b.volume.id) {
-        let usage = timeout(TIMEOUT, snapshot_usage(&connection.services, rows[0].volume)).await;
+        let usage = timeout(TIMEOUT, snapshot_space(&connection.services, rows[0].volume)).await;
         let usage = usage.map_err(|_| {
             Failure::new(Code::Unavailable, "peers do not answer")
                 .with_hint("see 'torusctl status'")

@@ -7,9 +7,10 @@ use torus_client::clock::age;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::{SpaceRecord, space};
 use torus_client::size::Bytes;
+use torus_client::volumes::snapshots::snapshot_space;
 use torus_client::{Code, Failure};
 use torus_metadata::{SnapshotId, Volume};
-use torus_volume::{SnapshotUsage, VolumeUsage, snapshot_usage, volume_usage};
+use torus_volume::{SnapshotUsage, VolumeUsage, volume_usage};
 
 /// How long reading the checkpoints may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,7 +26,7 @@ impl Space {
         let reading = async {
             let connection = cluster.connect_for_blocks().await?;
             let usage = volume_usage(&connection.services, volume).await?;
-            let snapshots = snapshot_usage(&connection.services, volume).await?;
+            let snapshots = snapshot_space(&connection.services, volume).await?;
             Ok(Self { volume: usage, snapshots })
         };
         timeout(TIMEOUT, reading).await.unwrap_or_else(|_| {

@@ -49,6 +49,7 @@ fn story() -> Vec<Result<WatchItem, Error>> {
         epoch: Epoch(3),
         position,
         used_bytes: 0,
+        adopted: None,
     };
     let written = Volume { head: Some(head), ..locked.clone() };
     let renamed = Volume { name: "other".to_owned(), lock: None, ..written.clone() };

@@ -1,0 +1,72 @@
+//! How much of the time clients wait for this peer. Rebuilds give way only to clients that wait a lot: because they are
+//! busy, or because the rebuild has slowed them down.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// What a request counts as, apart from its wait for the disk.
+const REQUEST_MICROS: u64 = 100;
+/// Clients may wait for a fifth of the time, and for this long in addition, before they count as held up.
+const SHARE: u32 = 5;
+const BURST: Duration = Duration::from_millis(40);
+
+#[derive(Debug, Default)]
+pub(crate) struct ClientLoad {
+    /// Since the last look.
+    waited_micros: AtomicU64,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    at: Option<Instant>,
+    /// By how much the waits exceed their share.
+    excess: Duration,
+    hold_ups: u64,
+}
+
+impl ClientLoad {
+    pub(crate) fn add_requests(&self, count: u64) {
+        self.waited_micros.fetch_add(count * REQUEST_MICROS, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_wait(&self, wait: Duration) {
+        let micros = u64::try_from(wait.as_micros()).unwrap_or(0);
+        self.waited_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    /// A number that grows with each call while clients are held up.
+    pub(crate) fn hold_ups(&self) -> u64 {
+        let (mut seen, now) = (self.seen.lock(), Instant::now());
+        let waited = Duration::from_micros(self.waited_micros.swap(0, Ordering::Relaxed));
+        let allowed = seen.at.replace(now).map_or(waited, |last| (now - last) / SHARE);
+        seen.excess = (seen.excess + waited).saturating_sub(allowed).min(2 * BURST);
+        seen.hold_ups += u64::from(seen.excess > BURST);
+        seen.hold_ups
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_are_held_up_if_they_are_busy_or_slow() {
+        // Every 100 ms, this many requests wait this long.
+        let is_held_up = async |requests: u32, wait_ms: u64| {
+            let load = ClientLoad::default();
+            for _ in 0..20 {
+                load.hold_ups();
+                load.add_requests(requests.into());
+                load.add_wait(Duration::from_millis(wait_ms) * requests);
+                tokio::time::advance(Duration::from_millis(100)).await;
+            }
+            load.hold_ups() > 0
+        };
+        assert!(!is_held_up(1, 10).await && !is_held_up(100, 0).await);
+        assert!(is_held_up(1, 30).await && is_held_up(50, 1).await && is_held_up(1000, 0).await);
+    }
+}

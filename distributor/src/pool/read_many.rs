@@ -1,0 +1,71 @@
+//! Reads ranges of many blocks with a few requests to each peer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, timeout};
+use torus_blockstore::{BlockRef, ByteRange, PeerId};
+
+use super::Shared;
+use super::read::HEDGE_DELAY;
+use crate::{PeerError, Refusal, Request, Response};
+
+/// A peer reads the ranges of a request one after another, so longer ones would leave its disk idle.
+const RANGES_MAX: usize = 32;
+const OUTDATED_FOR: Duration = Duration::from_secs(60);
+
+/// Ranges for one peer, each with its position in the result.
+#[derive(Default)]
+struct Batch {
+    ranges: Vec<(BlockRef, ByteRange)>,
+    positions: Vec<usize>,
+    bytes: u32,
+}
+
+pub(super) fn read_many(
+    shared: &Arc<Shared>,
+    ranges: &[(BlockRef, ByteRange)],
+) -> BoxFuture<'static, Vec<Option<Bytes>>> {
+    let (mut open, mut full) = (BTreeMap::<PeerId, Batch>::new(), Vec::new());
+    let (mut nearest, now) = (BTreeMap::new(), Instant::now());
+    let is_current =
+        |peer: &PeerId| shared.outdated.lock().get(peer).is_none_or(|until| *until < now);
+    for (position, &(block, range)) in ranges.iter().enumerate() {
+        let peer = nearest
+            .entry(block)
+            .or_insert_with(|| shared.good_places(&block).first().copied().filter(is_current));
+        let Some(peer) = *peer else { continue };
+        let batch = open.entry(peer).or_default();
+        if batch.ranges.len() == RANGES_MAX || batch.bytes + range.length > shared.block_size {
+            full.push((peer, std::mem::take(batch)));
+        }
+        batch.ranges.push((block, range));
+        batch.positions.push(position);
+        batch.bytes += range.length;
+    }
+    let answers = full.into_iter().chain(open).map(|(peer, batch)| {
+        let answer = shared.peers.request(peer, Request::ReadMany(batch.ranges.clone()));
+        async move { (peer, batch, timeout(HEDGE_DELAY, answer).await) }
+    });
+    let (answers, mut found) = (join_all(answers), vec![None; ranges.len()]);
+    let shared = Arc::clone(shared);
+    async move {
+        for (peer, batch, answer) in answers.await {
+            if matches!(answer, Ok(Err(PeerError::Refused(Refusal::Invalid)))) {
+                shared.outdated.lock().insert(peer, now + OUTDATED_FOR);
+            } else if let Ok(Ok(Response::Data(mut data))) = answer
+                && data.len() == batch.bytes as usize
+            {
+                for (position, (_, range)) in batch.positions.into_iter().zip(batch.ranges) {
+                    found[position] = Some(data.split_to(range.length as usize));
+                }
+            }
+        }
+        found
+    }
+    .boxed()
+}

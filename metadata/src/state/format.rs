@@ -1,0 +1,94 @@
+//! Keeps clients from before level 9 away from volumes that they would misread, and lets no volume become one while they
+//! use it or a clone of it.
+
+use torus_blockstore::{Epoch, VolumeId};
+
+use super::{Change, State};
+use crate::model::{Command, Event, Refusal, Volume, VolumeFormat};
+
+impl State {
+    pub(super) fn check_format(&self, command: &Command) -> Result<(), Refusal> {
+        let (Command::LockVolume { volume, .. }
+        | Command::LockFedVolume { volume, .. }
+        | Command::PinSnapshot { volume, .. }) = command
+        else {
+            return Ok(());
+        };
+        match self.volumes.get(volume) {
+            // Older clients can print this refusal.
+            Some(Volume { name, format: VolumeFormat::New, .. }) => Err(Refusal::InUse {
+                name: name.clone(),
+                owner:
+                    "a newer version of Torus, whose format this program cannot read; upgrade it"
+                        .to_owned(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes a change for a client that may not know the new format.
+    pub(super) fn for_old_client(
+        &mut self,
+        id: VolumeId,
+        change: impl FnOnce(&mut Self) -> Result<Change, Refusal>,
+    ) -> Result<Change, Refusal> {
+        let mut change = change(self)?;
+        let volume = self.volume_mut(id)?;
+        if std::mem::take(&mut volume.format) != VolumeFormat::Old {
+            change.events = Some(vec![Event::VolumeChanged(volume.clone())]);
+        }
+        Ok(change)
+    }
+
+    pub(super) fn raise_format(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        format: VolumeFormat,
+    ) -> Result<Change, Refusal> {
+        let (volume, mut events) = (self.volume_locked_by(id, epoch)?, Vec::new());
+        let has_old_reader =
+            volume.snapshots.iter().any(|it| !it.readers.is_subset(&it.new_readers));
+        if volume.format == VolumeFormat::Old && format != VolumeFormat::Old && !has_old_reader {
+            (volume.format, volume.lineage) = (VolumeFormat::Upgradable, volume.lineage.max(1));
+            events.push(Event::VolumeChanged(volume.clone()));
+        }
+        if format == VolumeFormat::New {
+            events.extend(self.upgrade(id).unwrap_or_default());
+        }
+        if events.is_empty() { Change::nothing() } else { Change::done(events) }
+    }
+
+    /// Gives a volume and all its clones the new format. `None` if older clients may use one of them.
+    pub(super) fn upgrade(&mut self, id: VolumeId) -> Option<Vec<Event>> {
+        let is_old = |it: &&Volume| it.format == VolumeFormat::Old && it.trashed.is_none();
+        let is_possible = !self.not_upgraded(id).iter().any(is_old);
+        is_possible.then(|| self.force_upgrade(id))
+    }
+
+    pub(super) fn force_upgrade(&mut self, id: VolumeId) -> Vec<Event> {
+        let ids: Vec<_> = self.not_upgraded(id).iter().map(|it| it.id).collect();
+        let upgrade = |id| {
+            let volume = self.volumes.get_mut(&id).or(self.trash.get_mut(&id))?;
+            (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
+            Some(Event::VolumeChanged(volume.clone()))
+        };
+        ids.into_iter().filter_map(upgrade).collect()
+    }
+
+    /// Those of a volume and its descendants that lack the new format. The clones of one that has it have it too.
+    fn not_upgraded(&self, id: VolumeId) -> Vec<&Volume> {
+        let all = || {
+            self.volumes
+                .values()
+                .chain(self.trash.values())
+                .filter(|it| it.format != VolumeFormat::New)
+        };
+        let (mut family, mut next) = (Vec::from_iter(all().find(|it| it.id == id)), 0);
+        while let Some(parent) = family.get(next).map(|it| it.id) {
+            family.extend(all().filter(|it| it.parent.is_some_and(|it| it.volume == parent)));
+            next += 1;
+        }
+        family
+    }
+}

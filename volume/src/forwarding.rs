@@ -1,0 +1,241 @@
+//! Finds pages whose blocks were [compacted](crate::compaction).
+//!
+//! A *forwarding* is a list of blocks, its *sources*, and a map like that of a volume. If any map of the volume has a page in
+//! a source, the forwarding's map says where that page is now: in one of its *targets*. A later forwarding may have moved it
+//! again. No other map changes, so a moved page is no change between two snapshots.
+
+mod manifest;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, INodeRef, VolumeId};
+use torus_metadata::{Forwarding, Known, Snapshot, SnapshotId, Volume};
+
+pub(crate) use self::manifest::{Manifest, manifest_block};
+use crate::block_bits::BlockBits;
+use crate::checkpoint::LoadError;
+use crate::cluster::Cluster;
+use crate::extent::StoredRun;
+use crate::map::SharedMap;
+use crate::planted::{InjectedBug, is_planted};
+
+/// Is set in the INode index of all blocks of a forwarding. So they sort behind the log, and no rule for it applies to them.
+const MARK: u64 = 1 << 63;
+/// The index of a target is the ID of its keeper, and then its own number in this many bits.
+pub(crate) const TARGET_BITS: u32 = 22;
+
+/// An INode of a forwarding, or the generation of its targets.
+pub(crate) fn marked(volume: VolumeId, index: INodeIndex) -> INodeRef {
+    INodeRef { volume, inode: INodeIndex(index.0 | MARK) }
+}
+
+/// The reserved index that the block of a forwarding is named after. `None` for other blocks.
+pub(crate) fn unmarked(block: BlockRef) -> Option<INodeIndex> {
+    (block.inode.0 & MARK != 0).then_some(INodeIndex(block.inode.0 & !MARK))
+}
+
+pub(crate) fn target(
+    volume: VolumeId,
+    id: INodeIndex,
+    keeper: SnapshotId,
+    number: u64,
+) -> BlockRef {
+    let index = BlockIndex(keeper.0 << TARGET_BITS | number);
+    BlockRef { volume, kind: BlockKind::Data, inode: marked(volume, id).inode, index }
+}
+
+/// For a target: no snapshot with a lower ID has any of its pages.
+pub(crate) fn keeper_of(block: BlockRef) -> Option<SnapshotId> {
+    unmarked(block)
+        .filter(|_| block.kind == BlockKind::Data)
+        .map(|_| SnapshotId(block.index.0 >> TARGET_BITS))
+}
+
+/// A forwarding that was read.
+#[derive(Clone)]
+pub(crate) struct Moves {
+    pub(crate) sources: Arc<BlockBits>,
+    pub(crate) map: SharedMap,
+}
+
+/// Which forwardings apply to one map of a volume.
+#[derive(Clone, Default)]
+pub(crate) struct Forwardings {
+    /// It needs none of its own volume up to this one.
+    adopted: Option<INodeIndex>,
+    /// If it is a snapshot. Should that be deleted, later forwardings have other versions of its pages.
+    snapshot: Option<SnapshotId>,
+    /// Those that it needs, also when the metadata has dropped them since.
+    held: Arc<[Forwarding]>,
+    loaded: Arc<Mutex<BTreeMap<(VolumeId, INodeIndex), Moves>>>,
+}
+
+impl Forwardings {
+    /// For the head of a volume, or one of its snapshots.
+    pub(crate) fn of(volume: &Volume, snapshot: Option<&Snapshot>) -> Self {
+        let adopted =
+            snapshot.map(|it| &it.head).or(volume.head.as_ref()).and_then(|head| head.adopted);
+        let mut new = Self { adopted, snapshot: snapshot.map(|it| it.id), ..Self::default() };
+        new.follow(volume);
+        new
+    }
+
+    pub(crate) fn adopted(&self) -> Option<INodeIndex> {
+        self.adopted
+    }
+
+    /// Takes the volume's newest metadata.
+    pub(crate) fn follow(&mut self, volume: &Volume) {
+        self.held =
+            volume.compaction.forwardings.iter().copied().filter(|it| self.applies(it)).collect();
+    }
+
+    /// The map no longer needs this forwarding, nor any before it.
+    pub(crate) fn adopt(&mut self, volume: VolumeId, id: INodeIndex) {
+        self.adopted = Some(id);
+        self.held = self.held.iter().copied().filter(|it| it.id > id).collect();
+        self.loaded.lock().remove(&(volume, id));
+    }
+
+    fn applies(&self, forwarding: &Forwarding) -> bool {
+        Some(forwarding.id) > self.adopted && self.snapshot.is_none_or(|id| forwarding.keeper <= id)
+    }
+
+    /// Those of `volume` that the map of `own` needs, oldest first. That is itself or an ancestor.
+    fn needed(&self, known: &Known, own: VolumeId, volume: VolumeId) -> Vec<Forwarding> {
+        let listed = |applies: &Self| {
+            let list = |it: &Volume| {
+                it.compaction
+                    .forwardings
+                    .iter()
+                    .copied()
+                    .filter(|it| applies.applies(it))
+                    .collect::<Vec<_>>()
+            };
+            known.volume(volume, list).unwrap_or_default()
+        };
+        if volume == own {
+            let newer =
+                listed(self).into_iter().filter(|new| self.held.iter().all(|it| it.id != new.id));
+            let mut all: Vec<_> = newer.chain(self.held.iter().copied()).collect();
+            all.sort_by_key(|it| it.id);
+            return all;
+        }
+        if known.volume(volume, |it| it.compaction.forwardings.is_empty()) != Some(false) {
+            return Vec::new();
+        }
+        let parent = |id: VolumeId| known.volume(id, |it| it.parent).flatten();
+        let cloned = std::iter::successors(parent(own), |it| parent(it.volume))
+            .find(|it| it.volume == volume);
+        let of_snapshot = |it: &Volume| {
+            Some(Self::of(
+                it,
+                Some(it.snapshots.iter().find(|it| Some(it.id) == cloned.map(|it| it.snapshot))?),
+            ))
+        };
+        known
+            .volume(volume, of_snapshot)
+            .flatten()
+            .map_or_else(|| listed(&Self::default()), |it| it.held.to_vec())
+    }
+}
+
+impl Cluster {
+    /// The forwardings that this map needs of its own volume or of an ancestor, oldest first.
+    pub(crate) fn needed_forwardings(&self, volume: VolumeId) -> Vec<Forwarding> {
+        self.forwardings.needed(&self.view.read(), self.identity.volume, volume)
+    }
+
+    /// Where the pages of these runs are stored now, in the same order.
+    pub(crate) async fn resolve<'a>(
+        &self,
+        runs: &'a [StoredRun],
+    ) -> Result<Cow<'a, [StoredRun]>, LoadError> {
+        let mut volumes: Vec<_> = runs.iter().map(|run| run.block.volume).collect();
+        volumes.sort_unstable();
+        volumes.dedup();
+        volumes.retain(|volume| !self.needed_forwardings(*volume).is_empty());
+        if volumes.is_empty() || is_planted(InjectedBug::Forwarded) {
+            return Ok(Cow::Borrowed(runs));
+        }
+        // Boxed, so that other reads do not pay for the size of this future.
+        Box::pin(self.until_loaded(|| self.forward(&volumes, runs))).await.map(Cow::Owned)
+    }
+
+    async fn forward(
+        &self,
+        volumes: &[VolumeId],
+        runs: &[StoredRun],
+    ) -> Result<Vec<StoredRun>, LoadError> {
+        let mut runs = runs.to_vec();
+        for &volume in volumes {
+            for forwarding in self.needed_forwardings(volume) {
+                let moved = self.moves(volume, forwarding).await?.apply(runs).await;
+                // Its map stays failed.
+                runs = moved.inspect_err(|_| {
+                    _ = self.forwardings.loaded.lock().remove(&(volume, forwarding.id))
+                })?;
+            }
+        }
+        Ok(runs)
+    }
+
+    async fn moves(&self, volume: VolumeId, forwarding: Forwarding) -> Result<Moves, LoadError> {
+        let (loaded, key) = (&self.forwardings.loaded, (volume, forwarding.id));
+        if let Some(moves) = loaded.lock().get(&key) {
+            return Ok(moves.clone());
+        }
+        let moves = self.open_moves(volume, forwarding).await?;
+        let needed = self.needed_forwardings(volume);
+        let mut loaded = loaded.lock();
+        loaded.retain(|(of, id), _| *of != volume || needed.iter().any(|it| it.id == *id));
+        Ok(loaded.entry(key).or_insert(moves).clone())
+    }
+
+    pub(crate) async fn open_moves(
+        &self,
+        volume: VolumeId,
+        forwarding: Forwarding,
+    ) -> Result<Moves, LoadError> {
+        let Manifest { sources, .. } =
+            self.inodes().manifest(volume, forwarding.id, forwarding.length).await?;
+        let map = SharedMap::open(
+            self.inodes(),
+            volume,
+            marked(volume, forwarding.map),
+            self.map_bytes / 4 / self.needed_forwardings(volume).len().max(1),
+        )
+        .await?;
+        Ok(Moves { sources: Arc::new(sources), map })
+    }
+}
+
+impl Moves {
+    /// Replaces the runs in sources. One whose pages are gone stays, so reading it fails.
+    async fn apply(&self, runs: Vec<StoredRun>) -> Result<Vec<StoredRun>, LoadError> {
+        let is_moved = |run: &StoredRun| self.sources.contains(run.block);
+        let replaced = self.map.with(|map| {
+            // This requests all that is missing at once.
+            let missing =
+                runs.iter().filter(|run| is_moved(run) && !map.ready(run.page, run.count)).count();
+            let mut now = (missing == 0).then(|| Vec::with_capacity(runs.len()))?;
+            for run in &runs {
+                if !is_moved(run) {
+                    now.push(*run);
+                    continue;
+                }
+                map.lookup(run.page, run.count, |part| {
+                    now.push(
+                        map.resolve(part)
+                            .unwrap_or(run.part((part.page - run.page) as u32, part.count)),
+                    );
+                });
+            }
+            Some(now)
+        });
+        replaced.await
+    }
+}

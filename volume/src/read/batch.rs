@@ -1,0 +1,70 @@
+//! Reads many short runs with few requests. Ranges that are close in a block are read as one.
+
+use bytes::Bytes;
+use torus_blockstore::{BlockRef, ByteRange};
+
+use crate::cluster::Cluster;
+use crate::extent::StoredRun;
+use crate::record::{Header, PAGE, decode_header};
+
+/// Fewer runs are read one by one, and so are those with more pages.
+pub(super) const RUNS_MIN: usize = 8;
+const PAGES_MAX: u32 = 8;
+/// To read this many bytes in vain costs about as much as another range.
+const GAP_MAX: u32 = PAGE;
+
+/// The result of `open` for each run that was read intact. It may end early.
+pub(super) async fn read<T>(
+    cluster: &Cluster,
+    runs: &[StoredRun],
+    is_encrypted: bool,
+    open: impl Fn(StoredRun, &Header, Bytes) -> Option<T>,
+) -> Vec<Option<T>> {
+    if runs.len() < RUNS_MIN {
+        return Vec::new();
+    }
+    let mut short: Vec<_> =
+        runs.iter().enumerate().filter(|(_, run)| run.count <= PAGES_MAX).collect();
+    short.sort_unstable_by_key(|(_, run)| (run.block, run.header));
+    let ranges = joined(
+        short
+            .iter()
+            .flat_map(|(_, run)| run.ranges(is_encrypted).map(|it| (run.block, it)))
+            .collect(),
+    );
+    let contents = cluster.pool.read_many(ranges.clone()).await;
+    let bytes = |block: BlockRef, range: ByteRange| {
+        let at =
+            ranges.partition_point(|(other, it)| (*other, it.offset) <= (block, range.offset)) - 1;
+        let start = (range.offset - ranges[at].1.offset) as usize;
+        Some(contents[at].as_ref()?.slice(start..start + range.length as usize))
+    };
+    let mut found: Vec<_> = runs.iter().map(|_| None).collect();
+    for record in short.chunk_by(|(_, a), (_, b)| (a.block, a.header) == (b.block, b.header)) {
+        let first = record[0].1;
+        let header = bytes(first.block, first.ranges(is_encrypted)[0]);
+        let Some(header) = header.and_then(|it| decode_header(&it, first.block, first.header).ok())
+        else {
+            continue;
+        };
+        for &(at, run) in record {
+            let pages = bytes(run.block, run.ranges(is_encrypted)[1])
+                .filter(|it| run.is_intact(&header, it));
+            found[at] = pages.and_then(|pages| open(*run, &header, pages));
+        }
+    }
+    found
+}
+
+/// Sorted ranges that cover these.
+fn joined(mut ranges: Vec<(BlockRef, ByteRange)>) -> Vec<(BlockRef, ByteRange)> {
+    ranges.sort_unstable_by_key(|(block, range)| (*block, range.offset));
+    ranges.dedup_by(|(block, next), (last_block, last)| {
+        let is_close = block == last_block && next.offset <= last.offset + last.length + GAP_MAX;
+        if is_close {
+            last.length = last.length.max(next.offset + next.length - last.offset);
+        }
+        is_close
+    });
+    ranges
+}
