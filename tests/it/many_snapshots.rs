@@ -51,16 +51,19 @@ fn hundreds_of_snapshots_take_space_in_proportion_to_their_changes() {
     server.stop();
 
     // Without a writer, this is all that the peer has.
-    let space = cluster.info("disk")["space"].take();
-    let shown =
-        ["stored", "inodes", "only_for_snapshots"].map(|part| space[part].as_u64().unwrap());
-    let used = cluster.copies_stored() as u64 * BLOCK;
-    assert_eq!(shown.iter().sum::<u64>(), used, "{space}");
+    let copies = wait_until("the last compaction has ended", BOUND, || {
+        let space = cluster.info("disk")["space"].take();
+        let shown =
+            ["stored", "inodes", "only_for_snapshots"].map(|part| space[part].as_u64().unwrap());
+        let copies = cluster.copies_stored();
+        let is_shown = shown.iter().sum::<u64>() == copies as u64 * BLOCK;
+        if is_shown { Ok(copies) } else { Err(format!("{copies} copies, {space}")) }
+    });
 
     // Snapshots of a volume that does not change take nothing.
     let all: Vec<String> = (0..20).map(|number| format!("disk@same{number}")).collect();
     all.iter().for_each(|name| cluster.snapshot(&[name]));
-    assert_eq!(cluster.copies_stored() as u64 * BLOCK, used);
+    cluster.wait_for_space(copies);
 }
 
 #[test]
