@@ -49,7 +49,8 @@ fn clones_of_clones_are_independent() {
         let clone = format!("clone-{generation}");
         let before = cluster.copies_stored();
         cluster.ctl(&["volume", "clone", &snapshot, &clone]).success();
-        assert!(cluster.copies_stored() <= before, "a clone copies nothing");
+        // A clone copies nothing, but a peer may be compacting its parent.
+        cluster.wait_for_space(before);
         assert_eq!(cluster.info(&clone)["parent"], snapshot.as_str());
         snapshots.push((snapshot, shown.clone()));
         histories.push((clone, History::going_on(shown, generation << 32)));
