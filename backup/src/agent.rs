@@ -95,6 +95,11 @@ impl Agent {
         })
     }
 
+    /// How many syncs this peer has made for writers. Background work is paced by that.
+    pub(crate) fn syncs(&self) -> u64 {
+        self.host.peer().map_or(0, |(_, syncs)| syncs)
+    }
+
     pub(crate) fn services(&self) -> Rc<Services> {
         let services =
             self.services.borrow().upgrade().unwrap_or_else(|| Rc::new(self.host.connect()));

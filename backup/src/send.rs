@@ -129,7 +129,7 @@ impl Sender<'_> {
     ) -> Result<(ObjectId, u64)> {
         let Folder { store, name: folder } = self.folder;
         let prepared = async { store.prepare(folder, self.number, content.await?).await };
-        let syncs = || self.task.agent.host.peer().map_or(0, |(_, syncs)| syncs);
+        let syncs = || self.task.agent.syncs();
         let (id, object) = self.task.agent.pacer.run(syncs, prepared).await?;
         let (name, bytes) = (id.name(folder), object.len() as u64);
         if !stored.contains(&name) {

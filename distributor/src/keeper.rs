@@ -574,7 +574,11 @@ impl Keeper {
     ) -> Result<Option<Bytes>, Refusal> {
         self.client_load.add_requests(ranges.len() as u64);
         ranges.iter().try_for_each(|(block, _)| content::check_readable(&*self.store, *block))?;
-        content::read_many(&*self.store, ranges.iter().copied(), only_cached)
+        content::read_many(
+            &*self.store,
+            ranges.iter().map(|(block, range)| (*block, range)),
+            only_cached,
+        )
     }
 }
 

@@ -15,7 +15,7 @@ use torus_blockstore::{
 };
 use torus_metadata::{
     Applied, Command, Error as MetadataError, Followed, Head, MetadataService, Outcome, Refusal,
-    View, Volume,
+    Snapshot, View, Volume,
 };
 
 pub(crate) use self::windows::WindowPlan;
@@ -77,6 +77,18 @@ impl Cluster {
             forwardings: Forwardings::of(volume, None),
             map_bytes: options.map_bytes,
         }
+    }
+
+    /// For a reader of one of the volume's snapshots.
+    pub(crate) fn of_snapshot(
+        services: &Services,
+        volume: &Volume,
+        snapshot: &Snapshot,
+        options: &Options,
+        cipher: Option<VolumeKey>,
+    ) -> Self {
+        let forwardings = Forwardings::of(volume, Some(snapshot));
+        Self { forwardings, ..Self::new(services, volume, Epoch(0), options, cipher) }
     }
 
     /// How many copies each block has if enough peers answer.

@@ -25,7 +25,7 @@ use crate::planted::{InjectedBug, is_planted};
 /// Is set in the INode index of all blocks of a forwarding. So they sort behind the log, and no rule for it applies to them.
 const MARK: u64 = 1 << 63;
 /// The index of a target is the ID of its keeper, and then its own number in this many bits.
-pub(crate) const TARGET_BITS: u32 = 22;
+const TARGET_BITS: u32 = 22;
 
 /// An INode of a forwarding, or the generation of its targets.
 pub(crate) fn marked(volume: VolumeId, index: INodeIndex) -> INodeRef {
@@ -89,8 +89,7 @@ impl Forwardings {
 
     /// Takes the volume's newest metadata.
     pub(crate) fn follow(&mut self, volume: &Volume) {
-        self.held =
-            volume.compaction.forwardings.iter().copied().filter(|it| self.applies(it)).collect();
+        self.held = self.listed(volume).into();
     }
 
     /// The map no longer needs this forwarding, nor any before it.
@@ -100,27 +99,20 @@ impl Forwardings {
         self.loaded.lock().remove(&(volume, id));
     }
 
-    fn applies(&self, forwarding: &Forwarding) -> bool {
-        Some(forwarding.id) > self.adopted && self.snapshot.is_none_or(|id| forwarding.keeper <= id)
+    /// Those in the volume's metadata that apply to the map.
+    fn listed(&self, volume: &Volume) -> Vec<Forwarding> {
+        let applies = |it: &Forwarding| {
+            Some(it.id) > self.adopted && self.snapshot.is_none_or(|id| it.keeper <= id)
+        };
+        volume.compaction.forwardings.iter().copied().filter(applies).collect()
     }
 
     /// Those of `volume` that the map of `own` needs, oldest first. That is itself or an ancestor.
     fn needed(&self, known: &Known, own: VolumeId, volume: VolumeId) -> Vec<Forwarding> {
-        let listed = |applies: &Self| {
-            let list = |it: &Volume| {
-                it.compaction
-                    .forwardings
-                    .iter()
-                    .copied()
-                    .filter(|it| applies.applies(it))
-                    .collect::<Vec<_>>()
-            };
-            known.volume(volume, list).unwrap_or_default()
-        };
         if volume == own {
-            let newer =
-                listed(self).into_iter().filter(|new| self.held.iter().all(|it| it.id != new.id));
-            let mut all: Vec<_> = newer.chain(self.held.iter().copied()).collect();
+            let mut all = known.volume(own, |it| self.listed(it)).unwrap_or_default();
+            all.retain(|new| self.held.iter().all(|it| it.id != new.id));
+            all.extend(self.held.iter());
             all.sort_by_key(|it| it.id);
             return all;
         }
@@ -130,16 +122,14 @@ impl Forwardings {
         let parent = |id: VolumeId| known.volume(id, |it| it.parent).flatten();
         let cloned = std::iter::successors(parent(own), |it| parent(it.volume))
             .find(|it| it.volume == volume);
-        let of_snapshot = |it: &Volume| {
-            Some(Self::of(
-                it,
-                Some(it.snapshots.iter().find(|it| Some(it.id) == cloned.map(|it| it.snapshot))?),
-            ))
+        let of_ancestor = |ancestor: &Volume| {
+            let is_cloned = |it: &&Snapshot| Some(it.id) == cloned.map(|it| it.snapshot);
+            match ancestor.snapshots.iter().find(is_cloned) {
+                Some(snapshot) => Self::of(ancestor, Some(snapshot)).held.to_vec(),
+                None => ancestor.compaction.forwardings.clone(),
+            }
         };
-        known
-            .volume(volume, of_snapshot)
-            .flatten()
-            .map_or_else(|| listed(&Self::default()), |it| it.held.to_vec())
+        known.volume(volume, of_ancestor).unwrap_or_default()
     }
 }
 

@@ -115,8 +115,8 @@ impl Survey {
         for (number, entry) in (self.next_part..self.next_part + PARTS_PER_STEP)
             .flat_map(|part| table.entries_of(part))
         {
-            // Dead blocks are deleted after the next checkpoint without copying.
             let is_pinned = self.pinned.is_some_and(|it| it.follows(entry.block));
+            // Dead blocks are deleted after the next checkpoint without copying.
             if !table.is_own(&entry) || is_pinned || entry.seal.is_none() || entry.live == 0 {
                 continue;
             }
@@ -273,7 +273,7 @@ mod tests {
         let pinned = LogPosition { inode: INODE, block: BlockIndex(300), offset: 0 };
         let blocks: Vec<u32> = (0..600).map(|index| if index < 300 { 1 } else { 60 }).collect();
         let survey = survey_of(&table(&blocks), Some(pinned), END, ROOM);
-        assert!(survey.victims.iter().all(|number| *number >= 300));
+        assert!(survey.victims.iter().all(|number| *number >= 300), "{:?}", survey.victims);
         assert!(!survey.victims.is_empty());
     }
 

@@ -353,14 +353,13 @@ impl Map {
     /// `false` if branches must be loaded first; they are requested.
     pub(crate) fn rewrite_inodes(&mut self, inodes: &BTreeSet<INodeRef>, most: u64) -> bool {
         let Objects { leaves, branches, parts, patched } = self.index.objects_in(inodes, most);
-        let are_loaded = |map: &mut Self| {
-            branches.iter().filter(|it| !map.branches_ready(*it * BRANCH_PAGES, 1)).count() == 0
-        };
-        if !(if self.index.has_leaves_in(inodes) {
+        let are_loaded = if self.index.has_leaves_in(inodes) {
             self.request_branches()
         } else {
-            are_loaded(self)
-        }) {
+            // This requests all that is missing at once.
+            branches.iter().filter(|it| !self.branches_ready(*it * BRANCH_PAGES, 1)).count() == 0
+        };
+        if !are_loaded {
             return false;
         }
         self.fold(patched.into_iter());

@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
-use torus_blockstore::Epoch;
 use torus_metadata::{Command, SessionId, Snapshot, Volume as Metadata};
 
 use crate::checkpoint::LeafPlace;
 use crate::cluster::{Cluster, Services};
 use crate::extent::{LEAF_PAGES, StoredRun};
-use crate::forwarding::Forwardings;
 use crate::key::VolumeKey;
 use crate::log::WindowBlocks;
 use crate::map::Map;
@@ -79,9 +77,7 @@ async fn pin_and_start(
     services.meta.execute(pin_command(&*services.meta, id, snapshot.id, session).await?).await?;
     let held = Held::Pin { volume: id, snapshot: snapshot.id };
     let lost = keep(&services.meta, options, session, held, Lease::default());
-    let forwardings = Forwardings::of(volume, Some(snapshot));
-    let cluster =
-        Cluster { forwardings, ..Cluster::new(services, volume, Epoch(0), options, cipher) };
+    let cluster = Cluster::of_snapshot(services, volume, snapshot, options, cipher);
     let mut followed = services.view.follow(id).await?;
     let root = cluster.inodes().root(&head).await?;
     let map = Map::stored(id, volume.block_spec.clone(), head.volume, &root);

@@ -332,6 +332,11 @@ impl Writer {
         self.buffer.journal.as_mut().map(Journal::tick);
     }
 
+    /// Whether work that no client has asked for may change the map.
+    fn can_tidy(&self) -> bool {
+        self.can_append() && self.closing.is_none() && !self.checkpoints.is_map_ahead
+    }
+
     fn raise_format(&mut self) {
         let wanted = wanted_format(
             &self.options,

@@ -194,9 +194,8 @@ async fn compact(
         return Ok(false);
     };
     let Some(mut compactor) = begun? else { return Ok(true) };
-    let syncs = || agent.host.peer().map_or(0, |(_, syncs)| syncs);
     loop {
-        if let Some(it) = agent.compactions.run(syncs, compactor.step()).await? {
+        if let Some(it) = agent.compactions.run(|| agent.syncs(), compactor.step()).await? {
             tracing::info!(
                 volume = volume.name,
                 sources = it.sources,

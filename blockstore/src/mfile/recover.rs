@@ -90,13 +90,12 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
         }
     })?;
     let mut may_hide_blocks = !nameless.is_empty();
-    for entry in index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole())) {
+    let unsettled = index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole()));
+    for entry in unsettled {
         may_hide_blocks |= entry.is_doubtful;
-        if entry.state == BlockState::Unsettled {
-            let start = entry.slot.start(block_size);
-            let evicted = files.data.evict(start..start + u64::from(block_size));
-            evicted.map_err(Error::io("read", &files.data_path))?;
-        }
+        let start = entry.slot.start(block_size);
+        let evicted = files.data.evict(start..start + u64::from(block_size));
+        evicted.map_err(Error::io("read", &files.data_path))?;
     }
     let cleared = freed.into_iter().chain(shared).map(|slot| (slot, SealEntry::Clear));
     files.tables.store_seals((&*files.data, &files.data_path, block_size), cleared)?;

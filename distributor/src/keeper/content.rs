@@ -18,17 +18,17 @@ pub(super) fn read(
     only_cached: bool,
 ) -> Result<Option<Bytes>, Refusal> {
     check_readable(store, block)?;
-    read_many(store, ranges.iter().map(|range| (block, *range)), only_cached)
+    read_many(store, ranges.iter().map(|range| (block, range)), only_cached)
 }
 
 /// The same for ranges of any blocks.
-pub(super) fn read_many(
+pub(super) fn read_many<'a>(
     store: &dyn BlockStore,
-    ranges: impl Iterator<Item = (BlockRef, ByteRange)> + Clone,
+    ranges: impl Iterator<Item = (BlockRef, &'a ByteRange)> + Clone,
     only_cached: bool,
 ) -> Result<Option<Bytes>, Refusal> {
     let limit = u64::from(store.geometry().block_size) + u64::from(BODY_EXTRA);
-    let length: u64 = ranges.clone().map(|(_, range)| u64::from(range.length)).sum();
+    let length = total_length(ranges.clone().map(|(_, range)| range));
     let length =
         usize::try_from(length).ok().filter(|_| length <= limit).ok_or(Refusal::Invalid)?;
     let mut data = vec![0; length];
@@ -56,8 +56,8 @@ pub(super) fn check_readable(store: &dyn BlockStore, block: BlockRef) -> Result<
 }
 
 /// The total length of the ranges.
-pub(crate) fn total_length(ranges: &[ByteRange]) -> u64 {
-    ranges.iter().map(|range| u64::from(range.length)).sum()
+pub(crate) fn total_length<'a>(ranges: impl IntoIterator<Item = &'a ByteRange>) -> u64 {
+    ranges.into_iter().map(|range| u64::from(range.length)).sum()
 }
 
 /// Reads a whole copy for recovery and repair. It may be corrupt. If the block is missing but may

@@ -120,9 +120,7 @@ impl Request {
     pub(crate) fn read_bytes(&self) -> Option<u64> {
         match self {
             Request::Read { ranges, .. } => Some(total_length(ranges)),
-            Request::ReadMany(ranges) => {
-                Some(ranges.iter().map(|(_, range)| u64::from(range.length)).sum())
-            }
+            Request::ReadMany(ranges) => Some(total_length(ranges.iter().map(|(_, range)| range))),
             _ => None,
         }
     }

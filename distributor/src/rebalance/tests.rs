@@ -303,6 +303,21 @@ async fn open_window(cluster: &Cluster, ring: u64, excluded: &[PeerId]) -> (Sess
     (session, epoch)
 }
 
+/// Commits a checkpoint of volume 1 that has the blocks before `next`.
+async fn commit_head(cluster: &Cluster, epoch: Epoch, next: u64) {
+    let position = LogPosition { inode: INodeIndex(1), block: block(next).index, offset: 0 };
+    let head = Head {
+        volume: volume(1),
+        inode: INodeIndex(2),
+        blocks: 1,
+        epoch,
+        position,
+        used_bytes: 0,
+        adopted: None,
+    };
+    cluster.metadata.execute(Command::CommitHead { volume: volume(1), head }).await.unwrap();
+}
+
 #[tokio::test]
 async fn blocks_of_an_open_window_are_kept_until_a_checkpoint_includes_them() {
     let cluster = Cluster::start(3, 2, 2).await;
@@ -319,17 +334,7 @@ async fn blocks_of_an_open_window_are_kept_until_a_checkpoint_includes_them() {
     })
     .await;
     assert!(cluster.nodes[..2].iter().all(has_all));
-    let position = LogPosition { inode: INodeIndex(1), block: block(21).index, offset: 0 };
-    let head = Head {
-        volume: volume(1),
-        inode: INodeIndex(2),
-        blocks: 1,
-        epoch,
-        position,
-        used_bytes: 0,
-        adopted: None,
-    };
-    cluster.metadata.execute(Command::CommitHead { volume: volume(1), head }).await.unwrap();
+    commit_head(&cluster, epoch, 21).await;
     wait_until_balanced(&cluster, 20).await;
     check_contents(&cluster, 20).await;
 }
@@ -351,17 +356,7 @@ async fn blocks_written_with_an_old_ring_are_moved() {
         assert_eq!(old, [peer(1)]);
         cluster.pool.put(old, block(index), epoch, content(index)).await.unwrap();
     }
-    let position = LogPosition { inode: INodeIndex(1), block: block(4).index, offset: 0 };
-    let head = Head {
-        volume: volume(1),
-        inode: INodeIndex(2),
-        blocks: 1,
-        epoch,
-        position,
-        used_bytes: 0,
-        adopted: None,
-    };
-    cluster.metadata.execute(Command::CommitHead { volume: volume(1), head }).await.unwrap();
+    commit_head(&cluster, epoch, 4).await;
     wait_until_balanced(&cluster, 3).await;
 }
 

@@ -548,7 +548,7 @@ pub enum Command {
         volume: VolumeId,
         #[n(1)]
         found: Vec<Forwarding>,
-        /// Whether all peers have answered. Then there are no others.
+        /// Whether the search is over. Then there are no others.
         #[n(2)]
         is_complete: bool,
     },

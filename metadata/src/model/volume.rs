@@ -106,8 +106,8 @@ pub struct Volume {
     #[n(30)]
     #[cbor(default)]
     pub format: VolumeFormat,
-    /// Grows whenever the head goes back to a snapshot. So of two maps with the same number, the later one has no old
-    /// page that the earlier one lacks. 0 until a client of level 9 opens the volume: then nothing is known.
+    /// Grows when the head goes back to a snapshot but the newest. So of two maps with the same number, the later one
+    /// has no old page that the earlier one lacks. 0 until a client of level 9 opens the volume: then nothing is known.
     #[n(31)]
     #[cbor(default)]
     pub lineage: u64,

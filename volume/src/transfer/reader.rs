@@ -2,13 +2,12 @@
 
 use std::ops::Range;
 
-use torus_blockstore::{BlockRef, ByteRange, Epoch};
+use torus_blockstore::{BlockRef, ByteRange};
 use torus_metadata::{Snapshot, Volume as Metadata};
 
 use super::{BlockLayout, StoredPage, page_ranges, store};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
-use crate::forwarding::Forwardings;
 use crate::read::read_stored;
 use crate::record::PAGE;
 use crate::snapshot::open_found;
@@ -32,10 +31,7 @@ impl StoredReader {
     ) -> Result<Self, OpenError> {
         Ok(Self {
             snapshot: open_found(services, volume, snapshot, options, None).await?,
-            cluster: Cluster {
-                forwardings: Forwardings::of(volume, Some(snapshot)),
-                ..Cluster::new(services, volume, Epoch(0), options, None)
-            },
+            cluster: Cluster::of_snapshot(services, volume, snapshot, options, None),
             is_encrypted: volume.key.is_some(),
         })
     }

@@ -41,11 +41,9 @@ impl Adopting {
 
 impl Writer {
     pub(super) fn continue_adoption(&mut self) {
-        let is_possible =
-            self.can_append() && self.closing.is_none() && !self.checkpoints.is_map_ahead;
         if !self.adopting.is_due
             || self.adopting.is_reading
-            || !is_possible
+            || !self.can_tidy()
             || self.space().free == 0
         {
             return;

@@ -129,8 +129,7 @@ impl Writer {
     }
 
     fn can_copy(&self) -> bool {
-        let is_open = self.closing.is_none() && !self.checkpoints.is_map_ahead;
-        is_open && self.can_append() && self.log.next_block().is_some()
+        self.can_tidy() && self.log.next_block().is_some()
     }
 
     /// The runs of a chunk in sealed blocks that no snapshot needs.
