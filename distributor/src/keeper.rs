@@ -17,6 +17,7 @@
 
 mod claims;
 mod content;
+mod damage;
 mod deleted;
 mod growth;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use claims::Claims;
 pub(crate) use content::total_length;
+pub(crate) use damage::Damage;
 use deleted::Deleted;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -50,25 +52,12 @@ use crate::{Attempt, Refusal, Request, Response, Stall, StateQuery, Status, Usag
 /// The epoch of repair requests. No writer has it.
 pub(crate) const REPAIR_EPOCH: Epoch = Epoch(0);
 
-/// The largest number of suspected blocks that wait for verification. Further ones are ignored,
-/// because readers will report them again.
-const MAX_SUSPECTS: usize = 1024;
-
 /// When a reply may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
     Now,
     /// After the next sync of the store.
     AfterSync,
-}
-
-/// Which copies of a block are corrupt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Damage {
-    /// Only the local one.
-    Here,
-    /// That of every peer that answers.
-    Everywhere,
 }
 
 /// Executes requests on the store of a peer.
@@ -498,54 +487,6 @@ impl Keeper {
         let _claim = self.claims.claim(block);
         self.deleted.lock().insert(block);
         self.store.delete(block).map_err(to_refusal)
-    }
-
-    /// Schedules the verification of a block.
-    pub(crate) fn suspect(&self, block: BlockRef) {
-        let mut suspects = self.suspects.lock();
-        if suspects.len() < MAX_SUSPECTS {
-            suspects.insert(block);
-            self.suspected.notify_one();
-        }
-    }
-
-    /// Schedules the repair of a block with a sector that the disk has lost. Its readers use other copies.
-    fn suspect_unreadable(&self, block: BlockRef, refusal: &Refusal) {
-        if *refusal == Refusal::Disk {
-            self.suspect(block);
-        }
-    }
-
-    /// Records why a corrupt block could not be repaired; `None` if it is intact.
-    pub(crate) fn set_damage(&self, block: BlockRef, damage: Option<Damage>) {
-        let mut damaged = self.damaged.lock();
-        match damage {
-            Some(damage) => damaged.insert(block, damage),
-            None => damaged.remove(&block),
-        };
-    }
-
-    /// Counts a corrupt copy, unless an earlier repair of it has failed.
-    pub(crate) fn count_damage(&self, block: BlockRef) {
-        let is_new = !self.damaged.lock().contains_key(&block);
-        self.counters().damaged += u64::from(is_new);
-    }
-
-    /// Tries again to repair the blocks for which this failed.
-    pub(crate) fn retry_repairs(&self) {
-        let damaged = self.damaged.lock().clone();
-        damaged.into_keys().for_each(|block| self.suspect(block));
-    }
-
-    /// Waits for suspected blocks and returns them.
-    pub(crate) async fn suspects(&self) -> BTreeSet<BlockRef> {
-        loop {
-            let suspects = std::mem::take(&mut *self.suspects.lock());
-            if !suspects.is_empty() {
-                return suspects;
-            }
-            self.suspected.notified().await;
-        }
     }
 
     /// Verifies the content of a sealed block on the disk. Returns `true` for unsealed and missing blocks.

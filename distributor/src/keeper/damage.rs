@@ -1,0 +1,71 @@
+//! The blocks that may be corrupt, and those that could not be repaired.
+
+use std::collections::BTreeSet;
+
+use torus_blockstore::BlockRef;
+
+use super::Keeper;
+use crate::Refusal;
+
+/// The largest number of suspected blocks that wait for verification. Further ones are ignored,
+/// because readers will report them again.
+const MAX_SUSPECTS: usize = 1024;
+
+/// Which copies of a block are corrupt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Damage {
+    /// Only the local one.
+    Here,
+    /// That of every peer that answers.
+    Everywhere,
+}
+
+impl Keeper {
+    /// Schedules the verification of a block.
+    pub(crate) fn suspect(&self, block: BlockRef) {
+        let mut suspects = self.suspects.lock();
+        if suspects.len() < MAX_SUSPECTS {
+            suspects.insert(block);
+            self.suspected.notify_one();
+        }
+    }
+
+    /// Schedules the repair of a block with a sector that the disk has lost. Its readers use other copies.
+    pub(super) fn suspect_unreadable(&self, block: BlockRef, refusal: &Refusal) {
+        if *refusal == Refusal::Disk {
+            self.suspect(block);
+        }
+    }
+
+    /// Records why a corrupt block could not be repaired; `None` if it is intact.
+    pub(crate) fn set_damage(&self, block: BlockRef, damage: Option<Damage>) {
+        let mut damaged = self.damaged.lock();
+        match damage {
+            Some(damage) => damaged.insert(block, damage),
+            None => damaged.remove(&block),
+        };
+    }
+
+    /// Counts a corrupt copy, unless an earlier repair of it has failed.
+    pub(crate) fn count_damage(&self, block: BlockRef) {
+        let is_new = !self.damaged.lock().contains_key(&block);
+        self.counters().damaged += u64::from(is_new);
+    }
+
+    /// Tries again to repair the blocks for which this failed.
+    pub(crate) fn retry_repairs(&self) {
+        let damaged = self.damaged.lock().clone();
+        damaged.into_keys().for_each(|block| self.suspect(block));
+    }
+
+    /// Waits for suspected blocks and returns them.
+    pub(crate) async fn suspects(&self) -> BTreeSet<BlockRef> {
+        loop {
+            let suspects = std::mem::take(&mut *self.suspects.lock());
+            if !suspects.is_empty() {
+                return suspects;
+            }
+            self.suspected.notified().await;
+        }
+    }
+}
