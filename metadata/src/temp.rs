@@ -31,7 +31,7 @@ use crate::server::deadlines::Deadlines;
 use crate::server::replica::Replica;
 use crate::service::error::Error;
 use crate::service::{Filter, MetadataService, Watch};
-use crate::state::LeaderTimers;
+use crate::state::{LeaderTimers, State};
 
 /// The pause between attempts while the service is unreachable.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -120,6 +120,17 @@ impl TempService {
     /// watches are interrupted.
     pub fn set_reachable(&self, reachable: bool) {
         self.core.reachability.set(reachable);
+    }
+
+    /// A backup of the metadata.
+    pub fn state(&self) -> State {
+        self.core.replica.read().state.clone()
+    }
+
+    /// Continues from a backup as a new group would at `now_ms`. All watches fail.
+    pub fn restore(&self, state: State, now_ms: u64) {
+        let restored = Machine { state, ..Machine::default() }.into_next_generation(now_ms);
+        self.core.replica.update(|machine| *machine = restored);
     }
 
     /// Knows which users may still use the cluster.

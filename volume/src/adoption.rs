@@ -61,8 +61,13 @@ impl Adoption {
         (self.runs, self.next) = (runs.unwrap_or_default(), next);
     }
 
-    /// Returns `None` when the map names no source any more.
-    pub(crate) fn step(&mut self, map: &mut Map, cache: &PageCache) -> Option<Need> {
+    /// Changes at most `runs_max` runs. Returns `None` when the map names no source any more.
+    pub(crate) fn step(
+        &mut self,
+        map: &mut Map,
+        cache: &PageCache,
+        runs_max: usize,
+    ) -> Option<Need> {
         if !map.request_table() {
             return Some(Need::Loads);
         }
@@ -83,14 +88,15 @@ impl Adoption {
         }
         // Parts that are added from now on have nothing to find.
         self.part = u32::MAX;
+        let mut changed = 0;
         for (run, seal) in std::mem::take(&mut self.runs) {
-            match map.ready(run.page, run.count) {
-                true => self.adopt(run, seal, map, cache),
+            match changed < runs_max && map.ready(run.page, run.count) {
+                true => changed += usize::from(self.adopt(run, seal, map, cache)),
                 false => self.runs.push((run, seal)),
             }
         }
         if !self.runs.is_empty() {
-            return Some(Need::Loads);
+            return Some(if changed < runs_max { Need::Loads } else { Need::Nothing });
         }
         if let Some(page) = self.next {
             return Some(Need::Runs(page));
@@ -103,12 +109,13 @@ impl Adoption {
         (!self.sources.is_empty()).then_some(Need::Nothing)
     }
 
-    fn adopt(&mut self, moved: StoredRun, seal: Seal, map: &mut Map, cache: &PageCache) {
+    /// Returns whether the map had any of these pages in a source.
+    fn adopt(&mut self, moved: StoredRun, seal: Seal, map: &mut Map, cache: &PageCache) -> bool {
         let mut stale = Vec::new();
         map.lookup(moved.page, moved.count, |run| {
             stale.extend(map.resolve(run).filter(|it| self.moves.sources.contains(it.block)))
         });
-        for from in stale {
+        for from in &stale {
             let to = moved.part((from.page - moved.page) as u32, from.count);
             let known = self.targets.get(&to.block).copied();
             let block = known
@@ -130,5 +137,6 @@ impl Adoption {
             );
             from.pages().zip(to.pages()).for_each(|(from, to)| cache.moved(from, to));
         }
+        !stale.is_empty()
     }
 }

@@ -70,6 +70,9 @@ pub struct Aging {
     pub data_per_leaf_byte: u64,
     /// The fewest blocks that a compaction must free. A forwarding takes two itself, and its last target is not full.
     pub compacted_blocks_min: u64,
+    /// The most runs that one step of an adoption changes in the map, and the pause after it.
+    pub adopted_runs_max: usize,
+    pub adoption_pause: Duration,
     /// How long clients must have been quiet before ranges that they have read in sequence are put in order.
     pub quiet_time: Duration,
     /// A range is put in order if it is in this many times the blocks that it needs.
@@ -82,6 +85,8 @@ impl Default for Aging {
             patched_from_bytes: 4 << 20,
             data_per_leaf_byte: 8,
             compacted_blocks_min: 8,
+            adopted_runs_max: 1024,
+            adoption_pause: Duration::ZERO,
             quiet_time: Duration::from_secs(30),
             scatter: 3,
         }

@@ -32,6 +32,8 @@ pub enum InjectedBug {
     Patches = 11,
     /// Whether a page was overwritten while it was read to be put in order.
     Reordered = 12,
+    /// Whether the metadata may lack forwardings, because it was restored.
+    LostForwarding = 13,
 }
 
 #[cfg(feature = "planted")]

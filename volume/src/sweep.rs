@@ -18,6 +18,7 @@ pub(crate) use self::keepers::{Moment, Scope, is_before};
 use crate::block_bits::BlockBits;
 use crate::cluster::Cluster;
 use crate::forwarding::unmarked;
+use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
 use crate::{Error, Options, Services};
 
@@ -59,8 +60,8 @@ pub(crate) struct Swept {
 /// The first ID of a compaction that may be running, or whose forwarding may still be found.
 pub(crate) fn open_from(volume: &Volume) -> INodeIndex {
     match volume.compaction.lost_after {
-        Some(_) => INodeIndex(0),
-        None => volume.compaction.running.unwrap_or(INodeIndex(volume.inode_index.0 + 1)),
+        Some(_) if !is_planted(InjectedBug::LostForwarding) => INodeIndex(0),
+        _ => volume.compaction.running.unwrap_or(INodeIndex(volume.inode_index.0 + 1)),
     }
 }
 

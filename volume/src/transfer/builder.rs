@@ -184,7 +184,7 @@ impl Builder {
                 cluster.open_moves(volume, forwarding).await?,
                 marked(volume, forwarding.id),
             );
-            while let Some(need) = adoption.step(&mut self.packer.map, &cluster.cache) {
+            while let Some(need) = adoption.step(&mut self.packer.map, &cluster.cache, usize::MAX) {
                 self.packer.load().await?;
                 if let Need::Runs(page) = need {
                     adoption.take_runs(adoption.moves.map.next_runs(page).await?);

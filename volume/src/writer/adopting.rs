@@ -2,11 +2,13 @@
 //! while it is flattened, as it copies whole blocks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use torus_blockstore::{INodeIndex, VolumeId};
 use torus_metadata::{Forwarding, Volume};
 
 use super::{Event, Writer};
+use crate::Aging;
 use crate::adoption::{Adoption, Need, NextRuns};
 use crate::checkpoint::LoadError;
 use crate::forwarding::{Moves, marked};
@@ -52,9 +54,10 @@ impl Writer {
         let Some((volume, id, adoption)) = &mut self.adopting.running else {
             return self.begin_adoption();
         };
-        match adoption.step(&mut self.map, &self.cluster.cache) {
+        let Aging { adopted_runs_max, adoption_pause, .. } = self.options.aging;
+        match adoption.step(&mut self.map, &self.cluster.cache, adopted_runs_max) {
             Some(Need::Loads) => {}
-            Some(Need::Nothing) => self.start(tokio::task::yield_now(), |()| Event::AdoptionDue),
+            Some(Need::Nothing) => self.start(pause(adoption_pause), |()| Event::AdoptionDue),
             Some(Need::Runs(page)) => {
                 let map = adoption.moves.map.clone();
                 self.adopting.is_reading = true;
@@ -128,4 +131,9 @@ impl Writer {
             )
             .ok()
     }
+}
+
+/// Lets other work run. A timer would take a millisecond for no time at all.
+async fn pause(time: Duration) {
+    if time.is_zero() { tokio::task::yield_now().await } else { tokio::time::sleep(time).await }
 }

@@ -20,6 +20,8 @@ pub(crate) fn draw_aging(seed: u64) -> Aging {
         patched_from_bytes: *chance.pick(&[0, 0, 1 << 20]),
         data_per_leaf_byte: *chance.pick(&[8, 200, 100_000]),
         compacted_blocks_min: 1,
+        adopted_runs_max: *chance.pick(&[1, 1, 4, 1024]),
+        adoption_pause: Duration::from_millis(*chance.pick(&[0, 30, 1000, 5000])),
         quiet_time: Duration::from_millis(*chance.pick(&[2, 50, 30_000])),
         scatter: 0,
     }

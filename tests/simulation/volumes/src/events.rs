@@ -48,6 +48,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "a client died while it restored",
     "a group snapshot was taken",
     "a group snapshot was checked",
+    "a lost forwarding was found",
     "a volume was renamed",
     "a volume was deleted",
     "a deleted volume was created again",

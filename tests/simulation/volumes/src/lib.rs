@@ -29,6 +29,7 @@ mod full;
 mod groups;
 mod hosts;
 mod idle;
+mod lost_metadata;
 mod metadata;
 mod mutation;
 mod nemesis;

@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata::{
     Answer, Applied, Command, Error, Event, Filter, MetadataService, Outcome, Query, Refusal,
-    Report, Revision, SessionId, TempService, WatchItem,
+    Report, Revision, SessionId, State, TempService, WatchItem,
 };
 use torus_simulation::Chance;
 
@@ -34,7 +34,7 @@ pub(crate) struct Hub {
     pub(crate) service: Arc<TempService>,
     log: Mutex<Log>,
     openings: Mutex<Vec<Opening>>,
-    _listener: Mutex<Option<AbortOnDropHandle<()>>>,
+    listener: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 /// A process has locked a volume.
@@ -61,12 +61,23 @@ impl Hub {
             service: Arc::new(TempService::with_clock()),
             log: Mutex::default(),
             openings: Mutex::default(),
-            _listener: Mutex::new(None),
+            listener: Mutex::new(None),
         });
+        hub.listen(Revision(0));
+        hub
+    }
+
+    /// Continues from a backup of the metadata. No process may be running.
+    pub(crate) fn restore(self: &Arc<Self>, backup: State) {
+        self.service.restore(backup, 0);
+        self.listen(self.service.state().revision());
+    }
+
+    fn listen(self: &Arc<Self>, from: Revision) {
         // One watch serves all processes, because the order in which a channel wakes several
         // receivers is not deterministic.
-        let mut watch = hub.service.watch(Some(Revision(0)), Vec::new().into());
-        let listening = Arc::downgrade(&hub);
+        let mut watch = self.service.watch(Some(from), Vec::new().into());
+        let listening = Arc::downgrade(self);
         let listener = tokio::spawn(async move {
             while let Some(Ok(item)) = watch.next().await {
                 let Some(hub) = listening.upgrade() else { return };
@@ -87,8 +98,7 @@ impl Hub {
                 }
             }
         });
-        *lock(&hub._listener) = Some(AbortOnDropHandle::new(listener));
-        hub
+        *lock(&self.listener) = Some(AbortOnDropHandle::new(listener));
     }
 
     fn shown(&self, mut answer: Answer) -> Answer {

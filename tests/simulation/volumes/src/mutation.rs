@@ -79,6 +79,8 @@ pub enum Mutation {
     PatchesReversed,
     /// M33: a range is put in order although it was overwritten meanwhile.
     ReorderedUnchecked,
+    /// M34: a sweep deletes the forwardings that restored metadata lacks.
+    LostForwardingSwept,
 }
 
 impl Mutation {
@@ -98,6 +100,7 @@ impl Mutation {
             Self::ForwardingIgnored => Some(torus_volume::InjectedBug::Forwarded),
             Self::PatchesReversed => Some(torus_volume::InjectedBug::Patches),
             Self::ReorderedUnchecked => Some(torus_volume::InjectedBug::Reordered),
+            Self::LostForwardingSwept => Some(torus_volume::InjectedBug::LostForwarding),
             _ => None,
         }
     }
@@ -130,6 +133,7 @@ impl PlantedBug for Mutation {
         Self::ForwardingIgnored,
         Self::PatchesReversed,
         Self::ReorderedUnchecked,
+        Self::LostForwardingSwept,
     ];
 
     fn name(self) -> &'static str {
@@ -159,6 +163,7 @@ impl PlantedBug for Mutation {
             Self::ForwardingIgnored => "M31",
             Self::PatchesReversed => "M32",
             Self::ReorderedUnchecked => "M33",
+            Self::LostForwardingSwept => "M34",
         }
     }
 
@@ -177,6 +182,7 @@ impl PlantedBug for Mutation {
                 | Self::ForwardingIgnored
                 | Self::PatchesReversed
                 | Self::ReorderedUnchecked
+                | Self::LostForwardingSwept
         );
         !is_in_volume || cfg!(feature = "planted")
     }

@@ -17,6 +17,7 @@ use super::deletions;
 use super::full;
 use super::groups;
 use super::idle;
+use super::lost_metadata;
 use super::mutation::Mutation;
 use super::nemesis::Nemesis;
 use super::oracle::History;
@@ -138,6 +139,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
         check::check_space(cluster, &volume).await?;
     }
     groups::check_groups(cluster)?;
+    lost_metadata::check_restore(cluster).await?;
     let settled = timeout(Duration::from_secs(900), check::wait_for_copies(cluster)).await;
     settled.unwrap_or_else(|_| Err("the copies do not get into place".to_owned()))
 }
