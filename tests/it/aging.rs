@@ -103,7 +103,7 @@ fn deleting_a_snapshot_frees_its_pages_in_a_full_cluster() {
 }
 
 #[test]
-fn a_snapshot_that_was_compacted_after_a_backup_of_the_metadata_survives_its_restore() {
+fn restored_metadata_has_a_snapshot_that_was_compacted_and_reports_one_that_was_deleted() {
     let mut aged = Aged::new();
     let server = aged.cluster.serve("disk");
     let content = aged.change(&mut server.connect().unwrap(), PAGES, b'b');
@@ -113,6 +113,10 @@ fn a_snapshot_that_was_compacted_after_a_backup_of_the_metadata_survives_its_res
     lose_the_metadata(&mut aged.cluster);
     restore(&mut aged.cluster, &file);
     aged.assert_has("disk@b", &content);
+    let health = aged.cluster.ctl_line("health");
+    assert!(health.code == 1 && health.stdout.contains("not found all blocks"), "{health}");
+    aged.cluster.ctl_line("snapshot delete disk@a").success();
+    aged.cluster.ctl_line("wait --healthy --timeout 1m").success();
     aged.assert_has("disk", &content);
 }
 

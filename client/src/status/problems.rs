@@ -63,6 +63,8 @@ pub enum ProblemCode {
     PeerNearlyFull,
     /// A volume has blocks without an intact copy.
     DataDamaged,
+    /// The metadata was restored, and a volume or its snapshots name blocks that no peer has shown.
+    BlocksNotFound,
     /// The disk of a peer is much slower than those of others.
     DiskSlow,
     /// The disk with the metadata of a peer is full.

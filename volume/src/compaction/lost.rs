@@ -54,16 +54,26 @@ pub async fn recover_forwardings(
             moved.add_groups(sources.groups());
         }
     }
-    let mut lacks_nothing = true;
-    for head in
-        volume.snapshots.iter().filter(|it| it.keeps_data()).map(|it| &it.head).chain(&volume.head)
+    let mut incomplete = Vec::new();
+    let snapshots = volume.snapshots.iter().filter(|it| it.keeps_data());
+    let snapshots = snapshots.map(|it| (format!("{}@{}", volume.name, it.name), &it.head));
+    for (name, head) in
+        snapshots.chain(volume.head.iter().map(|it| (volume.name.clone(), it))).collect::<Vec<_>>()
     {
-        lacks_nothing = lacks_nothing
-            && has_all(&cluster, head.inode_ref(), |it| stored.contains(it) || moved.contains(it))
-                .await;
+        if !has_all(&cluster, head.inode_ref(), |it| stored.contains(it) || moved.contains(it))
+            .await
+        {
+            incomplete.push(name);
+        }
+    }
+    if have_all_answered && !incomplete.is_empty() {
+        tracing::warn!(
+            incomplete = incomplete.join(", "),
+            "the restored metadata names blocks that no peer has"
+        );
     }
     let is_given_up = async || services.meta.volumes().await.is_ok_and(|all| all.lost.is_empty());
-    let is_complete = have_all_answered && (lacks_nothing || is_given_up().await);
+    let is_complete = have_all_answered && (incomplete.is_empty() || is_given_up().await);
     if is_complete || found.iter().any(|it| !volume.compaction.forwardings.contains(it)) {
         cluster
             .execute(Command::RecoverForwardings { volume: volume.id, found, is_complete })

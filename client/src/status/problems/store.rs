@@ -34,6 +34,7 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     }
     problems.extend(of_logs(store));
     problems.extend(of_damage(store));
+    problems.extend(of_restored_metadata(store));
     problems.extend(of_slow_disks(&store.peers.peers));
     let (usable, provisioned) = (store.usable(), store.provisioned());
     if 0 < usable && usable < provisioned {
@@ -59,6 +60,17 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
         ))
     }));
     problems
+}
+
+/// The peers check each volume within seconds, and go on only while something is missing.
+fn of_restored_metadata(store: &Store) -> Option<Problem> {
+    let volumes = store.metadata.volumes.iter().filter(|it| it.compaction.lost_after.is_some());
+    let names: Vec<_> = volumes.map(|volume| &*volume.name).collect();
+    (!names.is_empty()).then(|| ProblemCode::BlocksNotFound.problem(format!(
+        "since the metadata was restored, the peers have not found all blocks of these volumes and their snapshots: {}: \
+         join all peers; if this persists, delete what cannot be read, or run 'torusctl metadata forget-lost'",
+        names.join(", ")
+    )))
 }
 
 fn of_ring(store: &Store) -> Option<Problem> {
