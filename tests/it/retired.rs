@@ -58,3 +58,21 @@ fn the_last_deletion_is_undone_first() {
     }
     assert_eq!(cluster.info("twice")["size"], 2 << 20);
 }
+
+#[test]
+fn a_pattern_deletes_a_clone_together_with_the_parent_that_was_kept_for_it() {
+    let cluster = Cluster::start(&ClusterOptions { size: "256MiB", ..Default::default() });
+    cluster.fill("base", 1, "a");
+    for line in [
+        "volume clone base copy",
+        "volume delete base --when-unused",
+        "volume delete * --force --now",
+    ] {
+        cluster.ctl_line(line).success();
+    }
+    assert_eq!(
+        cluster.ctl_json(&["volume", "list", "--deleted"])["volumes"],
+        serde_json::json!([])
+    );
+    assert!(cluster.volumes().is_empty());
+}

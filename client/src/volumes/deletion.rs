@@ -34,6 +34,13 @@ pub async fn delete(
     check_deletable(found)?;
     // By ID: a delayed copy of the command must not delete a new volume of the same name.
     let volume = found.id;
+    // It goes to the trash with its last clone, which the same command may just have deleted.
+    if found.retired.is_some() && cluster.trash().await?.iter().any(|it| it.id == volume) {
+        return match now {
+            true => purge(cluster, found).await.map(|()| Deleted::ForGood),
+            false => Ok(Deleted::InTrash),
+        };
+    }
     let uses_trash = !now && !is_leftover(found);
     if uses_trash {
         // If the lock expired from now on, the volume would go to the trash with an open log.

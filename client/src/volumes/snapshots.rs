@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotOwner, Task, Volume};
 use torus_volume::OpenError;
-use torus_volume::{LoadError, Services, SnapshotUsage, recorded_usage, snapshot_usage};
+use torus_volume::{Services, SnapshotUsage, is_slow_to_count, recorded_usage, snapshot_usage};
 
 use super::lineage::steps_to_release;
 use super::opening::{self, abandon, cannot_open, interrupted, maintain};
@@ -191,11 +191,22 @@ pub async fn reclaim(cluster: &Cluster, name: &str) -> Result<Space, Failure> {
 pub async fn snapshot_space(
     services: &Services,
     volume: &Volume,
-) -> Result<SnapshotUsage, LoadError> {
-    match recorded_usage(volume, services.pool.block_size()) {
-        Some(recorded) => Ok(recorded),
-        None => snapshot_usage(services, volume).await,
+) -> Result<SnapshotUsage, Failure> {
+    const TIMEOUT: Duration = Duration::from_secs(20);
+    let block_size = services.pool.block_size();
+    if let Some(recorded) = recorded_usage(volume, block_size) {
+        return Ok(recorded);
     }
+    let late = |_| match is_slow_to_count(volume, block_size) {
+        true => Failure::new(
+            Code::Unavailable,
+            "the peers have not counted the space of its snapshots yet",
+        )
+        .with_hint("try again in a few minutes"),
+        false => Failure::new(Code::Unavailable, "peers do not answer")
+            .with_hint("see 'torusctl status'"),
+    };
+    Ok(tokio::time::timeout(TIMEOUT, snapshot_usage(services, volume)).await.map_err(late)??)
 }
 
 /// Fails if a snapshot is protected, or a mirror needs it. The metadata checks it too, but does not say which one.

@@ -1,9 +1,7 @@
 //! `torusctl snapshot list`.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
-use tokio::time::timeout;
 use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
 use torus_client::name::Source;
@@ -12,15 +10,12 @@ use torus_client::size::Bytes;
 use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection::{is_pattern, matches, means};
 use torus_client::volumes::snapshots::snapshot_space;
-use torus_client::{Code, Failure, records};
+use torus_client::{Failure, records};
 use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
 
 use crate::ctl::arguments::{LabelFilter, SnapshotOrder};
 use crate::report::{Report, cell, table};
-
-/// How long reading the checkpoints of one volume may take.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Row<'a> {
     volume: &'a Volume,
@@ -83,11 +78,7 @@ pub(super) async fn run(
 async fn measure(cluster: &Cluster, rows: &mut [Row<'_>]) -> Result<(), Failure> {
     let connection = cluster.connect_for_blocks().await?;
     for rows in rows.chunk_by_mut(|a, b| a.volume.id == b.volume.id) {
-        let usage = timeout(TIMEOUT, snapshot_space(&connection.services, rows[0].volume)).await;
-        let usage = usage.map_err(|_| {
-            Failure::new(Code::Unavailable, "peers do not answer")
-                .with_hint("see 'torusctl status'")
-        })??;
+        let usage = snapshot_space(&connection.services, rows[0].volume).await?;
         rows.iter_mut().for_each(|row| row.frees = usage.own.get(&row.snapshot.id).copied());
     }
     Ok(())

@@ -12,7 +12,7 @@ use torus_client::{Code, Failure};
 use torus_metadata::{SnapshotId, Volume};
 use torus_volume::{SnapshotUsage, VolumeUsage, volume_usage};
 
-/// How long reading the checkpoints may take.
+/// How long reading the checkpoint may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Of the volume, and of each of its snapshots.
@@ -26,15 +26,12 @@ impl Space {
         let reading = async {
             let connection = cluster.connect_for_blocks().await?;
             let usage = volume_usage(&connection.services, volume).await?;
-            let snapshots = snapshot_space(&connection.services, volume).await?;
-            Ok(Self { volume: usage, snapshots })
+            Ok::<_, Failure>((usage, connection))
         };
-        timeout(TIMEOUT, reading).await.unwrap_or_else(|_| {
-            Err(Failure::new(
-                Code::Unavailable,
-                "the peers that store its checkpoint do not answer",
-            ))
-        })
+        let (usage, connection) = timeout(TIMEOUT, reading).await.map_err(|_| {
+            Failure::new(Code::Unavailable, "the peers that store its checkpoint do not answer")
+        })??;
+        Ok(Self { volume: usage, snapshots: snapshot_space(&connection.services, volume).await? })
     }
 
     /// Bytes that only this snapshot needs.
