@@ -101,7 +101,17 @@ fn an_image_is_exported_unchanged_with_its_holes() {
 fn images_of_virtual_machines_are_converted() {
     let cluster = cluster();
     image(cluster.folder());
-    let formats = ["qcow2", "vmdk", "vhdx", "vdi", "vpc", "vpc -o subformat=fixed"];
+    let formats = [
+        "qcow2",
+        "vmdk",
+        "vhdx",
+        "vdi",
+        "vpc",
+        "vpc -o subformat=fixed",
+        "qcow",
+        "qed",
+        "parallels",
+    ];
     for (index, format) in formats.into_iter().enumerate() {
         let line = format!(
             "qemu-img convert -f raw -O {format} image disk{index} && \
@@ -125,6 +135,31 @@ fn images_of_virtual_machines_are_converted() {
         assert_refused(&shell(&cluster, "$ctl volume import broken new"), FAILURE, "qemu-img");
     }
     assert_eq!(cluster.volumes(), volumes);
+}
+
+#[test]
+fn images_that_are_cut_off_or_cannot_be_opened_are_refused_with_the_reason() {
+    let cluster = cluster();
+    let convert = "head -c 4M /dev/urandom > raw && qemu-img convert -f raw";
+    let overlay =
+        format!("{convert} -O qcow2 raw base && qemu-img create -q -f qcow2 -F qcow2 -b base top");
+    let secret = "--object secret,id=key,data=x -o encrypt.format=aes,encrypt.key-secret=key";
+    for (line, part) in [
+        (format!("{overlay} && truncate -s 2M base"), "base is damaged or incomplete"),
+        (format!("{overlay} && rm base"), "base in its place"),
+        (
+            format!(
+                "{convert} -O vmdk -o subformat=monolithicFlat raw top && truncate -s 2M top-flat"
+            ),
+            "top-flat is cut off",
+        ),
+        (format!("{convert} -O vdi raw top && truncate -s 2M top"), "top is cut off"),
+        (format!("qemu-img create -q -f qcow2 {secret} top 1M"), "top is encrypted"),
+    ] {
+        shell(&cluster, &line).success();
+        assert_refused(&shell(&cluster, "$ctl volume import top new"), FAILURE, part);
+    }
+    assert!(cluster.volumes().is_empty());
 }
 
 #[test]

@@ -43,17 +43,27 @@ pub struct DiskFormat {
 const QCOW2: Kind = disk("qcow2", "qcow2");
 const VMDK: Kind = disk("VMDK", "vmdk");
 const VHD: Kind = disk("VHD", "vpc");
+const PARALLELS: Kind = disk("Parallels", "parallels");
+/// Begins the last sector of a DMG image: a signature and a version.
+const DMG_MAGIC: &[u8] = b"koly\0\0\0\x04";
 /// Begins a VHD image, or its last sector if it has a fixed size.
 const VHD_MAGIC: &[u8] = b"conectix";
 
 /// Offset, magic bytes and what they stand for.
-const MAGIC: [(usize, &[u8], Kind); 14] = [
+const MAGIC: [(usize, &[u8], Kind); 21] = [
+    (0, b"QFI\xfb\0\0\0\x01", disk("qcow", "qcow")),
     (0, b"QFI\xfb", QCOW2),
     (0, b"KDMV", VMDK),
+    (0, b"COWD", VMDK),
     (0, b"# Disk DescriptorFile", VMDK),
     (0, VHD_MAGIC, VHD),
     (0, b"vhdxfile", disk("VHDX", "vhdx")),
     (64, b"\x7f\x10\xda\xbe", disk("VDI", "vdi")),
+    (0, b"QED\0", disk("QED", "qed")),
+    (0, b"WithoutFreeSpace", PARALLELS),
+    (0, b"WithouFreSpacExt", PARALLELS),
+    (0, b"Bochs Virtual HD Image", disk("Bochs", "bochs")),
+    (0, b"#!/bin/sh\n#V2.0 Format\n", disk("cloop", "cloop")),
     (0, b"\x1f\x8b\x08", Kind::Compressed { program: "zcat" }),
     (0, b"\xfd7zXZ\0", Kind::Compressed { program: "xzcat" }),
     (0, b"\x28\xb5\x2f\xfd", Kind::Compressed { program: "zstdcat" }),
@@ -92,7 +102,11 @@ impl Kind {
         let mut footer = [0; VHD_MAGIC.len()];
         let last_sector = size.and_then(|size| size.checked_sub(HEAD));
         let read = last_sector.map(|offset| file.read_exact_at(&mut footer, offset));
-        if matches!(read, Some(Ok(()))) && footer == VHD_MAGIC { VHD } else { Self::Raw }
+        match (read, &footer[..]) {
+            (Some(Ok(())), VHD_MAGIC) => VHD,
+            (Some(Ok(())), DMG_MAGIC) => disk("DMG", "dmg"),
+            _ => Self::Raw,
+        }
     }
 }
 
