@@ -63,6 +63,7 @@ test-monitoring: build
 test-stores: build
 	@tests/setup test-stores
 	@tests/scripts/stores
+	@tests/scripts/stores-minio
 
 # The last release. OLD=folder uses its programs instead of building them.
 RELEASED := ea92ea9

@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
 use torus_base::{Pace, Pacer};
-use torus_blockstore::{PeerId, VolumeId};
+use torus_blockstore::{BlockSpec, PeerId, VolumeId};
 use torus_metadata::{
     Command, FeatureLevel, Feed, GlobalMetadata, Incident, MetadataService, Queries, Refusal,
     Snapshot, SnapshotOwner, View, Volume, VolumeEdit,
@@ -18,10 +18,11 @@ use torus_metadata::{
 use torus_volume::{Options, Services};
 
 use crate::error::{Cause, Result};
+use crate::series::OwnJobs;
 use crate::source::Packs;
 use crate::store::Store;
 use crate::world::now_ms;
-use crate::{Description, Error, Row, Secret, StoreSettings, Tables};
+use crate::{Description, Error, Job, Origin, Row, Secret, Series, StoreSettings, Tables, Work};
 
 /// Only flushes count as requests of clients.
 const PACE: Pace = Pace {
@@ -125,6 +126,60 @@ impl Agent {
     pub(crate) async fn store(&self, name: &str) -> Result<Store> {
         let (settings, secret) = self.store_rows(name).await?;
         Store::open(settings.value, &secret.value).await
+    }
+
+    /// What this cluster does with the series in a folder. `key` is that of its record, if it has one.
+    pub(crate) async fn own_jobs(&self, name: &str, key: Option<&str>) -> Result<OwnJobs> {
+        let read = async || {
+            Ok::<_, Error>(if let Some(key) = key {
+                self.tables.get::<Series>(key).await?
+            } else {
+                None
+            })
+        };
+        let (before, jobs, after) = (read().await?, self.tables.all::<Job>().await?, read().await?);
+        let restored = jobs.iter().filter_map(|job| match &job.value.work {
+            Work::Fill { origin: Origin::Backup { folder, root }, .. } if folder == name => {
+                Some(*root)
+            }
+            _ => None,
+        });
+        let is_idle = |series: &Row<Series>| {
+            before.as_ref().is_some_and(|it| it.revision == series.revision)
+                && !series.value.is_ending
+                && jobs.iter().all(|job| job.value.id != series.value.job.1)
+        };
+        // The number of a backup is the revision at which its job took the series.
+        let open_from = after.filter(is_idle).map_or(0, |it| it.revision.0 + 1);
+        Ok(OwnJobs { open_from, restored: restored.collect() })
+    }
+
+    /// The line of an error. It names this peer if others may not have it.
+    pub(crate) fn line_of(&self, error: &Error) -> String {
+        if error.is_local() { self.at_this_peer(&error.line()) } else { error.line() }
+    }
+
+    pub(crate) fn at_this_peer(&self, line: &str) -> String {
+        let known = self.host.view().read();
+        let own = self.host.peer().and_then(|(own, _)| known.peers.as_ref()?.get(&own));
+        own.map_or_else(|| line.to_owned(), |peer| format!("on peer {}: {line}", peer.address))
+    }
+
+    /// Lets a volume have as many copies as the cluster does, if it wants more than there are peers. Its writes would wait for
+    /// ever. Returns a warning then.
+    pub(crate) async fn fit_copies(&self, volume: &mut Description) -> Result<Option<String>> {
+        let peers = self.tables.0.ring(None).await?.map_or(0, |ring| ring.members.len());
+        let Some(copies) =
+            volume.block_spec.copies().filter(|copies| (1..*copies as usize).contains(&peers))
+        else {
+            return Ok(None);
+        };
+        let layers = volume.block_spec.layers().iter().filter(|layer| layer.copies.is_none());
+        volume.block_spec = BlockSpec::new(layers.copied().collect()).unwrap_or_default();
+        Ok(Some(format!(
+            "Volume {} had {copies} copies, for which this cluster has too few peers. It has as many as the cluster's other volumes.",
+            volume.name
+        )))
     }
 
     pub(crate) async fn find_volume(&self, id: VolumeId) -> Result<Option<Volume>> {

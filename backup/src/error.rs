@@ -35,6 +35,8 @@ pub enum Error {
     /// The job was cancelled, another peer has it now, or it must wait for another one.
     #[error("the job cannot run yet")]
     NotNow,
+    #[error("the peers that store the volume do not answer, or are too few for its copies")]
+    Stalled,
     #[error("it waits for an earlier one: {failure}")]
     Behind { failure: String },
     #[error("no backup, restore or import of this volume is running; see 'torusctl backup status'")]
@@ -47,7 +49,7 @@ pub enum Error {
     #[error("cannot {verb} {url}")]
     Store { verb: &'static str, url: String, source: Cause },
     #[error(
-        "{url} is not the store that was added; check that it is mounted on every peer, and not emptied"
+        "{url} is not the store that was added; check that it is mounted on every peer; if it has moved, run 'torusctl backup store set --url'"
     )]
     OtherStore { url: String },
     #[error("there is no backup store at {url}; check the address")]
@@ -56,12 +58,15 @@ pub enum Error {
     IncompleteList { url: String },
     #[error("object {name} of the store is missing or damaged")]
     Damaged { name: String },
+    /// The store answers, but not with this object.
+    #[error("object {name} of the store cannot be read")]
+    Unreadable { name: String, source: Cause },
     #[error(
         "backups of the metadata have no keys; repeat 'torusctl backup store add' for the store {name:?}"
     )]
     KeysGone { name: String },
     #[error(
-        "backups of the metadata have no addresses; import it again, or keep what is there with 'torusctl backup cancel --force'"
+        "backups of the metadata have no addresses; repeat 'torusctl volume import', or keep what is there with 'torusctl backup cancel --force'"
     )]
     AddressGone,
     #[error(
@@ -87,6 +92,10 @@ pub enum Error {
     )]
     SeveralOrigins { name: String },
     #[error(
+        "the backups of {name} do not show which is the newest, as a clock was wrong or the cluster was rolled back; name one as 'torusctl backup list' shows it"
+    )]
+    NoNewest { name: String },
+    #[error(
         "volume {name:?} already exists; restore it with --as NEW_NAME, or rename the existing one"
     )]
     NameTaken { name: String },
@@ -94,9 +103,13 @@ pub enum Error {
     #[error("cannot read {url}")]
     Source { url: String, source: Cause },
     #[error(
-        "{url} has changed since the import began; restore its former content, or import it again"
+        "{url} has changed since the import began; restore its former content, or delete the volume and import it again"
     )]
     SourceChanged { url: String },
+    #[error(
+        "volume {name:?} already exists, and is being imported from an image that differs from this one"
+    )]
+    OtherImage { name: String },
 
     #[error(
         "there is no mirror {name:?}; 'torusctl mirror add' makes one, and 'torusctl mirror list' shows its name"
@@ -118,6 +131,23 @@ impl Error {
             Self::Metadata(torus_metadata::Error::Refused(refusal)) => Some(refusal),
             _ => None,
         }
+    }
+
+    /// The object that is missing, damaged or unreadable.
+    pub(crate) fn lost_object(&self) -> Option<&str> {
+        match self {
+            Self::Damaged { name } | Self::Unreadable { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_damage(&self) -> bool {
+        self.lost_object().is_some()
+    }
+
+    /// Whether it may depend on the peer's own mounts or network.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self, Self::Store { .. } | Self::OtherStore { .. } | Self::Source { .. })
     }
 
     pub(crate) fn is_conflict(&self) -> bool {

@@ -8,6 +8,8 @@ mod backup;
 mod fill;
 mod plans;
 mod space;
+mod stores;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -88,14 +90,19 @@ struct Runner {
 impl Agent {
     /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
     pub async fn work(self: Rc<Self>, local: Tables) {
-        tokio::join!(self.run_jobs(local), space::run(&self));
+        tokio::join!(
+            self.run_jobs(&local),
+            space::run(&self),
+            stores::run(&self, &local),
+            verification::run(&self, &local)
+        );
     }
 
-    async fn run_jobs(self: &Rc<Self>, local: Tables) {
+    async fn run_jobs(self: &Rc<Self>, local: &Tables) {
         let mut runner = Runner::default();
         loop {
             let changed = self.host.changed();
-            let has_work = runner.step(self, &local).await.unwrap_or_else(|error| {
+            let has_work = runner.step(self, local).await.unwrap_or_else(|error| {
                 tracing::debug!(error = error.line(), "cannot look for jobs");
                 error.is_conflict()
             });

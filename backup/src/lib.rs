@@ -11,6 +11,7 @@ mod tables;
 mod world;
 
 mod manifest;
+mod names;
 mod segment;
 mod series;
 mod store;

@@ -1,4 +1,4 @@
-//! Manifests, which make backups exist, and the choice of the newest ones. Pure.
+//! Manifests, which make backups exist. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,8 @@ use torus_blockstore::{BlockSpec, VolumeId};
 use torus_metadata::{Feed, Limits, ProtectedKey, Volume, VolumeEdit};
 use uuid::Uuid;
 
-use crate::error::Result;
 use crate::ids::ObjectId;
-use crate::{Error, LastBackup, Plan, Point};
+use crate::{LastBackup, Plan, Point};
 
 /// What a cluster needs to create a volume again.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -55,6 +54,9 @@ pub struct Manifest {
     /// The volume's schedules for snapshots and for this store, by their keys.
     #[n(9)]
     pub(crate) plans: BTreeMap<String, Plan>,
+    /// Only in answers: the present name of its volume, if the cluster still backs that up to this series.
+    #[n(10)]
+    pub current_name: Option<String>,
 }
 
 impl Description {
@@ -124,37 +126,11 @@ impl Manifest {
     }
 }
 
-/// The newest of `chosen` for each name of a volume. A backup is passed over while another volume of its group is chosen
-/// and lacks it: the cluster may have been lost between two manifests.
-pub(crate) fn newest(mut chosen: Vec<Manifest>) -> Result<Vec<Manifest>> {
-    chosen.sort_by_key(|it| it.number);
-    let last: BTreeMap<_, _> = chosen.iter().map(|it| (it.folder.clone(), it.number)).collect();
-    let is_whole = |it: &Manifest| {
-        it.group.iter().filter_map(|folder| last.get(folder)).all(|last| *last >= it.number)
-    };
-    // A volume that has no other backup still gets this one.
-    chosen.sort_by_key(is_whole);
-    // A volume that was renamed counts once.
-    let by_folder: BTreeMap<_, _> = chosen.into_iter().map(|it| (it.folder.clone(), it)).collect();
-    let mut by_name = BTreeMap::<String, Manifest>::new();
-    for backup in by_folder.into_values() {
-        let name = backup.volume.name.clone();
-        match by_name.get(&name) {
-            Some(other) if other.cluster != backup.cluster => {
-                return Err(Error::SeveralOrigins { name });
-            }
-            Some(other) if other.number > backup.number => {}
-            _ => _ = by_name.insert(name, backup),
-        }
-    }
-    Ok(by_name.into_values().collect())
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    /// From `CLUSTER/FOLDER/VOLUME/NUMBER/GROUP`. The clock runs backwards.
+    /// From `CLUSTER/FOLDER/VOLUME/NUMBER/GROUP`, then perhaps `/TIME/CURRENT-NAME`.
     pub(crate) fn manifest(text: &str) -> Manifest {
         let words: Vec<_> = text.split('/').collect();
         let number = words[3].parse().unwrap();
@@ -162,7 +138,10 @@ pub(crate) mod tests {
             cluster: Uuid::from_u128(words[0].parse().unwrap()),
             folder: words[1].to_owned(),
             number,
-            point: Point { name: words[3].to_owned(), at_ms: 100 - number },
+            point: Point {
+                name: words[3].to_owned(),
+                at_ms: words.get(5).map_or(number, |it| it.parse().unwrap()),
+            },
             volume: Description::of(Volume::new(
                 VolumeId::new(1).unwrap(),
                 words[2].to_owned(),
@@ -174,26 +153,7 @@ pub(crate) mod tests {
             is_scheduled: false,
             group: words[4].chars().map(String::from).collect(),
             plans: BTreeMap::new(),
+            current_name: words.get(6).map(|it| (*it).to_owned()),
         }
-    }
-
-    #[track_caller]
-    fn check(backups: &str, expected: Option<&str>) {
-        let found = newest(backups.split(' ').map(manifest).collect()).ok();
-        assert_eq!(
-            found
-                .map(|all| all.iter().map(Manifest::name).collect::<Vec<_>>().join(" "))
-                .as_deref(),
-            expected
-        );
-    }
-
-    #[test]
-    fn a_restore_takes_the_newest_moment_that_all_its_volumes_have() {
-        check("1/a/db/2/ab 1/a/db/1/ab 1/b/log/1/ab", Some("db@1 log@1"));
-        check("1/a/db/2/ab 1/a/db/1/ab", Some("db@2"));
-        check("1/a/old/1/a 1/a/new/2/a", Some("new@2"));
-        check("1/a/db/3/a 1/b/db/2/b", Some("db@3"));
-        check("1/a/db/1/a 2/b/db/2/b", None);
     }
 }

@@ -1,18 +1,25 @@
 //! What `torusctl` has a daemon do, who may ask for it, and what the audit trail says. The messages are CBOR.
 
 mod backups;
+mod cancel;
 mod fills;
+mod imports;
 mod stores;
+mod verify;
 
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
 
+pub(crate) use self::verify::Verification;
 use crate::error::Result;
 use crate::source::Image;
 use crate::tables::{decode, encode, retry_on_conflict};
 use crate::{Agent, Error, Manifest, Schedule, Secret, StoreSettings};
+
+/// The most volumes of which the metadata takes snapshots together.
+const GROUP_MAX: usize = 64;
 
 /// Backups in a store.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -152,6 +159,17 @@ pub enum Order {
     },
     #[n(17)]
     RemoveMirror(#[n(0)] String),
+    /// Replaces the settings of a store with those for another address of it, or another period of verification. Keys that are
+    /// `None` stay. Needs level 9.
+    #[n(18)]
+    SetStore {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        settings: StoreSettings,
+        #[n(2)]
+        secret: Secret,
+    },
 }
 
 /// The result of an order. Each fills the fields that it has something for.
@@ -229,7 +247,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 }
 
 pub(crate) fn check_group(volumes: &[VolumeId]) -> Result<()> {
-    if (1..=64).contains(&volumes.len())
+    if (1..=GROUP_MAX).contains(&volumes.len())
         && volumes.iter().collect::<BTreeSet<_>>().len() == volumes.len()
     {
         return Ok(());
@@ -254,7 +272,16 @@ impl Agent {
                     .await?;
             }
             Order::ChangeStore { name, rate, secret } => {
-                self.change_store(name, *rate, secret).await?
+                let set_rate = |now: &mut StoreSettings| now.rate = rate.unwrap_or(now.rate);
+                answer.warnings = self.change_store(name, set_rate, secret).await?
+            }
+            Order::SetStore { name, settings, secret } => {
+                let set = |now: &mut StoreSettings| {
+                    let (checks, (id, is_encrypted)) =
+                        (now.checks.clone(), (now.id, now.is_encrypted));
+                    *now = StoreSettings { id, is_encrypted, checks, ..settings.clone() };
+                };
+                answer.warnings = self.change_store(name, set, secret).await?
             }
             Order::RemoveStore(name) => self.remove_store(name).await?,
             Order::SetSchedule { volumes, store, schedule } => {
@@ -263,8 +290,10 @@ impl Agent {
             Order::BackUp { volumes, store, is_full } => {
                 answer.jobs.push(self.back_up(volumes, store, *is_full).await?)
             }
-            Order::Cancel { volume, force } => self.cancel(*volume, *force).await?,
-            Order::List(choice) => answer = self.list(choice).await?.1,
+            Order::Cancel { volume, force } => {
+                answer.warnings = self.cancel(*volume, *force).await?
+            }
+            Order::List(choice) => answer = self.list(choice).await?.answer,
             Order::Verify(choice) => answer = self.verify(choice).await?,
             Order::Delete(choice) => answer = self.delete(choice).await?,
             Order::Prune { choice, keep, is_trial } => {
@@ -283,7 +312,9 @@ impl Agent {
             Order::AddMirror { name, store, volumes, every_ms } => {
                 self.add_mirror(name, store, volumes, *every_ms).await?
             }
-            Order::FollowMirror { name, store } => self.follow_mirror(name, store).await?,
+            Order::FollowMirror { name, store } => {
+                answer.warnings = self.follow_mirror(name, store).await?
+            }
             Order::Promote { name, force } => self.promote(name, *force).await?,
             Order::Demote { name, discard } => self.demote(name, *discard).await?,
             Order::RemoveMirror(name) => answer.warnings.extend(self.remove_mirror(name).await?),
@@ -305,6 +336,9 @@ impl Agent {
                 format!("add backup store {name} at {}", settings.url)
             }
             Order::ChangeStore { name, .. } => format!("change backup store {name}"),
+            Order::SetStore { name, settings, .. } => {
+                format!("change backup store {name} at {}", settings.url)
+            }
             Order::RemoveStore(name) => format!("remove backup store {name}"),
             Order::SetSchedule { volumes, store, schedule } => format!(
                 "set volume {}: {} {}",

@@ -1,7 +1,9 @@
 //! What the metadata keeps about stores, schedules and jobs, in CBOR. Times are in milliseconds since 1970.
 
+use std::collections::BTreeMap;
+
 use minicbor::{Decode, Encode};
-use torus_blockstore::VolumeId;
+use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{SessionId, Snapshot};
 
 use crate::Schedule;
@@ -29,6 +31,24 @@ pub struct StoreSettings {
     pub id: u64,
     #[n(6)]
     pub is_encrypted: bool,
+    /// The authorities of the S3 server's certificate, in PEM. They replace those of the system.
+    #[n(7)]
+    pub authorities: Option<String>,
+    /// Whether the bucket is a part of the host name, and not of the path.
+    #[n(8)]
+    #[cbor(default)]
+    pub is_virtual_hosted: bool,
+    /// The peers that have tried to open it, each with why it could not.
+    #[n(9)]
+    #[cbor(default)]
+    pub checks: BTreeMap<PeerId, Option<String>>,
+    /// How often the peers read all backups of a volume. `None`: never.
+    #[n(10)]
+    pub verify_every_ms: Option<u64>,
+    /// Whether uploads to S3 have a checksum. Buckets with Object Lock demand one, and some servers refuse it.
+    #[n(11)]
+    #[cbor(default)]
+    pub has_checksums: bool,
 }
 
 /// What only daemons may read. The key is that of its store or its job.
@@ -46,6 +66,9 @@ pub struct Secret {
     /// The address of an import, which may contain a password.
     #[n(3)]
     pub url: Option<String>,
+    /// The hash of a sample of the imported image.
+    #[n(4)]
+    pub sample: Option<[u8; 32]>,
 }
 
 /// A schedule of volumes that are taken at the same moment. The key is random, and is also that of its job.
@@ -96,6 +119,21 @@ pub struct Series {
     /// Backups with lower numbers are no base for another, because damage was found.
     #[n(6)]
     pub trusted_from: u64,
+    /// When the backup that was then the last one was read completely, and had no damage.
+    #[n(7)]
+    pub verified_ms: Option<u64>,
+    /// When it began, or its backups were last verified, with whatever result. Version 0.1 leaves it 0.
+    #[n(8)]
+    #[cbor(default)]
+    pub checked_ms: u64,
+    /// The names of the backups in which damage was found, by their numbers.
+    #[n(9)]
+    #[cbor(default)]
+    pub damaged: BTreeMap<u64, String>,
+    /// The manifest of the last job may be on its way to the store, even if that job was cancelled.
+    #[n(10)]
+    #[cbor(default)]
+    pub is_ending: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -203,6 +241,22 @@ pub enum Origin {
     },
 }
 
+impl StoreSettings {
+    /// Why peers cannot open it. Each line names its peer.
+    pub fn failures(&self) -> impl Iterator<Item = &String> {
+        self.checks.values().flatten()
+    }
+
+    /// Its URL and its endpoint.
+    pub(crate) fn address(&self) -> (String, Option<String>) {
+        (self.url.clone(), self.endpoint.clone())
+    }
+
+    pub fn is_folder(&self) -> bool {
+        self.url.starts_with("file:")
+    }
+}
+
 impl Point {
     pub(crate) fn now() -> Self {
         let at_ms = now_ms();
@@ -216,6 +270,27 @@ impl Point {
 }
 
 impl Series {
+    pub(crate) fn new(store: &str, volume: VolumeId, job: (String, u64)) -> Self {
+        Self {
+            store: store.to_owned(),
+            volume,
+            folder: random_name(),
+            job,
+            last: None,
+            problem: None,
+            trusted_from: 0,
+            verified_ms: None,
+            checked_ms: now_ms(),
+            damaged: BTreeMap::new(),
+            is_ending: false,
+        }
+    }
+
+    /// Whether its backups were last verified more than this long ago, or by a clock that was ahead by as much.
+    pub fn is_unchecked_for(&self, ms: u64, now_ms: u64) -> bool {
+        self.last.is_some() && self.checked_ms.abs_diff(now_ms) >= ms
+    }
+
     pub fn key(store: &str, volume: VolumeId) -> String {
         format!("{store}/{volume}")
     }
@@ -260,6 +335,12 @@ impl Job {
             failure: None,
             removed: None,
         }
+    }
+
+    /// Makes the peers stop, so that they begin again with the newest address.
+    pub(crate) fn restart(&mut self) {
+        self.parts.iter_mut().for_each(|part| part.worker = None);
+        self.failure = None;
     }
 
     /// What users call it.

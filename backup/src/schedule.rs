@@ -4,6 +4,7 @@
 //! are counted in the order in which they were made, and the present time plays no part. So neither a long pause nor a
 //! wrong clock makes them expire.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
@@ -46,14 +47,14 @@ pub(crate) fn stamp(ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
 }
 
-fn is_same_period(period: u64, a_ms: u64, b_ms: u64) -> bool {
+/// The number of the period that a time is in.
+fn period_of(period: u64, ms: u64) -> Option<u64> {
     // 1970 began on a Thursday, and a week begins on Monday.
     let shift = if period == WEEK { 3 * DAY } else { 0 };
-    let number = |ms: u64| (ms / 1000 + shift).checked_div(period);
     match period {
-        MONTH => stamp(a_ms)[..6] == stamp(b_ms)[..6],
-        YEAR => stamp(a_ms)[..4] == stamp(b_ms)[..4],
-        _ => number(a_ms) == number(b_ms),
+        MONTH => stamp(ms)[..6].parse().ok(),
+        YEAR => stamp(ms)[..4].parse().ok(),
+        _ => (ms / 1000 + shift).checked_div(period),
     }
 }
 
@@ -66,7 +67,10 @@ impl Schedule {
     pub(crate) fn is_due(&self, last_ms: u64, now_ms: u64) -> bool {
         match last_ms.checked_sub(now_ms) {
             Some(ahead_ms) => ahead_ms > self.shortest_ms().min(HOUR * 1000),
-            None => self.0.iter().any(|(period, _)| !is_same_period(*period, last_ms, now_ms)),
+            None => self
+                .0
+                .iter()
+                .any(|(period, _)| period_of(*period, last_ms) != period_of(*period, now_ms)),
         }
     }
 
@@ -80,14 +84,14 @@ impl Schedule {
     pub(crate) fn expired<T>(&self, all: Vec<T>, time_ms: impl Fn(&T) -> u64) -> Vec<T> {
         let mut is_kept: Vec<_> = (1..=all.len()).map(|number| number == all.len()).collect();
         for (period, count) in &self.0 {
-            let is_first = |at: &usize| {
-                *at == 0 || !is_same_period(*period, time_ms(&all[at - 1]), time_ms(&all[*at]))
-            };
-            (0..all.len())
-                .rev()
-                .filter(is_first)
-                .take(*count as usize)
-                .for_each(|at| is_kept[at] = true);
+            let of = |at: usize| period_of(*period, time_ms(&all[at]));
+            // After a wrong clock, a period begins a second time. It counts once, and keeps its first and its last beginning.
+            let mut beginnings = BTreeMap::new();
+            for at in (0..all.len()).filter(|at| *at == 0 || of(at - 1) != of(*at)) {
+                beginnings.entry(of(at)).or_insert([at; 2])[0] = at;
+            }
+            let newest_first = BTreeSet::from_iter(beginnings.into_values()).into_iter().rev();
+            newest_first.take(*count as usize).flatten().for_each(|at| is_kept[at] = true);
         }
         all.into_iter()
             .zip(is_kept)
@@ -181,6 +185,18 @@ mod tests {
     fn a_wrong_clock_costs_one_copy_and_stops_nothing() {
         check("hourly:4", &[0..3, 2400..2401, 3..4], "0105T01 0105T02 0415T00 0105T03");
         check("hourly:2", &[0..3, 2400..2401, 3..5], "0105T03 0105T04");
+        let (third_month, next_year) = (24 * 60, 24 * 400);
+        check(
+            "monthly:3",
+            &[
+                0..1,
+                24 * 30..24 * 30 + 1,
+                third_month..third_month + 1,
+                next_year..next_year + 1,
+                third_month + 1..third_month + 3,
+            ],
+            "0204T00 0306T00 0209T00 0306T01",
+        );
         let hourly: Schedule = "hourly:1".parse().unwrap();
         assert!(
             !hourly.is_due(START * 1000, START * 1000 - 5000),

@@ -84,7 +84,8 @@ impl Sender<'_> {
 
     /// `None` if it has not changed.
     async fn segment(&self, number: u64, stored: &BTreeSet<String>) -> Result<Option<Sent>> {
-        let changes = self.snapshot.changes(self.base.as_ref(), pages_of(number)).await?;
+        let changes =
+            self.task.watch(self.snapshot.changes(self.base.as_ref(), pages_of(number))).await?;
         if changes.is_empty() {
             return Ok(None);
         }
@@ -109,7 +110,7 @@ impl Sender<'_> {
 
     async fn pack(&self, pages: &[u64], stored: &BTreeSet<String>) -> Result<(Pack, u64)> {
         let read = async {
-            let found = self.snapshot.read(pages).await?;
+            let found = self.task.watch(self.snapshot.read(pages)).await?;
             // The former backup names pages that its snapshot does not have.
             let damaged = || crate::Error::Damaged { name: format!("data/{}", self.folder.name) };
             (found.len() == pages.len()).then(|| Pack::content(&found)).ok_or_else(damaged)

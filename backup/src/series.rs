@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::{Decode, Encode};
+use torus_base::RateLimit;
 use torus_metadata::Refusal;
 use torus_volume::StoredPage;
 
@@ -30,6 +31,8 @@ use crate::store::{IN_FLIGHT, LABEL, Store};
 use crate::tables::{decode, retry_on_conflict};
 use crate::{Error, Manifest};
 
+const MANIFEST: &str = "backup-";
+const HOLD: &str = "hold-";
 const NOTE: &str = "segment-";
 
 /// Only the cluster that makes the backups writes it.
@@ -43,11 +46,26 @@ struct State {
     base: Option<ObjectId>,
 }
 
+/// What a cluster knows about a series beyond what the store says, which may be too full to take it.
+#[derive(Default)]
+pub(crate) struct OwnJobs {
+    /// Backups with lower numbers have ended or were cancelled.
+    pub(crate) open_from: u64,
+    /// The roots that it is restoring.
+    pub(crate) restored: BTreeSet<ObjectId>,
+}
+
 /// A series in its store.
 #[derive(Clone, Copy)]
 pub(crate) struct Folder<'a> {
     pub(crate) store: &'a Store,
     pub(crate) name: &'a str,
+}
+
+/// The number in the name of a manifest or a hold. File servers and editors add files whose names are alike.
+fn number_of(name: &str, kind: &str) -> Option<u64> {
+    let [_, _, last] = name.split('/').collect::<Vec<_>>()[..] else { return None };
+    u64::from_str_radix(last.strip_prefix(kind)?, if kind == HOLD { 16 } else { 10 }).ok()
 }
 
 /// On average, a backup pays for reading 16 to 32 of the `count` others. Numbers may have any regular distance, so they are
@@ -61,12 +79,12 @@ impl Store {
         Folder { store: self, name }
     }
 
-    /// All backups, and the names of damaged manifests. Those must not keep anybody from the others.
-    pub(crate) async fn backups(&self) -> Result<(Vec<Manifest>, Vec<String>)> {
+    /// All backups, and the errors of damaged manifests. Those must not keep anybody from the others.
+    pub(crate) async fn backups(&self) -> Result<(Vec<Manifest>, Vec<Error>)> {
         let (mut backups, mut damaged) = (Vec::new(), Vec::new());
-        for found in self.read_index(LABEL, "/backup-").await? {
+        for found in self.read_index(LABEL, MANIFEST).await? {
             match found {
-                Err(Error::Damaged { name }) => damaged.push(name),
+                Err(error) if error.is_damage() => damaged.push(error),
                 found => backups.push(found?),
             }
         }
@@ -80,9 +98,13 @@ impl Store {
         kind: &str,
     ) -> Result<Vec<Result<T>>> {
         retry_on_conflict(async || {
-            let names = self.list_up_to(last).await?.into_iter().filter(|name| name.contains(kind));
+            let names = self
+                .list_up_to(last)
+                .await?
+                .into_iter()
+                .filter(|name| number_of(name, kind).is_some());
             let reads = stream::iter(names).map(async |name| match self.get(&name).await {
-                Err(error @ Error::Damaged { .. }) => Ok(Err(error)),
+                Err(error) if error.is_damage() => Ok(Err(error)),
                 // It counts as deleted only when the list says so too.
                 found => found?.map(Ok).ok_or(Error::from(Refusal::Conflict)),
             });
@@ -98,11 +120,11 @@ impl Folder<'_> {
     }
 
     fn manifest_name(self, number: u64) -> String {
-        self.index(&format!("backup-{number}"))
+        self.index(&format!("{MANIFEST}{number}"))
     }
 
     fn hold_name(self, job: u64) -> String {
-        self.index(&format!("hold-{job:016x}"))
+        self.index(&format!("{HOLD}{job:016x}"))
     }
 
     pub(crate) async fn manifest(self, number: u64) -> Result<Option<Manifest>> {
@@ -110,11 +132,20 @@ impl Folder<'_> {
     }
 
     /// The oldest first.
+    async fn manifests(self) -> Result<Vec<Result<Manifest>>> {
+        let mut found = self.store.read_index::<Manifest>(&self.index("state"), MANIFEST).await?;
+        found.sort_by_key(|it| it.as_ref().map(|it| it.number).ok());
+        Ok(found)
+    }
+
+    /// The oldest first.
     pub(crate) async fn backups(self) -> Result<Vec<Manifest>> {
-        let found = self.store.read_index(&self.index("state"), "/backup-").await?;
-        let mut backups = found.into_iter().collect::<Result<Vec<Manifest>>>()?;
-        backups.sort_by_key(|it| it.number);
-        Ok(backups)
+        self.manifests().await?.into_iter().collect()
+    }
+
+    /// The same, without those whose manifests are damaged.
+    pub(crate) async fn readable_backups(self) -> Result<Vec<Manifest>> {
+        Ok(self.manifests().await?.into_iter().flatten().collect())
     }
 
     pub(crate) async fn root(self, id: ObjectId) -> Result<Root> {
@@ -133,6 +164,18 @@ impl Folder<'_> {
             .ok_or_else(|| Error::Damaged { name: pack.id.name(self.name) })
     }
 
+    /// Whether a backup with this number or a higher one has begun.
+    pub(crate) async fn has_reached(self, number: u64) -> Result<bool> {
+        let state = match self.store.get::<State>(&self.index("state")).await {
+            // The next backup replaces it.
+            Err(error) if error.is_damage() => None,
+            state => state?,
+        };
+        let names = self.store.list(&format!("index/{}", self.name)).await?;
+        let numbers = names.iter().filter_map(|name| number_of(name, MANIFEST));
+        Ok(numbers.chain(state.map(|it| it.open_from)).any(|found| found >= number))
+    }
+
     /// Begins a backup. Returns the root of the backup `base`, if that exists. It stays until the [end](Self::end).
     pub(crate) async fn begin(self, number: u64, base: Option<u64>) -> Result<Option<ObjectId>> {
         let find = async || match base {
@@ -148,7 +191,8 @@ impl Folder<'_> {
         self.store.put(&self.manifest_name(manifest.number), manifest).await?;
         self.store
             .put(&self.index("state"), &State { open_from: manifest.number + 1, base: None })
-            .await
+            .await?;
+        self.store.check_label().await
     }
 
     /// The folder of the objects that a backup has added.
@@ -169,22 +213,27 @@ impl Folder<'_> {
         self.store.delete(names.filter(|name| name == damaged || is_note(name))).await
     }
 
-    /// Keeps the data of a backup for a job, even if the backup is deleted.
-    pub(crate) async fn hold(self, job: u64, backup: &Manifest) -> Result<()> {
+    /// Keeps the data of a backup for a job, even if the backup is deleted. Returns why the store refuses that, if it does: a
+    /// full one can still be read.
+    pub(crate) async fn hold(self, job: u64, backup: &Manifest) -> Result<Option<Error>> {
+        let mut refusal = None;
         if !self.store.settings.is_read_only {
-            self.store.put(&self.hold_name(job), &backup.root).await?;
+            let put = async || self.store.put(&self.hold_name(job), &backup.root).await;
+            refusal = self.store.confirm(put, Result::is_ok).await?.err();
         }
-        self.manifest(backup.number)
-            .await?
-            .map(drop)
-            .ok_or_else(|| Error::NoSuchBackup { name: backup.name() })
+        match self.manifest(backup.number).await? {
+            Some(_) => Ok(refusal),
+            None => Err(Error::NoSuchBackup { name: backup.name() }),
+        }
     }
 
     pub(crate) async fn release(self, job: u64) -> Result<()> {
-        if self.store.settings.is_read_only {
-            Ok(())
-        } else {
-            self.store.delete([self.hold_name(job)]).await
+        let name = self.hold_name(job);
+        match self.store.settings.is_read_only
+            || matches!(self.store.get::<ObjectId>(&name).await, Ok(None))
+        {
+            true => Ok(()),
+            false => self.store.delete([name]).await,
         }
     }
 
@@ -200,7 +249,7 @@ impl Folder<'_> {
             self.store.get(&name).await?.ok_or_else(|| Error::Damaged { name: name.clone() })?;
         let mut roots: BTreeSet<_> =
             self.backups().await?.iter().map(|it| it.root).chain(state.base).collect();
-        for held in self.store.read_index(&name, "/hold-").await? {
+        for held in self.store.read_index(&name, HOLD).await? {
             roots.insert(held?);
         }
         match self.store.get(&name).await?.as_ref() == Some(&state) {
@@ -226,15 +275,15 @@ impl Folder<'_> {
     }
 
     /// Deletes the objects that nothing needs.
-    pub(crate) async fn collect(self) -> Result<()> {
+    pub(crate) async fn collect(self, own: &OwnJobs) -> Result<()> {
         let (needed, open_from) = retry_on_conflict(async || {
             let (roots, open_from) = self.roots().await?;
-            match self.objects(&roots).await {
+            match self.objects(&(&roots | &own.restored)).await {
                 // Another collection was faster.
-                Err(Error::Damaged { .. }) if self.roots().await?.0 != roots => {
+                Err(error) if error.is_damage() && self.roots().await?.0 != roots => {
                     Err(Refusal::Conflict.into())
                 }
-                needed => Ok((needed?, open_from)),
+                needed => Ok((needed?, open_from.max(own.open_from))),
             }
         })
         .await?;
@@ -245,9 +294,9 @@ impl Folder<'_> {
     }
 
     /// Follows the backup with this number. A collection reads the indexes of all backups, so the more there are, the rarer it is.
-    pub(crate) async fn collect_if_due(self, number: u64) -> Result<()> {
+    pub(crate) async fn collect_if_due(self, number: u64, own: &OwnJobs) -> Result<()> {
         let count = self.store.list_up_to(&self.index("state")).await?.len() as u64;
-        if is_collection_due(number, count) { self.collect().await } else { Ok(()) }
+        if is_collection_due(number, count) { self.collect(own).await } else { Ok(()) }
     }
 
     pub(crate) async fn data(self) -> Result<BTreeSet<String>> {
@@ -268,6 +317,7 @@ impl Folder<'_> {
         self,
         backup: &Manifest,
         good: &mut BTreeMap<ObjectId, u64>,
+        rate: &RateLimit,
     ) -> Result<()> {
         for (number, id) in self.root(backup.root).await? {
             if !good.contains_key(&id) {
@@ -275,10 +325,9 @@ impl Folder<'_> {
                 packs.retain(|pack| !good.contains_key(&pack.id));
                 let reads = stream::iter(packs).map(async |pack| {
                     let pages = self.pages(&pack, backup.volume.key.is_some()).await?;
-                    Ok::<_, Error>((
-                        pack.id,
-                        pages.iter().map(|page| page.data.len() as u64).sum::<u64>(),
-                    ))
+                    let bytes = pages.iter().map(|page| page.data.len() as u64).sum();
+                    rate.admit(bytes, || true).await;
+                    Ok::<_, Error>((pack.id, bytes))
                 });
                 good.extend(reads.buffer_unordered(IN_FLIGHT).try_collect::<Vec<_>>().await?);
                 good.insert(id, 0);

@@ -4,15 +4,18 @@ mod http;
 mod nbd;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use aws_lc_rs::digest;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use reqwest::Url;
 use tokio::time::timeout;
+use torus_blockstore::field::array;
 use torus_volume::{PAGE, StoredPage, page_ranges};
 
 use self::http::Http;
@@ -103,7 +106,8 @@ pub(crate) struct Image {
     /// The address without a password or a query.
     pub(crate) shown: String,
     pub(crate) size: u64,
-    pub(crate) version: String,
+    /// What the server calls this content, the most reliable first.
+    versions: Vec<String>,
     server: Server,
 }
 
@@ -123,6 +127,10 @@ async fn within<T>(
     result.map_err(|source| Error::Source { url: url.to_owned(), source })
 }
 
+fn shown(url: &Url) -> String {
+    format!("{}://{}{}", url.scheme(), url.authority().rsplit('@').next().unwrap_or(""), url.path())
+}
+
 async fn whole(image: &dyn Backend, url: &str) -> Result<Bytes> {
     within(READ_TIMEOUT, url, async { Ok(image.read("").await?.ok_or("there is no image")?) }).await
 }
@@ -136,24 +144,55 @@ impl Image {
             what: "the address",
             why: "write nbd://HOST[:PORT]/EXPORT, http://… or https://…",
         })?;
-        let shown = format!(
-            "{}://{}{}",
-            url.scheme(),
-            url.authority().rsplit('@').next().unwrap_or(""),
-            url.path()
-        );
-        let (size, version, server) = if let Some(image) =
-            simulated().map(|world| world.connect(address))
-        {
-            (whole(&*image, &shown).await?.len() as u64, String::new(), Server::Simulated(image))
-        } else if url.scheme() == "nbd" {
-            let nbd = within(OPEN_TIMEOUT, &shown, Nbd::open(&url)).await?;
-            (nbd.size, String::new(), Server::Nbd(nbd))
-        } else {
-            let http = within(OPEN_TIMEOUT, &shown, Http::open(url)).await?;
-            (http.size, http.version.clone(), Server::Http(http))
-        };
-        Ok(Self { shown, size, version, server })
+        let shown = shown(&url);
+        let (size, versions, server) =
+            if let Some(image) = simulated().map(|world| world.connect(address)) {
+                (whole(&*image, &shown).await?.len() as u64, Vec::new(), Server::Simulated(image))
+            } else if url.scheme() == "nbd" {
+                let nbd = within(OPEN_TIMEOUT, &shown, Nbd::open(&url)).await?;
+                (nbd.size, Vec::new(), Server::Nbd(nbd))
+            } else {
+                let http = within(OPEN_TIMEOUT, &shown, Http::open(url)).await?;
+                (http.size, http.versions.clone(), Server::Http(http))
+            };
+        Ok(Self { shown, size, versions, server })
+    }
+
+    /// Whether an address differs from its own only by a password or a query.
+    pub(crate) fn is_at(&self, address: &str) -> bool {
+        Url::parse(address).is_ok_and(|url| shown(&url) == self.shown)
+    }
+
+    /// Empty if the server does not tell.
+    pub(crate) fn version(&self) -> String {
+        self.versions.first().cloned().unwrap_or_default()
+    }
+
+    /// Whether this is the image with which an import has begun. Those of version 0.1 have no sample.
+    pub(crate) async fn is_same(
+        &self,
+        size: u64,
+        version: &str,
+        sample: Option<[u8; 32]>,
+    ) -> Result<bool> {
+        let has_version = self.version() == version || self.versions.iter().any(|it| it == version);
+        Ok(self.size == size
+            && has_version
+            && (sample.is_none() || sample == Some(self.sample().await?)))
+    }
+
+    /// The hash of the beginning, which has the IDs of the partitions and of the first file system, and of pages all over the
+    /// rest. NBD has nothing else by which two disks of one size differ.
+    pub(crate) async fn sample(&self) -> Result<[u8; 32]> {
+        const FIRST_PAGES: u64 = 512;
+        const OTHERS: u64 = 32;
+        let last = self.size.saturating_sub(1) / u64::from(PAGE);
+        let others = (1..=OTHERS).map(|at| last * at / OTHERS).filter(|page| *page >= FIRST_PAGES);
+        let mut hash = digest::Context::new(&digest::SHA256);
+        for pages in once(0..FIRST_PAGES).chain(others.map(|page| page..page + 1)) {
+            hash.update(&self.content(pages).await?);
+        }
+        Ok(array(hash.finish().as_ref(), 0))
     }
 
     /// The bytes of these pages that the image has.

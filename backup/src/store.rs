@@ -2,7 +2,7 @@
 //!
 //! | name | content |
 //! |---|---|
-//! | `index/torus-store` | [`Label`]; never encrypted |
+//! | `index/torus-store`, `index/torus-store-copy` | the `label`; never encrypted |
 //! | `index/FOLDER/…` | the backups of one volume: see `series` |
 //! | `data/FOLDER/NUMBER/HASH` | what the backup with this number has added: see `segment` |
 //! | `data/FOLDER/NUMBER/segment-N` | says that a running backup has sent this segment |
@@ -12,38 +12,30 @@
 
 mod backend;
 mod connect;
+mod folder;
+mod label;
 mod object;
 mod sftp;
+mod ssh;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::{Decode, Encode};
-use torus_metadata::ProtectedKey;
-use torus_volume::{KeyCost, new_key, unprotect};
 
 pub use self::backend::Backend;
+use self::backend::is_about_this_peer;
+pub(crate) use self::label::LABEL;
 use self::object::Codec;
 use crate::error::{Cause, Result};
 use crate::ids::ObjectId;
-use crate::ids::random;
 use crate::tables::{decode, encode};
 use crate::world::compute;
 use crate::{Error, Secret, StoreSettings};
 
-/// It is the last name in a list of the index, so a list that is cut short lacks it.
-pub(crate) const LABEL: &str = "index/torus-store";
 /// Requests of one job that are in flight.
 pub(crate) const IN_FLIGHT: usize = 8;
-
-#[derive(Encode, Decode)]
-struct Label {
-    #[n(0)]
-    id: u64,
-    #[n(1)]
-    key: Option<ProtectedKey>,
-}
 
 /// An open store.
 pub(crate) struct Store {
@@ -60,62 +52,6 @@ impl Store {
         Ok(Self { codec: Arc::new(Codec::new(secret.key)), ..store })
     }
 
-    /// Fails if another store is at the address now, or none, as when its file system is not mounted.
-    pub(crate) async fn check_label(&self) -> Result<()> {
-        let stored = self.backend.read(LABEL).await.map_err(self.failed("read from"))?;
-        let label = stored.map(|it| decode::<Label>(LABEL, &Codec::new(None).decode(LABEL, &it)?));
-        match label.transpose()? {
-            Some(label) if label.id == self.settings.id => Ok(()),
-            _ => Err(Error::OtherStore { url: self.settings.url.clone() }),
-        }
-    }
-
-    /// Finds a store or creates it, and completes its settings and its secret. Returns whether it is new.
-    pub(crate) async fn add(
-        settings: &mut StoreSettings,
-        secret: &mut Secret,
-        passphrase: Option<&[u8]>,
-    ) -> Result<bool> {
-        let wrong = |why| Error::Invalid { what: "the passphrase", why };
-        let store = Self::connect(settings.clone(), secret).await?;
-        let is_new = store.get::<Label>(LABEL).await?.is_none();
-        // A new label would replace the only key of the backups that are there.
-        if is_new && !store.list("index").await?.is_empty() {
-            return Err(Error::Damaged { name: LABEL.to_owned() });
-        }
-        if is_new && !settings.is_read_only {
-            let key = passphrase.map(|it| new_key(it, KeyCost::default())).transpose();
-            store
-                .put(
-                    LABEL,
-                    &Label {
-                        id: random(),
-                        key: key.map_err(|_| wrong("no key can be derived from it"))?,
-                    },
-                )
-                .await?;
-        }
-        let label: Label = store
-            .get(LABEL)
-            .await?
-            .ok_or_else(|| Error::NoStoreAt { url: settings.url.clone() })?;
-        secret.key = match (label.key, passphrase) {
-            (None, None) => None,
-            (None, Some(_)) => {
-                return Err(wrong("this store exists and is not encrypted; use another path"));
-            }
-            (Some(_), None) => return Err(wrong("this store is encrypted; add --passphrase-file")),
-            (Some(key), _) if key.memory_kib > 256 << 10 || key.passes > 8 => {
-                return Err(Error::Format { name: LABEL.to_owned() });
-            }
-            (Some(key), Some(given)) => {
-                Some(unprotect(&key, given).map_err(|_| wrong("this store has another one"))?)
-            }
-        };
-        (settings.id, settings.is_encrypted) = (label.id, secret.key.is_some());
-        Ok(is_new)
-    }
-
     async fn connect(settings: StoreSettings, secret: &Secret) -> Result<Self> {
         Ok(Self {
             backend: connect::connect(&settings, secret).await?,
@@ -125,9 +61,11 @@ impl Store {
     }
 
     #[cfg(test)]
-    pub(crate) fn in_memory() -> Self {
-        let backend = Box::new(object_store::memory::InMemory::new());
-        Self { settings: StoreSettings::default(), backend, codec: Arc::new(Codec::new(None)) }
+    pub(crate) async fn in_memory(backend: Box<dyn Backend>) -> Self {
+        let store =
+            Self { settings: StoreSettings::default(), backend, codec: Arc::new(Codec::new(None)) };
+        store.write_label(&label::Label { id: 0, key: None }, LABEL).await.unwrap();
+        store
     }
 
     fn failed(&self, verb: &'static str) -> impl FnOnce(Cause) -> Error {
@@ -138,8 +76,36 @@ impl Store {
         if self.settings.is_read_only { Err(Error::ReadOnly) } else { Ok(()) }
     }
 
+    /// Makes a request, and once more unless its result `is_good`. A bad result is about its object only if the label can be
+    /// read before and after it. Otherwise the whole store is down or not mounted, and this fails.
+    pub(crate) async fn confirm<T>(
+        &self,
+        request: impl AsyncFn() -> T,
+        is_good: impl Fn(&T) -> bool,
+    ) -> Result<T> {
+        let mut result = request().await;
+        if !is_good(&result) {
+            self.check_label().await?;
+            result = request().await;
+        }
+        if !is_good(&result) {
+            self.check_label().await?;
+        }
+        Ok(result)
+    }
+
+    /// Servers answer with an error for an object that has rotted or was archived.
+    async fn read(&self, name: &str) -> Result<Option<Bytes>> {
+        let read =
+            self.confirm(async || self.backend.read(name).await, |it| matches!(it, Ok(Some(_))));
+        read.await?.map_err(|source| match is_about_this_peer(&source) {
+            true => self.failed("read from")(source),
+            false => Error::Unreadable { name: name.to_owned(), source },
+        })
+    }
+
     pub(crate) async fn get<T: for<'b> Decode<'b, ()>>(&self, name: &str) -> Result<Option<T>> {
-        let stored = self.backend.read(name).await.map_err(self.failed("read from"))?;
+        let stored = self.read(name).await?;
         stored.map(|stored| decode(name, &self.codec.decode(name, &stored)?)).transpose()
     }
 
@@ -151,7 +117,14 @@ impl Store {
     /// Stores an encoded object durably.
     pub(crate) async fn write(&self, name: &str, stored: Bytes) -> Result<()> {
         self.check_writable()?;
-        self.backend.write(name, stored).await.map_err(self.failed("write to"))
+        self.check_mounted().await?;
+        self.backend.write(name, stored).await.map_err(self.failed("write to"))?;
+        self.check_mounted().await
+    }
+
+    /// A mount point takes writes while its file system is away.
+    async fn check_mounted(&self) -> Result<()> {
+        if self.settings.is_folder() { self.check_label().await } else { Ok(()) }
     }
 
     /// Names and encodes an object that never changes.
@@ -172,7 +145,7 @@ impl Store {
     /// Reads such an object, and checks its hash.
     pub(crate) async fn content(&self, folder: &str, id: ObjectId) -> Result<Bytes> {
         let (codec, name) = (Arc::clone(&self.codec), id.name(folder));
-        let stored = self.backend.read(&name).await.map_err(self.failed("read from"))?;
+        let stored = self.read(&name).await?;
         let decoding = compute(move || {
             let content = stored.map(|it| codec.decode(&name, &it)).transpose()?;
             content.filter(|it| codec.hash(it) == id.hash).ok_or(Error::Damaged { name })
@@ -185,10 +158,10 @@ impl Store {
         self.backend.names(folder).await.map_err(self.failed("list"))
     }
 
-    /// The same, for a folder whose last object is known.
+    /// The same, for a folder whose last objects begin with `last`.
     pub(crate) async fn list_up_to(&self, last: &str) -> Result<Vec<String>> {
         let names = self.list(last.rsplit_once('/').map_or("", |(folder, _)| folder)).await?;
-        match names.iter().any(|name| name == last) {
+        match names.iter().any(|name| name.starts_with(last)) {
             true => Ok(names),
             false => Err(Error::IncompleteList { url: self.settings.url.clone() }),
         }

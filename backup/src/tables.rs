@@ -120,11 +120,15 @@ impl Tables {
         Ok(self.0.execute(Command::Transact(Transaction { records, volumes })).await?.revision)
     }
 
-    /// Changes a record, if it exists.
+    /// Changes a record, if it exists. One that stays the same is not written.
     pub(crate) async fn update<T: Value>(&self, key: &str, change: impl Fn(&mut T)) -> Result<()> {
         retry_on_conflict(async || {
             let Some(mut row) = self.get(key).await? else { return Ok(()) };
+            let before = encode(&row.value);
             change(&mut row.value);
+            if encode(&row.value) == before {
+                return Ok(());
+            }
             self.commit(vec![row.save()]).await.map(drop)
         })
         .await

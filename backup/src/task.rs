@@ -1,10 +1,11 @@
 //! A part of a job while this peer does it.
 
 use std::cell::{Cell, OnceCell};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use torus_base::RateLimit;
 use torus_blockstore::VolumeId;
 use torus_metadata::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
@@ -18,6 +19,9 @@ use crate::{Agent, Error, Job, Row, Series, Work};
 /// How often a task reports its progress, and learns whether it must stop.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A request to the peers that takes this long is a problem. They get over the loss of one in less time.
+const STALL: Duration = Duration::from_secs(30);
+
 pub(crate) struct Task {
     pub(crate) agent: Rc<Agent>,
     /// The job as it was when the part was taken.
@@ -26,6 +30,8 @@ pub(crate) struct Task {
     /// This peer's share of the rate of the store.
     pub(crate) rate: Rc<RateLimit>,
     bytes: Cell<u64>,
+    /// Whether a request has waited too long since the last report.
+    has_stalled: Cell<bool>,
     services: OnceCell<Rc<Services>>,
 }
 
@@ -37,6 +43,7 @@ impl Task {
             job,
             part,
             rate,
+            has_stalled: Cell::new(false),
             services: OnceCell::new(),
         }
     }
@@ -48,10 +55,23 @@ impl Task {
             sleep(REPORT_INTERVAL).await;
             let has_progress =
                 std::mem::replace(&mut reported, self.bytes.get()) < self.bytes.get();
-            if let Err(Error::NotNow) =
-                self.update(|job| _ = job.failure.take_if(|_| has_progress)).await
-            {
+            let updated = match self.has_stalled.take() && !has_progress {
+                true => self.note_failure(&Error::Stalled).await,
+                false => self.update(|job| _ = job.failure.take_if(|_| has_progress)).await,
+            };
+            if let Err(Error::NotNow) = updated {
                 return;
+            }
+        }
+    }
+
+    /// Awaits a short request to the peers. It has no time limit, but the job counts as failing while it takes long.
+    pub(crate) async fn watch<T>(&self, request: impl Future<Output = T>) -> T {
+        let mut request = pin!(request);
+        loop {
+            match timeout(STALL, &mut request).await {
+                Ok(done) => return done,
+                Err(_) => self.has_stalled.set(true),
             }
         }
     }
@@ -86,9 +106,10 @@ impl Task {
     /// Makes a failure a problem of the cluster. Only the first of several is an event.
     pub(crate) async fn note_failure(&self, error: &Error) -> Result<()> {
         let count = self.own().await?.value.failure.map_or(1, |(count, _)| count.saturating_add(1));
-        self.update(|job| job.failure = Some((count, error.line()))).await?;
+        let line = self.agent.line_of(error);
+        self.update(|job| job.failure = Some((count, line.clone()))).await?;
         if count == 1 {
-            self.event("failed", &format!("failed: {}", error.line())).await;
+            self.event("failed", &format!("failed: {line}")).await;
         }
         Ok(())
     }
@@ -115,13 +136,10 @@ impl Task {
     }
 
     pub(crate) async fn reader(&self, volume: &Volume, snapshot: &str) -> Result<StoredReader> {
-        Ok(StoredReader::open(
-            self.services(),
-            volume,
-            find_snapshot(volume, snapshot)?,
-            &self.agent.options,
-        )
-        .await?)
+        let snapshot = find_snapshot(volume, snapshot)?;
+        Ok(self
+            .watch(StoredReader::open(self.services(), volume, snapshot, &self.agent.options))
+            .await?)
     }
 
     /// Adds to the data that it has copied.

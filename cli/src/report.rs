@@ -114,6 +114,11 @@ fn paragraph(heading: &[&str], row: &[String]) -> String {
     cells.map(|(name, cell)| format!("{name:width$}  {cell}\n")).collect()
 }
 
+/// Sentences, each on a line of its own.
+pub(crate) fn lines(sentences: &[String]) -> String {
+    sentences.iter().map(|sentence| format!("{sentence}\n")).collect()
+}
+
 /// The cell of a table for a value that may be missing.
 pub(crate) fn cell(value: Option<impl Display>, missing: &str) -> String {
     value.map_or_else(|| missing.to_owned(), |value| value.to_string())

@@ -1,13 +1,15 @@
 //! Operations on the backups in a store. Daemons do the work: these functions give them [orders](crate::orders).
 
 pub mod jobs;
+mod key_files;
 pub mod mirrors;
+pub mod schedules;
 pub mod stores;
 
 use std::collections::BTreeSet;
 
 use clap::Args;
-use torus_backup::{Answer, Choice, Error, Order, Schedule};
+use torus_backup::{Answer, Choice, Error, Manifest, Order, Schedule};
 use torus_metadata::Queries;
 
 use crate::cluster::Cluster;
@@ -106,10 +108,20 @@ async fn choice(
             choice.names.push(name);
             continue;
         }
-        let known = stored
-            .iter()
-            .map(|it| if backup.is_empty() { it.volume.name.clone() } else { it.name() });
-        let found: BTreeSet<_> = known.filter(|known| selection::matches(&name, known)).collect();
+        let live: BTreeSet<_> = cluster.volumes().await?.into_iter().map(|it| it.name).collect();
+        let exact = |it: &Manifest| {
+            let (former, current) = (&it.volume.name, it.current_name.as_ref());
+            // The former name of a renamed volume may stand for another volume now.
+            let is_taken = backup.is_empty() && current.is_some() && live.contains(former);
+            let mut volumes = current.into_iter().chain((!is_taken).then_some(former));
+            match backup.is_empty() {
+                true => volumes.find(|volume| selection::matches(&name, volume)).cloned(),
+                false => volumes
+                    .any(|volume| selection::matches(&name, &format!("{volume}@{}", it.point.name)))
+                    .then(|| it.name()),
+            }
+        };
+        let found: BTreeSet<_> = stored.iter().filter_map(exact).collect();
         // A choice without names would mean all backups.
         if found.is_empty() {
             return Err(Error::NoSuchBackup { name }.into());

@@ -3,9 +3,11 @@
 mod backups;
 mod imports;
 mod mirrors;
+mod names;
 mod refusals;
 mod restores;
 mod schedules;
+mod stores;
 mod together;
 
 use std::fs;

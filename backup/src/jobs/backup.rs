@@ -7,7 +7,6 @@ use torus_volume::PAGE;
 
 use crate::agent::find_snapshot;
 use crate::error::Result;
-use crate::ids::random_name;
 use crate::records::Begun;
 use crate::segment::{Root, SEGMENT_PAGES};
 use crate::send::Sender;
@@ -30,7 +29,10 @@ pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
     // The store comes first: while it fails, no snapshots pile up.
     let (store, volumes) = (agent.store(task.store()).await?, agent.volumes(ids).await?);
     let mut bases = Vec::new();
-    for (series, volume) in all.into_iter().zip(&volumes) {
+    for (mut series, volume) in all.into_iter().zip(&volumes) {
+        if store.folder(&series.folder).has_reached(number).await? {
+            series = leave_folder(task, series).await?;
+        }
         let has_snapshot = |point| find_snapshot(volume, &snapshot_name(task, point)).is_ok();
         let last = series
             .last
@@ -38,7 +40,7 @@ pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
             .filter(|it| !is_full && it.number >= series.trusted_from && has_snapshot(&it.point));
         let folder = store.folder(&series.folder);
         let root = match folder.begin(number, last.map(|it| it.number)).await {
-            Err(error @ Error::Damaged { .. }) => return start_again(task, &error).await,
+            Err(error) if error.is_damage() => return start_again(task, &error).await,
             root => root?,
         };
         bases.push(last.map(|it| it.point.clone()).zip(root));
@@ -80,17 +82,33 @@ async fn claim(task: &Task) -> Result<(u64, Vec<Series>)> {
                     .failure
                     .map_or(Error::NotNow, |(_, failure)| Error::Behind { failure }));
             }
+            row.value.is_ending = false;
             edits.push(row.save());
             all.push(row.value);
         } else {
-            let (store, folder) = (task.store().to_owned(), random_name());
-            let series =
-                Series { store, volume, folder, job, last: None, problem: None, trusted_from: 0 };
+            let series = Series::new(task.store(), volume, job);
             edits.push(insert(&key, &series));
             all.push(series);
         }
     }
     Ok((tables.commit(edits).await?.0, all))
+}
+
+/// The folder has backups that this cluster has forgotten: it was rolled back, for example with its virtual machines. New ones
+/// would count as older than those, and expire first. So they get a folder of their own.
+async fn leave_folder(task: &Task, former: Series) -> Result<Series> {
+    let (tables, key) = (&task.agent.tables, Series::key(task.store(), former.volume));
+    let series = Series::new(task.store(), former.volume, former.job);
+    retry_on_conflict(async || {
+        let row = tables.get(&key).await?.ok_or(Error::SeriesGone)?;
+        tables
+            .commit(vec![task.own().await?.save(), Row { value: series.clone(), ..row }.save()])
+            .await
+    })
+    .await?;
+    let why = "sends everything again, because this cluster was rolled back; the former backups stay until you delete them";
+    task.event("restarted", why).await;
+    Ok(series)
 }
 
 /// Makes a full backup of one that would build on damaged objects.
@@ -116,20 +134,17 @@ pub(super) async fn send(task: &Task, begun: &Begun) -> Result<()> {
     } else {
         backup.finish().await
     };
-    match sent {
-        Err(error @ Error::Damaged { .. })
-            if matches!(job.work, Work::Backup { is_full: false, .. }) =>
-        {
-            start_again(task, &error).await
-        }
+    let Err(error) = &sent else { return sent };
+    match (error.lost_object(), &job.work) {
+        (None, _) => sent,
+        (Some(_), Work::Backup { is_full: false, .. }) => start_again(task, error).await,
         // It counts as a failure, so a store that keeps losing objects is reported.
-        Err(Error::Damaged { name }) => {
+        (Some(name), _) => {
             for at in 0..backup.volumes.len() {
-                backup.folder(at).forget_progress(begun.number, &name).await?;
+                backup.folder(at).forget_progress(begun.number, name).await?;
             }
-            Err(Error::Damaged { name })
+            sent
         }
-        sent => sent,
     }
 }
 
@@ -180,9 +195,12 @@ impl Backup<'_> {
                 None => self.manifest(at, &plans).await?,
             });
         }
-        task.own().await?;
+        self.set_ending(true).await?;
         for (at, manifest) in manifests.iter().enumerate() {
-            self.folder(at).end(manifest).await?;
+            if let Err(error) = self.folder(at).end(manifest).await {
+                // The store may be full, and cancelling must then free it.
+                return self.set_ending(false).await.and(Err(error));
+            }
         }
         let plan = tables.get::<Plan>(&task.job.key).await?;
         for (at, manifest) in manifests.iter().enumerate() {
@@ -194,6 +212,7 @@ impl Backup<'_> {
                 if series.job.1 == task.job.value.id && manifest.number >= series.trusted_from {
                     series.problem.clone_from(&problem);
                 }
+                series.is_ending &= series.job.1 != task.job.value.id;
                 if series.last.as_ref().is_none_or(|last| last.number < manifest.number) {
                     series.last = Some(manifest.summary());
                 }
@@ -207,6 +226,21 @@ impl Backup<'_> {
         )
         .await;
         task.end(Vec::new(), Vec::new()).await
+    }
+
+    /// Fails unless this peer still has the job.
+    async fn set_ending(&self, is_ending: bool) -> Result<()> {
+        let tables = &self.task.agent.tables;
+        retry_on_conflict(async || {
+            let mut edits = vec![self.task.own().await?.save()];
+            for series in &self.series {
+                let mut now = tables.get::<Series>(&series.key).await?.ok_or(Error::SeriesGone)?;
+                now.value.is_ending = is_ending;
+                edits.push(now.save());
+            }
+            tables.commit(edits).await.map(drop)
+        })
+        .await
     }
 
     async fn manifest(&self, at: usize, plans: &[Row<Plan>]) -> Result<Manifest> {
@@ -233,6 +267,7 @@ impl Backup<'_> {
                 .filter(|it| goes_along(&it.value))
                 .map(|it| (it.key.clone(), it.value.clone()))
                 .collect(),
+            current_name: None,
         })
     }
 
@@ -250,8 +285,16 @@ impl Backup<'_> {
             && task.agent.find_volume(volume.id).await?.is_some_and(|it| it.retired.is_none())
         {
             let scheduled = folder.backups().await?.into_iter().filter(|it| it.is_scheduled);
-            folder.forget(&plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms)).await?;
+            let mut expired = plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms);
+            // It is not the last one if the cluster was rolled back while it ran.
+            expired.retain(|it| it.number != self.begun.number);
+            folder.forget(&expired).await?;
+            let is_left = |number: &u64| expired.iter().all(|it| it.number != *number);
+            let record = |series: &mut Series| series.damaged.retain(|number, _| is_left(number));
+            task.agent.tables.update(&self.series[at].key, record).await?;
         }
-        folder.collect_if_due(self.begun.number).await
+        folder
+            .collect_if_due(self.begun.number, &task.agent.own_jobs(folder.name, None).await?)
+            .await
     }
 }

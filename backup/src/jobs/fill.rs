@@ -83,11 +83,9 @@ pub(super) async fn run(task: &Task, origin: &Origin, rate: u64) -> Result<()> {
             }
         }
         (Origin::Address { size, version }, Some(volume)) => {
-            let image = Image::open(
-                secret.as_ref().and_then(|it| it.value.url.as_ref()).ok_or(Error::AddressGone)?,
-            )
-            .await?;
-            if (image.size, &image.version) != (*size, version) {
+            let secret = secret.as_ref().map(|it| &it.value).ok_or(Error::AddressGone)?;
+            let image = Image::open(secret.url.as_ref().ok_or(Error::AddressGone)?).await?;
+            if !image.is_same(*size, version, secret.sample).await? {
                 return Err(Error::SourceChanged { url: image.shown });
             }
             fill(task, volume, &image, rate).await?;
@@ -138,8 +136,8 @@ async fn make_map(task: &Task, volume: Volume, source: &dyn Source) -> Result<()
         .await?;
     // Each of the two begins one.
     let epoch = Epoch(epoch.0 + 2);
-    let mut builder = Builder::open(task.services(), id, epoch, &agent.options).await?;
-    builder.sweep().await?;
+    let mut builder = task.watch(Builder::open(task.services(), id, epoch, &agent.options)).await?;
+    task.watch(builder.sweep()).await?;
     for segments in source.segments().chunks(SEGMENTS_PER_COMMIT) {
         let mut all =
             stream::iter(segments).map(|segment| source.pages(*segment)).buffered(IN_FLIGHT);
@@ -150,9 +148,9 @@ async fn make_map(task: &Task, volume: Volume, source: &dyn Source) -> Result<()
                     why: "it has data beyond its size",
                 });
             }
-            builder.reserve(&pages).await?;
+            task.watch(builder.reserve(&pages)).await?;
         }
-        builder.commit().await?;
+        task.watch(builder.commit()).await?;
     }
     let claim = VolumeEdit::Claim(SNAPSHOT.to_owned(), Some(SnapshotOwner::Fill));
     let complete =
@@ -187,7 +185,7 @@ impl Filler<'_> {
         let once = Rc::clone(self.stored.borrow_mut().entry(*block).or_default());
         let store = async || {
             let pages = self.source.read(segment, &layout.pages().collect::<Vec<_>>()).await?;
-            self.reader.fill(*block, layout, &pages).await?;
+            self.task.watch(self.reader.fill(*block, layout, &pages)).await?;
             self.task.count(pages.len() as u64 * u64::from(PAGE));
             Ok(())
         };
@@ -263,7 +261,7 @@ impl Filler<'_> {
         let mut stores = stores.buffer_unordered(self.width);
         while let Some(stored) = stores.next().await {
             match stored {
-                Err(error @ Error::Damaged { .. }) => damage = Some(error),
+                Err(error) if error.is_damage() => damage = Some(error),
                 stored => stored?,
             }
         }
@@ -299,7 +297,7 @@ impl Filler<'_> {
                     running.extend(begun.get(&checked).map(|page| self.serve(*page, true)));
                 },
                 Some(served) = running.next() => match served {
-                    Err(error @ Error::Damaged { .. }) => self.task.note_failure(&error).await?,
+                    Err(error) if error.is_damage() => self.task.note_failure(&error).await?,
                     served => served?,
                 },
             }

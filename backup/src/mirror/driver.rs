@@ -231,12 +231,12 @@ impl Round<'_> {
             Ok(Some(stored)) if stored.cluster != own.cluster => Err(self
                 .row
                 .error("another cluster has taken the place of this one; remove the mirror here")),
-            Ok(_) | Err(Error::Damaged { .. }) => {
+            Err(error) if !error.is_damage() => Err(error),
+            _ => {
                 // The job keeps the store open for ever, and must not go on in an empty mount point.
                 self.store.check_label().await?;
                 self.store.put(&name, own).await
             }
-            Err(error) => Err(error),
         }
     }
 
@@ -332,13 +332,9 @@ impl Round<'_> {
         let (mut changed, mut edits) = (Vec::new(), Vec::new());
         for (at, volume) in agent.volumes(&self.row.value.volumes).await?.into_iter().enumerate() {
             self.row.commit(agent, vec![(volume.id, VolumeEdit::Fence(volume.epoch))]).await?;
-            let mut builder = Builder::open(
-                self.task.services(),
-                volume.id,
-                Epoch(volume.epoch.0 + 1),
-                &agent.options,
-            )
-            .await?;
+            let epoch = Epoch(volume.epoch.0 + 1);
+            let open = Builder::open(self.task.services(), volume.id, epoch, &agent.options);
+            let mut builder = self.task.watch(open).await?;
             if resumed.is_some() {
                 builder.sweep().await?;
             }
@@ -385,20 +381,20 @@ impl Round<'_> {
                 .buffered(IN_FLIGHT);
             while let Some(pages) = packs.try_next().await? {
                 let count = pages.len() as u64;
-                builder.write(pages).await?;
+                self.task.watch(builder.write(pages)).await?;
                 self.task.count(count * u64::from(PAGE));
                 uncommitted += count;
             }
             if uncommitted >= SEGMENT_PAGES {
                 uncommitted = 0;
-                builder.commit().await?;
+                self.task.watch(builder.commit()).await?;
                 self.row.value.incoming = Some((offer.point.clone(), (at, number + 1)));
                 self.row.commit(self.agent, Vec::new()).await?;
             }
         }
         if !root.is_empty() {
             builder.collect_garbage().await?;
-            builder.commit().await?;
+            self.task.watch(builder.commit()).await?;
         }
         Ok(!root.is_empty())
     }

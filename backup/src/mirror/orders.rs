@@ -74,7 +74,8 @@ impl Agent {
         .await
     }
 
-    pub(crate) async fn follow_mirror(&self, name: &str, store: &str) -> Result<()> {
+    /// Returns warnings.
+    pub(crate) async fn follow_mirror(&self, name: &str, store: &str) -> Result<Vec<String>> {
         check_name(name)?;
         let first = self.store(store).await?.get::<Mirror>(&note_name(name, 1)).await?;
         let first = first
@@ -84,7 +85,11 @@ impl Agent {
             let why = "it has or had a standby; for a new one, remove the mirror and add it again";
             return Err(Error::Mirror { name: name.to_owned(), why });
         }
-        let edits = self.creations(first.descriptions.clone(), &Feed::Standby).await?;
+        let (mut descriptions, mut warnings) = (first.descriptions.clone(), Vec::new());
+        for volume in &mut descriptions {
+            warnings.extend(self.fit_copies(volume).await?);
+        }
+        let edits = self.creations(descriptions, &Feed::Standby).await?;
         let (cluster, volumes) = (self.global.cluster, edits.iter().map(|(id, _)| *id).collect());
         let own = Mirror {
             cluster,
@@ -93,7 +98,7 @@ impl Agent {
             volumes,
             ..first.following(&first, None)
         };
-        self.begin_mirror(name, own, edits).await
+        self.begin_mirror(name, own, edits).await.map(|()| warnings)
     }
 
     async fn begin_mirror(

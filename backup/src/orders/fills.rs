@@ -1,153 +1,165 @@
-//! Orders that create volumes for a job to fill: restores and live imports.
+//! The order that restores volumes: it creates them for jobs to fill.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{BlockSpec, VolumeId};
-use torus_metadata::{Feed, Queries, RecordEdit};
+use torus_blockstore::VolumeId;
+use torus_metadata::{Feed, RecordEdit};
 
-use super::{Answer, Choice};
+use super::backups::Listed;
+use super::{Answer, Choice, GROUP_MAX};
 use crate::error::Result;
 use crate::ids::{random, random_name};
-use crate::manifest::newest;
-use crate::source::Image;
+use crate::names::newest_of_all;
 use crate::store::Store;
 use crate::tables::{insert, retry_on_conflict};
 use crate::world::now_ms;
-use crate::{Agent, Description, Error, Job, Manifest, Origin, Plan, Secret, Work};
+use crate::{Agent, Description, Error, Job, Manifest, Origin, Plan, Work};
 
-fn job_key(id: u64) -> String {
+pub(super) fn job_key(id: u64) -> String {
     format!("fill/{id:016x}")
 }
 
+/// What the volumes of one order share.
+struct Restore<'a> {
+    choice: &'a Choice,
+    store: Store,
+    rate: u64,
+    /// The keys of the new plans, by those of the former ones.
+    plan_keys: BTreeMap<String, String>,
+    answer: Answer,
+}
+
 impl Agent {
-    /// Without names it restores all volumes that the cluster lacks, with their schedules. So it can be repeated.
+    /// Without names it restores all volumes that the cluster lacks. So it can be repeated.
     pub(super) async fn restore(
         &self,
         choice: &Choice,
         name: Option<&str>,
         rate: u64,
     ) -> Result<Answer> {
-        let (store, mut answer) = self.list(choice).await?;
-        let (mut backups, is_all) =
-            (newest(std::mem::take(&mut answer.backups))?, choice.names.is_empty());
+        let Listed { store, names, mut answer } = self.list(choice).await?;
+        let (listed, is_all) = (std::mem::take(&mut answer.backups), choice.names.is_empty());
+        let (mut backups, left_out) = match is_all {
+            true => newest_of_all(listed)?,
+            false => (names.newest(&choice.names, listed)?, Vec::new()),
+        };
         if backups.is_empty() {
             return Err(Error::NoSuchBackup { name: "any volume".to_owned() });
         }
         if is_all && backups.iter().any(|it| it.cluster != backups[0].cluster) {
             return Err(Error::SeveralOrigins { name: "volumes".to_owned() });
         }
-        if backups.len() < choice.names.len() || (name.is_some() && backups.len() > 1) {
+        let new_name = |backup: &Manifest| name.unwrap_or(&backup.volume.name).to_owned();
+        if backups.iter().map(new_name).collect::<BTreeSet<_>>().len()
+            < backups.len().max(choice.names.len())
+        {
             return Err(Error::Invalid {
                 what: "the choice",
                 why: "name each volume once; --as takes only one volume",
             });
         }
-        let existing: BTreeSet<_> =
-            self.tables.0.volumes().await?.into_live().map(|it| it.name).collect();
-        let new_name = |backup: &Manifest| name.unwrap_or(&backup.volume.name).to_owned();
         for name in
-            backups.extract_if(.., |it| existing.contains(&new_name(it))).map(|it| new_name(&it))
+            backups.extract_if(.., |it| names.live.contains(&new_name(it))).map(|it| new_name(&it))
         {
             if !is_all {
                 return Err(Error::NameTaken { name });
             }
             answer.warnings.push(format!("Volume {name} exists, and was left as it is."));
         }
-        let mut plan_keys = BTreeMap::new();
+        answer.warnings.extend(left_out.iter().filter(|it| it.current_name.is_none()).map(|it| {
+            let (volume, backup) = (&it.volume.name, it.name());
+            format!(
+                "Another volume was also called {volume}, and was left out: 'torusctl backup restore {backup} --as NEW_NAME' restores it."
+            )
+        }));
+        let mut restore = Restore { choice, store, rate, plan_keys: BTreeMap::new(), answer };
+        let is_asked_for = |it: &Manifest| {
+            [&it.volume.name, &it.name()].iter().any(|it| choice.names.contains(it))
+        };
         for backup in &backups {
-            let (folder, id) = (store.folder(&backup.folder), random());
-            let origin = Origin::Backup { folder: backup.folder.clone(), root: backup.root };
-            let create = async || {
-                folder.hold(id, backup).await?;
-                let edits = self
-                    .creations(
-                        vec![Description { name: new_name(backup), ..backup.volume.clone() }],
-                        &Feed::Preparing,
-                    )
-                    .await?;
-                let volumes: Vec<_> = edits.iter().map(|(id, _)| *id).collect();
-                let mut records = vec![self.settings(&choice.store).await?.save()];
-                for (key, plan) in backup.plans.iter().filter(|_| is_all) {
-                    let key = plan_keys.entry(key).or_insert_with(random_name);
-                    records.extend(
-                        self.join_plan(key, plan, &volumes, (&choice.store, &store)).await?,
-                    );
-                }
-                let job = Job {
-                    id,
-                    ..Job::new(
-                        Work::Fill { origin: origin.clone(), rate },
-                        volumes,
-                        Some(&choice.store),
-                    )
-                };
-                records.push(insert(&job_key(id), &job));
-                self.tables.commit_with(records, edits).await
-            };
-            let created = retry_on_conflict(create).await;
-            // After other errors, the job may exist.
-            if created
-                .as_ref()
-                .is_err_and(|it| it.refusal().is_some() || matches!(it, Error::NoSuchBackup { .. }))
-            {
-                folder.release(id).await?;
-            }
-            created?;
-            answer.jobs.push(job_key(id));
+            let replaces = is_all
+                || (name.is_none()
+                    && backup.cluster == self.global.cluster
+                    && is_asked_for(backup));
+            self.restore_one(&mut restore, backup, new_name(backup), replaces).await?;
         }
-        Ok(Answer { backups, ..answer })
+        Ok(Answer { backups, ..restore.answer })
     }
 
-    /// Gives restored volumes a schedule of the former cluster. It runs when its next period begins.
+    /// Only a volume that `replaces` the former one gets its schedules. Others may be for a look at old data.
+    async fn restore_one(
+        &self,
+        restore: &mut Restore<'_>,
+        backup: &Manifest,
+        name: String,
+        replaces: bool,
+    ) -> Result<()> {
+        let Restore { choice, store, rate, plan_keys, answer } = restore;
+        let (folder, id) = (store.folder(&backup.folder), random());
+        let origin = Origin::Backup { folder: backup.folder.clone(), root: backup.root };
+        let mut volume = Description { name: name.clone(), ..backup.volume.clone() };
+        answer.warnings.extend(self.fit_copies(&mut volume).await?);
+        let can_run =
+            |plan: &Plan| replaces && (plan.store.is_none() || !store.settings.is_read_only);
+        let (plans, dropped): (Vec<_>, Vec<_>) =
+            backup.plans.iter().partition(|(_, plan)| can_run(plan));
+        answer.warnings.extend(dropped.iter().map(|(_, Plan { schedule, store, .. })| {
+            let what = if store.is_some() { "backups" } else { "snapshots" };
+            format!("Volume {name} has no schedule for {what}; 'torusctl volume set {name} --{what} \"{schedule}\"' sets the former one.")
+        }));
+        let create = async || {
+            let refusal = folder.hold(id, backup).await?;
+            let edits = self.creations(vec![volume.clone()], &Feed::Preparing).await?;
+            let volumes: Vec<_> = edits.iter().map(|(id, _)| *id).collect();
+            let mut records = vec![self.settings(&choice.store).await?.save()];
+            for &(key, plan) in &plans {
+                // In its own cluster, it returns to its group.
+                let is_of_group = backup.cluster == self.global.cluster && plan.volumes.len() > 1;
+                let key = plan_keys
+                    .entry(key.clone())
+                    .or_insert_with(|| if is_of_group { key.clone() } else { random_name() });
+                records.push(self.join_plan(key, plan, &volumes, &choice.store).await?);
+            }
+            let work = Work::Fill { origin: origin.clone(), rate: *rate };
+            records.push(insert(
+                &job_key(id),
+                &Job { id, ..Job::new(work, volumes, Some(&choice.store)) },
+            ));
+            self.tables.commit_with(records, edits).await.map(|_| refusal)
+        };
+        let created = retry_on_conflict(create).await;
+        // After other errors, the job may exist.
+        if created
+            .as_ref()
+            .is_err_and(|it| it.refusal().is_some() || matches!(it, Error::NoSuchBackup { .. }))
+        {
+            folder.release(id).await?;
+        }
+        answer.warnings.extend(created?.map(|error| {
+            format!("Do not delete {} until it is restored, as the store cannot record that it is in use: {}.", backup.name(), error.line())
+        }));
+        answer.jobs.push(job_key(id));
+        Ok(())
+    }
+
+    /// Gives restored volumes a former schedule. It runs when its next period begins.
     async fn join_plan(
         &self,
         key: &str,
         former: &Plan,
         volumes: &[VolumeId],
-        (name, store): (&str, &Store),
-    ) -> Result<Option<RecordEdit>> {
-        if former.store.is_some() && store.settings.is_read_only {
-            return Ok(None);
-        }
-        if let Some(mut row) = self.tables.get::<Plan>(key).await? {
-            row.value.volumes.extend(volumes);
-            return Ok(Some(row.save()));
-        }
-        let (store, now) = (former.store.as_ref().map(|_| name.to_owned()), now_ms());
-        Ok(Some(insert(
-            key,
-            &Plan {
-                volumes: volumes.to_vec(),
-                schedule: former.schedule.clone(),
-                store,
-                created_ms: now,
-                last_ms: now,
-            },
-        )))
-    }
-
-    /// Returns the key of the job.
-    pub(super) async fn import(
-        &self,
-        url: &str,
-        name: &str,
-        size: u64,
-        spec: Option<&BlockSpec>,
-        rate: u64,
-    ) -> Result<String> {
-        let Image { size: found, version, shown, .. } = Image::open(url).await?;
-        if found > size {
-            return Err(Error::SourceChanged { url: shown });
-        }
-        let (block_spec, (key, limits, labels)) =
-            (spec.unwrap_or(&self.global.block_spec).clone(), Default::default());
-        let volume = Description { name: name.to_owned(), size, block_spec, key, limits, labels };
-        let edits = self.creations(vec![volume], &Feed::Preparing).await?;
-        let work = Work::Fill { origin: Origin::Address { size: found, version }, rate };
-        let job = Job::new(work, edits.iter().map(|(id, _)| *id).collect(), None);
-        let (key, secret) =
-            (job_key(job.id), Secret { url: Some(url.to_owned()), ..Secret::default() });
-        self.tables.commit_with(vec![insert(&key, &job), insert(&key, &secret)], edits).await?;
-        Ok(key)
+        store: &str,
+    ) -> Result<RecordEdit> {
+        let key = match self.tables.get::<Plan>(key).await? {
+            Some(mut row) if row.value.volumes.len() < GROUP_MAX => {
+                row.value.volumes.extend(volumes);
+                return Ok(row.save());
+            }
+            Some(_) => &random_name(),
+            None => key,
+        };
+        let (store, now) = (former.store.as_ref().map(|_| store.to_owned()), now_ms());
+        let (volumes, schedule) = (volumes.to_vec(), former.schedule.clone());
+        Ok(insert(key, &Plan { volumes, schedule, store, created_ms: now, last_ms: now }))
     }
 }

@@ -3,7 +3,7 @@
 //! Whatever begins to use a store saves its record again. So it cannot be removed at the same time.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, Queries, RecordEdit, Refusal, Volume, VolumeEdit};
+use torus_metadata::{Feed, Queries, RecordEdit, Refusal, Volume};
 
 use super::{check_group, check_name};
 use crate::error::Result;
@@ -37,19 +37,43 @@ impl Agent {
         Ok(is_new)
     }
 
+    /// Returns warnings.
     pub(super) async fn change_store(
         &self,
         name: &str,
-        rate: Option<u64>,
+        change: impl Fn(&mut StoreSettings),
         new: &Secret,
-    ) -> Result<()> {
+    ) -> Result<Vec<String>> {
         let (mut settings, mut secret) = self.store_rows(name).await?;
-        settings.value.rate = rate.unwrap_or(settings.value.rate);
-        if new.s3.is_some() || new.ssh.is_some() {
+        let (former, mut jobs) = (settings.value.clone(), Vec::new());
+        change(&mut settings.value);
+        let has_keys = new.s3.is_some() || new.ssh.is_some();
+        if has_keys || settings.value.is_folder() {
             secret.value = Secret { key: secret.value.key, ..new.clone() };
-            Store::open(settings.value.clone(), &secret.value).await?;
         }
-        self.tables.commit(vec![settings.save(), secret.save()]).await.map(drop)
+        let (rate, verify_every_ms) = (former.rate, former.verify_every_ms);
+        let has_moved = StoreSettings { rate, verify_every_ms, ..settings.value.clone() } != former;
+        if has_keys || has_moved {
+            Store::open(settings.value.clone(), &secret.value).await?;
+            settings.value.checks.clear();
+        }
+        if has_moved {
+            // What they still sent to the former address would be missing at the new one.
+            jobs = self.tables.all::<Job>().await?;
+            jobs.retain(|it| it.value.store.as_deref() == Some(name));
+            jobs.iter_mut().for_each(|it| it.value.restart());
+        }
+        let edits = jobs.iter().map(Row::save).chain([settings.save(), secret.save()]);
+        self.tables.commit(edits.collect()).await?;
+        if settings.value.address() == former.address() {
+            return Ok(Vec::new());
+        }
+        // It may be an old copy.
+        let store = self.store(name).await?;
+        for series in self.own_series(&store).await?.values() {
+            self.tables.update(&series.key, |it: &mut Series| it.verified_ms = None).await?;
+        }
+        self.find_vanished(&store, &[]).await
     }
 
     pub(super) async fn remove_store(&self, name: &str) -> Result<()> {
@@ -179,43 +203,5 @@ impl Agent {
         let key = format!("backup/{}", random_name());
         self.tables.commit(vec![self.writing_to(store).await?, insert(&key, &job)]).await?;
         Ok(key)
-    }
-
-    /// Cancels the backups of a volume, or else its fill.
-    pub(super) async fn cancel(&self, volume: VolumeId, force: bool) -> Result<()> {
-        let mut jobs = self.tables.all::<Job>().await?;
-        jobs.retain(|it| it.value.volumes.contains(&volume));
-        let mut edits = Vec::new();
-        for job in jobs.iter().filter(|it| matches!(it.value.work, Work::Backup { .. })) {
-            edits.push(job.delete());
-            if let Some(mut plan) = self.tables.get::<Plan>(&job.key).await? {
-                plan.value.last_ms = now_ms();
-                edits.push(plan.save());
-            }
-        }
-        if !edits.is_empty() {
-            return self.tables.commit(edits).await.map(drop);
-        }
-        let job = jobs
-            .iter()
-            .find(|it| matches!(it.value.work, Work::Fill { .. }))
-            .ok_or(Error::NoJob)?;
-        match self.volume(volume).await?.feed {
-            // The job sees this, and ends.
-            Some(Feed::Filling { .. }) if force => {
-                let edit = if self.has_owners().await? {
-                    VolumeEdit::Abandon
-                } else {
-                    VolumeEdit::Release
-                };
-                self.tables.commit_with(vec![job.save()], vec![(volume, edit)]).await.map(drop)
-            }
-            Some(Feed::Filling { .. }) => Err(Error::WouldLose),
-            Some(Feed::Preparing) => Err(Error::Invalid {
-                what: "the request",
-                why: "the volume has no data yet; delete it",
-            }),
-            _ => Err(Error::NoJob),
-        }
     }
 }

@@ -1,5 +1,7 @@
 //! Scripts of backups, restores and deletions in one series. Each backup adds one page in a segment of its own.
 
+use object_store::memory::InMemory;
+
 use super::*;
 use crate::manifest::tests::manifest;
 use crate::segment::pages_of;
@@ -29,7 +31,8 @@ async fn send(folder: Folder<'_>, number: u64) -> Manifest {
 
 /// Collects after every step. `expected` has the backup's number for each object that is left.
 async fn check(script: &str, expected: &str) {
-    let (store, mut sent) = (Store::in_memory(), BTreeMap::new());
+    let (store, mut sent) = (Store::in_memory(Box::new(InMemory::new())).await, BTreeMap::new());
+    let mut own = OwnJobs::default();
     let folder = store.folder("a");
     for step in script.split(' ') {
         let (verb, number) = step.split_at(step.len() - 1);
@@ -38,13 +41,29 @@ async fn check(script: &str, expected: &str) {
             "send" => _ = sent.insert(number, send(folder, number).await),
             "end" => folder.end(&sent[&number]).await.unwrap(),
             "delete" => folder.forget(&[sent[&number].clone()]).await.unwrap(),
-            "hold" => folder.hold(number, &sent[&number]).await.unwrap(),
+            "hold" => assert!(folder.hold(number, &sent[&number]).await.unwrap().is_none()),
+            "restore" => _ = own.restored.insert(sent[&number].root),
+            "cancel" => own.open_from = number + 1,
+            "litter" => {
+                for name in [
+                    "@eaDir/backup-1@SynoEAStream",
+                    "@eaDir/backup-1",
+                    "backup-1.bak",
+                    "._backup-1",
+                    "hold-1~",
+                ] {
+                    store.write(&folder.index(name), "?".into()).await.unwrap();
+                }
+            }
             "release" => folder.release(number).await.unwrap(),
-            "read" => folder.verify(&sent[&number], &mut BTreeMap::new()).await.unwrap(),
+            "read" => folder
+                .verify(&sent[&number], &mut BTreeMap::new(), &RateLimit::default())
+                .await
+                .unwrap(),
             "damage" => store.write(&folder.manifest_name(number), "?".into()).await.unwrap(),
             _ => panic!("{step}"),
         }
-        assert_eq!(folder.collect().await.is_err(), verb == "damage");
+        assert_eq!(folder.collect(&own).await.is_err(), verb == "damage");
     }
     let left: String = folder
         .data()
@@ -69,11 +88,18 @@ async fn a_running_backup_keeps_its_base_and_an_abandoned_one_goes() {
     check("send1 end1 send2 delete1 end2 read2", "11222").await;
     check("send1 end1 delete1 send2 end2 read2", "222").await;
     check("send1 send2 end2 read2", "222").await;
+    check("send1 end1 send2 cancel2 read1", "111").await;
 }
 
 #[tokio::test]
 async fn a_running_restore_keeps_its_backup() {
     check("send1 end1 hold1 delete1 read1 release1", "").await;
+    check("send1 end1 restore1 delete1 read1", "111").await;
+}
+
+#[tokio::test]
+async fn side_files_are_no_backups() {
+    check("send1 end1 litter1 delete1", "").await;
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Reads an image with range requests (RFC 9110, section 14).
 
+use std::cell::RefCell;
 use std::ops::Range;
 
 use bytes::BytesMut;
@@ -11,38 +12,49 @@ use crate::error::Cause;
 pub(super) struct Http {
     client: Client,
     url: Url,
+    /// Where `url` has last led. Download sites redirect each request to another mirror.
+    target: RefCell<Url>,
     pub(super) size: u64,
-    /// Its `ETag`, or else the time of its last change.
-    pub(super) version: String,
+    /// Its `ETag` and the time of its last change, the more reliable first.
+    pub(super) versions: Vec<String>,
+}
+
+/// A part of the image, and what the server says about the whole.
+struct Fetched {
+    content: BytesMut,
+    size: u64,
+    versions: Vec<String>,
 }
 
 impl Http {
     pub(super) async fn open(url: Url) -> Result<Self, Cause> {
-        let client = Client::builder().user_agent("torus").build()?;
-        let mut http = Self { client, url, size: 0, version: String::new() };
+        // The next server would get the query, which may be secret.
+        let client = Client::builder().user_agent("torus").referer(false).build()?;
+        let http =
+            Self { client, target: RefCell::new(url.clone()), url, size: 0, versions: Vec::new() };
         // Not HEAD: a signed address is valid for one method.
-        (_, http.size, http.version) = http.get(0..1).await?;
-        Ok(http)
+        let Fetched { size, versions, .. } = http.get(http.url.clone(), 0..1).await?;
+        Ok(Self { size, versions, ..http })
     }
 
     pub(super) async fn read(&self, bytes: Range<u64>) -> Result<BytesMut, Cause> {
-        let (content, size, version) = self.get(bytes).await?;
-        if (size, &version) == (self.size, &self.version) {
-            Ok(content)
-        } else {
-            Err("it has changed".into())
-        }
+        let target = self.target.borrow().clone();
+        let is_redirected = target != self.url;
+        let Fetched { content, size, versions } = match self.get(target, bytes.clone()).await {
+            // The mirror may be down, or its address may have expired.
+            Err(_) if is_redirected => self.get(self.url.clone(), bytes).await?,
+            fetched => fetched?,
+        };
+        let is_same = self.versions.first().is_none_or(|own| versions.contains(own));
+        if size == self.size && is_same { Ok(content) } else { Err("it has changed".into()) }
     }
 
-    /// Returns the size and the version of the image too. Errors lack the address, which may be secret.
-    async fn get(
-        &self,
-        Range { start, end }: Range<u64>,
-    ) -> Result<(BytesMut, u64, String), Cause> {
+    /// Errors lack the address, which may be secret.
+    async fn get(&self, url: Url, Range { start, end }: Range<u64>) -> Result<Fetched, Cause> {
         let range = format!("{start}-{}", end - 1);
         let request = self
             .client
-            .get(self.url.clone())
+            .get(url.clone())
             .header(RANGE, format!("bytes={range}"))
             .header(ACCEPT_ENCODING, "identity");
         let mut response = request
@@ -57,7 +69,16 @@ impl Http {
         let size = size.ok_or(
             "the server does not support range requests; download it, and import the file",
         )?;
-        let version = header(ETAG).or(header(LAST_MODIFIED)).unwrap_or("").to_owned();
+        let mut versions: Vec<_> =
+            [ETAG, LAST_MODIFIED].into_iter().filter_map(header).map(str::to_owned).collect();
+        let place = |url: &Url| (url.origin(), url.path().to_owned());
+        if place(response.url()) != place(&url) {
+            self.target.replace(response.url().clone());
+        }
+        if place(response.url()) != place(&self.url) {
+            // Each mirror has ETags of its own.
+            versions.reverse();
+        }
         let length = usize::try_from(end - start)?;
         let mut content = BytesMut::with_capacity(length);
         while content.len() <= length
@@ -66,7 +87,7 @@ impl Http {
             content.extend_from_slice(&chunk);
         }
         if content.len() == length {
-            Ok((content, size, version))
+            Ok(Fetched { content, size, versions })
         } else {
             Err("an answer has the wrong length".into())
         }

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use object_store::path::Path;
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -18,6 +18,11 @@ const FLAG_FIXED_NEWSTYLE: u32 = 1;
 const OPT_GO: u32 = 7;
 const OPT_STRUCTURED_REPLY: u32 = 8;
 const OPT_SET_META_CONTEXT: u32 = 10;
+const INFO_EXPORT: [u8; 2] = [0, 0];
+const INFO_BLOCK_SIZE: [u8; 2] = [0, 3];
+/// Section "Size constraints": the largest request of a server that does not say, and the largest alignment.
+const LENGTH_MAX: u32 = 32 << 20;
+const ALIGNMENT_MAX: u32 = 64 << 10;
 const REP_ACK: u32 = 1;
 const REP_ERROR: u32 = 1 << 31;
 const REQUEST_MAGIC: u32 = 0x2560_9513;
@@ -42,6 +47,9 @@ pub(super) struct Nbd {
     socket: Mutex<Option<Socket>>,
     pub(super) size: u64,
     knows_holes: bool,
+    /// Requests begin and end at multiples of the first number, and are not longer than the second.
+    alignment: u64,
+    length_max: u64,
 }
 
 impl Nbd {
@@ -54,26 +62,54 @@ impl Nbd {
             return Err(VIOLATION.into());
         }
         socket.write_u32(FLAG_FIXED_NEWSTYLE).await?;
-        let name = counted(Path::from_url_path(url.path())?.as_ref().as_bytes())?;
+        // `doc/uri.md`: only the first slash is no part of the name.
+        let name = url.path().strip_prefix('/').unwrap_or("");
+        let name = counted(&percent_decode_str(name).collect::<Vec<_>>())?;
         let query = [&name[..], &1_u32.to_be_bytes(), &counted(b"base:allocation")?].concat();
         let knows_holes = option(&mut socket, OPT_STRUCTURED_REPLY, &[]).await?.is_ok()
             && option(&mut socket, OPT_SET_META_CONTEXT, &query)
                 .await?
                 .is_ok_and(|contexts| contexts.len() == 1);
-        let infos = option(&mut socket, OPT_GO, &[&name[..], &[0; 2]].concat()).await?;
+        let infos = option(
+            &mut socket,
+            OPT_GO,
+            &[&name[..], &1_u16.to_be_bytes(), &INFO_BLOCK_SIZE].concat(),
+        )
+        .await?;
         let infos = infos.map_err(|why| {
             format!("the server refuses ({why}); check the export's name, and that it needs no TLS")
         })?;
-        // NBD_INFO_EXPORT is 0.
-        let size = infos
-            .iter()
-            .find_map(|info| info.strip_prefix(&[0, 0]))
-            .ok_or(VIOLATION)?
-            .try_get_u64()?;
-        Ok(Self { socket: Mutex::new(Some(socket)), size, knows_holes })
+        let info = |kind: [u8; 2]| infos.iter().find_map(|info| info.strip_prefix(&kind));
+        let size = info(INFO_EXPORT).ok_or(VIOLATION)?.try_get_u64()?;
+        let (alignment, _preferred, length_max) = match info(INFO_BLOCK_SIZE) {
+            Some(mut sizes) => (sizes.try_get_u32()?, sizes.try_get_u32()?, sizes.try_get_u32()?),
+            None => (1, 1, LENGTH_MAX),
+        };
+        if !alignment.is_power_of_two() || alignment > ALIGNMENT_MAX.min(length_max) {
+            return Err(VIOLATION.into());
+        }
+        let length_max = (length_max.min(LENGTH_MAX) / alignment * alignment).into();
+        Ok(Self {
+            socket: Mutex::new(Some(socket)),
+            size,
+            knows_holes,
+            alignment: alignment.into(),
+            length_max,
+        })
     }
 
     pub(super) async fn read(&self, bytes: Range<u64>) -> Result<BytesMut, Cause> {
+        let start = bytes.start - bytes.start % self.alignment;
+        let end = bytes.end.next_multiple_of(self.alignment).min(self.size);
+        let mut content = BytesMut::new();
+        for at in (start..end).step_by(self.length_max.try_into()?) {
+            content.unsplit(self.read_once(at..end.min(at + self.length_max)).await?);
+        }
+        content.truncate((bytes.end - start).try_into()?);
+        Ok(content.split_off((bytes.start - start).try_into()?))
+    }
+
+    async fn read_once(&self, bytes: Range<u64>) -> Result<BytesMut, Cause> {
         let length = usize::try_from(bytes.end - bytes.start)?;
         // Chunks may come in any order. They begin with their offset, which is big-endian.
         let mut chunks = self.request(CMD_READ, &bytes).await?;

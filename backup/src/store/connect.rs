@@ -3,14 +3,14 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::aws::AmazonS3Builder;
-use object_store::local::LocalFileSystem;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use reqwest::Url;
 
 use super::backend::{Backend, REQUEST_TIMEOUT};
+use super::folder::Folder;
 use super::object::SIZE_MAX;
 use super::sftp::Sftp;
 use crate::error::{Cause, Result};
@@ -31,12 +31,14 @@ pub(super) async fn connect(settings: &StoreSettings, secret: &Secret) -> Result
     let url = plain_url(&settings.url).ok_or_else(invalid)?;
     let path = Path::from_url_path(url.path()).map_err(|_| invalid())?;
     let connected = match (url.scheme(), url.host_str(), &secret.s3, &secret.ssh) {
-        ("file", None, None, None) => folder(path).await,
+        ("file", None, None, None) => {
+            Folder::open(format!("/{path}").into()).await.map(|it| Box::new(it) as _)
+        }
         ("s3", Some(bucket), Some(keys), None) if url.port().is_none() => {
             s3(bucket, path, settings, keys)
         }
         ("ssh", Some(_), None, Some(keys)) => {
-            Sftp::connect(&url, format!("/{path}"), keys).await.map(|it| Box::new(it) as _)
+            Sftp::connect(&url, path.as_ref(), keys).await.map(|it| Box::new(it) as _)
         }
         _ => return Err(invalid()),
     };
@@ -47,17 +49,6 @@ pub(super) async fn connect(settings: &StoreSettings, secret: &Secret) -> Result
 fn plain_url(text: &str) -> Option<Url> {
     let is_plain = |url: &Url| url.password().or(url.query()).or(url.fragment()).is_none();
     Url::parse(text).ok().filter(|url| text.len() <= 1024 && is_plain(url))
-}
-
-async fn folder(path: Path) -> Result<Box<dyn Backend>, Cause> {
-    // It is not created: that would hide a file system that is not mounted.
-    let found =
-        tokio::task::spawn_blocking(move || LocalFileSystem::new_with_prefix(format!("/{path}")))
-            .await?;
-    let found = found.map_err(
-        |_| "the folder must exist on every peer, and the user of torusd must have access",
-    )?;
-    Ok(Box::new(found.with_fsync(true).with_automatic_cleanup(true)))
 }
 
 fn s3(
@@ -85,14 +76,23 @@ fn s3(
             && url.domain().is_none_or(is_name)
             && url.path().split('/').all(|part| part.is_empty() || is_name(part))
     };
-    let endpoint = plain_url(&endpoint)
+    let mut endpoint = plain_url(&endpoint)
         .filter(is_server)
         .ok_or("write the endpoint like https://HOST:PORT")?;
+    if settings.is_virtual_hosted {
+        let domain = endpoint.domain().ok_or("--virtual-hosted needs an endpoint with a name")?;
+        endpoint.set_host(Some(&format!("{bucket}.{domain}")))?;
+    }
     let is_http = endpoint.scheme() == "http";
     let client = ClientOptions::new()
         .with_timeout(REQUEST_TIMEOUT)
         .with_allow_http(is_http)
-        .with_no_system_certificates(is_http);
+        // A host may have none, which is an error where they are asked for.
+        .with_no_system_certificates(is_http || settings.authorities.is_some());
+    let authorities = settings.authorities.as_deref().unwrap_or("");
+    let client = Certificate::from_pem_bundle(authorities.as_bytes())?
+        .into_iter()
+        .fold(client, ClientOptions::with_root_certificate);
     // With keys, `build` uses no other source of credentials (`aws/builder.rs`).
     let mut builder = AmazonS3Builder::new()
         .with_client_options(client)
@@ -104,9 +104,14 @@ fn s3(
         .with_endpoint(endpoint.as_str().trim_end_matches('/'))
         .with_region(region)
         .with_bucket_name(bucket)
+        .with_virtual_hosted_style_request(settings.is_virtual_hosted)
         .with_disable_bulk_delete(true)
         .with_access_key_id(id)
         .with_secret_access_key(secret);
+    // Buckets with Object Lock demand one (Amazon S3 API Reference, PutObject).
+    if settings.has_checksums {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     if let Some(token) = token {
         builder = builder.with_token(token);
     }

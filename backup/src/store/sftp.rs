@@ -2,9 +2,7 @@
 //!
 //! Plain SFTP can neither sync a file nor replace one in one step. So the server must have two extensions of OpenSSH.
 
-use std::io::Write;
-use std::process::Stdio;
-use std::time::Duration;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,38 +11,45 @@ use object_store::path::Path;
 use reqwest::Url;
 use russh_sftp::client::RawSftpSession;
 use russh_sftp::client::error::Error;
-use russh_sftp::extensions::{FSYNC, HardlinkExtension};
+use russh_sftp::extensions::HardlinkExtension;
 use russh_sftp::protocol::{FileAttributes, OpenFlags, Packet, StatusCode};
-use tempfile::NamedTempFile;
-use tokio::io::AsyncReadExt;
-use tokio::process::{Child, Command};
-use tokio::time::timeout;
 
-use super::backend::{Backend, REQUEST_TIMEOUT};
+use super::backend::Backend;
 use super::object::SIZE_MAX;
+use super::ssh::{RENAME, SharedSession};
 use crate::error::Cause;
 use crate::ids::random_name;
 
-const RENAME: &str = "posix-rename@openssh.com";
 /// Bytes of one read or write: the default of sftp(1).
 const PIECE: u32 = 32 << 10;
-/// See ssh_config(5). Nothing is asked, and only the given keys count.
-const OPTIONS: [&str; 9] = [
-    "BatchMode=yes",
-    "IdentitiesOnly=yes",
-    "IdentityAgent=none",
-    "StrictHostKeyChecking=yes",
-    "GlobalKnownHostsFile=/dev/null",
-    "UpdateHostKeys=no",
-    "ConnectTimeout=10",
-    "ServerAliveInterval=10",
-    "LogLevel=ERROR",
-];
 
 pub(super) struct Sftp {
-    session: RawSftpSession,
+    shared: SharedSession,
     root: String,
-    _ssh: Child,
+}
+
+/// An open file or folder. It is closed when this is dropped, as the session may last for ever.
+struct Opened {
+    session: Arc<RawSftpSession>,
+    /// Empty once it is closed.
+    handle: String,
+}
+
+impl Opened {
+    async fn close(mut self) -> Result<(), Error> {
+        self.session.close(std::mem::take(&mut self.handle)).await.map(drop)
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        if let (false, Ok(runtime)) =
+            (self.handle.is_empty(), tokio::runtime::Handle::try_current())
+        {
+            let (session, handle) = (Arc::clone(&self.session), std::mem::take(&mut self.handle));
+            runtime.spawn(async move { session.close(handle).await });
+        }
+    }
 }
 
 /// `None` if the server has answered with this code.
@@ -60,57 +65,28 @@ fn parent(path: &str) -> &str {
 }
 
 impl Sftp {
+    /// `path` is without its first slash. If it begins with `~`, it is below the user's home, where a session starts.
     pub(super) async fn connect(
         url: &Url,
-        root: String,
-        (identity, hosts): &(String, String),
+        path: &str,
+        keys: &(String, String),
     ) -> Result<Self, Cause> {
-        // Only their owner can read these files, and they are deleted when ssh has logged in.
-        let file = |text| {
-            NamedTempFile::new().and_then(|mut file| writeln!(file, "{text}").map(|()| file))
+        let root = match path.strip_prefix('~') {
+            Some(below) if below.is_empty() || below.starts_with('/') => format!(".{below}"),
+            _ => format!("/{path}"),
         };
-        let (identity, hosts) = (file(identity)?, file(hosts)?);
-        let mut command = Command::new("ssh");
-        command.args(["-F", "none", "-i"]).arg(identity.path());
-        command
-            .args(OPTIONS.map(|it| format!("-o{it}")))
-            .arg(format!("-oUserKnownHostsFile={}", hosts.path().display()));
-        command.args(["-s", &format!("ssh://{}", url.authority()), "sftp"]);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
-        let mut ssh = command.spawn().map_err(|error| {
-            format!("cannot run ssh ({error}); install openssh-client on every peer")
-        })?;
-        let ((from, to), errors) = ssh
-            .stdout
-            .take()
-            .zip(ssh.stdin.take())
-            .zip(ssh.stderr.take())
-            .ok_or("ssh has no pipes")?;
-        let session = RawSftpSession::new(tokio::io::join(from, to));
-        session.set_timeout(REQUEST_TIMEOUT.as_secs());
-        let version = tokio::select! {
-            version = session.init() => version.ok(),
-            _ = ssh.wait() => None,
-        };
-        let Some(version) = version else {
-            let mut said = Vec::new();
-            // What it has said until then is the error.
-            drop(timeout(Duration::from_secs(1), errors.take(4096).read_to_end(&mut said)).await);
-            let said = String::from_utf8_lossy(&said);
-            return Err(
-                format!("ssh failed: {}", said.lines().last().unwrap_or("no answer")).into()
-            );
-        };
-        if ![FSYNC, RENAME].iter().all(|it| version.extensions.contains_key(*it)) {
-            return Err(format!("the server lacks {FSYNC} or {RENAME}; use OpenSSH").into());
+        let store = Self { shared: SharedSession::open(url, keys).await?, root };
+        let found = store.session().stat(&store.root).await;
+        if matches!(found, Err(Error::Timeout)) {
+            // ssh does not notice that the server's SFTP program hangs.
+            store.shared.session.end();
         }
-        unless(StatusCode::NoSuchFile, session.stat(&root).await)?
-            .ok_or("the folder does not exist; create it")?;
-        Ok(Self { session, root, _ssh: ssh })
+        unless(StatusCode::NoSuchFile, found)?.ok_or("the folder does not exist; create it")?;
+        Ok(store)
+    }
+
+    fn session(&self) -> &RawSftpSession {
+        &self.shared.session.sftp
     }
 
     /// Names come from the store too. `parse` refuses those that leave it.
@@ -118,19 +94,22 @@ impl Sftp {
         Ok(format!("{}/{}", self.root, Path::parse(name)?))
     }
 
-    async fn open(&self, path: &str, flags: OpenFlags) -> Result<String, Error> {
+    fn opened(&self, handle: String) -> Opened {
+        Opened { session: Arc::clone(&self.shared.session.sftp), handle }
+    }
+
+    async fn open(&self, path: &str, flags: OpenFlags) -> Result<Opened, Error> {
         let private = FileAttributes { permissions: Some(0o600), ..FileAttributes::empty() };
-        Ok(self.session.open(path, flags, private).await?.handle)
+        Ok(self.opened(self.session().open(path, flags, private).await?.handle))
     }
 
     async fn sync_folder(&self, path: &str) -> Result<(), Error> {
         let folder = self.open(path, OpenFlags::READ).await?;
-        self.session.fsync(&folder).await?;
-        self.session.close(folder).await.map(drop)
+        self.session().fsync(&folder.handle).await.map(drop)
     }
 
     /// Creates a file, and the folders that it lacks.
-    async fn create(&self, path: &str) -> Result<String, Error> {
+    async fn create(&self, path: &str) -> Result<Opened, Error> {
         let flags = OpenFlags::WRITE | OpenFlags::CREATE | OpenFlags::EXCLUDE;
         if let Some(file) = unless(StatusCode::NoSuchFile, self.open(path, flags).await)? {
             return Ok(file);
@@ -139,7 +118,7 @@ impl Sftp {
             // This version has no code for a folder that exists.
             unless(
                 StatusCode::Failure,
-                self.session.mkdir(&path[..end], FileAttributes::empty()).await,
+                self.session().mkdir(&path[..end], FileAttributes::empty()).await,
             )?;
             self.sync_folder(parent(&path[..end])).await?;
         }
@@ -150,14 +129,15 @@ impl Sftp {
         let file = self.create(temporary).await?;
         let pieces = bytes.chunks(PIECE as usize).zip((0..).step_by(PIECE as usize));
         try_join_all(
-            pieces.map(|(piece, offset)| self.session.write(&file, offset, piece.to_vec())),
+            pieces
+                .map(|(piece, offset)| self.session().write(&file.handle, offset, piece.to_vec())),
         )
         .await?;
-        self.session.fsync(&file).await?;
-        self.session.close(file).await?;
+        self.session().fsync(&file.handle).await?;
+        file.close().await?;
         // A rename has the same two fields.
         let paths = HardlinkExtension { oldpath: temporary.to_owned(), newpath: path.to_owned() };
-        match self.session.extended(RENAME, paths.try_into()?).await? {
+        match self.session().extended(RENAME, paths.try_into()?).await? {
             Packet::Status(status) if status.status_code == StatusCode::Ok => {
                 self.sync_folder(parent(path)).await
             }
@@ -172,12 +152,13 @@ impl Backend for Sftp {
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause> {
         let opened = self.open(&self.path(name)?, OpenFlags::READ).await;
         let Some(file) = unless(StatusCode::NoSuchFile, opened)? else { return Ok(None) };
-        let size = self.session.fstat(&file).await?.attrs.size.filter(|size| *size <= SIZE_MAX);
+        let size =
+            self.session().fstat(&file.handle).await?.attrs.size.filter(|size| *size <= SIZE_MAX);
         let offsets =
             (0..size.ok_or_else(|| format!("{name} is too large"))?).step_by(PIECE as usize);
         let pieces =
-            try_join_all(offsets.map(|offset| self.session.read(&file, offset, PIECE))).await?;
-        self.session.close(file).await?;
+            try_join_all(offsets.map(|offset| self.session().read(&file.handle, offset, PIECE)))
+                .await?;
         Ok(Some(pieces.into_iter().map(|it| it.data).collect::<Vec<_>>().concat().into()))
     }
 
@@ -187,7 +168,7 @@ impl Backend for Sftp {
         let written = self.replace(&path, &temporary, &bytes).await;
         if let Err(Error::Status(status)) = &written {
             // The first error is the one to report.
-            drop(self.session.remove(temporary).await);
+            drop(self.session().remove(temporary).await);
             return Err(format!(
                 "{}; check the free space and the permissions there",
                 status.error_message
@@ -200,26 +181,26 @@ impl Backend for Sftp {
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
         let (mut names, mut folders) = (Vec::new(), vec![folder.to_owned()]);
         while let Some(folder) = folders.pop() {
-            let opened = self.session.opendir(self.path(&folder)?).await;
+            let opened = self.session().opendir(self.path(&folder)?).await;
             let Some(opened) = unless(StatusCode::NoSuchFile, opened)? else { continue };
+            let opened = self.opened(opened.handle);
             while let Some(some) =
-                unless(StatusCode::Eof, self.session.readdir(&opened.handle).await)?
+                unless(StatusCode::Eof, self.session().readdir(&opened.handle).await)?
             {
                 for file in some.files.iter().filter(|it| !it.filename.starts_with('.')) {
                     let list = if file.attrs.is_dir() { &mut folders } else { &mut names };
                     list.push(format!("{folder}/{}", file.filename));
                 }
             }
-            self.session.close(opened.handle).await?;
         }
         Ok(names)
     }
 
     async fn remove(&self, name: &str) -> Result<(), Cause> {
         let path = self.path(name)?;
-        unless(StatusCode::NoSuchFile, self.session.remove(&path).await)?;
+        unless(StatusCode::NoSuchFile, self.session().remove(&path).await)?;
         // It fails unless the folder is empty now.
-        drop(self.session.rmdir(parent(&path)).await);
+        drop(self.session().rmdir(parent(&path)).await);
         Ok(())
     }
 }

@@ -132,7 +132,11 @@ pub async fn cancellable(
     Ok(volumes)
 }
 
-/// Cancels the backup of a volume. A restore or an import needs `force`.
-pub async fn cancel(cluster: &Cluster, volume: VolumeId, force: bool) -> Result<(), Failure> {
-    cluster.order(Order::Cancel { volume, force }).await.map(drop)
+/// Cancels the backup of a volume. A restore or an import needs `force`. Returns warnings.
+pub async fn cancel(
+    cluster: &Cluster,
+    volume: VolumeId,
+    force: bool,
+) -> Result<Vec<String>, Failure> {
+    Ok(cluster.order(Order::Cancel { volume, force }).await?.warnings)
 }

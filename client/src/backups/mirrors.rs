@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use torus_backup::{Mirror, Order, Role, Row};
+use torus_backup::{Mirror, Order, Plan, Role, Row};
 use torus_metadata::Volume;
 
 use crate::cluster::Cluster;
@@ -30,10 +30,24 @@ pub async fn add(
     Ok(name)
 }
 
-/// Makes this cluster the standby of a mirror.
-pub async fn follow(cluster: &Cluster, name: &str, store: Option<&String>) -> Result<(), Failure> {
+/// Makes this cluster the standby of a mirror. Returns warnings.
+pub async fn follow(
+    cluster: &Cluster,
+    name: &str,
+    store: Option<&String>,
+) -> Result<Vec<String>, Failure> {
     let store = cluster.store_name(store).await?;
-    cluster.order(Order::FollowMirror { name: name.to_owned(), store }).await.map(drop)
+    Ok(cluster.order(Order::FollowMirror { name: name.to_owned(), store }).await?.warnings)
+}
+
+/// The names of the volumes of a mirror that have no schedule in this cluster.
+pub async fn without_schedules(cluster: &Cluster, mirror: &Mirror) -> Result<Vec<String>, Failure> {
+    let plans = cluster.tables().await?.all::<Plan>().await?;
+    let has_none = |it: &Volume| {
+        mirror.volumes.contains(&it.id)
+            && plans.iter().all(|plan| !plan.value.volumes.contains(&it.id))
+    };
+    Ok(cluster.volumes().await?.into_iter().filter(has_none).map(|it| it.name).collect())
 }
 
 /// Makes this cluster the primary. Returns the mirror as it is then.

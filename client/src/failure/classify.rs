@@ -140,15 +140,15 @@ fn of_backup(error: &BackupError) -> Option<Code> {
         | NoSuchBackup { .. }
         | NoSuchMirror { .. }
         | NoJob => Code::NotFound,
-        StoreExists { .. } | NameTaken { .. } => Code::AlreadyExists,
-        SeveralOrigins { .. } => Code::Ambiguous,
+        StoreExists { .. } | NameTaken { .. } | OtherImage { .. } => Code::AlreadyExists,
+        SeveralOrigins { .. } | NoNewest { .. } => Code::Ambiguous,
         StoreInUse => Code::InUse,
         WouldLose => Code::Unsafe,
         ReadOnly | OtherStore { .. } | Mirror { .. } | KeysGone { .. } | AddressGone => {
             Code::WrongState
         }
-        Store { .. } | IncompleteList { .. } | Source { .. } => Code::Unavailable,
-        Damaged { .. } => Code::Damaged,
+        Store { .. } | IncompleteList { .. } | Source { .. } | Stalled => Code::Unavailable,
+        Damaged { .. } | Unreadable { .. } => Code::Damaged,
         Format { .. } => Code::UpgradeNeeded,
         _ => return None,
     })

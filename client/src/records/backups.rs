@@ -60,6 +60,7 @@ record! {
         encrypted: bool = manifest.volume.key.is_some(),
         scheduled: bool = manifest.is_scheduled,
         origin: Uuid = manifest.cluster,
+        current_volume: Option<String> = manifest.current_name.clone(),
     }
 }
 
@@ -72,6 +73,8 @@ record! {
         encrypted: bool = row.value.is_encrypted,
         read_only: bool = row.value.is_read_only,
         bytes_per_second: Option<u64> = Some(row.value.rate).filter(|rate| *rate > 0),
+        virtual_hosted: bool = row.value.is_virtual_hosted,
+        verify_every_ms: Option<u64> = row.value.verify_every_ms,
     }
 }
 

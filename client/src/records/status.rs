@@ -118,6 +118,8 @@ record! {
         last: Option<String> = target.last.as_ref().map(|last| last.point.name.clone()),
         last_ms: Option<u64> = target.last_ms,
         overdue: bool = target.is_overdue,
+        verified_ms: Option<u64> = target.verified_ms,
+        together: Vec<String> = target.together.clone(),
     }
 }
 

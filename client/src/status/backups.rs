@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_backup::{Error, Job, LastBackup, Mirror, Plan, Row, Schedule, Series, Tables};
+use torus_backup::{
+    Error, Job, LastBackup, Mirror, Plan, Row, Schedule, Series, StoreSettings, Tables,
+};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Error as MetadataError, FeatureLevel, Volume};
 
@@ -18,6 +20,8 @@ pub struct BackupStatus {
     pub targets: Vec<Target>,
     pub jobs: Vec<Row<Job>>,
     pub mirrors: Vec<Row<Mirror>>,
+    /// Those that a schedule or a job needs.
+    pub stores: Vec<Row<StoreSettings>>,
 }
 
 /// The backups of a volume in a store, or its scheduled snapshots.
@@ -31,6 +35,14 @@ pub struct Target {
     pub last_ms: Option<u64>,
     pub is_overdue: bool,
     pub problem: Option<String>,
+    /// When the backup that was then the last one was found to have no damage.
+    pub verified_ms: Option<u64>,
+    /// Whether two periods of verification have passed without one.
+    pub is_unverified: bool,
+    /// The backups in which damage was found.
+    pub damaged: Vec<String>,
+    /// The other volumes that its schedule takes at the same moment.
+    pub together: Vec<String>,
 }
 
 impl BackupStatus {
@@ -40,23 +52,35 @@ impl BackupStatus {
             return Ok(Self::default());
         }
         let tables = Tables(cluster.meta());
-        let (plans, series, mut jobs, mirrors) =
-            match tokio::try_join!(tables.all(), tables.all(), tables.all::<Job>(), tables.all()) {
-                Err(Error::Metadata(MetadataError::Forbidden { .. })) => return Ok(Self::default()),
-                read => read?,
-            };
-        let (at_ms, names): (_, BTreeMap<_, _>) =
+        let (plans, series, mut jobs, mirrors, mut stores) = match tokio::try_join!(
+            tables.all::<Plan>(),
+            tables.all(),
+            tables.all::<Job>(),
+            tables.all(),
+            tables.all::<StoreSettings>()
+        ) {
+            Err(Error::Metadata(MetadataError::Forbidden { .. })) => return Ok(Self::default()),
+            read => read?,
+        };
+        let (at_ms, mut names): (_, BTreeMap<_, _>) =
             (now_ms(), volumes.iter().map(|it| (it.id, it.name.clone())).collect());
         jobs.retain(|it| it.value.volumes.iter().any(|id| names.contains_key(id)));
         let trashed = volumes.iter().filter(|it| it.trashed.is_some()).map(|it| it.id).collect();
-        Ok(Self {
-            at_ms,
-            names,
-            trashed,
-            targets: targets(volumes, &plans, series, at_ms),
-            jobs,
-            mirrors,
-        })
+        let is_partly_known = |plan: &Row<Plan>| {
+            let known = plan.value.volumes.iter().filter(|id| names.contains_key(id)).count();
+            (1..plan.value.volumes.len()).contains(&known)
+        };
+        if plans.iter().any(is_partly_known) {
+            names.extend(cluster.volumes().await?.into_iter().map(|it| (it.id, it.name)));
+        }
+        let mut status = Self { at_ms, names, trashed, jobs, mirrors, ..Self::default() };
+        status.targets = status.find_targets(volumes, &plans, series, &stores);
+        let scheduled =
+            status.targets.iter().filter(|it| it.schedule.is_some()).map(|it| &it.store);
+        let used: BTreeSet<_> =
+            scheduled.chain(status.jobs.iter().map(|it| &it.value.store)).flatten().collect();
+        stores.retain(|store| used.contains(&store.key));
+        Ok(Self { stores, ..status })
     }
 
     pub fn names(&self, ids: &[VolumeId]) -> Vec<&str> {
@@ -72,51 +96,68 @@ impl BackupStatus {
     pub fn age_ms(&self, ms: u64) -> u64 {
         self.at_ms.saturating_sub(ms)
     }
+
+    fn find_targets(
+        &self,
+        volumes: &[Volume],
+        plans: &[Row<Plan>],
+        series: Vec<Row<Series>>,
+        stores: &[Row<StoreSettings>],
+    ) -> Vec<Target> {
+        let now_ms = self.at_ms;
+        let volumes: BTreeMap<_, _> = volumes.iter().map(|it| (it.id, it)).collect();
+        let mut targets = BTreeMap::new();
+        for Row { value: series, .. } in series {
+            let period_ms = stores
+                .iter()
+                .find(|it| it.key == series.store)
+                .and_then(|it| it.value.verify_every_ms);
+            // The series of version 0.1 are due at once.
+            let is_unverified = period_ms.filter(|_| series.checked_ms > 0).is_some_and(|ms| {
+                series.is_unchecked_for(ms.saturating_mul(2).max(60_000), now_ms)
+            });
+            let Series { store, volume, last, problem, verified_ms, damaged, .. } = series;
+            let target = Target {
+                last_ms: last.as_ref().map(|it| it.point.at_ms),
+                last,
+                problem,
+                verified_ms,
+                is_unverified,
+                damaged: damaged.into_values().collect(),
+                ..Target::default()
+            };
+            targets.extend(volumes.get(&volume).map(|it| ((it.name.clone(), Some(store)), target)));
+        }
+        for Row { value: plan, .. } in plans {
+            let volumes = plan.volumes.iter().filter_map(|id| volumes.get(id));
+            for volume in volumes.filter(|it| it.retired.is_none() && it.trashed.is_none()) {
+                let target: &mut Target =
+                    targets.entry((volume.name.clone(), plan.store.clone())).or_default();
+                if plan.store.is_none() && ![0, plan.created_ms].contains(&plan.last_ms) {
+                    target.last_ms = Some(plan.last_ms);
+                }
+                // A time in the future is from a wrong clock, and must not hide that copies are missing.
+                let times = target.last_ms.into_iter().chain([plan.created_ms]);
+                let since_ms =
+                    times.filter(|ms| !plan.schedule.is_overdue(now_ms, *ms)).max().unwrap_or(0);
+                target.is_overdue =
+                    Plan::applies_to(volume) && plan.schedule.is_overdue(since_ms, now_ms);
+                target.schedule = Some(plan.schedule.clone());
+                let others =
+                    self.names(&plan.volumes).into_iter().filter(|name| *name != volume.name);
+                target.together = others.map(str::to_owned).collect();
+            }
+        }
+        targets
+            .into_iter()
+            .map(|((volume, store), target)| Target { volume, store, ..target })
+            .collect()
+    }
 }
 
 /// The number of peers that work on a job.
 pub fn peers(job: &Job) -> usize {
     job.parts.iter().filter_map(|part| part.worker).count()
-}
-
-fn targets(
-    volumes: &[Volume],
-    plans: &[Row<Plan>],
-    series: Vec<Row<Series>>,
-    now_ms: u64,
-) -> Vec<Target> {
-    let volumes: BTreeMap<_, _> = volumes.iter().map(|it| (it.id, it)).collect();
-    let mut targets = BTreeMap::new();
-    for Series { store, volume, last, problem, .. } in series.into_iter().map(|row| row.value) {
-        let target = Target {
-            last_ms: last.as_ref().map(|it| it.point.at_ms),
-            last,
-            problem,
-            ..Target::default()
-        };
-        targets.extend(volumes.get(&volume).map(|it| ((it.name.clone(), Some(store)), target)));
-    }
-    for Row { value: plan, .. } in plans {
-        let volumes = plan.volumes.iter().filter_map(|id| volumes.get(id));
-        for volume in volumes.filter(|it| it.retired.is_none() && it.trashed.is_none()) {
-            let target: &mut Target =
-                targets.entry((volume.name.clone(), plan.store.clone())).or_default();
-            if plan.store.is_none() && ![0, plan.created_ms].contains(&plan.last_ms) {
-                target.last_ms = Some(plan.last_ms);
-            }
-            // A time in the future is from a wrong clock, and must not hide that copies are missing.
-            let times = target.last_ms.into_iter().chain([plan.created_ms]);
-            let since_ms =
-                times.filter(|ms| !plan.schedule.is_overdue(now_ms, *ms)).max().unwrap_or(0);
-            target.is_overdue =
-                Plan::applies_to(volume) && plan.schedule.is_overdue(since_ms, now_ms);
-            target.schedule = Some(plan.schedule.clone());
-        }
-    }
-    targets
-        .into_iter()
-        .map(|((volume, store), target)| Target { volume, store, ..target })
-        .collect()
 }
 
 impl Target {
@@ -174,13 +215,15 @@ mod tests {
             last,
             problem: None,
             trusted_from: 0,
+            verified_ms: None,
+            checked_ms: 0,
+            damaged: BTreeMap::new(),
+            is_ending: false,
         };
         let volume =
             Volume { feed, ..Volume::new(volume, "db".to_owned(), 1, BlockSpec::default()) };
-        let copies = BackupStatus {
-            targets: targets(&[volume], &row(plan), row(series), ms(hour)),
-            ..BackupStatus::default()
-        };
+        let mut copies = BackupStatus { at_ms: ms(hour), ..BackupStatus::default() };
+        copies.targets = copies.find_targets(&[volume], &row(plan), row(series), &[]);
         assert_eq!(
             crate::status::problems::of_backups(&copies)
                 .iter()

@@ -75,6 +75,8 @@ pub enum ProblemCode {
     PeerBehind,
     /// A scheduled snapshot, a backup, a restore, an import or a mirror fails, and is tried again.
     JobFailing,
+    /// A peer cannot open a backup store that a schedule or a job needs.
+    StoreUnreachable,
     /// A backup is damaged or was given up, or old ones cannot be deleted.
     BackupFailed,
     /// A schedule of backups or snapshots is late.
@@ -109,6 +111,10 @@ pub enum ProblemCode {
     ImportLeft,
     /// A mirror has no complete copy yet.
     MirrorStarting,
+    /// The scheduled verification of backups is late.
+    BackupUnverified,
+    /// Older backups of a volume are damaged, though the last one is good.
+    OldBackupDamaged,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -96,6 +96,7 @@ const drawVolumes = table('volumes', 'iostat', [
   number('Latency', it => it.latency, latency),
   number('Written, last hour', it => it.written, (sum, it) => [bytes(sum), chart(it.minutes)], 'iostat --last-hour'),
   text('Limits', it => it.limits, (limits, it) => withNote(limits, `held ${it.held}% of the time`), 'volume info VOLUME'),
+  number('Last backup', it => it.backup_ms, (ms, it) => withNote(time(ms), it.verified_ms ? `last verification: ${time(it.verified_ms)}` : 'no verification'), 'backup status'),
   text('Client', it => it.client, (client, it) => withNote(client, it.iops == null ? 'no report' : `connections: ${it.connections}`), 'volume list'),
 ], 3, true);
 const drawScrubs = table('scrubs', 'scrub --status', [

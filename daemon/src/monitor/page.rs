@@ -54,6 +54,9 @@ struct VolumeRow<'a> {
     held: u64,
     written: u64,
     minutes: Vec<u64>,
+    /// The time of its newest backup, and of the last verification in that store.
+    backup_ms: Option<u64>,
+    verified_ms: Option<u64>,
 }
 
 pub(super) fn json(sample: &Sample) -> Bytes {
@@ -90,6 +93,11 @@ fn volume<'a>(volume: &'a Volume, store: &Store, activity: &Activity) -> VolumeR
     let load = Load::of(volume, activity, None);
     let minutes =
         activity.last_hour(volume.id).map(|it| it.read_bytes.saturating_add(it.written_bytes));
+    // They are sorted by their volumes.
+    let targets = &store.backups.targets;
+    let backups = &targets[targets.partition_point(|it| it.volume < volume.name)
+        ..targets.partition_point(|it| it.volume <= volume.name)];
+    let newest = backups.iter().filter(|it| it.store.is_some()).max_by_key(|it| it.last_ms);
     VolumeRow {
         name: &volume.name,
         labels: &volume.labels,
@@ -104,5 +112,7 @@ fn volume<'a>(volume: &'a Volume, store: &Store, activity: &Activity) -> VolumeR
         held: load.throttled_percent,
         written: load.last_hour.written_bytes,
         minutes: minutes.skip_while(|bytes| *bytes == 0).collect(),
+        backup_ms: newest.and_then(|it| it.last_ms),
+        verified_ms: newest.and_then(|it| it.verified_ms),
     }
 }

@@ -55,6 +55,8 @@ fn an_nbd_export_is_used_while_it_is_copied_without_its_holes() {
 }
 
 static VERSION: AtomicU32 = AtomicU32::new(1);
+/// Of the mirror that gets the next download.
+static TURN: AtomicU32 = AtomicU32::new(0);
 
 fn answer(mut stream: &TcpStream, image: &[u8]) -> Option<()> {
     let lines: Vec<_> = BufReader::new(stream)
@@ -64,18 +66,26 @@ fn answer(mut stream: &TcpStream, image: &[u8]) -> Option<()> {
         .collect();
     let (first, last) =
         lines.iter().find_map(|it| it.strip_prefix("range: bytes="))?.split_once('-')?;
-    let (status, image) = match lines[0].split([' ', '?']).nth(1)? {
+    let path = lines[0].split([' ', '?']).nth(1)?;
+    if path == "/download" {
+        let mirror = TURN.fetch_add(1, Ordering::Relaxed);
+        let head =
+            format!("HTTP/1.1 302 -\r\nConnection: close\r\nLocation: /mirror{mirror}\r\n\r\n");
+        return stream.write_all(head.as_bytes()).ok();
+    }
+    let is_mirror = path.starts_with("/mirror") && !lines.concat().contains("hidden");
+    let (status, image) = match path {
+        _ if is_mirror => (206, image),
         "/raw" => (206, image),
         "/qcow2" => (206, &b"QFI\xfb"[..]),
         "/whole" => (200, image),
         _ => (404, image),
     };
-    let (part, version) = (
-        &image[first.parse::<usize>().ok()?..=last.parse().ok()?],
-        VERSION.load(Ordering::Relaxed),
-    );
+    let part = &image[first.parse::<usize>().ok()?..=last.parse().ok()?];
     let head = format!(
-        "HTTP/1.1 {status} -\r\nConnection: close\r\nETag: \"{version}\"\r\nContent-Range: bytes {first}-{last}/{}\r\n\r\n",
+        "HTTP/1.1 {status} -\r\nConnection: close\r\nETag: \"{path}{}\"\r\nLast-Modified: Mon, 05 Jan 2026 00:00:00 GMT\r\n\
+         Content-Range: bytes {first}-{last}/{}\r\n\r\n",
+        VERSION.load(Ordering::Relaxed),
         image.len()
     );
     stream.write_all(&[head.as_bytes(), part].concat()).ok()
@@ -108,4 +118,40 @@ fn an_http_image_is_copied_only_while_it_is_unchanged() {
     image.resize(REGION as usize, 0);
     assert!(reader.join().unwrap() == image);
     json(&cluster, "backup wait");
+
+    json(&cluster, &format!("volume import {url}/download?signature=hidden mirrored --wait"));
+    assert!(cluster.serve("mirrored").connect().unwrap().read(0, REGION).unwrap() == image);
+}
+
+#[test]
+fn an_import_takes_a_new_address_of_its_image_and_no_other_image() {
+    let cluster = Cluster::start(&options(1));
+    for letter in ["x", "y"] {
+        fs::write(cluster.folder().join(letter), letter.repeat(4 << 20)).unwrap();
+    }
+    let (mut first, url) = nbd_server(&cluster, "nbdkit -f -i 127.0.0.1 file x");
+    json(&cluster, &format!("volume import {url} db --rate 64KiB"));
+    first.kill9();
+    let port = url.rsplit(':').next().unwrap();
+    let mut second = Command::new(tool("nbdkit"));
+    second.current_dir(cluster.folder()).args(["-f", "-i", "127.0.0.1", "-p", port, "file", "y"]);
+    let _second = Process::start("nbdkit", &mut second, &cluster.folder().join("second.log"));
+    wait_for_text(&cluster, "status", "has changed");
+    refused(&cluster, &format!("volume import {url} db"), "differs");
+
+    // This server is strict about the sizes of requests and the name of its export.
+    let strict = "--filter=blocksize-policy --filter=exportname file x blocksize-minimum=64K blocksize-preferred=64K \
+                  blocksize-maximum=128K blocksize-error-policy=error exportname=/srv/x exportname-strict=true";
+    let (_third, url) = nbd_server(&cluster, &format!("nbdkit -f -i 127.0.0.1 {strict}"));
+    json(&cluster, &format!("volume import {url}//srv/x db"));
+    cluster.assert_filled("db", 4, "x");
+}
+
+#[test]
+fn an_import_that_waits_for_peers_is_a_problem() {
+    let mut cluster = Cluster::start(&options(1));
+    let (_source, url) = nbd_server(&cluster, "nbdkit -f -r -i 127.0.0.1 random 1M");
+    let line = format!("volume import {url} db --format raw --replication 3");
+    let _import = cluster.ctl_begin(&line.split(' ').collect::<Vec<_>>());
+    wait_for_text(&cluster, "status", "too few for its copies");
 }

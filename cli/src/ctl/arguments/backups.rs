@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use torus_backup::{Schedule, ScheduleError};
-use torus_client::backups::stores::{NewStore, StoreAccess};
+use torus_client::backups::stores::{NewAddress, NewStore, StoreAccess};
 use torus_client::backups::{Backups, Fill};
 use torus_client::clock::duration;
 
@@ -102,11 +102,13 @@ pub(crate) enum BackupCommand {
 pub(crate) enum StoreCommand {
     /// Add a new store, or one that has backups.
     Add(NewStore),
-    /// Change the keys or the rate of a store.
+    /// Change the address, the keys, the rate or the verification of a store.
     Set {
         /// Its name or its URL.
         #[arg(value_name = "STORE")]
         name: String,
+        #[command(flatten)]
+        address: NewAddress,
         #[command(flatten)]
         access: StoreAccess,
     },

@@ -2,6 +2,8 @@
 
 mod store;
 
+use std::collections::BTreeMap;
+
 use torus_backup::{Answer, Job, Manifest};
 use torus_client::backups::jobs::{self, Created, Creation};
 use torus_client::backups::{self, Backups, Fill};
@@ -19,7 +21,7 @@ use crate::ctl::arguments::{BackupCommand, Destination};
 use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
 use crate::ctl::tables;
-use crate::report::{Report, table};
+use crate::report::{Report, lines, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Report, Failure> {
     match command {
@@ -55,7 +57,7 @@ fn report(text: String, answer: &Answer) -> Report {
         backups: answer.backups.iter().map(backup).collect(),
         warnings: &answer.warnings,
     };
-    Report::new(answer.warnings.iter().fold(text, |text, warning| text + warning + "\n"), json)
+    Report::new(text + &lines(&answer.warnings), json)
 }
 
 async fn create(
@@ -113,6 +115,13 @@ fn list(answer: &Answer) -> Report {
             it.cluster.to_string()[..8].to_owned(),
         ]
     };
+    let renamed = answer.backups.iter().filter_map(|it| {
+        let (former, now) = (&it.volume.name, it.current_name.as_ref()?);
+        (former != now).then_some(((former, now), it))
+    });
+    let renamed = BTreeMap::from_iter(renamed).into_iter().map(|((_, now), last)| {
+        format!("The volume of {} and of its earlier backups is now called {now}.\n", last.name())
+    });
     let text = match answer.backups.is_empty() {
         true => "There are no backups; 'torusctl backup create VOLUME' makes one.\n".to_owned(),
         false => table(
@@ -120,7 +129,7 @@ fn list(answer: &Answer) -> Report {
             answer.backups.iter().map(row),
         ),
     };
-    report(text, answer)
+    report(text + &renamed.collect::<String>(), answer)
 }
 
 async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Report, Failure> {
@@ -178,10 +187,10 @@ async fn restore(
 }
 
 fn deleted(verb: &str, answer: &Answer) -> Report {
-    let lines: String =
+    let text: String =
         answer.backups.iter().map(|it| format!("{verb} backup {}.\n", it.name())).collect();
     let report =
-        report(if lines.is_empty() { format!("{verb} no backup.\n") } else { lines }, answer);
+        report(if text.is_empty() { format!("{verb} no backup.\n") } else { text }, answer);
     Report { exit_code: u8::from(!answer.warnings.is_empty()), ..report }
 }
 
@@ -194,9 +203,9 @@ async fn wait(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
 async fn cancel(cluster: &Cluster, names: &[String], force: bool) -> Result<Report, Failure> {
     let volumes = jobs::cancellable(cluster, selection::volumes(cluster, names).await?).await?;
     let job = async |Volume { id, name, .. }: &Volume| {
-        jobs::cancel(cluster, *id, force).await?;
+        let warnings = lines(&jobs::cancel(cluster, *id, force).await?);
         Ok(Report::new(
-            format!("Cancelled the job of volume {name}.\n"),
+            format!("Cancelled the job of volume {name}.\n{warnings}"),
             BackupResult::Cancelled { cancelled: name },
         ))
     };

@@ -10,7 +10,7 @@ use torus_client::status::backups::BackupStatus;
 use crate::ctl::arguments::MirrorCommand;
 use crate::ctl::progress::Progress;
 use crate::ctl::tables;
-use crate::report::{Report, cell, table};
+use crate::report::{Report, cell, lines, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, Failure> {
     let report = |name: &str, text: String| Report::new(text, BackupResult::Changed { name });
@@ -24,8 +24,8 @@ pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Re
             report(&name, text)
         }
         MirrorCommand::Follow { mirror, from } => {
-            mirrors::follow(cluster, mirror, from.as_ref()).await?;
-            report(mirror, standby(mirror))
+            let warnings = mirrors::follow(cluster, mirror, from.as_ref()).await?;
+            report(mirror, standby(mirror) + &lines(&warnings))
                 .with_next_step("'torusctl mirror list' shows how old its copy is.")
         }
         MirrorCommand::Demote { mirror, discard } => {
@@ -41,12 +41,17 @@ pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Re
             let mut text = format!(
                 "This cluster is the primary of mirror {mirror}. Its volumes can be used.\n"
             );
-            if let Some(point) =
-                mirrors::promote(cluster, mirror, *force).await?.common.filter(|_| *force)
-            {
+            let promoted = mirrors::promote(cluster, mirror, *force).await?;
+            if let Some(point) = promoted.common.as_ref().filter(|_| *force) {
                 text += &format!(
                     "What the other side has written since {} is not here.\n",
                     utc(point.at_ms)
+                );
+            }
+            let names = mirrors::without_schedules(cluster, &promoted).await?.join(" ");
+            if !names.is_empty() {
+                text += &format!(
+                    "Schedules are not mirrored. 'torusctl volume set {names} --backups SCHEDULE' or --snapshots sets them here.\n"
                 );
             }
             report(mirror, text)
@@ -57,7 +62,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Re
             let text = format!(
                 "Removed mirror {mirror} here.{usable} Remove it on the other cluster too.\n"
             );
-            report(&mirror, warnings.iter().fold(text, |text, warning| text + warning + "\n"))
+            report(&mirror, text + &lines(&warnings))
         }
     })
 }

@@ -22,10 +22,24 @@ pub(crate) fn list<'a>(
             cell(it.store.as_ref(), "(snapshots)"),
             cell(last, "none"),
             age(backups, it.last_ms),
-            cell(it.schedule.as_ref(), "-"),
+            age(backups, it.verified_ms),
+            match &it.together[..] {
+                [] => cell(it.schedule.as_ref(), "-"),
+                others => {
+                    format!("{}, together with {}", cell(it.schedule.as_ref(), "-"), few(others))
+                }
+            },
         ]
     };
-    table(&["VOLUME", "STORE", "LAST GOOD", "AGE", "SCHEDULE"], targets.into_iter().map(row))
+    table(
+        &["VOLUME", "STORE", "LAST GOOD", "AGE", "VERIFIED", "SCHEDULE"],
+        targets.into_iter().map(row),
+    )
+}
+
+/// A group can have 64 volumes.
+fn few(names: &[String]) -> String {
+    if names.len() <= 3 { names.join(", ") } else { count(names.len(), "other") }
 }
 
 pub(crate) fn jobs(backups: &BackupStatus) -> String {

@@ -1,10 +1,11 @@
 //! Jobs that fail, and backups and mirrors that are late.
 
-use torus_backup::{Role, Row};
+use torus_backup::{Origin, Role, Row, Work};
 
 use super::{Problem, ProblemCode};
 use crate::clock::span;
 use crate::status::backups::BackupStatus;
+use crate::text::count;
 
 /// A mirror is behind when its copy is twice as old as it should be, and this much more.
 const MIRROR_SLACK_MS: u64 = 15_000;
@@ -13,13 +14,41 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
     for Row { value: job, .. } in &backups.jobs {
         let what = format!("the {} of {}", job.kind(), backups.names(&job.volumes).join(", "));
+        let advice = match job.work {
+            Work::Fill { origin: Origin::Address { .. }, .. } => {
+                "; if it fails because the image has a new address, repeat 'torusctl volume import' with that"
+            }
+            _ => "",
+        };
         problems.extend(job.failure.iter().map(|(_, error)| {
             ProblemCode::JobFailing
-                .problem(format!("{what} is failing and will be retried: {error}"))
+                .problem(format!("{what} is failing and will be retried: {error}{advice}"))
         }));
+    }
+    for Row { key: name, value: store, .. } in &backups.stores {
+        let peers = count(store.failures().count(), "peer");
+        problems.extend(store.failures().next().map(|first| {
+            ProblemCode::StoreUnreachable
+                .problem(format!("{peers} cannot open backup store {name}; {first}"))
+        }));
+    }
+    let unverified = backups.targets.iter().filter(|it| it.is_unverified).count();
+    if unverified > 0 {
+        problems.push(ProblemCode::BackupUnverified.problem(format!(
+            "the backups of {} have not been verified on schedule: 'torusctl backup verify' does it now, or says what prevents it",
+            count(unverified, "volume")
+        )));
     }
     for target in &backups.targets {
         let problem = target.problem.iter().map(|it| format!("{}: {it}", target.subject()));
+        if let (Some(newest), None) = (target.damaged.last(), &target.problem) {
+            problems.push(ProblemCode::OldBackupDamaged.problem(format!(
+                "{}: {} cannot be restored completely, the newest is {newest}: 'torusctl backup verify {}' lists them",
+                target.subject(),
+                count(target.damaged.len(), "older backup"),
+                target.volume
+            )));
+        }
         problems.extend(problem.map(|it| ProblemCode::BackupFailed.problem(it)));
         problems.extend(
             target.is_overdue.then(|| ProblemCode::BackupOverdue.problem(target.overdue_text())),

@@ -20,6 +20,11 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add_known("volume_backup_sent_bytes", "What that backup has added to the store", |it| {
             Some(it.last.as_ref()?.sent_bytes)
         })
+        .add_known(
+            "volume_backup_verified_timestamp_seconds",
+            "When a verification last found the newest backup intact",
+            |it| Some(it.verified_ms? / 1000),
+        )
         .add("volume_backup_overdue", "Whether its schedule is late", |it| it.is_overdue);
     metrics
         .each(

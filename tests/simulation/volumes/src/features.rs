@@ -48,6 +48,9 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
         "a mirror was promoted by force",
         "a shared client was shut out",
         "a volume was deleted with its clone left",
+        "the backup store had unreadable objects",
+        "the backup store has got side files",
+        "the backup store has lost a label",
         "the backup store was rolled back",
         "the backup store was unmounted",
         "the write of a dead client was dropped",
@@ -102,8 +105,11 @@ async fn run(context: &Arc<Context>) -> Checked {
     let sites = [Site::start(context, 0).await?, Site::start(context, 1).await?];
     let world = World { context: Arc::clone(context), sites, outside };
     for site in &world.sites {
-        let settings =
-            StoreSettings { url: outside::STORE_URL.to_owned(), ..StoreSettings::default() };
+        let settings = StoreSettings {
+            url: outside::STORE_URL.to_owned(),
+            verify_every_ms: Some(40_000),
+            ..StoreSettings::default()
+        };
         let add = Order::AddStore {
             name: STORE.to_owned(),
             settings,

@@ -3,20 +3,24 @@
 use torus_backup::StoreSettings;
 use torus_client::Failure;
 use torus_client::backups::stores::{self, NewStore};
+use torus_client::clock::span;
 use torus_client::cluster::Cluster;
 use torus_client::records::backups::{BackupResult, StoreRecord, store};
 use torus_client::size::Bytes;
 
 use crate::ctl::arguments::StoreCommand;
-use crate::report::{Report, cell, table};
+use crate::report::{Report, cell, lines, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &StoreCommand) -> Result<Report, Failure> {
     match command {
         StoreCommand::Add(new) => add(cluster, new).await,
         StoreCommand::List => list(cluster).await,
-        StoreCommand::Set { name, access } => {
-            let name = &stores::change(cluster, name, access).await?;
-            Ok(Report::new(format!("Changed store {name}.\n"), BackupResult::Changed { name }))
+        StoreCommand::Set { name, address, access } => {
+            let (name, warnings) = &stores::change(cluster, name, address, access).await?;
+            Ok(Report::new(
+                format!("Changed store {name}.\n{}", lines(warnings)),
+                BackupResult::Changed { name },
+            ))
         }
         StoreCommand::Remove { name } => {
             let name = &stores::remove(cluster, name).await?;
@@ -43,6 +47,8 @@ async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
             "'torusctl backup list' shows its backups.",
         ),
     };
+    let failures = stores::failures(cluster, &name).await?;
+    let text = failures.iter().fold(text, |text, it| format!("{text}It cannot be opened {it}.\n"));
     Ok(Report::new(text, BackupResult::StoreAdded { name: &name, created: is_new })
         .with_next_step(next_step))
 }
@@ -56,11 +62,21 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
         let url =
             it.endpoint.iter().fold(it.url.clone(), |url, endpoint| format!("{url} at {endpoint}"));
         let rate = cell(it.bytes_per_second.map(|it| format!("{}/s", Bytes(it))), "-");
-        vec![it.name.clone(), encrypted, read_only, rate, url]
+        vec![
+            it.name.clone(),
+            encrypted,
+            read_only,
+            rate,
+            cell(it.verify_every_ms.map(span), "-"),
+            url,
+        ]
     };
     let text = match stores.is_empty() {
         true => "There are no stores; 'torusctl backup store add URL' adds one.\n".to_owned(),
-        false => table(&["NAME", "ENCRYPTED", "READ-ONLY", ">RATE", "URL"], stores.iter().map(row)),
+        false => table(
+            &["NAME", "ENCRYPTED", "READ-ONLY", ">RATE", "VERIFY EVERY", "URL"],
+            stores.iter().map(row),
+        ),
     };
     Ok(Report::new(text, BackupResult::Stores { stores }))
 }

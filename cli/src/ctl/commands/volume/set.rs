@@ -1,7 +1,8 @@
 //! `torusctl volume set`: limits, labels and schedules.
 
-use torus_backup::{Order, Schedule};
+use torus_backup::Schedule;
 use torus_client::Failure;
+use torus_client::backups::schedules::Groups;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::{Schedules, VolumeResult};
 use torus_client::volumes::changes::change_settings;
@@ -22,9 +23,20 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
     let volumes = selection::volumes(cluster, names).await?;
     let mut schedules = Vec::new();
     if let Some(new) = backups {
-        schedules.push(("Backups", Some(cluster.store_name(target.store.as_ref()).await?), &new.0));
+        let store = Some(cluster.store_name(target.store.as_ref()).await?);
+        schedules.push((
+            "Backups",
+            Groups::plan(cluster, &volumes, store, target.together).await?,
+            &new.0,
+        ));
     }
-    schedules.extend(snapshots.iter().map(|new| ("Snapshots", None, &new.0)));
+    if let Some(new) = snapshots {
+        schedules.push((
+            "Snapshots",
+            Groups::plan(cluster, &volumes, None, target.together).await?,
+            &new.0,
+        ));
+    }
     let job = async |volume: &Volume| {
         let changes = settings.settings.all();
         let has_changes = !changes.is_empty();
@@ -35,19 +47,16 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
                 text += &format!(" {name}: {}.", cell(value, "none"));
             }
         }
-        // A group gets its schedules with the first of its volumes.
-        let group = if target.together { &volumes[..] } else { std::slice::from_ref(&volume) };
-        for (what, store, schedule) in &schedules {
-            for volumes in selection::groups(group, true).filter(|_| group[0].id == volume.id) {
-                cluster
-                    .order(Order::SetSchedule {
-                        volumes,
-                        store: store.clone(),
-                        schedule: (*schedule).clone(),
-                    })
-                    .await?;
+        for (what, groups, schedule) in &schedules {
+            groups.set(cluster, volume.id, schedule.as_ref()).await?;
+            text += &format!(" {what}: {}", cell(schedule.as_ref(), "off; those that exist stay"));
+            let (with, without) = groups.others(volume.id);
+            for (how, others) in [("together", with), ("no longer together", without)] {
+                if schedule.is_some() && !others.is_empty() {
+                    text += &format!(", {how} with {}", others.join(", "));
+                }
             }
-            text += &format!(" {what}: {}.", cell(schedule.as_ref(), "off; those that exist stay"));
+            text += ".";
         }
         let [backups, snapshots] = [backups, snapshots]
             .map(|new| new.as_ref().map(|new| new.0.as_ref().map(Schedule::to_string)));

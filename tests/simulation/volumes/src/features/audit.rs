@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_backup::{Job, Manifest, Order};
+use torus_backup::{Job, Manifest, Order, Series};
 use torus_blockstore::{BlockRef, BlockStore};
 use torus_metadata::{Command, Volume};
 
@@ -10,11 +10,14 @@ use super::copies::{all_backups, choice};
 use super::history::History;
 use super::site::Site;
 use super::tenant::{Tenant, read_once};
-use super::{Checked, PAGES, World, line, persist, require};
+use super::{Checked, PAGES, STORE, World, line, persist, require};
 
 pub(super) async fn run(world: &World, tenants: [Tenant<'_>; 2]) -> Checked {
     let [first, second] = &world.sites;
     check_jobs_end(first).await?;
+    for tenant in &tenants {
+        check_next_backup(first, &tenant.volume().await?).await?;
+    }
     let backups = all_backups(first).await?;
     let retired = || tenants.iter().flat_map(|tenant| &tenant.retired);
     for name in retired().flat_map(|it| &it.backups).filter(|_| !world.outside.loses_data) {
@@ -45,6 +48,22 @@ async fn check_jobs_end(site: &Site) -> Checked {
         jobs.first().map_or(Ok(()), |job| Err(format!("{:?}", job.value)))
     })
     .await
+}
+
+/// Whatever the store has lost, the backup after a verification has no damage.
+async fn check_next_backup(site: &Site, volume: &Volume) -> Checked {
+    let verify = async |names: Vec<String>| {
+        persist("verifying", async || site.order(&Order::Verify(choice(names.clone()))).await).await
+    };
+    verify(Vec::new()).await?;
+    let back_up =
+        Order::BackUp { volumes: vec![volume.id], store: STORE.to_owned(), is_full: false };
+    persist("the last backup", async || site.order(&back_up).await).await?;
+    check_jobs_end(site).await?;
+    let series = site.tables.get::<Series>(&Series::key(STORE, volume.id)).await.map_err(line)?;
+    let last = series.and_then(|it| it.value.last).ok_or("the last backup was not recorded")?;
+    let damage = verify(vec![format!("{}@{}", volume.name, last.point.name)]).await?.warnings;
+    require(damage.is_empty(), format!("a backup is called good, but: {damage:?}"))
 }
 
 /// A backup in which `verify` finds no damage must give its content to the other cluster.

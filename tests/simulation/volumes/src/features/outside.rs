@@ -1,7 +1,7 @@
 //! What lies outside of both clusters: the backup store with its faults, the images of imports, and the date.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ enum Condition {
     Working,
     /// All requests fail. A write may have taken effect.
     Failing,
-    /// The store looks empty, and takes no writes.
+    /// The store looks empty, and what is written goes below its mount point.
     Unmounted,
 }
 
@@ -36,6 +36,8 @@ pub(super) struct Outside {
     /// By the address of their store or image.
     objects: RefCell<BTreeMap<String, Objects>>,
     condition: Cell<Condition>,
+    /// The store answers with an error for these objects, until they are written again.
+    unreadable: RefCell<BTreeSet<String>>,
     /// Whether the store loses objects and is rolled back. No mirror and no running restore could survive that.
     pub(super) loses_data: bool,
 }
@@ -49,6 +51,7 @@ impl Outside {
             chance,
             objects: RefCell::default(),
             condition,
+            unreadable: RefCell::default(),
             loses_data,
         })
     }
@@ -66,10 +69,19 @@ impl Outside {
         let mut earlier = self.with(STORE_URL, |objects| objects.clone());
         loop {
             sleep(self.chance.millis(0..20_000)).await;
-            let fault = match self.chance.within(0..if self.loses_data { 5 } else { 2 }) {
+            let fault = match self.chance.within(0..if self.loses_data { 8 } else { 4 }) {
                 0 => self.interrupt(Condition::Failing, "the backup store was unreadable").await,
                 1 => self.interrupt(Condition::Unmounted, "the backup store was unmounted").await,
-                2 => {
+                2 => self.lose_label(),
+                3 => self.add_side_files(),
+                4 => {
+                    let mut names: Vec<_> =
+                        self.with(STORE_URL, |objects| objects.keys().cloned().collect());
+                    names.retain(|name| name.starts_with("data/") && self.chance.percent(10));
+                    self.unreadable.borrow_mut().extend(names);
+                    "the backup store had unreadable objects"
+                }
+                5 => {
                     self.with(STORE_URL, |objects| std::mem::swap(objects, &mut earlier));
                     "the backup store was rolled back"
                 }
@@ -83,6 +95,32 @@ impl Outside {
             self.context.trace.sometimes(fault);
             earlier = self.with(STORE_URL, |objects| objects.clone());
         }
+    }
+
+    /// One of its two copies.
+    fn lose_label(&self) -> &'static str {
+        let names = ["index/torus-store", "index/torus-store-copy"];
+        self.with(STORE_URL, |objects| {
+            if names.iter().all(|name| objects.contains_key(*name)) {
+                objects.remove(*self.chance.pick(&names));
+            }
+        });
+        "the backup store has lost a label"
+    }
+
+    /// As the file servers of Synology do.
+    fn add_side_files(&self) -> &'static str {
+        self.with(STORE_URL, |objects| {
+            let places = objects
+                .keys()
+                .filter(|name| !name.contains('@'))
+                .filter_map(|name| name.rsplit_once('/'));
+            let names: Vec<_> = places
+                .map(|(folder, name)| format!("{folder}/@eaDir/{name}@SynoEAStream"))
+                .collect();
+            objects.extend(names.into_iter().map(|name| (name, Bytes::new())));
+        });
+        "the backup store has got side files"
     }
 
     async fn interrupt(&self, condition: Condition, fault: &'static str) -> &'static str {
@@ -143,15 +181,17 @@ impl Connection {
 #[async_trait(?Send)]
 impl Backend for Connection {
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause> {
-        self.request(|objects| objects.get(name).cloned()).await
+        let found = self.request(|objects| objects.get(name).cloned()).await?;
+        match found.is_some() && self.outside.unreadable.borrow().contains(name) {
+            true => Err("the object has rotted".into()),
+            false => Ok(found),
+        }
     }
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
         self.request(|objects| objects.insert(name.to_owned(), bytes)).await?;
-        match self.outside.condition.get() {
-            Condition::Unmounted => Err("the folder does not exist".into()),
-            _ => Ok(()),
-        }
+        self.outside.unreadable.borrow_mut().remove(name);
+        Ok(())
     }
 
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {

@@ -1,0 +1,81 @@
+//! Verifies the backups of each volume as often as their store asks for. The peers share the volumes by their IDs.
+//!
+//! This is no job: older programs could not read a new kind of those. A peer that is restarted begins its volume again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::error::Result;
+use crate::orders::{Answer, Verification};
+use crate::world::now_ms;
+use crate::{Agent, Row, Series, StoreSettings, Tables};
+
+/// How often a peer looks for work.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a failure, unless the period is shorter.
+const RETRY: Duration = Duration::from_secs(600);
+
+/// Runs for ever.
+pub(super) async fn run(agent: &Agent, local: &Tables) {
+    // By their folders.
+    let mut interrupted = BTreeMap::<String, Verification>::new();
+    loop {
+        sleep(INTERVAL).await;
+        let due = match find_due(agent, local).await {
+            Ok(due) => due,
+            Err(error) => {
+                tracing::debug!(error = error.line(), "cannot look for backups to verify");
+                continue;
+            }
+        };
+        let (mut former, mut pause) = (std::mem::take(&mut interrupted), Duration::ZERO);
+        for (store, series) in due {
+            let mut verification = former.remove(&series.value.folder).unwrap_or_default();
+            verification.rate.set(store.rate);
+            if let Err(error) = verify(agent, &series.key, &mut verification).await {
+                tracing::warn!(
+                    series = series.key,
+                    error = error.line(),
+                    "cannot verify backups; retrying later"
+                );
+                pause = RETRY.min(Duration::from_millis(store.verify_every_ms.unwrap_or(0)));
+                interrupted.insert(series.value.folder, verification);
+            }
+        }
+        sleep(pause).await;
+    }
+}
+
+async fn find_due(agent: &Agent, local: &Tables) -> Result<Vec<(StoreSettings, Row<Series>)>> {
+    let mut stores = local.all::<StoreSettings>().await?;
+    stores.retain(|it| it.value.verify_every_ms.is_some());
+    let ((peers, Some(position)), false) = (agent.present(), stores.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let due = local.all::<Series>().await?.into_iter().filter_map(|row| {
+        let store = &stores.iter().find(|it| it.key == row.value.store)?.value;
+        let is_own = row.value.volume.get() % peers.len() as u64 == position as u64;
+        (is_own && row.value.is_unchecked_for(store.verify_every_ms?, now_ms()))
+            .then(|| (store.clone(), row))
+    });
+    Ok(due.collect())
+}
+
+async fn verify(agent: &Agent, key: &str, verification: &mut Verification) -> Result<()> {
+    // The volumes before it may have taken days.
+    let Some(series) = agent.tables.get::<Series>(key).await? else { return Ok(()) };
+    let store = agent.store(&series.value.store).await?;
+    let (folder, mut found) = (store.folder(&series.value.folder), Answer::default());
+    found.warnings.extend(agent.check_last(folder, &series).await?);
+    let backups = folder.readable_backups().await?;
+    // Another cluster may have deleted some.
+    let exists = |number: &u64| backups.binary_search_by_key(number, |it| it.number).is_ok();
+    let gone: Vec<_> =
+        series.value.damaged.keys().copied().filter(|number| !exists(number)).collect();
+    agent.verify_series(folder, Some(&series), backups, verification, &mut found).await?;
+    found.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    agent.note_gone(folder, &series, &gone).await?;
+    agent.tables.update(key, |it: &mut Series| it.checked_ms = now_ms()).await
+}
