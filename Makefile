@@ -64,6 +64,7 @@ test-stores: build
 	@tests/setup test-stores
 	@tests/scripts/stores
 	@tests/scripts/stores-minio
+	@tests/scripts/stores-ransom
 
 # The last release. OLD=folder uses its programs instead of building them.
 RELEASED := ea92ea9

@@ -49,15 +49,23 @@ pub enum Error {
     #[error("cannot {verb} {url}")]
     Store { verb: &'static str, url: String, source: Cause },
     #[error(
-        "{url} is not the store that was added; check that it is mounted on every peer; if it has moved, run 'torusctl backup store set --url'"
+        "{url} is not the store that was added; check that it is mounted on every peer; if it has moved, run 'torusctl backup store set --url'; if it was wiped, 'torusctl backup store add --as-of' reads an earlier state of a bucket"
     )]
     OtherStore { url: String },
-    #[error("there is no backup store at {url}; check the address")]
+    #[error(
+        "there is no backup store at {url}; check the address; if a bucket was wiped, --as-of reads an earlier state"
+    )]
     NoStoreAt { url: String },
+    #[error(
+        "there was no backup store at {url} at that time, or the bucket has not kept its versions; check the address, or try another time"
+    )]
+    NoStoreThen { url: String },
     #[error("{url} returns incomplete listings; check its server, and try again")]
     IncompleteList { url: String },
     #[error("object {name} of the store is missing or damaged")]
     Damaged { name: String },
+    #[error("the store has lost {name} during a full backup, and is append-only")]
+    LostForGood { name: String },
     /// The store answers, but not with this object.
     #[error("object {name} of the store cannot be read")]
     Unreadable { name: String, source: Cause },
@@ -73,8 +81,12 @@ pub enum Error {
         "a job of the deleted volume {name} uses the store; 'torusctl volume purge {name}' ends it"
     )]
     StoreInUseByDeleted { name: String },
-    #[error("the store was added with --read-only")]
+    #[error("the store was added with --read-only or --as-of")]
     ReadOnly,
+    #[error(
+        "the store is append-only for this cluster; 'torusctl backup offline prune' deletes with other keys"
+    )]
+    AppendOnly,
     #[error("there is no backup store {name:?}; see 'torusctl backup store list'")]
     NoSuchStore { name: String },
     #[error(
@@ -99,6 +111,9 @@ pub enum Error {
         "volume {name:?} already exists; restore it with --as NEW_NAME, or rename the existing one"
     )]
     NameTaken { name: String },
+
+    #[error("page {page} of the backup does not match the key of its volume")]
+    Undecryptable { page: u64 },
 
     #[error("cannot read {url}")]
     Source { url: String, source: Cause },

@@ -6,6 +6,7 @@
 
 mod backup;
 mod fill;
+mod locks;
 mod plans;
 mod space;
 mod stores;
@@ -25,13 +26,15 @@ use torus_metadata::{Presence, Revision, SessionId};
 use crate::error::Result;
 use crate::records::JobKind;
 use crate::task::Task;
-use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
+use crate::{Agent, Error, Job, Plan, Row, Series, StoreSettings, Tables, Work, mirror};
 
 /// How often a peer looks at its own copy of the records: while no part waits or sends, and otherwise.
 const IDLE_TICK: Duration = Duration::from_millis(400);
 const BUSY_TICK: Duration = Duration::from_millis(50);
 /// Without jobs and schedules, it looks after a change, and this often: its view may be behind that copy.
 const REST: Duration = Duration::from_secs(5);
+/// How soon new volumes and labels get their defaults.
+const LABEL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause of a peer after a failure of a job. Readers may wait for it.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -83,6 +86,8 @@ struct Runner {
     /// When the jobs failed here, and how long they pause.
     failed: BTreeMap<u64, (Instant, Duration)>,
     rates: BTreeMap<Option<String>, Rc<RateLimit>>,
+    /// The plans that were last compared with the defaults, and when.
+    compared: Option<(Revision, Instant)>,
     /// How many volumes were deleted when their records were last removed.
     deleted: u64,
 }
@@ -94,6 +99,7 @@ impl Agent {
             self.run_jobs(&local),
             space::run(&self),
             stores::run(&self, &local),
+            locks::run(&self, &local),
             verification::run(&self, &local)
         );
     }
@@ -124,6 +130,25 @@ impl Agent {
         }
     }
 
+    /// The series that this peer looks after outside of jobs, in the stores that `need` it. The peers share the volumes by their IDs.
+    async fn share_of_series(
+        &self,
+        local: &Tables,
+        need: impl Fn(&StoreSettings) -> bool,
+    ) -> Result<Vec<(StoreSettings, Row<Series>)>> {
+        let mut stores = local.all::<StoreSettings>().await?;
+        stores.retain(|it| need(&it.value));
+        let ((peers, Some(position)), false) = (self.present(), stores.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let own = local.all::<Series>().await?.into_iter().filter_map(|row| {
+            let store = &stores.iter().find(|it| it.key == row.value.store)?.value;
+            (row.value.volume.get() % peers.len() as u64 == position as u64)
+                .then(|| (store.clone(), row))
+        });
+        Ok(own.collect())
+    }
+
     /// The sessions of the peers that are there, and the position of this one.
     fn present(&self) -> (Vec<SessionId>, Option<usize>) {
         let peers = self.host.view().read().peers.clone().unwrap_or_default();
@@ -148,6 +173,15 @@ impl Runner {
         // If two peers think that they are the first, one of their transactions fails.
         if position == 0 {
             local.refresh(&mut self.plans).await?;
+            // An inherited plan that is outdated must not run. If it was just changed, saving it fails.
+            if self.compared.is_none_or(|(revision, at)| {
+                revision != self.plans.0 || at.elapsed() >= LABEL_INTERVAL
+            }) {
+                if agent.apply_defaults(plans::of_defaults(agent, &self.plans.1)).await? {
+                    agent.wake.notify_one();
+                }
+                self.compared = Some((self.plans.0, Instant::now()));
+            }
             plans::begin_due(agent, &self.plans.1, &self.jobs.1).await?;
             plans::forget_deleted(agent, local, &mut self.deleted).await?;
         }

@@ -1,8 +1,11 @@
 //! Copies outside of the cluster: schedules, backups, restores, mirrors and live imports.
 //!
 //! Everything runs in the daemons, each of which has one [`Agent`]. `torusctl` sends [`Order`]s to any of them. What
-//! takes long becomes a [`Job`] in the metadata, which any peer can take, and continue after another one.
+//! takes long becomes a [`Job`] in the metadata, which any peer can take, and continue after another one. Only an
+//! [`OfflineStore`] needs no cluster.
 
+mod day_start;
+mod defaults;
 mod error;
 mod ids;
 mod records;
@@ -10,6 +13,7 @@ mod schedule;
 mod tables;
 mod world;
 
+mod catalog;
 mod manifest;
 mod names;
 mod segment;
@@ -17,6 +21,7 @@ mod series;
 mod store;
 
 mod cache;
+mod offline;
 mod send;
 mod source;
 
@@ -27,12 +32,14 @@ mod orders;
 mod task;
 
 pub use agent::{Agent, Host};
+pub use day_start::DayStart;
 pub use error::Error;
 pub use manifest::{Description, Manifest};
 pub use mirror::{Mirror, Role};
+pub use offline::{BackupReader, OfflineStore};
 pub use orders::{Answer, Choice, Order};
 pub use records::{
-    Job, LastBackup, Origin, Part, Plan, Point, Secret, Series, StoreSettings, Work,
+    Job, LastBackup, Lock, Origin, Part, Plan, PlanKind, Point, Secret, Series, StoreSettings, Work,
 };
 pub use schedule::{Schedule, ScheduleError};
 pub use store::Backend;

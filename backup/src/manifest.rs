@@ -8,6 +8,7 @@ use torus_metadata::{Feed, Limits, ProtectedKey, Volume, VolumeEdit};
 use uuid::Uuid;
 
 use crate::ids::ObjectId;
+use crate::schedule::CopyTime;
 use crate::{LastBackup, Plan, Point};
 
 /// What a cluster needs to create a volume again.
@@ -119,6 +120,17 @@ impl Manifest {
     /// `VOLUME@BACKUP`
     pub fn name(&self) -> String {
         format!("{}@{}", self.volume.name, self.point.name)
+    }
+
+    /// The same for all backups of a volume in one cluster, whatever its names were.
+    pub fn series(&self) -> &str {
+        &self.folder
+    }
+
+    /// Its periods are those of the schedule at that time. Another start of the day could move it into the month before.
+    pub(crate) fn time(&self) -> CopyTime {
+        let plan = self.plans.values().find(|plan| plan.store.is_some());
+        (self.point.at_ms, plan.and_then(|it| it.day_start.clone()))
     }
 
     pub(crate) fn summary(&self) -> LastBackup {

@@ -1,9 +1,11 @@
-//! What `torusctl` has a daemon do, who may ask for it, and what the audit trail says. The messages are CBOR.
+//! What `torusctl` has a daemon do, and who may ask for it. The messages are CBOR.
 
 mod backups;
 mod cancel;
+mod describe;
 mod fills;
 mod imports;
+mod schedules;
 mod stores;
 mod verify;
 
@@ -12,11 +14,11 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
 
-pub(crate) use self::verify::Verification;
+use self::schedules::Setting;
 use crate::error::Result;
 use crate::source::Image;
 use crate::tables::{decode, encode, retry_on_conflict};
-use crate::{Agent, Error, Manifest, Schedule, Secret, StoreSettings};
+use crate::{Agent, DayStart, Error, Manifest, Schedule, Secret, StoreSettings};
 
 /// The most volumes of which the metadata takes snapshots together.
 const GROUP_MAX: usize = 64;
@@ -68,6 +70,9 @@ pub enum Order {
         store: Option<String>,
         #[n(2)]
         schedule: Option<Schedule>,
+        /// `None`: it stays. Needs level 9.
+        #[n(3)]
+        day_start: Option<DayStart>,
     },
     #[n(4)]
     BackUp {
@@ -170,6 +175,34 @@ pub enum Order {
         #[n(2)]
         secret: Secret,
     },
+    /// This and the following ones need level 9 too.
+    #[n(19)]
+    SetPassphrase {
+        #[n(0)]
+        store: String,
+        #[n(1)]
+        passphrase: Vec<u8>,
+    },
+    /// Lets volumes follow the defaults for a store, or those for snapshots.
+    #[n(20)]
+    InheritSchedule {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        store: Option<String>,
+    },
+    /// Like `SetSchedule`, for the default of a label or of the cluster.
+    #[n(21)]
+    SetDefault {
+        #[n(0)]
+        label: Option<String>,
+        #[n(1)]
+        store: Option<String>,
+        #[n(2)]
+        schedule: Option<Schedule>,
+        #[n(3)]
+        day_start: Option<DayStart>,
+    },
 }
 
 /// The result of an order. Each fills the fields that it has something for.
@@ -263,6 +296,7 @@ impl Agent {
         answer
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table of the orders")]
     async fn attempt(&self, order: &Order) -> Result<Answer> {
         let mut answer = Answer::default();
         match order {
@@ -270,6 +304,7 @@ impl Agent {
                 answer.is_new_store = self
                     .add_store(name, settings.clone(), secret.clone(), passphrase.as_deref())
                     .await?;
+                answer.warnings.extend(self.check_versions(name).await);
             }
             Order::ChangeStore { name, rate, secret } => {
                 let set_rate = |now: &mut StoreSettings| now.rate = rate.unwrap_or(now.rate);
@@ -281,11 +316,28 @@ impl Agent {
                         (now.checks.clone(), (now.id, now.is_encrypted));
                     *now = StoreSettings { id, is_encrypted, checks, ..settings.clone() };
                 };
-                answer.warnings = self.change_store(name, set, secret).await?
+                answer.warnings = self.change_store(name, set, secret).await?;
+                answer.warnings.extend(self.check_versions(name).await);
             }
             Order::RemoveStore(name) => self.remove_store(name).await?,
-            Order::SetSchedule { volumes, store, schedule } => {
-                self.set_schedule(volumes, store.as_deref(), schedule.as_ref()).await?
+            Order::SetPassphrase { store, passphrase } => {
+                self.set_passphrase(store, passphrase).await?
+            }
+            Order::SetSchedule { volumes, store, schedule, day_start } => {
+                let own = schedule.as_ref().map(|it| Setting::Own(it, day_start.as_ref()));
+                self.set_schedule(volumes, store.as_deref(), own.unwrap_or(Setting::Off)).await?
+            }
+            Order::InheritSchedule { volumes, store } => {
+                self.set_schedule(volumes, store.as_deref(), Setting::Inherit).await?
+            }
+            Order::SetDefault { label, store, schedule, day_start } => {
+                self.set_default(
+                    label.as_deref(),
+                    store.as_deref(),
+                    schedule.as_ref(),
+                    day_start.as_ref(),
+                )
+                .await?
             }
             Order::BackUp { volumes, store, is_full } => {
                 answer.jobs.push(self.back_up(volumes, store, *is_full).await?)
@@ -320,59 +372,5 @@ impl Agent {
             Order::RemoveMirror(name) => answer.warnings.extend(self.remove_mirror(name).await?),
         }
         Ok(answer)
-    }
-
-    /// What an order has changed, for the audit trail.
-    pub async fn describe(&self, order: &Order, answer: &Answer) -> Option<String> {
-        let backups = match &answer.backups[..] {
-            few @ ([_] | [_, _] | [_, _, _]) => {
-                format!("backup {}", few.iter().map(Manifest::name).collect::<Vec<_>>().join(", "))
-            }
-            many => format!("{} backups", many.len()),
-        };
-        let by_force = |force: &bool| if *force { " by force" } else { "" };
-        Some(match order {
-            Order::AddStore { name, settings, .. } => {
-                format!("add backup store {name} at {}", settings.url)
-            }
-            Order::ChangeStore { name, .. } => format!("change backup store {name}"),
-            Order::SetStore { name, settings, .. } => {
-                format!("change backup store {name} at {}", settings.url)
-            }
-            Order::RemoveStore(name) => format!("remove backup store {name}"),
-            Order::SetSchedule { volumes, store, schedule } => format!(
-                "set volume {}: {} {}",
-                self.names(volumes).await,
-                store.as_ref().map_or("snapshots".to_owned(), |it| format!("backups to {it}")),
-                schedule.as_ref().map_or("off".to_owned(), Schedule::to_string),
-            ),
-            Order::BackUp { volumes, store, .. } => {
-                format!("back up {} to {store}", self.names(volumes).await)
-            }
-            Order::Cancel { volume, force } => {
-                format!("cancel the jobs of {}{}", self.names(&[*volume]).await, by_force(force))
-            }
-            Order::List(_)
-            | Order::Verify(_)
-            | Order::Probe(_)
-            | Order::Prune { is_trial: true, .. } => return None,
-            Order::Delete(choice) | Order::Prune { choice, .. } => {
-                format!("delete {backups} from {}", choice.store)
-            }
-            Order::Restore { choice, name: None, .. } => {
-                format!("restore {backups} from {}", choice.store)
-            }
-            Order::Restore { choice, name: Some(name), .. } => {
-                format!("restore {backups} from {} as {name}", choice.store)
-            }
-            Order::Import { name, .. } => format!("import volume {name} from an address"),
-            Order::AddMirror { name, store, volumes, .. } => {
-                format!("add mirror {name} of {} through {store}", self.names(volumes).await)
-            }
-            Order::FollowMirror { name, store } => format!("follow mirror {name} through {store}"),
-            Order::Promote { name, force } => format!("promote mirror {name}{}", by_force(force)),
-            Order::Demote { name, discard } => format!("demote mirror {name}{}", by_force(discard)),
-            Order::RemoveMirror(name) => format!("remove mirror {name}"),
-        })
     }
 }

@@ -6,11 +6,11 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{SessionId, Snapshot};
 
-use crate::Schedule;
 use crate::ids::ObjectId;
 use crate::ids::{random, random_name};
-use crate::schedule::stamp;
+use crate::schedule::{CopyTime, stamp};
 use crate::world::now_ms;
+use crate::{DayStart, Schedule};
 
 /// A backup store. The key is its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -49,6 +49,16 @@ pub struct StoreSettings {
     #[n(11)]
     #[cbor(default)]
     pub has_checksums: bool,
+    /// The cluster deletes nothing in it, as its keys may not.
+    #[n(12)]
+    #[cbor(default)]
+    pub is_append_only: bool,
+    /// The peers keep all backups locked for this long ahead.
+    #[n(13)]
+    pub lock_for_ms: Option<u64>,
+    /// It is read as it was at this time. Only for a read-only store in S3.
+    #[n(14)]
+    pub as_of_ms: Option<u64>,
 }
 
 /// What only daemons may read. The key is that of its store or its job.
@@ -86,6 +96,33 @@ pub struct Plan {
     /// When its last snapshots were taken; 0 before the first.
     #[n(4)]
     pub last_ms: u64,
+    /// `None`: midnight in UTC.
+    #[n(5)]
+    pub day_start: Option<DayStart>,
+    #[n(6)]
+    #[cbor(default)]
+    pub kind: PlanKind,
+    /// Until when its days had another start, and which.
+    #[n(7)]
+    pub former_start: Option<(u64, Option<DayStart>)>,
+}
+
+/// Defaults and exemptions are plans without volumes, which version 0.1 ignores.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum PlanKind {
+    /// An admin has set it for its volumes.
+    #[default]
+    #[n(0)]
+    Own,
+    /// The defaults have given it to its one volume.
+    #[n(1)]
+    Inherited,
+    /// For the volumes that have this label, as `KEY` or `KEY=VALUE`, or for all.
+    #[n(2)]
+    Default(#[n(0)] Option<String>),
+    /// No default applies to this volume.
+    #[n(3)]
+    Exemption(#[n(0)] VolumeId),
 }
 
 /// A moment at which snapshots were taken.
@@ -134,6 +171,20 @@ pub struct Series {
     #[n(10)]
     #[cbor(default)]
     pub is_ending: bool,
+    #[n(11)]
+    pub lock: Option<Lock>,
+    /// Why the last attempt to lock its backups failed.
+    #[n(12)]
+    pub lock_failure: Option<String>,
+}
+
+/// The backups of a series up to this number cannot be destroyed before this time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Lock {
+    #[n(0)]
+    pub number: u64,
+    #[n(1)]
+    pub until_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -241,15 +292,69 @@ pub enum Origin {
     },
 }
 
+/// The URL and the endpoint of a store, and the time as of which it is read.
+pub(crate) type Address = (String, Option<String>, Option<u64>);
+
+impl Plan {
+    /// Its first run is due at once.
+    pub fn new(volumes: Vec<VolumeId>, schedule: Schedule, store: Option<String>) -> Self {
+        Self {
+            volumes,
+            schedule,
+            store,
+            created_ms: now_ms(),
+            last_ms: 0,
+            day_start: None,
+            kind: PlanKind::Own,
+            former_start: None,
+        }
+    }
+
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        self.schedule.is_due(self.day_start.as_ref(), self.last_ms, now_ms)
+    }
+
+    /// The copies that it does not keep, of all in the order in which they were made. A default leaves those of earlier
+    /// schedules alone: nobody has chosen it for them.
+    pub(crate) fn expired<T>(&self, mut all: Vec<T>, time: impl Fn(&T) -> CopyTime) -> Vec<T> {
+        all.retain(|it| {
+            self.kind != PlanKind::Inherited || time(it).0 >= self.created_ms.saturating_sub(999)
+        });
+        self.schedule.expired(all, time)
+    }
+
+    /// The time of a snapshot that it has taken.
+    pub(crate) fn time_of(&self, ms: u64) -> CopyTime {
+        let former = self.former_start.as_ref().filter(|(until_ms, _)| ms < *until_ms);
+        (ms, former.map_or(&self.day_start, |(_, start)| start).clone())
+    }
+
+    /// Makes it the successor of another one.
+    pub(crate) fn after(self, former: &Self, now_ms: u64) -> Self {
+        let changed =
+            (self.day_start != former.day_start).then(|| (now_ms, former.day_start.clone()));
+        Self { former_start: changed.or_else(|| former.former_start.clone()), ..self }
+    }
+}
+
 impl StoreSettings {
     /// Why peers cannot open it. Each line names its peer.
     pub fn failures(&self) -> impl Iterator<Item = &String> {
         self.checks.values().flatten()
     }
 
-    /// Its URL and its endpoint.
-    pub(crate) fn address(&self) -> (String, Option<String>) {
-        (self.url.clone(), self.endpoint.clone())
+    pub(crate) fn address(&self) -> Address {
+        (self.url.clone(), self.endpoint.clone(), self.as_of_ms)
+    }
+
+    /// Until when objects are locked now. It moves in steps of half the period, as each step costs a request for every object.
+    pub(crate) fn lock_end_ms(&self, now_ms: u64) -> Option<u64> {
+        let step_ms = self.lock_for_ms?.div_ceil(2);
+        Some((now_ms.checked_div(step_ms)? + 3).saturating_mul(step_ms))
+    }
+
+    pub fn is_s3(&self) -> bool {
+        self.url.starts_with("s3://")
     }
 
     pub fn is_folder(&self) -> bool {
@@ -270,7 +375,7 @@ impl Point {
 }
 
 impl Series {
-    pub(crate) fn new(store: &str, volume: VolumeId, job: (String, u64)) -> Self {
+    pub fn new(store: &str, volume: VolumeId, job: (String, u64)) -> Self {
         Self {
             store: store.to_owned(),
             volume,
@@ -283,6 +388,8 @@ impl Series {
             checked_ms: now_ms(),
             damaged: BTreeMap::new(),
             is_ending: false,
+            lock: None,
+            lock_failure: None,
         }
     }
 

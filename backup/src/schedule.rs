@@ -1,15 +1,18 @@
 //! Schedules: when a snapshot or a backup is due, and which ones stay. Pure.
 //!
-//! A rule divides time into periods, in UTC, and keeps the first copy of each of the last periods that have one. Copies
+//! A rule divides time into periods, in UTC or from a [`DayStart`] on, and keeps the first copy of each of the last periods that have one. Copies
 //! are counted in the order in which they were made, and the present time plays no part. So neither a long pause nor a
 //! wrong clock makes them expire.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use minicbor::{Decode, Encode};
+
+use crate::DayStart;
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
@@ -23,7 +26,7 @@ const NAMED: [(&str, u64); 5] =
 const KEPT_MAX: u64 = 1000;
 
 /// Rules: a period in seconds, and how many to keep. The shortest period comes first.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Schedule(Vec<(u64, u32)>);
 
@@ -39,6 +42,9 @@ pub enum ScheduleError {
     Twice,
 }
 
+/// When a copy was made, and when the days of its schedule began then.
+pub(crate) type CopyTime = (u64, Option<DayStart>);
+
 /// A time in a form that sorts, like `20261225T095300Z`.
 pub(crate) fn stamp(ms: u64) -> String {
     /// humantime formats no time after the year 9999.
@@ -48,7 +54,15 @@ pub(crate) fn stamp(ms: u64) -> String {
 }
 
 /// The number of the period that a time is in.
-fn period_of(period: u64, ms: u64) -> Option<u64> {
+fn period_of(period: u64, start: Option<&DayStart>, ms: u64) -> Option<u64> {
+    if let Some(start) = start {
+        let (day, seconds) = start.day_of(ms)?;
+        // A day has up to 26 hours when clocks are changed.
+        return match period < DAY {
+            true => Some(day * 2 * DAY + seconds.checked_div(period)?),
+            false => period_of(period, None, (day * DAY + seconds.min(DAY - 1)) * 1000),
+        };
+    }
     // 1970 began on a Thursday, and a week begins on Monday.
     let shift = if period == WEEK { 3 * DAY } else { 0 };
     match period {
@@ -63,14 +77,25 @@ impl Schedule {
         self.0.first().map_or(YEAR, |(period, _)| *period).saturating_mul(1000)
     }
 
+    /// Like `daily:7 at 02:30 Europe/Berlin`.
+    pub fn text_from(&self, start: Option<&DayStart>) -> String {
+        start.map_or_else(|| self.to_string(), |start| format!("{self} at {start}"))
+    }
+
+    /// Adds the rules of another, so that it keeps what either did.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.0.extend(&other.0);
+        self.0.sort_unstable_by_key(|(period, count)| (*period, Reverse(*count)));
+        self.0.dedup_by_key(|(period, _)| *period);
+    }
+
     /// Whether a period has begun since the last copy, or that one was made by a clock that was far ahead.
-    pub(crate) fn is_due(&self, last_ms: u64, now_ms: u64) -> bool {
+    pub(crate) fn is_due(&self, start: Option<&DayStart>, last_ms: u64, now_ms: u64) -> bool {
         match last_ms.checked_sub(now_ms) {
             Some(ahead_ms) => ahead_ms > self.shortest_ms().min(HOUR * 1000),
-            None => self
-                .0
-                .iter()
-                .any(|(period, _)| period_of(*period, last_ms) != period_of(*period, now_ms)),
+            None => self.0.iter().any(|(period, _)| {
+                period_of(*period, start, last_ms) != period_of(*period, start, now_ms)
+            }),
         }
     }
 
@@ -81,10 +106,11 @@ impl Schedule {
     }
 
     /// The copies that no rule keeps, of all in the order in which they were made. The newest always stays.
-    pub(crate) fn expired<T>(&self, all: Vec<T>, time_ms: impl Fn(&T) -> u64) -> Vec<T> {
+    pub(crate) fn expired<T>(&self, all: Vec<T>, time: impl Fn(&T) -> CopyTime) -> Vec<T> {
+        let times: Vec<_> = all.iter().map(time).collect();
         let mut is_kept: Vec<_> = (1..=all.len()).map(|number| number == all.len()).collect();
         for (period, count) in &self.0 {
-            let of = |at: usize| period_of(*period, time_ms(&all[at]));
+            let of = |at: usize| period_of(*period, times[at].1.as_ref(), times[at].0);
             // After a wrong clock, a period begins a second time. It counts once, and keeps its first and its last beginning.
             let mut beginnings = BTreeMap::new();
             for at in (0..all.len()).filter(|at| *at == 0 || of(at - 1) != of(*at)) {
@@ -151,12 +177,17 @@ mod tests {
     /// The cluster runs in these hours. `expected` has the month, the day and the hour of what is left.
     #[track_caller]
     fn check(schedule: &str, hours: &[Range<u64>], expected: &str) {
+        check_from(None, schedule, hours, expected);
+    }
+
+    #[track_caller]
+    fn check_from(start: Option<&DayStart>, schedule: &str, hours: &[Range<u64>], expected: &str) {
         let (schedule, mut kept): (Schedule, Vec<u64>) = (schedule.parse().unwrap(), Vec::new());
         for half_hour in hours.iter().flat_map(|it| it.start * 2..it.end * 2) {
             let now_ms = (START + half_hour * HOUR / 2) * 1000;
-            if schedule.is_due(kept.last().copied().unwrap_or(0), now_ms) {
+            if schedule.is_due(start, kept.last().copied().unwrap_or(0), now_ms) {
                 kept.push(now_ms);
-                let expired = schedule.expired(kept.clone(), |it| *it);
+                let expired = schedule.expired(kept.clone(), |it| (*it, start.cloned()));
                 kept.retain(|it| !expired.contains(it));
             }
         }
@@ -174,6 +205,34 @@ mod tests {
             "0112T00 0119T00 0120T00 0121T00 0121T22 0121T23",
         );
         check("monthly:2 yearly:1", &[0..1, 1..24 * 100], "0105T00 0301T00 0401T00");
+    }
+
+    #[test]
+    fn days_begin_at_a_local_time_also_when_clocks_are_changed() {
+        let start = DayStart::new("02:30".parse().unwrap(), "europe/berlin").unwrap();
+        assert_eq!(start.to_string(), "02:30 Europe/Berlin");
+        let check = |schedule, days: Range<u64>, expected| {
+            let [first, end] = [days.start, days.end].map(|day| 24 * day);
+            check_from(Some(&start), schedule, &[first..first + 1, first + 1..end], expected);
+        };
+        // 29 March has no 02:30, and 25 October has two.
+        check("daily:9", 82..85, "0328T00 0328T01 0329T01 0330T00");
+        check("daily:9", 292..295, "1024T00 1024T00 1025T00 1026T01");
+        check("weekly:2 monthly:1", 0..40, "0201T01 0202T01 0209T01");
+        check("8h:4", 0..2, "0105T17 0106T01 0106T09 0106T17");
+        assert!(DayStart::new("02:30".parse().unwrap(), "Europe/Atlantis").is_err());
+    }
+
+    #[test]
+    fn another_start_of_the_day_moves_no_copy_into_the_year_before() {
+        let start = DayStart::new("02:30".parse().unwrap(), "UTC").ok();
+        // 1 January 2025 and 2026, and a day in June.
+        let copies = [(20_089, None), (20_454, None), (20_620, start)]
+            .map(|(day, start)| (day * DAY * 1000, start));
+        assert_eq!(
+            "yearly:2".parse::<Schedule>().unwrap().expired(copies.into(), Clone::clone),
+            []
+        );
     }
 
     #[test]
@@ -199,7 +258,7 @@ mod tests {
         );
         let hourly: Schedule = "hourly:1".parse().unwrap();
         assert!(
-            !hourly.is_due(START * 1000, START * 1000 - 5000),
+            !hourly.is_due(None, START * 1000, START * 1000 - 5000),
             "the next peer's clock is a little behind"
         );
         assert!(!hourly.is_overdue(0, 5_400_000) && hourly.is_overdue(0, 5_400_001));

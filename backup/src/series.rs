@@ -119,7 +119,7 @@ impl Folder<'_> {
         format!("index/{}/{name}", self.name)
     }
 
-    fn manifest_name(self, number: u64) -> String {
+    pub(crate) fn manifest_name(self, number: u64) -> String {
         self.index(&format!("{MANIFEST}{number}"))
     }
 
@@ -146,6 +146,12 @@ impl Folder<'_> {
     /// The same, without those whose manifests are damaged.
     pub(crate) async fn readable_backups(self) -> Result<Vec<Manifest>> {
         Ok(self.manifests().await?.into_iter().flatten().collect())
+    }
+
+    /// The numbers of its backups. No manifest is read.
+    pub(crate) async fn numbers(self) -> Result<BTreeSet<u64>> {
+        let names = self.store.list_up_to(&self.index("state")).await?;
+        Ok(names.iter().filter_map(|name| number_of(name, MANIFEST)).collect())
     }
 
     pub(crate) async fn root(self, id: ObjectId) -> Result<Root> {
@@ -217,7 +223,8 @@ impl Folder<'_> {
     /// full one can still be read.
     pub(crate) async fn hold(self, job: u64, backup: &Manifest) -> Result<Option<Error>> {
         let mut refusal = None;
-        if !self.store.settings.is_read_only {
+        // One that cannot be deleted would keep the data for ever.
+        if self.store.check_deletable().is_ok() {
             let put = async || self.store.put(&self.hold_name(job), &backup.root).await;
             refusal = self.store.confirm(put, Result::is_ok).await?.err();
         }
@@ -229,7 +236,7 @@ impl Folder<'_> {
 
     pub(crate) async fn release(self, job: u64) -> Result<()> {
         let name = self.hold_name(job);
-        match self.store.settings.is_read_only
+        match self.store.check_deletable().is_err()
             || matches!(self.store.get::<ObjectId>(&name).await, Ok(None))
         {
             true => Ok(()),
@@ -259,7 +266,7 @@ impl Folder<'_> {
     }
 
     /// The segments and the packs below these roots, and the roots themselves.
-    async fn objects(self, roots: &BTreeSet<ObjectId>) -> Result<BTreeSet<ObjectId>> {
+    pub(crate) async fn objects(self, roots: &BTreeSet<ObjectId>) -> Result<BTreeSet<ObjectId>> {
         let (mut objects, mut segments) = (roots.clone(), BTreeSet::new());
         for root in roots {
             segments.extend(self.root(*root).await?);
@@ -309,6 +316,44 @@ impl Folder<'_> {
         for id in objects.into_iter().filter(|id| !names.contains(&id.name(self.name))) {
             self.store.content(self.name, id).await?;
         }
+        Ok(())
+    }
+
+    /// Locks what a restore would read, except what is `locked`, and adds it. After damage, it locks the rest before it fails.
+    pub(crate) async fn lock(
+        self,
+        backup: &Manifest,
+        until_ms: u64,
+        locked: &mut BTreeSet<ObjectId>,
+    ) -> Result<()> {
+        self.store.lock(self.manifest_name(backup.number), until_ms).await?;
+        self.store.lock(backup.root.name(self.name), until_ms).await?;
+        let mut damage = Ok(());
+        for (number, id) in self.root(backup.root).await? {
+            match self.lock_segment(number, id, until_ms, locked).await {
+                Err(error) if error.is_damage() => damage = Err(error),
+                done => done?,
+            }
+        }
+        damage
+    }
+
+    async fn lock_segment(
+        self,
+        number: u64,
+        id: ObjectId,
+        until_ms: u64,
+        locked: &mut BTreeSet<ObjectId>,
+    ) -> Result<()> {
+        if locked.contains(&id) {
+            return Ok(());
+        }
+        let packs = self.segment(number, id).await?.packs.into_iter().map(|pack| pack.id);
+        let new: Vec<_> = packs.filter(|id| !locked.contains(id)).chain([id]).collect();
+        let locks = stream::iter(&new).map(|id| self.store.lock(id.name(self.name), until_ms));
+        let results: Vec<_> = locks.buffer_unordered(IN_FLIGHT).collect().await;
+        results.into_iter().collect::<Result<()>>()?;
+        locked.extend(new);
         Ok(())
     }
 

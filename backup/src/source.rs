@@ -56,14 +56,14 @@ pub(crate) struct BackupSource<'a> {
 }
 
 impl BackupSource<'_> {
-    async fn segment(&self, number: u64) -> Result<Segment> {
+    pub(crate) async fn segment(&self, number: u64) -> Result<Segment> {
         match self.root.get(&number) {
             Some(id) => self.folder.segment(number, *id).await,
             None => Ok(Segment::default()),
         }
     }
 
-    async fn indexed(&self, number: u64) -> Result<Rc<Indexed>> {
+    pub(crate) async fn indexed(&self, number: u64) -> Result<Rc<Indexed>> {
         let load = async {
             let segment = self.segment(number).await?;
             let packs = segment.packs.iter().enumerate();

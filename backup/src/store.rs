@@ -15,6 +15,7 @@ mod connect;
 mod folder;
 mod label;
 mod object;
+mod s3;
 mod sftp;
 mod ssh;
 
@@ -74,6 +75,11 @@ impl Store {
 
     pub(crate) fn check_writable(&self) -> Result<()> {
         if self.settings.is_read_only { Err(Error::ReadOnly) } else { Ok(()) }
+    }
+
+    pub(crate) fn check_deletable(&self) -> Result<()> {
+        self.check_writable()?;
+        if self.settings.is_append_only { Err(Error::AppendOnly) } else { Ok(()) }
     }
 
     /// Makes a request, and once more unless its result `is_good`. A bad result is about its object only if the label can be
@@ -167,9 +173,20 @@ impl Store {
         }
     }
 
+    pub(crate) async fn lacks_versions(&self) -> bool {
+        self.backend.lacks_versions().await
+    }
+
+    /// See [`Backend::lock`]. An object that is missing is an error.
+    pub(crate) async fn lock(&self, name: String, until_ms: u64) -> Result<()> {
+        let exists =
+            self.backend.lock(&name, until_ms).await.map_err(self.failed("lock objects in"))?;
+        if exists { Ok(()) } else { Err(Error::Damaged { name }) }
+    }
+
     /// Objects that do not exist are no error.
     pub(crate) async fn delete(&self, names: impl IntoIterator<Item = String>) -> Result<()> {
-        self.check_writable()?;
+        self.check_deletable()?;
         let deletions = stream::iter(names).map(async |name| self.backend.remove(&name).await);
         deletions
             .buffer_unordered(IN_FLIGHT)

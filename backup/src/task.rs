@@ -80,7 +80,10 @@ impl Task {
         let (agent, job) = (&self.agent, &self.job.value);
         let mut is_hopeless = matches!(
             error,
-            Error::SnapshotGone { .. } | Error::SeriesGone | Error::NoSuchStore { .. }
+            Error::SnapshotGone { .. }
+                | Error::SeriesGone
+                | Error::LostForGood { .. }
+                | Error::NoSuchStore { .. }
         ) || matches!(error.refusal(), Some(Refusal::NoSuchVolumeId { .. }));
         if !matches!(error, Error::NotNow) && !error.is_conflict() {
             self.note_failure(&error).await?;

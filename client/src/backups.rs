@@ -2,33 +2,41 @@
 
 pub mod jobs;
 mod key_files;
+pub mod location;
 pub mod mirrors;
+mod names;
+pub mod offline;
 pub mod schedules;
 pub mod stores;
 
-use std::collections::BTreeSet;
-
 use clap::Args;
-use torus_backup::{Answer, Choice, Error, Manifest, Order, Schedule};
+use torus_backup::{Answer, Choice, Order, Schedule};
 use torus_metadata::Queries;
 
 use crate::cluster::Cluster;
 use crate::observer::Observer;
-use crate::volumes::selection;
 use crate::volumes::settings::bytes_per_second;
 use crate::{Failure, checks};
 
+/// Backups in any store.
 #[derive(Clone, Debug, Args)]
-pub struct Backups {
-    /// Names as 'torusctl backup list' shows them, or patterns like 'db-*' or 'db@2026*'.
+pub struct Names {
+    /// Names as 'torusctl backup list' shows them, patterns like 'db-*' or 'db@2026*', or, except to delete, db@2026-12-20 for the newest until then.
     #[arg(value_name = "VOLUME[@BACKUP]")]
     pub names: Vec<String>,
-    /// The backup store [default: the only one]
-    #[arg(long)]
-    pub store: Option<String>,
     /// Only those that this cluster has made, as 'torusctl backup list' shows it.
     #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub origin: Option<String>,
+}
+
+/// Backups in a store of the cluster.
+#[derive(Clone, Debug, Args)]
+pub struct Backups {
+    #[command(flatten)]
+    pub chosen: Names,
+    /// The backup store [default: the only one]
+    #[arg(long)]
+    pub store: Option<String>,
 }
 
 /// How peers fill a volume in the background.
@@ -54,6 +62,7 @@ pub async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Answer, Fail
 
 /// Deletes backups, and the data that only they need.
 pub async fn delete(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
+    names::refuse_dates(&backups.chosen.names)?;
     cluster.order(Order::Delete(choice(cluster, backups).await?)).await
 }
 
@@ -85,50 +94,30 @@ pub async fn prune(
 ) -> Result<Answer, Failure> {
     // By default, daemons prune only the backups of this cluster. A pattern must not match others.
     let own = cluster.query(Queries::settings).await?.map(|(global, _)| global.cluster.to_string());
-    let backups = Backups { origin: backups.origin.clone().or(own), ..backups.clone() };
+    let mut backups = backups.clone();
+    backups.chosen.origin = backups.chosen.origin.or(own);
     let order = Order::Prune { choice: choice(cluster, &backups).await?, keep, is_trial };
     cluster.order(order).await
 }
 
-/// Daemons take only exact names, so patterns and IDs are replaced here.
+/// Daemons take only exact names, so patterns, dates and IDs are replaced here.
 async fn choice(
     cluster: &Cluster,
-    Backups { names, store, origin }: &Backups,
+    Backups { chosen: Names { names, origin }, store }: &Backups,
 ) -> Result<Choice, Failure> {
     let store = cluster.store_name(store.as_ref()).await?;
-    let mut choice = Choice { store, names: Vec::new(), origin: origin.clone() };
-    let stored = match names.iter().any(|name| selection::is_pattern(name)) {
-        true => cluster.order(Order::List(choice.clone())).await?.backups,
-        false => Vec::new(),
-    };
+    let choice = Choice { store, names: Vec::new(), origin: origin.clone() };
+    let mut given = Vec::new();
     for name in names {
         let (volume, backup) = name.split_at(name.find('@').unwrap_or(name.len()));
-        let name = cluster.volume_name(volume).await? + backup;
-        if !selection::is_pattern(&name) {
-            choice.names.push(name);
-            continue;
-        }
-        let live: BTreeSet<_> = cluster.volumes().await?.into_iter().map(|it| it.name).collect();
-        let exact = |it: &Manifest| {
-            let (former, current) = (&it.volume.name, it.current_name.as_ref());
-            // The former name of a renamed volume may stand for another volume now.
-            let is_taken = backup.is_empty() && current.is_some() && live.contains(former);
-            let mut volumes = current.into_iter().chain((!is_taken).then_some(former));
-            match backup.is_empty() {
-                true => volumes.find(|volume| selection::matches(&name, volume)).cloned(),
-                false => volumes
-                    .any(|volume| selection::matches(&name, &format!("{volume}@{}", it.point.name)))
-                    .then(|| it.name()),
-            }
-        };
-        let found: BTreeSet<_> = stored.iter().filter_map(exact).collect();
-        // A choice without names would mean all backups.
-        if found.is_empty() {
-            return Err(Error::NoSuchBackup { name }.into());
-        }
-        choice.names.extend(found);
+        given.push(cluster.volume_name(volume).await? + backup);
     }
-    Ok(choice)
+    if !names::are_exact(&given) {
+        let stored = cluster.order(Order::List(choice.clone())).await?.backups;
+        let live = cluster.volumes().await?.into_iter().map(|it| it.name).collect();
+        given = names::exact(&given, &stored, &live)?;
+    }
+    Ok(Choice { names: given, ..choice })
 }
 
 fn rate(text: &str) -> Result<u64, String> {

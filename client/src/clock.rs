@@ -3,6 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::{format_duration, format_rfc3339_seconds};
+use jiff::civil::Date;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::TimeZone;
+use jiff::{Span, ToSpan};
 pub use torus_metadata::now_ms;
 
 /// A time in UTC, like 2026-11-22T18:42:05Z.
@@ -36,9 +40,57 @@ pub fn duration(text: &str) -> Result<Duration, &'static str> {
     parsed.map_err(|_| "write a time like 30s, 10m, 2h or 90days; a number alone is seconds")
 }
 
+/// Parses a day, a minute or a second, and returns its last millisecond. Without an offset, it is in this host's time zone.
+pub fn moment(text: &str) -> Result<u64, &'static str> {
+    moment_in(text, TimeZone::system()).ok_or(
+        "write a date like 2026-12-20, or a time like '2026-12-20 14:30' or 2026-12-20T13:30:00Z",
+    )
+}
+
+fn moment_in(text: &str, local: TimeZone) -> Option<u64> {
+    // ISO 8601 also has a form without dashes, with which the names of backups begin.
+    text.get(..10)?.parse::<Date>().ok().filter(|_| text.as_bytes()[4] == b'-')?;
+    let pieces = Pieces::parse(text).ok().filter(|it| it.time_zone_annotation().is_none())?;
+    let clock = text[10..].split(['+', '-']).next()?;
+    let unit: Span = match (pieces.time(), clock.matches(':').count()) {
+        (None, _) => 1.day(),
+        (Some(time), 2) if time.subsec_nanosecond() != 0 => 1.millisecond(),
+        (Some(_), 2) => 1.second(),
+        (Some(_), 1) => 1.minute(),
+        _ => return None,
+    };
+    let zone = pieces.to_numeric_offset().map_or(local, TimeZone::fixed);
+    let start = pieces
+        .date()
+        .to_datetime(pieces.time().unwrap_or_default())
+        .to_zoned_datetime(zone)
+        .ok()?;
+    (start.checked_add(unit).ok()?.timestamp().as_millisecond() - 1).try_into().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_moment_is_the_end_of_what_is_written() {
+        let parse = |text| moment_in(text, TimeZone::get("Europe/Berlin").unwrap()).map(utc);
+        assert_eq!(parse("2026-12-20").unwrap(), "2026-12-20T22:59:59Z");
+        assert_eq!(parse("2026-07-20 14:30").unwrap(), "2026-07-20T12:30:59Z");
+        assert_eq!(parse("2026-12-20T14:30-05:00").unwrap(), "2026-12-20T19:30:59Z");
+        assert_eq!(parse("2026-12-20T14:30:05Z").unwrap(), "2026-12-20T14:30:05Z");
+        for text in [
+            "20261220T143005Z-3f2a9c",
+            "20261220T143005Z",
+            "2026-13-01",
+            "2026-12-20T14",
+            "1960-01-01",
+            "2026-12-2\u{fc}",
+            "",
+        ] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn a_clock_is_wrong_if_most_others_say_something_else() {

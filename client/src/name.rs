@@ -3,15 +3,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use uuid::Uuid;
+pub use torus_metadata::{final_name, temporary_name};
 
 /// Length at which error messages truncate a name, in characters.
 const MAX_SHOWN: usize = 64;
-/// Follows the name of a volume while it is imported; eight random digits follow it.
-const IMPORTING: &str = ".importing-";
-const DIGITS: usize = 8;
-/// The longest name of a volume.
-const NAME_MAX: usize = 255;
 
 /// The text is not the name of a volume or a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -113,20 +108,6 @@ pub fn shown(name: &str) -> String {
     }
 }
 
-/// A name for a volume while it is imported; a long name is shortened.
-pub fn temporary_name(name: &str) -> String {
-    let id = Uuid::new_v4().simple().to_string();
-    let kept = name.get(..NAME_MAX - IMPORTING.len() - DIGITS).unwrap_or(name);
-    format!("{kept}{IMPORTING}{}", &id[..DIGITS])
-}
-
-/// The name that the volume will have after its import. `None` if it is not being imported.
-pub(crate) fn final_name(name: &str) -> Option<&str> {
-    let (name, digits) = name.rsplit_once(IMPORTING)?;
-    let is_temporary = digits.len() == DIGITS && digits.bytes().all(|c| c.is_ascii_hexdigit());
-    is_temporary.then_some(name)
-}
-
 /// The volume that a text like `id:42` stands for. No name has a colon.
 pub fn id_in(text: &str) -> Option<torus_blockstore::VolumeId> {
     torus_blockstore::VolumeId::new(text.strip_prefix("id:")?.parse().ok()?)
@@ -143,18 +124,6 @@ mod tests {
         let source = text.parse::<Source>().map_or_else(|e| e.to_string(), |it| format!("{it:?}"));
         let name = text.parse::<SnapshotName>().map_or_else(|e| e.to_string(), |it| it.to_string());
         expected.assert_eq(&format!("{source}\n{name}"));
-    }
-
-    #[test]
-    fn an_incomplete_volume_has_a_name_that_says_so() {
-        let name = temporary_name("disk");
-        assert_eq!(final_name(&name), Some("disk"), "{name}");
-        let long = temporary_name(&"x".repeat(255));
-        assert!(final_name(&long).is_some() && long.len() == 255, "{long}");
-        for name in ["disk", "disk.importing-", "disk.importing-1234567", "disk.importing-1234567z"]
-        {
-            assert_eq!(final_name(name), None);
-        }
     }
 
     #[test]

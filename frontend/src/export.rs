@@ -29,6 +29,13 @@ fn refuse(error: Error) -> ExportError {
     ExportError::new(errno, error)
 }
 
+pub(crate) fn piece(part: Content) -> ReadPiece {
+    match part {
+        Content::Data(bytes) => ReadPiece::Data(bytes),
+        Content::Hole(length) => ReadPiece::Hole(length),
+    }
+}
+
 #[async_trait]
 impl Export for VolumeExport {
     fn info(&self) -> ExportInfo {
@@ -37,10 +44,6 @@ impl Export for VolumeExport {
 
     async fn read(&self, offset: u64, length: u32) -> Result<Vec<ReadPiece>, ExportError> {
         let parts = self.device.read(offset, length).await.map_err(refuse)?;
-        let piece = |part| match part {
-            Content::Data(bytes) => ReadPiece::Data(bytes),
-            Content::Hole(length) => ReadPiece::Hole(length),
-        };
         Ok(parts.into_iter().map(piece).collect())
     }
 

@@ -1,7 +1,8 @@
 //! The ways in which programs and kernels reach a device: [`serve`] runs an NBD server, and [`attach`] makes a disk of
-//! this host.
+//! this host. [`backup`] serves a backup without a cluster.
 
 pub mod attach;
+pub mod backup;
 mod export;
 pub mod exports;
 mod journal;
@@ -9,4 +10,5 @@ pub mod memory;
 pub mod nbd_address;
 pub mod nbd_security;
 pub mod serve;
+mod sockets;
 mod threads;

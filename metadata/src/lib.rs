@@ -73,7 +73,8 @@ pub use model::{
     RingVersion, Scrub, Session, SessionId, Site, Snapshot, SnapshotId, SnapshotOwner, Step,
     Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed, Volume, VolumeActivity,
     VolumeEdit, VolumeFormat, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
-    WriterRequest, WriterRequestId, heal, host_of, machines, majority, spare_domains,
+    WriterRequest, WriterRequestId, final_name, heal, host_of, machines, majority, spare_domains,
+    temporary_name,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};

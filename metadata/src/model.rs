@@ -6,6 +6,7 @@ mod compaction;
 mod domains;
 mod event;
 pub(crate) mod healing;
+mod importing;
 mod level;
 mod outcome;
 mod owner;
@@ -31,6 +32,7 @@ pub use self::compaction::{Compaction, ContentVersion, Forwarding, LastKnown, Vo
 pub use self::domains::{Domains, machines, majority, spare_domains};
 pub use self::event::{Event, EventKind};
 pub use self::healing::{Healing, Obstacle, heal};
+pub use self::importing::{final_name, temporary_name};
 pub use self::outcome::{Applied, Outcome, Response};
 pub use self::owner::SnapshotOwner;
 pub use self::query::{Answer, Query, VolumeList};

@@ -1,9 +1,11 @@
 //! Schedules, backups, restores, mirrors and live imports. `tests/scripts/stores` has the faults of S3 and SSH servers.
 
 mod backups;
+mod defaults;
 mod imports;
 mod mirrors;
 mod names;
+mod offline;
 mod refusals;
 mod restores;
 mod schedules;
@@ -190,4 +192,11 @@ fn create_db(cluster: &mut Cluster, random: &mut Random) -> Model {
 fn back_up(cluster: &Cluster) -> (String, u64) {
     let made = &json(cluster, "backup create db")["backups"][0];
     (made["name"].as_str().unwrap().to_owned(), made["sent"].as_u64().unwrap())
+}
+
+fn manifests(nas: &Nas) -> Vec<PathBuf> {
+    let below =
+        |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path());
+    let all = below(nas.path().join("index")).flat_map(below);
+    all.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("backup-")).collect()
 }

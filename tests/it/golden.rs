@@ -36,6 +36,10 @@ fn check_backups(folder: &str) {
     let (key, url) = (format!("{folder}/key"), format!("file://{folder}/store"));
     let status = ctl(&["backup", "status"]).success();
     assert!(status.stdout.contains("yearly:2") && status.stdout.contains("sealed"), "{status}");
+    if ctl(&["--json", "volume", "list"]).stdout.contains("\"audited\"") {
+        assert!(status.stdout.contains("yearly:3 at 02:30 Europe/Berlin (default)"), "{status}");
+        assert!(ctl(&["backup", "store", "list"]).stdout.contains("append-only"));
+    }
     ctl(&["backup", "store", "add", &url, "--name", "moved", "--passphrase-file", &key]).success();
     ctl(&["backup", "verify", "--store", "moved"]).success();
     ctl(&["backup", "restore", "sealed", "--store", "moved", "--as", "again"]).success();
@@ -44,6 +48,19 @@ fn check_backups(folder: &str) {
         let found = ctl(&["volume", "export", volume, "-", "--key-file", &key]).success();
         assert!(found.stdout.as_bytes() == expected, "{volume} has something else");
     }
+    let export = [
+        "backup",
+        "offline",
+        "export",
+        &url,
+        "sealed",
+        "-",
+        "--passphrase-file",
+        &key,
+        "--key-file",
+        &key,
+    ];
+    assert!(ctl(&export).success().stdout.as_bytes() == expected);
 }
 
 fn check_compacted() {

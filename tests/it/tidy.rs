@@ -41,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "torus-frontend",
         &[
+            "torus-backup",
             "torus-blockstore",
             "torus-client",
             "torus-device",

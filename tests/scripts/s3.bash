@@ -4,9 +4,9 @@
 if [ -z "${TORUS_SERVERS:-}" ]; then
   export TORUS_SERVERS=${CARGO_TARGET_DIR:?make sets it}/servers
   # Debian has no S3 server, and its SSH server would start as a service.
-  if [ ! -x "$TORUS_SERVERS/bin/minio" ]; then
+  if [ ! -x "$TORUS_SERVERS/bin/mc" ]; then
     command -v micromamba >/dev/null || { echo "install micromamba: SeaweedFS and MinIO come from conda-forge" >&2; exit 1; }
-    micromamba create -q -y -p "$TORUS_SERVERS" -c conda-forge seaweedfs minio-server openssh >&2
+    micromamba create -q -y -p "$TORUS_SERVERS" -c conda-forge seaweedfs minio-server minio-client openssh >&2
   fi
   exec unshare --net --mount "$0" "$@"
 fi

@@ -12,16 +12,18 @@
 //! Peers restore and mirror pages without the key. Such a page keeps its first block and record in its envelope, so
 //! only its place in the volume is checked.
 
+use std::sync::Arc;
+
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::rand;
 use bytes::{Bytes, BytesMut};
-use std::sync::Arc;
 use torus_blockstore::BlockRef;
 use torus_metadata::ProtectedKey;
 
 use crate::overlay::Batch;
-use crate::record::{ExtentKind, Header, PAGE, Place, Tag};
+use crate::record::{ExtentKind, Header, PAGE, Place, Tag, origin_in};
+use crate::transfer::StoredPage;
 
 const KEY_BYTES: usize = 32;
 
@@ -66,7 +68,11 @@ pub fn change_secret(
     protect(&unprotect(key, former)?, secret, KeyCost::default())
 }
 
-fn protect(
+/// Protects the bytes of a key with a secret.
+///
+/// # Errors
+/// If the operating system has no random numbers.
+pub fn protect(
     key: &[u8; KEY_BYTES],
     secret: &[u8],
     KeyCost { memory_kib, passes }: KeyCost,
@@ -171,6 +177,15 @@ impl VolumeKey {
     ) -> Option<Bytes> {
         let mut decrypted = BytesMut::zeroed(pages.len());
         self.decrypt_into(header, index, page, pages, &mut decrypted)?;
+        Some(decrypted.freeze())
+    }
+
+    /// Decrypts a page that has left its record. `None` if it is something else.
+    pub fn decrypt_page(&self, page: &StoredPage) -> Option<Bytes> {
+        let (block, sequence, index, tag) = origin_in(page.envelope.as_ref()?)?;
+        let (nonce, context) = context(block, sequence, index, page.number);
+        let mut decrypted = BytesMut::zeroed(page.data.len());
+        self.0.open_separate_gather(nonce, context, &page.data, &tag, &mut decrypted).ok()?;
         Some(decrypted.freeze())
     }
 

@@ -55,7 +55,7 @@ pub use error::{Error, OpenError};
 pub use extent::StoredRun;
 pub use groups::Groups;
 pub use journal::{HolderId, JournalDirectory};
-pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, unprotect};
+pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, protect, unprotect};
 pub use open::{open, open_again, restore};
 pub use options::{Aging, Options};
 #[cfg(feature = "planted")]

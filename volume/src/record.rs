@@ -283,14 +283,7 @@ impl Header {
         if self.tags.len() <= self.page_crcs.len() {
             return Some((self.place.block, self.place.sequence, index, *self.tags.get(index)?));
         }
-        let envelope = self.envelope(index)?;
-        let block = BlockRef::decode(envelope.first_chunk()?).ok()?;
-        Some((
-            block,
-            u64_at(&envelope, 24) & (u64::MAX >> 8),
-            envelope[31].into(),
-            *envelope.last_chunk()?,
-        ))
+        origin_in(&self.envelope(index)?)
     }
 
     /// Size of the whole record in bytes.
@@ -305,6 +298,13 @@ impl Header {
     }
 }
 
+/// The [origin](Header::origin) that an envelope names.
+pub(crate) fn origin_in(envelope: &Envelope) -> Option<(BlockRef, u64, usize, Tag)> {
+    let block = BlockRef::decode(envelope.first_chunk()?).ok()?;
+    let sequence = u64_at(envelope, 24) & (u64::MAX >> 8);
+    Some((block, sequence, envelope[31].into(), *envelope.last_chunk()?))
+}
+
 fn decode_extent(bytes: &[u8]) -> Result<RecordExtent, RecordError> {
     let kind = match u32_at(bytes, 12) {
         0 => ExtentKind::Data,
@@ -316,9 +316,10 @@ fn decode_extent(bytes: &[u8]) -> Result<RecordExtent, RecordError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
     use torus_blockstore::{BlockKind, INodeIndex, VolumeId};
+
+    use super::*;
 
     fn block() -> BlockRef {
         BlockRef {

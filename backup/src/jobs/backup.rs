@@ -138,6 +138,9 @@ pub(super) async fn send(task: &Task, begun: &Begun) -> Result<()> {
     match (error.lost_object(), &job.work) {
         (None, _) => sent,
         (Some(_), Work::Backup { is_full: false, .. }) => start_again(task, error).await,
+        (Some(name), _) if backup.store.settings.is_append_only => {
+            Err(Error::LostForGood { name: name.to_owned() })
+        }
         // It counts as a failure, so a store that keeps losing objects is reported.
         (Some(name), _) => {
             for at in 0..backup.volumes.len() {
@@ -280,12 +283,15 @@ impl Backup<'_> {
         task.agent
             .drop_snapshots(volume.id, older.filter(|it| Point::has_named(&prefix, it)))
             .await?;
+        if self.store.settings.is_append_only {
+            return Ok(());
+        }
         // The backups of a deleted volume stay, even if it was deleted during this one.
         if let Some(plan) = plan.filter(|plan| plan.volumes.contains(&volume.id))
             && task.agent.find_volume(volume.id).await?.is_some_and(|it| it.retired.is_none())
         {
             let scheduled = folder.backups().await?.into_iter().filter(|it| it.is_scheduled);
-            let mut expired = plan.schedule.expired(scheduled.collect(), |it| it.point.at_ms);
+            let mut expired = plan.expired(scheduled.collect(), Manifest::time);
             // It is not the last one if the cluster was rolled back while it ran.
             expired.retain(|it| it.number != self.begun.number);
             folder.forget(&expired).await?;

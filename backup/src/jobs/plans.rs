@@ -1,4 +1,4 @@
-//! Makes jobs of the schedules that are due, and takes scheduled snapshots.
+//! Applies the default schedules, makes jobs of the schedules that are due, and takes scheduled snapshots.
 //!
 //! A plan has at most one job. So what was missed is made up for once.
 
@@ -11,7 +11,7 @@ use crate::schedule::stamp;
 use crate::tables::insert;
 use crate::task::Task;
 use crate::world::now_ms;
-use crate::{Agent, Job, Plan, Row, Series, Tables, Work};
+use crate::{Agent, Job, Plan, PlanKind, Row, Series, Tables, Work, defaults};
 
 /// Records in one transaction.
 const BATCH: usize = 64;
@@ -32,15 +32,40 @@ impl Row<Plan> {
     }
 }
 
+impl Agent {
+    /// Commits a batch of the edits that the defaults need. Returns whether there were any.
+    pub(crate) async fn apply_defaults(&self, mut edits: Vec<RecordEdit>) -> Result<bool> {
+        if edits.is_empty() {
+            return Ok(false);
+        }
+        edits.truncate(BATCH);
+        let mut jobs = Vec::new();
+        for ended in edits.iter().filter(|it| it.value.is_none()) {
+            jobs.extend(self.end_failing_job(&ended.key).await?);
+        }
+        self.tables.commit([edits, jobs].concat()).await.map(|_| true)
+    }
+
+    /// The edit that ends the job of a plan if it is failing, as it may do so because of a volume that has left the plan.
+    pub(crate) async fn end_failing_job(&self, key: &str) -> Result<Option<RecordEdit>> {
+        let job = self.tables.get::<Job>(key).await?;
+        Ok(job.filter(|it| it.value.failure.is_some()).map(|it| it.delete()))
+    }
+}
+
+/// What the defaults change, as far as this peer knows the volumes.
+pub(super) fn of_defaults(agent: &Agent, plans: &BTreeMap<String, Row<Plan>>) -> Vec<RecordEdit> {
+    let known = agent.host.view().read();
+    known.all.as_ref().map_or_else(Vec::new, |all| defaults::edits(plans, &all.volumes, now_ms()))
+}
+
 pub(super) async fn begin_due(
     agent: &Agent,
     plans: &BTreeMap<String, Row<Plan>>,
     jobs: &BTreeMap<String, Row<Job>>,
 ) -> Result<()> {
     let now = now_ms();
-    let is_due = |row: &&Row<Plan>| {
-        !jobs.contains_key(&row.key) && row.value.schedule.is_due(row.value.last_ms, now)
-    };
+    let is_due = |row: &&Row<Plan>| !jobs.contains_key(&row.key) && row.value.is_due(now);
     let begin = |row: &Row<Plan>| {
         let Plan { mut volumes, store, .. } = row.value.clone();
         volumes.retain(|id| agent.host.view().read().volume(*id, Plan::applies_to) == Some(true));
@@ -74,7 +99,8 @@ pub(super) async fn forget_deleted(agent: &Agent, local: &Tables, known: &mut u6
     let mut edits: Vec<_> =
         series.iter().filter(|it| is_deleted(it.value.volume)).map(Row::delete).collect();
     for mut plan in local.all::<Plan>().await? {
-        if plan.value.volumes.extract_if(.., |id| is_deleted(*id)).count() > 0 {
+        let exempts_deleted = matches!(plan.value.kind, PlanKind::Exemption(id) if is_deleted(id));
+        if plan.value.volumes.extract_if(.., |id| is_deleted(*id)).count() > 0 || exempts_deleted {
             edits.push(plan.shrunk());
         }
     }
@@ -95,7 +121,7 @@ pub(super) async fn take_snapshots(task: &Task) -> Result<()> {
             ms.is_multiple_of(1000).then(|| format!("{}{}", Snapshot::SCHEDULED, stamp(ms)))
         };
         let now = now_ms() / 1000 * 1000;
-        if let Some(name) = name(now).filter(|_| plan.schedule.is_due(plan.last_ms, now)) {
+        if let Some(name) = name(now).filter(|_| plan.is_due(now)) {
             if agent
                 .volumes(&ids)
                 .await?
@@ -112,7 +138,10 @@ pub(super) async fn take_snapshots(task: &Task) -> Result<()> {
             let own =
                 volume.snapshots.iter().filter(|it| name(it.created_ms).as_ref() == Some(&it.name));
             agent
-                .drop_snapshots(volume.id, plan.schedule.expired(own.collect(), |it| it.created_ms))
+                .drop_snapshots(
+                    volume.id,
+                    plan.expired(own.collect(), |it| plan.time_of(it.created_ms)),
+                )
                 .await?;
         }
     }

@@ -24,8 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Characters of an error. Each peer may have one in the same record.
 const LINE_MAX: usize = 400;
 
-/// The name of a store, with its URL and its endpoint.
-type Address = (String, (String, Option<String>));
+/// The name of a store, with where it is.
+type Address = (String, crate::records::Address);
 
 fn address_of(store: &Row<StoreSettings>) -> Address {
     (store.key.clone(), store.value.address())

@@ -1,4 +1,4 @@
-//! Verifies the backups of each volume as often as their store asks for. The peers share the volumes by their IDs.
+//! Verifies the backups of each volume as often as their store asks for.
 //!
 //! This is no job: older programs could not read a new kind of those. A peer that is restarted begins its volume again.
 
@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::catalog::Verification;
 use crate::error::Result;
-use crate::orders::{Answer, Verification};
+use crate::orders::Answer;
 use crate::world::now_ms;
 use crate::{Agent, Row, Series, StoreSettings, Tables};
 
@@ -49,18 +50,11 @@ pub(super) async fn run(agent: &Agent, local: &Tables) {
 }
 
 async fn find_due(agent: &Agent, local: &Tables) -> Result<Vec<(StoreSettings, Row<Series>)>> {
-    let mut stores = local.all::<StoreSettings>().await?;
-    stores.retain(|it| it.value.verify_every_ms.is_some());
-    let ((peers, Some(position)), false) = (agent.present(), stores.is_empty()) else {
-        return Ok(Vec::new());
-    };
-    let due = local.all::<Series>().await?.into_iter().filter_map(|row| {
-        let store = &stores.iter().find(|it| it.key == row.value.store)?.value;
-        let is_own = row.value.volume.get() % peers.len() as u64 == position as u64;
-        (is_own && row.value.is_unchecked_for(store.verify_every_ms?, now_ms()))
-            .then(|| (store.clone(), row))
+    let mut due = agent.share_of_series(local, |it| it.verify_every_ms.is_some()).await?;
+    due.retain(|(store, series)| {
+        store.verify_every_ms.is_some_and(|ms| series.value.is_unchecked_for(ms, now_ms()))
     });
-    Ok(due.collect())
+    Ok(due)
 }
 
 async fn verify(agent: &Agent, key: &str, verification: &mut Verification) -> Result<()> {

@@ -119,6 +119,11 @@ impl Agent {
         }
         let store = self.store(&own.store).await?;
         store.check_writable()?;
+        if store.settings.is_append_only {
+            let why =
+                "it must delete what it has sent, but the store is append-only; use another store";
+            return Err(Error::Mirror { name: name.to_owned(), why });
+        }
         for side in own.side..=2 {
             if store
                 .get::<Mirror>(&note_name(name, side))

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use torus_metadata::Queries;
 
 use super::{Answer, Choice};
+use crate::catalog::{ByFolder, by_folder, not_freed};
 use crate::error::Result;
 use crate::names::Names;
 use crate::series::Folder;
-use crate::store::{LABEL, Store};
+use crate::store::Store;
 use crate::{Agent, Error, Manifest, Row, Schedule, Series, StoreSettings};
 
 /// The backups of a choice.
@@ -18,46 +19,17 @@ pub(super) struct Listed {
     pub(super) answer: Answer,
 }
 
-/// Each series with its backups, the oldest first.
-pub(super) fn by_folder(backups: &[Manifest]) -> BTreeMap<String, Vec<Manifest>> {
-    let mut folders = BTreeMap::<_, Vec<_>>::new();
-    backups.iter().for_each(|it| folders.entry(it.folder.clone()).or_default().push(it.clone()));
-    folders.values_mut().for_each(|backups| backups.sort_by_key(|it| it.number));
-    folders
-}
-
-pub(super) fn not_freed(why: &str) -> String {
-    format!("Space is not freed yet: {why}. 'torusctl backup prune' tries again.")
-}
-
 impl Agent {
     pub(super) async fn list(&self, choice: &Choice) -> Result<Listed> {
         let store = self.store(&choice.store).await?;
-        let (mut backups, damaged) = store.backups().await?;
         let volumes = self.tables.0.volumes().await?.into_live().filter(|it| it.retired.is_none());
-        let (live, own): (BTreeMap<_, _>, _) =
-            (volumes.map(|it| (it.id, it.name)).collect(), self.own_series(&store).await?);
-        for backup in &mut backups {
-            backup.current_name =
-                own.get(&backup.folder).and_then(|it| live.get(&it.value.volume)).cloned();
-        }
-        let names = Names::new(live.into_values().collect(), &backups);
-        backups.retain(|it| {
-            choice.origin.as_ref().is_none_or(|origin| it.cluster.to_string().starts_with(origin))
-        });
-        let mut backups = names.choose(&choice.names, backups)?;
-        backups.sort_by_key(|it| (it.volume.name.clone(), it.cluster, it.number));
-        let warnings = damaged.iter().map(|error| {
-            format!(
-                "A backup is lost with its manifest: {}. Repair or delete that in the store.",
-                error.line()
-            )
-        });
-        Ok(Listed {
-            store,
-            names,
-            answer: Answer { backups, warnings: warnings.collect(), ..Answer::default() },
-        })
+        let live: BTreeMap<_, _> = volumes.map(|it| (it.id, it.name)).collect();
+        let own = self.own_series(&store).await?.into_iter();
+        let current = own
+            .filter_map(|(folder, it)| Some((folder, live.get(&it.value.volume)?.clone())))
+            .collect();
+        let (names, answer) = store.choose(choice, live.into_values().collect(), &current).await?;
+        Ok(Listed { store, names, answer })
     }
 
     /// The series that this cluster adds to in a store, by their folders. A copy of the store has these folders too.
@@ -98,12 +70,7 @@ impl Agent {
     }
 
     pub(super) async fn delete(&self, choice: &Choice) -> Result<Answer> {
-        if choice.names.is_empty() || !choice.names.iter().all(|name| name.contains('@')) {
-            return Err(Error::Invalid {
-                what: "the name",
-                why: "write VOLUME@BACKUP, as 'torusctl backup list' shows it",
-            });
-        }
+        choice.check_exact()?;
         let Listed { store, answer, .. } = self.list(choice).await?;
         self.remove(&store, by_folder(&answer.backups), answer).await
     }
@@ -118,35 +85,13 @@ impl Agent {
         let origin = choice.origin.clone().or_else(|| Some(self.global.cluster.to_string()));
         let Listed { store, mut answer, .. } =
             self.list(&Choice { origin, ..choice.clone() }).await?;
-        let mut folders = by_folder(&answer.backups);
-        for backups in folders.values_mut() {
-            *backups = keep.map_or_else(Vec::new, |keep| {
-                keep.expired(std::mem::take(backups), |it| it.point.at_ms)
-            });
-        }
-        if choice.names.is_empty() {
-            // A series may have garbage, and no backup left.
-            for name in store.list_up_to(LABEL).await? {
-                if let Some(folder) = name
-                    .strip_prefix("index/")
-                    .and_then(|it| it.strip_suffix("/state"))
-                    .filter(|it| !it.contains('/'))
-                {
-                    folders.entry(folder.to_owned()).or_default();
-                }
-            }
-        }
-        answer.backups = folders.values().flatten().cloned().collect();
+        let folders = store.expired(choice, keep, &mut answer).await?;
         if is_trial { Ok(answer) } else { self.remove(&store, folders, answer).await }
     }
 
     /// Deletes backups, and the garbage of their series.
-    async fn remove(
-        &self,
-        store: &Store,
-        folders: BTreeMap<String, Vec<Manifest>>,
-        mut answer: Answer,
-    ) -> Result<Answer> {
+    async fn remove(&self, store: &Store, folders: ByFolder, mut answer: Answer) -> Result<Answer> {
+        store.check_deletable()?;
         let own = self.own_series(store).await?;
         for (name, backups) in folders {
             let folder = store.folder(&name);

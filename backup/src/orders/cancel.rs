@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Feed, VolumeEdit};
 
-use super::backups::not_freed;
+use crate::catalog::not_freed;
 use crate::error::Result;
 use crate::task::REPORT_INTERVAL;
 use crate::world::now_ms;

@@ -13,7 +13,7 @@ use crate::names::newest_of_all;
 use crate::store::Store;
 use crate::tables::{insert, retry_on_conflict};
 use crate::world::now_ms;
-use crate::{Agent, Description, Error, Job, Manifest, Origin, Plan, Work};
+use crate::{Agent, Description, Error, Job, Manifest, Origin, Plan, PlanKind, Work};
 
 pub(super) fn job_key(id: u64) -> String {
     format!("fill/{id:016x}")
@@ -101,11 +101,15 @@ impl Agent {
         answer.warnings.extend(self.fit_copies(&mut volume).await?);
         let can_run =
             |plan: &Plan| replaces && (plan.store.is_none() || !store.settings.is_read_only);
-        let (plans, dropped): (Vec<_>, Vec<_>) =
-            backup.plans.iter().partition(|(_, plan)| can_run(plan));
-        answer.warnings.extend(dropped.iter().map(|(_, Plan { schedule, store, .. })| {
+        // The defaults of its own cluster apply by themselves.
+        let own = backup.plans.iter().filter(|(_, plan)| {
+            plan.kind == PlanKind::Own || backup.cluster != self.global.cluster
+        });
+        let (plans, dropped): (Vec<_>, Vec<_>) = own.partition(|(_, plan)| can_run(plan));
+        answer.warnings.extend(dropped.iter().map(|(_, Plan { schedule, store, day_start, .. })| {
             let what = if store.is_some() { "backups" } else { "snapshots" };
-            format!("Volume {name} has no schedule for {what}; 'torusctl volume set {name} --{what} \"{schedule}\"' sets the former one.")
+            let at = day_start.as_ref().map_or_else(String::new, |it| format!(" --at {} --time-zone {}", it.time(), it.zone()));
+            format!("Volume {name} has no schedule of its own for {what}; 'torusctl volume set {name} --{what} \"{schedule}\"{at}' sets the former one.")
         }));
         let create = async || {
             let refusal = folder.hold(id, backup).await?;
@@ -159,7 +163,14 @@ impl Agent {
             None => key,
         };
         let (store, now) = (former.store.as_ref().map(|_| store.to_owned()), now_ms());
-        let (volumes, schedule) = (volumes.to_vec(), former.schedule.clone());
-        Ok(insert(key, &Plan { volumes, schedule, store, created_ms: now, last_ms: now }))
+        let plan = Plan {
+            volumes: volumes.to_vec(),
+            store,
+            created_ms: now,
+            last_ms: now,
+            kind: PlanKind::Own,
+            ..former.clone()
+        };
+        Ok(insert(key, &plan))
     }
 }

@@ -1,4 +1,4 @@
-//! Orders about stores, and about the schedules and jobs that send to them.
+//! Orders about stores, and about the jobs that send to them.
 //!
 //! Whatever begins to use a store saves its record again. So it cannot be removed at the same time.
 
@@ -10,8 +10,7 @@ use crate::error::Result;
 use crate::ids::random_name;
 use crate::store::Store;
 use crate::tables::insert;
-use crate::world::now_ms;
-use crate::{Agent, Error, Job, Plan, Point, Row, Schedule, Secret, Series, StoreSettings, Work};
+use crate::{Agent, Error, Job, Plan, PlanKind, Point, Row, Secret, Series, StoreSettings, Work};
 
 impl Agent {
     /// Returns whether the store was created.
@@ -47,14 +46,28 @@ impl Agent {
         let (mut settings, mut secret) = self.store_rows(name).await?;
         let (former, mut jobs) = (settings.value.clone(), Vec::new());
         change(&mut settings.value);
+        let is_mirror = |it: &Row<Job>| {
+            matches!(it.value.work, Work::Mirror(_)) && it.value.store.as_deref() == Some(name)
+        };
+        if settings.value.is_append_only && self.tables.all::<Job>().await?.iter().any(is_mirror) {
+            return Err(Error::Invalid {
+                what: "--append-only",
+                why: "a mirror uses the store, and must delete what it has sent",
+            });
+        }
         let has_keys = new.s3.is_some() || new.ssh.is_some();
         if has_keys || settings.value.is_folder() {
             secret.value = Secret { key: secret.value.key, ..new.clone() };
         }
-        let (rate, verify_every_ms) = (former.rate, former.verify_every_ms);
-        let has_moved = StoreSettings { rate, verify_every_ms, ..settings.value.clone() } != former;
-        if has_keys || has_moved {
-            Store::open(settings.value.clone(), &secret.value).await?;
+        let StoreSettings { rate, verify_every_ms, lock_for_ms, .. } = former;
+        let has_moved =
+            StoreSettings { rate, verify_every_ms, lock_for_ms, ..settings.value.clone() }
+                != former;
+        if has_keys
+            || has_moved
+            || settings.value.lock_for_ms.is_some_and(|ms| Some(ms) != lock_for_ms)
+        {
+            Store::open(settings.value.clone(), &secret.value).await?.lock_label().await?;
             settings.value.checks.clear();
         }
         if has_moved {
@@ -71,15 +84,34 @@ impl Agent {
         // It may be an old copy.
         let store = self.store(name).await?;
         for series in self.own_series(&store).await?.values() {
-            self.tables.update(&series.key, |it: &mut Series| it.verified_ms = None).await?;
+            self.tables
+                .update(&series.key, |it: &mut Series| (it.verified_ms, it.lock) = (None, None))
+                .await?;
         }
         self.find_vanished(&store, &[]).await
+    }
+
+    /// A warning if a store is append-only in vain.
+    pub(super) async fn check_versions(&self, name: &str) -> Option<String> {
+        let is_vain = self.settings(name).await.ok()?.value.is_append_only
+            && self.store(name).await.ok()?.lacks_versions().await;
+        is_vain.then(|| "Its bucket has no versioning, so these keys can still destroy the backups by overwriting them.".to_owned())
+    }
+
+    pub(super) async fn set_passphrase(&self, name: &str, passphrase: &[u8]) -> Result<()> {
+        let (settings, secret) = self.store_rows(name).await?;
+        Store::open(settings.value, &secret.value)
+            .await?
+            .set_passphrase(&secret.value, passphrase)
+            .await
     }
 
     pub(super) async fn remove_store(&self, name: &str) -> Result<()> {
         let (settings, secret) =
             (self.settings(name).await?, self.tables.get::<Secret>(name).await?);
-        let (plans, mut jobs) = (self.tables.all::<Plan>().await?, self.tables.all::<Job>().await?);
+        let (mut plans, mut jobs) =
+            (self.tables.all::<Plan>().await?, self.tables.all::<Job>().await?);
+        plans.retain(|it| it.value.store.as_deref() == Some(name));
         jobs.retain(|it| it.value.store.as_deref() == Some(name));
         let all = self.tables.0.volumes().await?;
         let uses = |volume: &&Volume| jobs.iter().any(|it| it.value.volumes.contains(&volume.id));
@@ -91,7 +123,7 @@ impl Agent {
             Work::Fill { .. } => job.volumes.iter().all(|id| all.is_deleted(*id)),
             _ => job.removed.is_some(),
         };
-        if plans.iter().any(|it| it.value.store.as_deref() == Some(name))
+        if plans.iter().any(|it| !matches!(it.value.kind, PlanKind::Exemption(_)))
             || !jobs.iter().all(|it| can_go(&it.value))
         {
             return Err(Error::StoreInUse);
@@ -104,6 +136,7 @@ impl Agent {
                     .iter()
                     .map(Row::delete)
                     .chain(secret.iter().map(Row::delete))
+                    .chain(plans.iter().map(Row::delete))
                     .chain(jobs.iter().map(Row::delete))
                     .chain([settings.delete()])
                     .collect(),
@@ -121,50 +154,9 @@ impl Agent {
         Ok(())
     }
 
-    async fn writing_to(&self, store: &str) -> Result<RecordEdit> {
+    pub(super) async fn writing_to(&self, store: &str) -> Result<RecordEdit> {
         let settings = self.settings(store).await?;
         if settings.value.is_read_only { Err(Error::ReadOnly) } else { Ok(settings.save()) }
-    }
-
-    pub(super) async fn set_schedule(
-        &self,
-        volumes: &[VolumeId],
-        store: Option<&str>,
-        schedule: Option<&Schedule>,
-    ) -> Result<()> {
-        check_group(volumes)?;
-        let (mut edits, mut schedule) = (Vec::new(), schedule.cloned());
-        if let Some(store) = store {
-            edits.push(self.writing_to(store).await?);
-        }
-        for mut row in self
-            .tables
-            .all::<Plan>()
-            .await?
-            .into_iter()
-            .filter(|it| it.value.store.as_deref() == store)
-        {
-            // The same group keeps its plan, so a script that sets it again and again causes no copies.
-            if let Some(schedule) = schedule.take_if(|_| row.value.volumes == volumes) {
-                row.value.schedule = schedule;
-                edits.push(row.save());
-            } else if row.value.volumes.extract_if(.., |id| volumes.contains(id)).count() > 0 {
-                edits.push(row.shrunk());
-                let job = self.tables.get::<Job>(&row.key).await?;
-                edits.extend(job.filter(|it| it.value.failure.is_some()).map(|it| it.delete()));
-            }
-        }
-        if let Some(schedule) = schedule {
-            let plan = Plan {
-                volumes: volumes.to_vec(),
-                schedule,
-                store: store.map(str::to_owned),
-                created_ms: now_ms(),
-                last_ms: 0,
-            };
-            edits.push(insert(&random_name(), &plan));
-        }
-        self.tables.commit(edits).await.map(drop)
     }
 
     /// Returns the key of the job.

@@ -1,26 +1,13 @@
 //! Reads backups as a restore would, and records in their series what was found.
 
-use std::collections::BTreeMap;
-
-use torus_base::RateLimit;
-
-use super::backups::by_folder;
 use super::{Answer, Choice};
+use crate::catalog::{Verification, by_folder};
 use crate::error::Result;
-use crate::ids::ObjectId;
 use crate::series::Folder;
 use crate::store::Store;
 use crate::tables::retry_on_conflict;
 use crate::world::now_ms;
 use crate::{Agent, Error, Job, Manifest, Row, Series};
-
-/// The verification of one series. After an error, it can go on without reading anything twice.
-#[derive(Default)]
-pub(crate) struct Verification {
-    pub(crate) rate: RateLimit,
-    /// The objects that are intact, with their bytes.
-    good: BTreeMap<ObjectId, u64>,
-}
 
 impl Agent {
     pub(super) async fn verify(&self, choice: &Choice) -> Result<Answer> {
@@ -96,26 +83,13 @@ impl Agent {
         folder: Folder<'_>,
         series: Option<&Row<Series>>,
         backups: Vec<Manifest>,
-        Verification { rate, good }: &mut Verification,
+        verification: &mut Verification,
         answer: &mut Answer,
     ) -> Result<()> {
         for backup in backups {
-            let damage = match folder.verify(&backup, good, rate).await {
-                Err(error) if !error.is_damage() => return Err(error),
-                // It has expired meanwhile.
-                Err(_) if folder.manifest(backup.number).await?.is_none() => {
-                    answer.backups.retain(|it| *it != backup);
-                    continue;
-                }
-                verified => verified.err(),
-            };
-            answer.warnings.extend(
-                damage
-                    .iter()
-                    .map(|it| format!("Backup {} is damaged: {}.", backup.name(), it.line())),
-            );
-            let Some(series) = series else { continue };
-            if damage.is_some() {
+            let found = verification.read(folder, &backup, answer).await?;
+            let Some((series, is_intact)) = series.zip(found) else { continue };
+            if !is_intact {
                 self.distrust(series, backup.number, &format!("{} is damaged", backup.name()))
                     .await?;
             }
@@ -123,11 +97,11 @@ impl Agent {
                 series.value.last.as_ref().is_some_and(|last| last.number == backup.number);
             self.tables
                 .update(&series.key, |it: &mut Series| {
-                    it.note_verified(&backup, damage.is_none(), is_last)
+                    it.note_verified(&backup, is_intact, is_last)
                 })
                 .await?;
         }
-        answer.bytes += good.values().sum::<u64>();
+        answer.bytes += verification.bytes();
         Ok(())
     }
 

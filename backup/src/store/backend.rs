@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::path::Path;
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 
+use super::object::SIZE_MAX;
 use crate::error::Cause;
 
 /// Enough for the packs that are in flight on a line of 2 Mbit/s.
@@ -20,6 +24,56 @@ pub trait Backend {
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause>;
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause>;
     async fn remove(&self, name: &str) -> Result<(), Cause>;
+    /// Whether the server says that it keeps no former versions of objects.
+    async fn lacks_versions(&self) -> bool {
+        false
+    }
+    /// Lets nobody destroy the present content of an object before this time. Returns whether it exists.
+    async fn lock(&self, _name: &str, _until_ms: u64) -> Result<bool, Cause> {
+        Err("only S3 has locks".into())
+    }
+}
+
+#[async_trait(?Send)]
+impl<T: ObjectStore> Backend for T {
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause> {
+        read_version(self, name, None).await
+    }
+
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
+        Ok(self.put(&Path::parse(name)?, bytes.into()).await.map(drop)?)
+    }
+
+    async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        Ok(self
+            .list(Some(&Path::parse(folder)?))
+            .map_ok(|it| it.location.into())
+            .try_collect()
+            .await?)
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Cause> {
+        match self.delete(&Path::parse(name)?).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            deleted => Ok(deleted?),
+        }
+    }
+}
+
+/// Without a version, it reads the newest.
+pub(super) async fn read_version(
+    objects: &impl ObjectStore,
+    name: &str,
+    version: Option<String>,
+) -> Result<Option<Bytes>, Cause> {
+    match objects
+        .get_opts(&Path::parse(name)?, GetOptions { version, ..GetOptions::default() })
+        .await
+    {
+        Ok(found) if found.meta.size > SIZE_MAX => Err(format!("{name} is too large").into()),
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        found => Ok(Some(found?.bytes().await?)),
+    }
 }
 
 /// Whether a request has failed because this peer's line is slow or its user lacks rights. Its object may be intact then.

@@ -3,13 +3,14 @@
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 use minicbor::{Decode, Encode};
 use torus_metadata::ProtectedKey;
-use torus_volume::{KeyCost, new_key, unprotect};
+use torus_volume::{KeyCost, new_key, protect, unprotect};
 
 use super::Store;
 use super::object::Codec;
 use crate::error::Result;
 use crate::ids::random;
 use crate::tables::{decode, encode};
+use crate::world::now_ms;
 use crate::{Error, Secret, StoreSettings};
 
 /// These two are the last names in a list of the index, so a list that is cut short lacks them.
@@ -37,6 +38,12 @@ impl Store {
         passphrase: Option<&[u8]>,
     ) -> Result<bool> {
         let store = Self::connect(settings.clone(), secret).await?;
+        if settings.as_of_ms.is_some() && store.lacks_versions().await {
+            return Err(Error::Invalid {
+                what: "--as-of",
+                why: "the bucket has no versioning, so it has kept no earlier state",
+            });
+        }
         let is_new = store.label().await?.is_none();
         // A new label would replace the only key of the backups that are there.
         if is_new && !store.list("index").await?.is_empty() {
@@ -49,11 +56,44 @@ impl Store {
             store.write_label(&label, LABEL).await?;
             store.write_label(&label, COPY).await?;
         }
-        let label =
-            store.label().await?.ok_or_else(|| Error::NoStoreAt { url: settings.url.clone() })?;
+        let label = store.label().await?.ok_or_else(|| match settings.as_of_ms {
+            None => Error::NoStoreAt { url: settings.url.clone() },
+            Some(_) => Error::NoStoreThen { url: settings.url.clone() },
+        })?;
         secret.key = label.unlock(passphrase)?;
         (settings.id, settings.is_encrypted) = (label.id, secret.key.is_some());
+        let store = Self { settings: settings.clone(), ..store };
+        if let Err(error) = store.lock_label().await {
+            // The next attempt would take it for an existing store. The first error is the one to report.
+            for name in [COPY, LABEL].into_iter().filter(|_| is_new) {
+                let _ = store.backend.remove(name).await;
+            }
+            return Err(error);
+        }
         Ok(is_new)
+    }
+
+    /// The objects keep their key, so other clusters go on using the store.
+    pub(crate) async fn set_passphrase(&self, secret: &Secret, passphrase: &[u8]) -> Result<()> {
+        self.check_writable()?;
+        let key = secret.key.ok_or(wrong_passphrase(
+            "this store is not encrypted; add a new one at another path",
+        ))?;
+        let key = protect(&key, passphrase, KeyCost::default())
+            .map_err(|_| wrong_passphrase("no key can be derived from it"))?;
+        let label = Label { id: self.settings.id, key: Some(key) };
+        self.write_label(&label, LABEL).await?;
+        self.write_label(&label, COPY).await?;
+        self.check_label().await?;
+        self.lock_label().await
+    }
+
+    /// Does nothing in a store without locks.
+    pub(crate) async fn lock_label(&self) -> Result<()> {
+        let Some(until_ms) = self.settings.lock_end_ms(now_ms()) else { return Ok(()) };
+        self.mend_label().await?;
+        self.lock(LABEL.to_owned(), until_ms).await?;
+        self.lock(COPY.to_owned(), until_ms).await
     }
 
     /// Fails if another store is at the address now, or none, as when its file system is not mounted.
@@ -61,13 +101,14 @@ impl Store {
         self.own_label().await.map(drop)
     }
 
-    /// Writes a copy of the label again that is lost.
+    /// Writes a copy of the label again that is lost, or that an interrupted change of the passphrase has not reached.
     pub(crate) async fn mend_label(&self) -> Result<()> {
         let label = self.own_label().await?;
         for name in [LABEL, COPY].into_iter().filter(|_| !self.settings.is_read_only) {
-            if !matches!(self.read_label(name).await, Ok(Some(_))) {
-                self.check_label().await?;
-                self.write_label(&label, name).await?;
+            let found = self.read_label(name).await;
+            if !found.is_ok_and(|it| it.is_some_and(|it| name == LABEL || it == label)) {
+                // The passphrase may have been changed meanwhile.
+                self.write_label(&self.own_label().await?, name).await?;
             }
         }
         Ok(())
@@ -104,9 +145,9 @@ impl Label {
     fn unlock(&self, passphrase: Option<&[u8]>) -> Result<Option<[u8; 32]>> {
         match (&self.key, passphrase) {
             (None, None) => Ok(None),
-            (None, Some(_)) => {
-                Err(wrong_passphrase("this store exists and is not encrypted; use another path"))
-            }
+            (None, Some(_)) => Err(wrong_passphrase(
+                "this store exists and is not encrypted; leave the passphrase out, or use another path",
+            )),
             (Some(_), None) => {
                 Err(wrong_passphrase("this store is encrypted; add --passphrase-file"))
             }

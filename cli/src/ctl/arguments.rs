@@ -15,7 +15,9 @@ use std::convert::Infallible;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub(crate) use backups::{BackupCommand, Destination, MirrorCommand, StoreCommand};
+pub(crate) use backups::{
+    BackupCommand, Destination, MirrorCommand, OfflineCommand, Pruning, Schedules, StoreCommand,
+};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};

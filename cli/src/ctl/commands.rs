@@ -33,7 +33,7 @@ use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::RENEWAL;
 
-use super::arguments::{Arguments, Command, StatusArguments};
+use super::arguments::{Arguments, BackupCommand, Command, StatusArguments};
 use super::first_admin;
 use crate::report::{COLUMNS, Report};
 
@@ -61,6 +61,10 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     if arguments.stale && !arguments.command.only_reads() {
         return Err(Failure::usage("--stale works only with commands that read, except 'watch'"));
     }
+    arguments.key.apply();
+    if let Command::Backup(BackupCommand::Offline(command)) = &arguments.command {
+        return backup::offline::run(command).await;
+    }
     if matches!(&arguments.command, Command::Init(init) if init.unattended) {
         init::wait_for_daemon(&arguments.cluster).await?;
     }
@@ -71,7 +75,6 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
         _ => None,
     };
     arguments.security.apply();
-    arguments.key.apply();
     let cluster = Cluster::new(&arguments.cluster);
     let cluster = if arguments.stale { cluster.stale() } else { cluster };
     let Some(mut report) = dispatch(&cluster, arguments).await? else { return Ok(None) };

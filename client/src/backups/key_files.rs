@@ -27,7 +27,14 @@ pub(super) fn read(path: &Path) -> Result<String, Failure> {
     })?;
     let text = str::from_utf8(&bytes).map_err(|_| unusable())?;
     let text = text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n");
-    if text.is_empty() { Err(unusable()) } else { Ok(text) }
+    if text.is_empty() {
+        Err(Failure::usage(format!(
+            "{} is empty; it must contain UTF-8 text of up to 64 KiB",
+            path.display()
+        )))
+    } else {
+        Ok(text)
+    }
 }
 
 /// Only the certificates of a file: operators can read them in the metadata, and the file may have a private key too.

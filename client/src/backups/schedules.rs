@@ -1,20 +1,104 @@
-//! Sets the schedules of volumes. Volumes that are taken together stay so if a command names them all.
+//! Sets the schedules of volumes, and their defaults. Volumes that are taken together stay so if a command names them all.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
-use torus_backup::{Order, Plan, Schedule};
+use clap::Args;
+use jiff::civil::Time;
+use jiff::tz::TimeZone;
+use torus_backup::{DayStart, Order, Plan, PlanKind, Row, Schedule, ScheduleError};
 use torus_blockstore::VolumeId;
-use torus_metadata::Volume;
+use torus_metadata::{FeatureLevel, Volume};
 
 use crate::Failure;
 use crate::cluster::Cluster;
+
+/// A schedule, 'off' or 'default'.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NewSchedule {
+    Own(Schedule),
+    Off,
+    Default,
+}
+
+impl FromStr for NewSchedule {
+    type Err = ScheduleError;
+
+    fn from_str(text: &str) -> Result<Self, ScheduleError> {
+        match text.trim() {
+            "off" => Ok(Self::Off),
+            "default" => Ok(Self::Default),
+            rules => rules.parse().map(Self::Own),
+        }
+    }
+}
+
+impl NewSchedule {
+    pub fn own(&self) -> Option<&Schedule> {
+        if let Self::Own(schedule) = self { Some(schedule) } else { None }
+    }
+}
+
+/// When the days of a schedule begin.
+#[derive(Debug, Args)]
+pub struct TimeOfDay {
+    /// When daily and longer periods begin, like 02:30 [default: as before, or else midnight in UTC]
+    #[arg(long, value_name = "HH:MM", value_parser = time)]
+    pub at: Option<Time>,
+    /// The time zone of --at, like Europe/Berlin [default: that of this host]
+    #[arg(long, value_name = "ZONE", requires = "at")]
+    time_zone: Option<String>,
+}
+
+fn time(text: &str) -> Result<Time, &'static str> {
+    Time::strptime("%H:%M", text.trim()).map_err(|_| "write a time from 00:00 to 23:59")
+}
+
+impl TimeOfDay {
+    /// Fails if the cluster would ignore it.
+    pub async fn start(&self, cluster: &Cluster) -> Result<Option<DayStart>, Failure> {
+        let Some(time) = self.at else { return Ok(None) };
+        let local = TimeZone::try_system().ok();
+        let zone = self.time_zone.as_deref().or(local.as_ref().and_then(TimeZone::iana_name));
+        let zone = zone.ok_or_else(|| {
+            Failure::usage("the time zone of this host has no name; add --time-zone")
+        })?;
+        let start = DayStart::new(time, zone).map_err(Failure::usage)?;
+        cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
+        Ok(Some(start))
+    }
+}
+
+/// Sets the default of a label or of the cluster, for a store or for snapshots. Without a schedule, it removes it.
+pub async fn set_default(
+    cluster: &Cluster,
+    label: Option<String>,
+    store: Option<String>,
+    schedule: Option<Schedule>,
+    day_start: Option<DayStart>,
+) -> Result<(), Failure> {
+    cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
+    cluster.order(Order::SetDefault { label, store, schedule, day_start }).await.map(drop)
+}
+
+/// The defaults, each with its label. Those of the cluster come first.
+pub fn defaults(plans: impl IntoIterator<Item = Plan>) -> Vec<(Option<String>, Plan)> {
+    let with_label = |plan: Plan| {
+        if let PlanKind::Default(label) = &plan.kind { Some((label.clone(), plan)) } else { None }
+    };
+    let mut all: Vec<_> = plans.into_iter().filter_map(with_label).collect();
+    all.sort_by_key(|(label, plan)| (label.clone(), plan.store.clone()));
+    all
+}
 
 /// The groups that some volumes have for one store, or for snapshots, when they get a new schedule.
 pub struct Groups {
     store: Option<String>,
     former: Vec<Vec<VolumeId>>,
     new: Vec<Vec<VolumeId>>,
+    /// The times of day that they had.
+    starts: BTreeMap<VolumeId, DayStart>,
     done: RefCell<BTreeSet<Vec<VolumeId>>>,
     /// Of all volumes that are not deleted.
     names: BTreeMap<VolumeId, String>,
@@ -28,9 +112,15 @@ impl Groups {
         store: Option<String>,
         together: bool,
     ) -> Result<Self, Failure> {
-        let plans = cluster.tables().await?.all::<Plan>().await?.into_iter().map(|row| row.value);
-        let former: Vec<_> =
-            plans.filter(|plan| plan.store == store).map(|plan| plan.volumes).collect();
+        let (mut former, mut starts) = (Vec::new(), BTreeMap::new());
+        for Row { value: plan, .. } in cluster.tables().await?.all::<Plan>().await? {
+            if plan.store == store {
+                starts.extend(
+                    plan.volumes.iter().filter_map(|id| Some((*id, plan.day_start.clone()?))),
+                );
+                former.push(plan.volumes);
+            }
+        }
         let live = cluster.volumes().await?.into_iter().filter(|it| it.retired.is_none());
         let names: BTreeMap<_, _> = live.map(|it| (it.id, it.name)).collect();
         let chosen: Vec<_> = volumes.iter().rev().map(|it| it.id).collect();
@@ -41,25 +131,38 @@ impl Groups {
             true => vec![chosen],
             false => former.iter().filter(is_chosen).cloned().collect(),
         };
-        Ok(Self { store, former, new, done: RefCell::default(), names })
+        Ok(Self { store, former, new, starts, done: RefCell::default(), names })
     }
 
-    /// Sets the schedule of a volume. A group gets it with the first of its volumes that is asked for.
+    /// Sets the schedule of a volume. A group gets it with the first of its volumes that is asked for. Returns when its days begin.
     pub async fn set(
         &self,
         cluster: &Cluster,
         volume: VolumeId,
-        schedule: Option<&Schedule>,
-    ) -> Result<(), Failure> {
+        new: &NewSchedule,
+        start: Option<&DayStart>,
+    ) -> Result<Option<DayStart>, Failure> {
         let volumes =
             self.new.iter().find(|it| it.contains(&volume)).cloned().unwrap_or(vec![volume]);
+        let start = start.or_else(|| volumes.iter().find_map(|id| self.starts.get(id))).cloned();
         if self.done.borrow().contains(&volumes) {
-            return Ok(());
+            return Ok(start);
         }
-        let (store, schedule) = (self.store.clone(), schedule.cloned());
-        cluster.order(Order::SetSchedule { volumes: volumes.clone(), store, schedule }).await?;
+        let (store, day_start) = (self.store.clone(), start.clone());
+        let order = if *new == NewSchedule::Default {
+            cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
+            Order::InheritSchedule { volumes: volumes.clone(), store }
+        } else {
+            Order::SetSchedule {
+                volumes: volumes.clone(),
+                store,
+                schedule: new.own().cloned(),
+                day_start,
+            }
+        };
+        cluster.order(order).await?;
         self.done.borrow_mut().insert(volumes);
-        Ok(())
+        Ok(start)
     }
 
     /// The names of the volumes that are taken together with this one from now on, and of those that no longer are.

@@ -137,6 +137,7 @@ fn of_backup(error: &BackupError) -> Option<Code> {
         Volume(error) => return of_volume(error),
         NoSuchStore { .. }
         | NoStoreAt { .. }
+        | NoStoreThen { .. }
         | NoSuchBackup { .. }
         | NoSuchMirror { .. }
         | NoJob => Code::NotFound,
@@ -144,11 +145,16 @@ fn of_backup(error: &BackupError) -> Option<Code> {
         SeveralOrigins { .. } | NoNewest { .. } => Code::Ambiguous,
         StoreInUse => Code::InUse,
         WouldLose => Code::Unsafe,
-        ReadOnly | OtherStore { .. } | Mirror { .. } | KeysGone { .. } | AddressGone => {
-            Code::WrongState
-        }
+        ReadOnly
+        | AppendOnly
+        | OtherStore { .. }
+        | Mirror { .. }
+        | KeysGone { .. }
+        | AddressGone => Code::WrongState,
         Store { .. } | IncompleteList { .. } | Source { .. } | Stalled => Code::Unavailable,
-        Damaged { .. } | Unreadable { .. } => Code::Damaged,
+        Damaged { .. } | Unreadable { .. } | LostForGood { .. } | Undecryptable { .. } => {
+            Code::Damaged
+        }
         Format { .. } => Code::UpgradeNeeded,
         _ => return None,
     })

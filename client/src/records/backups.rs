@@ -5,7 +5,8 @@ use torus_backup::{Manifest, Mirror, Row, StoreSettings};
 use uuid::Uuid;
 
 use super::owned;
-use super::status::BackupsRecord;
+use super::status::{BackupsRecord, DefaultRecord};
+use super::volumes::TransferRecord;
 use crate::backups::jobs::Created;
 use crate::clock::utc;
 use crate::declare::record;
@@ -27,6 +28,15 @@ pub enum BackupResult<'a> {
         #[serde(flatten)]
         status: BackupsRecord,
         problems: &'a [Problem],
+    },
+    Defaults {
+        defaults: Vec<DefaultRecord>,
+    },
+    Exported {
+        exported: String,
+        file: String,
+        #[serde(flatten)]
+        transfer: TransferRecord,
     },
     Waited {
         jobs: usize,
@@ -75,6 +85,9 @@ record! {
         bytes_per_second: Option<u64> = Some(row.value.rate).filter(|rate| *rate > 0),
         virtual_hosted: bool = row.value.is_virtual_hosted,
         verify_every_ms: Option<u64> = row.value.verify_every_ms,
+        append_only: bool = row.value.is_append_only,
+        lock_for_ms: Option<u64> = row.value.lock_for_ms,
+        as_of_ms: Option<u64> = row.value.as_of_ms,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use torus_backup::{Job, Schedule};
+use torus_backup::{DayStart, Job, Plan, Schedule};
 
 use super::owned;
 use crate::declare::record;
@@ -107,6 +107,18 @@ record! {
     pub fn backups(status: &BackupStatus) -> BackupsRecord {
         volumes: Vec<TargetRecord> = status.targets.iter().map(target).collect(),
         jobs: Vec<JobRecord> = status.jobs.iter().map(|row| job(&row.value, status)).collect(),
+        defaults: Vec<DefaultRecord> = status.defaults.iter().map(default).collect(),
+        without_backup: Vec<String> = status.without_backup.clone(),
+    }
+}
+
+record! {
+    pub fn default(default: &(Option<String>, Plan)) -> DefaultRecord {
+        label: Option<String> = default.0.clone(),
+        store: Option<String> = default.1.store.clone(),
+        schedule: String = default.1.schedule.to_string(),
+        at: Option<String> = default.1.day_start.as_ref().map(DayStart::time),
+        time_zone: Option<String> = default.1.day_start.as_ref().map(|it| it.zone().to_owned()),
     }
 }
 
@@ -120,6 +132,10 @@ record! {
         overdue: bool = target.is_overdue,
         verified_ms: Option<u64> = target.verified_ms,
         together: Vec<String> = target.together.clone(),
+        at: Option<String> = target.day_start.as_ref().map(DayStart::time),
+        time_zone: Option<String> = target.day_start.as_ref().map(|it| it.zone().to_owned()),
+        inherited: bool = target.is_inherited,
+        locked_until_ms: Option<u64> = target.locked_until_ms,
     }
 }
 

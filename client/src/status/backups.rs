@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_backup::{
-    Error, Job, LastBackup, Mirror, Plan, Row, Schedule, Series, StoreSettings, Tables,
+    DayStart, Error, Job, LastBackup, Mirror, Plan, PlanKind, Row, Schedule, Series, StoreSettings,
+    Tables,
 };
 use torus_blockstore::VolumeId;
-use torus_metadata::{Error as MetadataError, FeatureLevel, Volume};
+use torus_metadata::{Error as MetadataError, FeatureLevel, Volume, final_name};
 
 use crate::Failure;
+use crate::backups::schedules;
 use crate::clock::{now_ms, utc};
 use crate::cluster::Cluster;
 
@@ -22,6 +24,10 @@ pub struct BackupStatus {
     pub mirrors: Vec<Row<Mirror>>,
     /// Those that a schedule or a job needs.
     pub stores: Vec<Row<StoreSettings>>,
+    /// The default schedules, each with its label.
+    pub defaults: Vec<(Option<String>, Plan)>,
+    /// The names of the volumes that have no good backup.
+    pub without_backup: Vec<String>,
 }
 
 /// The backups of a volume in a store, or its scheduled snapshots.
@@ -43,6 +49,12 @@ pub struct Target {
     pub damaged: Vec<String>,
     /// The other volumes that its schedule takes at the same moment.
     pub together: Vec<String>,
+    pub day_start: Option<DayStart>,
+    /// Whether its schedule is a default.
+    pub is_inherited: bool,
+    /// Until when nobody can destroy its last good backup and those before it.
+    pub locked_until_ms: Option<u64>,
+    pub lock_failure: Option<String>,
 }
 
 impl BackupStatus {
@@ -75,6 +87,15 @@ impl BackupStatus {
         }
         let mut status = Self { at_ms, names, trashed, jobs, mirrors, ..Self::default() };
         status.targets = status.find_targets(volumes, &plans, series, &stores);
+        status.defaults = schedules::defaults(plans.into_iter().map(|row| row.value));
+        let backed_up: BTreeSet<_> =
+            status.targets.iter().filter(|it| it.last.is_some()).map(|it| &it.volume).collect();
+        let is_without = |it: &&Volume| {
+            Plan::applies_to(it) && final_name(&it.name).is_none() && !backed_up.contains(&it.name)
+        };
+        status.without_backup =
+            volumes.iter().filter(is_without).map(|it| it.name.clone()).collect();
+        status.without_backup.sort();
         let scheduled =
             status.targets.iter().filter(|it| it.schedule.is_some()).map(|it| &it.store);
         let used: BTreeSet<_> =
@@ -108,21 +129,35 @@ impl BackupStatus {
         let volumes: BTreeMap<_, _> = volumes.iter().map(|it| (it.id, it)).collect();
         let mut targets = BTreeMap::new();
         for Row { value: series, .. } in series {
-            let period_ms = stores
-                .iter()
-                .find(|it| it.key == series.store)
-                .and_then(|it| it.value.verify_every_ms);
+            let settings = stores.iter().find(|it| it.key == series.store).map(|it| &it.value);
+            let period_ms = settings.and_then(|it| it.verify_every_ms);
             // The series of version 0.1 are due at once.
             let is_unverified = period_ms.filter(|_| series.checked_ms > 0).is_some_and(|ms| {
                 series.is_unchecked_for(ms.saturating_mul(2).max(60_000), now_ms)
             });
-            let Series { store, volume, last, problem, verified_ms, damaged, .. } = series;
+            let Series {
+                store,
+                volume,
+                last,
+                problem,
+                verified_ms,
+                damaged,
+                lock,
+                lock_failure,
+                ..
+            } = series;
+            let lock = lock.filter(|it| {
+                it.until_ms > now_ms && last.as_ref().is_some_and(|last| last.number <= it.number)
+            });
             let target = Target {
                 last_ms: last.as_ref().map(|it| it.point.at_ms),
                 last,
                 problem,
                 verified_ms,
                 is_unverified,
+                locked_until_ms: lock.map(|it| it.until_ms),
+                lock_failure: lock_failure
+                    .filter(|_| settings.is_some_and(|it| it.lock_for_ms.is_some())),
                 damaged: damaged.into_values().collect(),
                 ..Target::default()
             };
@@ -143,6 +178,8 @@ impl BackupStatus {
                 target.is_overdue =
                     Plan::applies_to(volume) && plan.schedule.is_overdue(since_ms, now_ms);
                 target.schedule = Some(plan.schedule.clone());
+                (target.day_start, target.is_inherited) =
+                    (plan.day_start.clone(), plan.kind == PlanKind::Inherited);
                 let others =
                     self.names(&plan.volumes).into_iter().filter(|name| *name != volume.name);
                 target.together = others.map(str::to_owned).collect();
@@ -196,30 +233,16 @@ mod tests {
             (VolumeId::new(1).unwrap(), "s3".to_owned(), |hour| hour * 3_600_000);
         let schedule = "daily:7".parse().unwrap();
         let plan = Plan {
-            volumes: vec![volume],
-            schedule,
-            store: Some(store.clone()),
             created_ms: ms(100),
             last_ms: ms(hour),
+            ..Plan::new(vec![volume], schedule, Some(store.clone()))
         };
         let last = last_hour.map(|it| LastBackup {
             point: Point { name: String::new(), at_ms: ms(it) },
             number: 1,
             sent_bytes: 0,
         });
-        let series = Series {
-            store,
-            volume,
-            folder: String::new(),
-            job: Default::default(),
-            last,
-            problem: None,
-            trusted_from: 0,
-            verified_ms: None,
-            checked_ms: 0,
-            damaged: BTreeMap::new(),
-            is_ending: false,
-        };
+        let series = Series { last, ..Series::new(&store, volume, Default::default()) };
         let volume =
             Volume { feed, ..Volume::new(volume, "db".to_owned(), 1, BlockSpec::default()) };
         let mut copies = BackupStatus { at_ms: ms(hour), ..BackupStatus::default() };

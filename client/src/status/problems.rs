@@ -79,6 +79,8 @@ pub enum ProblemCode {
     StoreUnreachable,
     /// A backup is damaged or was given up, or old ones cannot be deleted.
     BackupFailed,
+    /// Backups cannot be locked, although their store asks for it.
+    BackupUnlocked,
     /// A schedule of backups or snapshots is late.
     BackupOverdue,
     /// The copy of a mirror is too old.

@@ -1,6 +1,6 @@
 //! Writes a volume or a snapshot to an image or a stream.
 
-mod destination;
+pub(crate) mod destination;
 
 use std::error::Error;
 use std::path::PathBuf;

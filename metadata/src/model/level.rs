@@ -32,6 +32,8 @@ impl FeatureLevel {
     pub const OWNERS: Self = Self(9);
     /// From this level on, volumes can have the [new format](super::VolumeFormat::New).
     pub const COMPACTION: Self = Self(9);
+    /// From this level on, schedules have defaults and a time of day.
+    pub const DEFAULT_SCHEDULES: Self = Self(9);
     /// From this level on, the CSI driver works, and clients can share a volume.
     pub const CSI: Self = Self(8);
     /// From this level on, there are schedules, backups and mirrors.

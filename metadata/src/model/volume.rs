@@ -188,6 +188,14 @@ impl Volume {
     /// The same for a file system that a node has begun to make.
     pub const FORMATTING: &str = "formatting";
 
+    /// Whether it has a label, which is written as `KEY` or `KEY=VALUE`. `KEY=` means that it lacks it.
+    pub fn has_label(&self, label: &str) -> bool {
+        match label.split_once('=') {
+            Some((key, value)) => self.labels.get(key.trim()).map_or("", |it| it) == value.trim(),
+            None => self.labels.contains_key(label.trim()),
+        }
+    }
+
     /// A volume without data.
     pub fn new(id: VolumeId, name: String, size: u64, block_spec: BlockSpec) -> Self {
         Self {

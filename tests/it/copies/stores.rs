@@ -14,13 +14,6 @@ fn backed_up(nas: &Nas) -> (Cluster, String) {
     (cluster, name)
 }
 
-fn manifests(nas: &Nas) -> Vec<PathBuf> {
-    let below =
-        |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path());
-    let all = below(nas.path().join("index")).flat_map(below);
-    all.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("backup-")).collect()
-}
-
 #[test]
 fn an_unreadable_object_is_found_on_schedule_and_not_inherited() {
     let (nas, random) = (Nas::new(), &mut Random::seeded(10));

@@ -36,6 +36,7 @@ here if they get one plain name, and otherwise a list of such objects in [`resul
 /// Commands that accept `--json` and have no table, and why.
 const NOT_LISTED: &[(&str, &str)] = &[
     ("torusblk list", "Its output depends on the NBD devices of the host."),
+    ("torusctl backup offline serve", "It serves until it is stopped, and prints no JSON."),
     ("torusctl disk add", NEEDS_SYSTEMD),
     ("torusctl disk list", NEEDS_SYSTEMD),
     ("torusctl disk remove", NEEDS_SYSTEMD),

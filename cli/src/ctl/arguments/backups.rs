@@ -1,20 +1,32 @@
 //! The arguments of the commands for schedules, backups and mirrors.
 
-use std::str::FromStr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use torus_backup::{Schedule, ScheduleError};
-use torus_client::backups::stores::{NewAddress, NewStore, StoreAccess};
-use torus_client::backups::{Backups, Fill};
+use torus_backup::Schedule;
+use torus_client::Failure;
+use torus_client::backups::schedules::{NewSchedule, TimeOfDay};
+use torus_client::backups::stores::{NewStore, StoreChange};
+use torus_client::backups::{Backups, Fill, offline};
 use torus_client::clock::duration;
+use torus_frontend::serve::Sockets;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   torusctl backup store add file:///mnt/nas
   torusctl backup create db
   torusctl volume set db --backups \"daily:7 weekly:4\"
-  torusctl backup restore db --as db-restored";
+  torusctl backup default --backups \"daily:7\" --at 02:30
+  torusctl backup restore db@2026-12-20 --as db-restored";
+
+const OFFLINE_EXAMPLES: &str = "\
+These take the address and the keys of the store, as 'torusctl backup store add' does. A directory can be given by its path.
+
+Examples:
+  torusctl backup offline list s3://bucket/offsite --s3-keys keys --passphrase-file passphrase
+  torusctl backup offline export /mnt/nas db db.img
+  torusctl backup offline serve /mnt/nas db@2026-12-20";
 
 const MIRROR_EXAMPLES: &str = "\
 Both clusters need the same store: see 'torusctl backup store add'.
@@ -45,6 +57,17 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Set or show the schedules for volumes that have none of their own, also for future ones.
+    Default {
+        /// Only for the volumes with this label. That comes before the default of the cluster.
+        #[arg(long, value_name = "KEY[=VALUE]", value_parser = label)]
+        label: Option<String>,
+        #[command(flatten)]
+        schedules: Schedules,
+        /// The backup store [default: the only one]
+        #[arg(long, requires = "backups")]
+        store: Option<String>,
+    },
     /// Show the schedules, the last good backups, and what is running.
     Status {
         /// Names, or patterns like 'db-*' [default: all]
@@ -74,12 +97,8 @@ pub(crate) enum BackupCommand {
     Prune {
         #[command(flatten)]
         backups: Backups,
-        /// Delete those that these rules do not keep, like "daily:7 weekly:4".
-        #[arg(long, value_name = "SCHEDULE")]
-        keep: Option<Schedule>,
-        /// Only show which backups would be deleted.
-        #[arg(long, requires = "keep")]
-        dry_run: bool,
+        #[command(flatten)]
+        pruning: Pruning,
     },
     /// Wait for the backups, restores and imports that are running.
     Wait {
@@ -96,21 +115,104 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Use a store without a cluster, on any machine: list it, or get an image or single files.
+    #[command(subcommand)]
+    Offline(OfflineCommand),
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = OFFLINE_EXAMPLES)]
+pub(crate) enum OfflineCommand {
+    /// List the backups in a store.
+    List(offline::Backups),
+    /// Read backups completely, and check them.
+    Verify(offline::Backups),
+    /// Write a backup to a raw image.
+    Export {
+        #[command(flatten)]
+        backup: offline::Backup,
+        /// The file to write; - is standard output.
+        file: PathBuf,
+        /// Replace the file if it exists.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Serve a backup read-only over NBD, until Ctrl-C. Only what is read is downloaded.
+    Serve {
+        #[command(flatten)]
+        backup: offline::Backup,
+        #[command(flatten)]
+        sockets: Sockets,
+    },
+    /// Delete backups. All others stay complete. This cannot be undone.
+    Delete(offline::Backups),
+    /// Free the space that no backup needs, and delete old backups with --keep.
+    Prune {
+        #[command(flatten)]
+        backups: offline::Backups,
+        #[command(flatten)]
+        pruning: Pruning,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Pruning {
+    /// Delete those that these rules do not keep, like "daily:7 weekly:4".
+    #[arg(long, value_name = "SCHEDULE")]
+    pub(crate) keep: Option<Schedule>,
+    /// Only show which backups would be deleted.
+    #[arg(long, requires = "keep")]
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Schedules {
+    /// When to take snapshots and how many to keep, like "hourly:24 daily:7 weekly:4", or 'off'. A volume can go back to 'default'.
+    #[arg(long, value_name = "SCHEDULE")]
+    pub(crate) snapshots: Option<NewSchedule>,
+    /// When to make backups and how many to keep, in the same form.
+    #[arg(long, value_name = "SCHEDULE")]
+    pub(crate) backups: Option<NewSchedule>,
+    #[command(flatten)]
+    pub(crate) time: TimeOfDay,
+}
+
+impl Schedules {
+    pub(crate) fn given(&self) -> impl Iterator<Item = &NewSchedule> {
+        self.backups.iter().chain(&self.snapshots)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        match self.time.at.is_some() && self.given().all(|it| it.own().is_none()) {
+            true => Err(Failure::usage("--at needs a schedule in --backups or --snapshots")),
+            false => Ok(()),
+        }
+    }
+}
+
+/// In one spelling, as it names its default.
+fn label(text: &str) -> Result<String, &'static str> {
+    let parts: Vec<_> = text.splitn(2, '=').map(str::trim).collect();
+    let is_valid =
+        |part: &&str| (1..=255).contains(&part.len()) && !part.contains(char::is_control);
+    parts
+        .iter()
+        .all(is_valid)
+        .then(|| parts.join("="))
+        .ok_or("write KEY or KEY=VALUE, like tier=gold")
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
-    /// Add a new store, or one that has backups.
+    /// Add a new store, or one that has backups. All peers must mount a directory.
     Add(NewStore),
-    /// Change the address, the keys, the rate or the verification of a store.
+    /// Change the address, the keys, the passphrase or the options of a store.
     Set {
         /// Its name or its URL.
         #[arg(value_name = "STORE")]
         name: String,
         #[command(flatten)]
-        address: NewAddress,
-        #[command(flatten)]
-        access: StoreAccess,
+        change: StoreChange,
     },
     /// List the stores.
     List,
@@ -183,16 +285,4 @@ pub(crate) enum MirrorCommand {
         #[arg(value_name = "MIRROR|VOLUME", required = true)]
         names: Vec<String>,
     },
-}
-
-/// A schedule, or 'off'.
-#[derive(Clone, Debug)]
-pub(crate) struct NewSchedule(pub(crate) Option<Schedule>);
-
-impl FromStr for NewSchedule {
-    type Err = ScheduleError;
-
-    fn from_str(text: &str) -> Result<Self, ScheduleError> {
-        (text.trim() != "off").then(|| text.parse()).transpose().map(Self)
-    }
 }

@@ -7,7 +7,7 @@ use torus_client::clock::duration;
 use torus_client::volumes::settings::Settings;
 use torus_metadata::Volume;
 
-use super::backups::{Destination, NewSchedule};
+use super::backups::{Destination, Schedules};
 
 /// The options of `volume set`, of which it needs at least one.
 fn changes() -> ArgGroup {
@@ -23,12 +23,8 @@ pub(crate) struct VolumeSettings {
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) settings: Settings,
-    /// When to take snapshots and how many to keep, like "hourly:24 daily:7 weekly:4", or 'off'.
-    #[arg(long, value_name = "SCHEDULE")]
-    pub(crate) snapshots: Option<NewSchedule>,
-    /// When to make backups and how many to keep, in the same form.
-    #[arg(long, value_name = "SCHEDULE")]
-    pub(crate) backups: Option<NewSchedule>,
+    #[command(flatten)]
+    pub(crate) schedules: Schedules,
     #[command(flatten)]
     pub(crate) target: Destination,
 }
@@ -68,9 +64,6 @@ pub(crate) struct EventsArguments {
 
 impl LabelFilter {
     pub(crate) fn matches(&self, volume: &Volume) -> bool {
-        self.label.iter().all(|label| match label.split_once('=') {
-            Some((key, value)) => volume.labels.get(key.trim()).map_or("", |it| it) == value.trim(),
-            None => volume.labels.contains_key(label.trim()),
-        })
+        self.label.iter().all(|label| volume.has_label(label))
     }
 }

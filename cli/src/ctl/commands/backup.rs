@@ -1,5 +1,7 @@
 //! `torusctl backup`.
 
+mod defaults;
+pub(super) mod offline;
 mod store;
 
 use std::collections::BTreeMap;
@@ -17,7 +19,7 @@ use torus_client::volumes::selection;
 use torus_client::{Code, Failure, records};
 use torus_metadata::Volume;
 
-use crate::ctl::arguments::{BackupCommand, Destination};
+use crate::ctl::arguments::{BackupCommand, Destination, Pruning};
 use crate::ctl::batch::each;
 use crate::ctl::progress::Progress;
 use crate::ctl::tables;
@@ -31,8 +33,8 @@ pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Re
         }
         BackupCommand::Status { names } => status(cluster, names).await,
         BackupCommand::List(backups) => Ok(list(&backups::list(cluster, backups).await?)),
-        BackupCommand::Verify(backups) => verify(cluster, backups).await,
-        BackupCommand::Restore { backups, all: false, .. } if backups.names.is_empty() => {
+        BackupCommand::Verify(backups) => verify(backups::verify(cluster, backups)).await,
+        BackupCommand::Restore { backups, all: false, .. } if backups.chosen.names.is_empty() => {
             Err(Failure::usage(
                 "name a volume or a backup, or add --all; 'torusctl backup list' shows the backups",
             ))
@@ -41,12 +43,15 @@ pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Re
             restore(cluster, backups, to.as_ref(), fill).await
         }
         BackupCommand::Delete(backups) => {
-            Ok(deleted("Deleted", &backups::delete(cluster, backups).await?))
+            Ok(deleted(&backups::delete(cluster, backups).await?, false))
         }
-        BackupCommand::Prune { backups, keep, dry_run } => {
-            let answer = backups::prune(cluster, backups, keep.clone(), *dry_run).await?;
-            Ok(deleted(if *dry_run { "Would delete" } else { "Deleted" }, &answer))
+        BackupCommand::Prune { backups, pruning: Pruning { keep, dry_run } } => {
+            Ok(deleted(&backups::prune(cluster, backups, keep.clone(), *dry_run).await?, *dry_run))
         }
+        BackupCommand::Default { label, schedules, store } => {
+            defaults::run(cluster, label.as_ref(), schedules, store.as_ref()).await
+        }
+        BackupCommand::Offline(_) => unreachable!("it runs without a cluster"),
         BackupCommand::Wait { names } => wait(cluster, names).await,
         BackupCommand::Cancel { names, force } => cancel(cluster, names, *force).await,
     }
@@ -95,6 +100,10 @@ async fn status(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> 
         true => "No volume has a schedule or a backup; see 'torusctl backup --help'.\n".to_owned(),
         false => tables::backups::list(&copies, &copies.targets),
     };
+    text += &tables::backups::without_backup(&copies, usize::MAX);
+    if !copies.defaults.is_empty() {
+        text += &format!("\n{}", tables::backups::defaults(&copies.defaults));
+    }
     if !copies.jobs.is_empty() {
         text += &format!("\n{}", tables::backups::jobs(&copies));
     }
@@ -132,9 +141,11 @@ fn list(answer: &Answer) -> Report {
     report(text + &renamed.collect::<String>(), answer)
 }
 
-async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Report, Failure> {
+async fn verify(
+    verification: impl Future<Output = Result<Answer, Failure>>,
+) -> Result<Report, Failure> {
     let _progress = Progress::begin("verifying".to_owned());
-    let answer = backups::verify(cluster, backups).await?;
+    let answer = verification.await?;
     let (text, failure) = match (answer.backups.len(), answer.warnings.len()) {
         (0, 0) => {
             return Err(Failure::new(Code::NotFound, "there is no backup to verify")
@@ -186,7 +197,8 @@ async fn restore(
     Ok(report(text, &answer))
 }
 
-fn deleted(verb: &str, answer: &Answer) -> Report {
+fn deleted(answer: &Answer, is_trial: bool) -> Report {
+    let verb = if is_trial { "Would delete" } else { "Deleted" };
     let text: String =
         answer.backups.iter().map(|it| format!("{verb} backup {}.\n", it.name())).collect();
     let report =

@@ -39,6 +39,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
             count(unverified, "volume")
         )));
     }
+    problems.extend(unlocked(backups));
     for target in &backups.targets {
         let problem = target.problem.iter().map(|it| format!("{}: {it}", target.subject()));
         if let (Some(newest), None) = (target.damaged.last(), &target.problem) {
@@ -73,4 +74,17 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         });
     }
     problems
+}
+
+fn unlocked(backups: &BackupStatus) -> Option<Problem> {
+    let mut all =
+        backups.targets.iter().filter_map(|it| Some((&it.volume, it.lock_failure.as_ref()?)));
+    let (volume, error) = all.next()?;
+    let others = match all.count() {
+        0 => String::new(),
+        others => format!(" and {}", count(others, "other volume")),
+    };
+    Some(ProblemCode::BackupUnlocked.problem(format!(
+        "the backups of {volume}{others} cannot be locked, which will be retried: {error}"
+    )))
 }

@@ -14,7 +14,7 @@ const BUFFER: usize = 1 << 20;
 type Output = BufWriter<tokio::fs::File>;
 
 /// An export that is being written.
-pub(super) struct Destination {
+pub(crate) struct Destination {
     /// `None`: standard output.
     file: Option<NewFile>,
     form: Form,
@@ -29,7 +29,7 @@ enum Form {
 
 impl Destination {
     /// Begins a stream if there is a `header`, else an image of `size` bytes.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         place: OutputPath,
         header: Option<Header>,
         size: u64,
@@ -54,7 +54,7 @@ impl Destination {
     }
 
     /// Writes a chunk, which must follow the one before. Returns whether the format needs it.
-    pub(super) async fn write(&mut self, chunk: &Chunk) -> Result<bool, Failure> {
+    pub(crate) async fn write(&mut self, chunk: &Chunk) -> Result<bool, Failure> {
         match (&mut self.form, chunk) {
             (Form::Stream { with_zeroes: false, .. } | Form::Image { .. }, Chunk::Zero { .. }) => {
                 return Ok(false);
@@ -73,7 +73,7 @@ impl Destination {
     }
 
     /// Ends the output. A file is synced then, and still has to be [kept](NewFile::keep).
-    pub(super) async fn end(self) -> Result<Option<NewFile>, Failure> {
+    pub(crate) async fn end(self) -> Result<Option<NewFile>, Failure> {
         let Self { file, form } = self;
         let mut to = match form {
             Form::Stream { to, .. } => to.end().await?,

@@ -25,7 +25,17 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
             "When a verification last found the newest backup intact",
             |it| Some(it.verified_ms? / 1000),
         )
+        .add_known(
+            "volume_backup_locked_until_seconds",
+            "Until when nobody can destroy its backups",
+            |it| Some(it.locked_until_ms? / 1000),
+        )
         .add("volume_backup_overdue", "Whether its schedule is late", |it| it.is_overdue);
+    metrics.each([], backups.map(|it| ([], it))).add(
+        "volumes_without_backup",
+        "Volumes that have no good backup",
+        |it| it.without_backup.len() as u64,
+    );
     metrics
         .each(
             ["mirror"],

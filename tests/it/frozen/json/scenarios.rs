@@ -89,9 +89,16 @@ fn backups(answers: &Answers) {
          backup verify
          backup restore disk --as restored --wait
          backup create disk
+         backup offline list $DIR/store
+         backup offline verify $DIR/store
+         backup offline export $DIR/store disk $DIR/exported
+         backup offline prune $DIR/store --keep daily:1 --dry-run
+         backup create restored
+         backup offline delete $DIR/store restored@*
          backup prune disk --keep daily:1
          backup delete disk@*
          backup wait
+         backup default --label team --snapshots daily:7 --at 02:30 --time-zone UTC
          volume set disk --snapshots hourly:24 --backups daily:7",
     );
     let has_target = |backups: &Value| backups["volumes"][0].is_object();

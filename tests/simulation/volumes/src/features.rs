@@ -4,10 +4,11 @@
 //! Each node runs the real agent of `torus_backup` ([`site`]), and clients use the real devices. Two [`tenant`]s take
 //! random [`steps`] with a volume each, and repeat a step until it is done. [`history`] checks all that they read. The
 //! faults end after a while, so a step that never ends is a violation. Then [`audit`] checks the backups, the jobs and
-//! the space.
+//! the space. Some seeds let months pass instead: see [`calendar`].
 
 mod audit;
 mod bugs;
+mod calendar;
 mod copies;
 mod history;
 mod outside;
@@ -41,6 +42,7 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
     isolation: Isolation::Thread,
     expected_events: &[
         "a backup was restored",
+        "a cluster was rolled back",
         "a copy was overwritten while it was filled",
         "a damaged backup was found",
         "a deleted clone was brought back",
@@ -48,6 +50,8 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
         "a mirror was promoted by force",
         "a shared client was shut out",
         "a volume was deleted with its clone left",
+        "locked backups have survived an attack",
+        "the clock was wrong",
         "the backup store had unreadable objects",
         "the backup store has got side files",
         "the backup store has lost a label",
@@ -104,10 +108,15 @@ async fn run(context: &Arc<Context>) -> Checked {
     torus_backup::simulate(Some(Rc::new(outside::Access(Rc::clone(&outside)))));
     let sites = [Site::start(context, 0).await?, Site::start(context, 1).await?];
     let world = World { context: Arc::clone(context), sites, outside };
+    let chance = Chance::new(context.seed, "calendar");
+    let has_months = !world.outside.loses_data && chance.percent(20);
+    let is_append_only = has_months && chance.percent(25);
     for site in &world.sites {
         let settings = StoreSettings {
             url: outside::STORE_URL.to_owned(),
             verify_every_ms: Some(40_000),
+            is_append_only,
+            lock_for_ms: has_months.then_some(calendar::LOCK_MS),
             ..StoreSettings::default()
         };
         let add = Order::AddStore {
@@ -119,6 +128,11 @@ async fn run(context: &Arc<Context>) -> Checked {
         let is_added =
             async || matches!(site.tables.get::<StoreSettings>(STORE).await, Ok(Some(_)));
         site.order_until("adding the store", &add, is_added).await?;
+    }
+    if has_months {
+        return try_join(calendar::run(&world, is_append_only), inject_faults(&world))
+            .await
+            .map(drop);
     }
     let tenants = try_join(Tenant::run(&world, 0), Tenant::run(&world, 1));
     let (tenants, ()) = try_join(tenants, inject_faults(&world)).await?;

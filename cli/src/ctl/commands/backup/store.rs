@@ -1,9 +1,9 @@
 //! `torusctl backup store`.
 
-use torus_backup::StoreSettings;
+use torus_backup::{Answer, StoreSettings};
 use torus_client::Failure;
 use torus_client::backups::stores::{self, NewStore};
-use torus_client::clock::span;
+use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::records::backups::{BackupResult, StoreRecord, store};
 use torus_client::size::Bytes;
@@ -15,10 +15,15 @@ pub(super) async fn run(cluster: &Cluster, command: &StoreCommand) -> Result<Rep
     match command {
         StoreCommand::Add(new) => add(cluster, new).await,
         StoreCommand::List => list(cluster).await,
-        StoreCommand::Set { name, address, access } => {
-            let (name, warnings) = &stores::change(cluster, name, address, access).await?;
+        StoreCommand::Set { name, change } => {
+            let (name, warnings) = &stores::change(cluster, name, change).await?;
+            let advice = if change.new_passphrase_file.is_some() {
+                " Keep its new passphrase off site."
+            } else {
+                ""
+            };
             Ok(Report::new(
-                format!("Changed store {name}.\n{}", lines(warnings)),
+                format!("Changed store {name}.{advice}\n{}", lines(warnings)),
                 BackupResult::Changed { name },
             ))
         }
@@ -31,8 +36,8 @@ pub(super) async fn run(cluster: &Cluster, command: &StoreCommand) -> Result<Rep
 }
 
 async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
-    let (name, is_new) = stores::add(cluster, new).await?;
-    let secrets = if new.passphrase_file.is_some() {
+    let (name, Answer { is_new_store: is_new, warnings, .. }) = stores::add(cluster, new).await?;
+    let secrets = if new.location.passphrase_file.is_some() {
         "address, keys and passphrase"
     } else {
         "address and keys"
@@ -43,14 +48,17 @@ async fn add(cluster: &Cluster, new: &NewStore) -> Result<Report, Failure> {
             "'torusctl volume set VOLUME --backups \"daily:7 weekly:4\"' backs a volume up from now on.",
         ),
         false => (
-            format!("Added the existing store {name}.\n"),
+            format!("Added the existing store {name}{}.\n", as_of(new.location.as_of)),
             "'torusctl backup list' shows its backups.",
         ),
     };
     let failures = stores::failures(cluster, &name).await?;
     let text = failures.iter().fold(text, |text, it| format!("{text}It cannot be opened {it}.\n"));
-    Ok(Report::new(text, BackupResult::StoreAdded { name: &name, created: is_new })
-        .with_next_step(next_step))
+    Ok(Report::new(
+        text + &lines(&warnings),
+        BackupResult::StoreAdded { name: &name, created: is_new },
+    )
+    .with_next_step(next_step))
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {
@@ -61,6 +69,9 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
             [it.encrypted, it.read_only].map(|it| if it { "yes" } else { "no" }.to_owned());
         let url =
             it.endpoint.iter().fold(it.url.clone(), |url, endpoint| format!("{url} at {endpoint}"));
+        let locked = it.lock_for_ms.map(|ms| format!("locked for {}", span(ms)));
+        let protection: Vec<_> =
+            locked.into_iter().chain(it.append_only.then(|| "append-only".to_owned())).collect();
         let rate = cell(it.bytes_per_second.map(|it| format!("{}/s", Bytes(it))), "-");
         vec![
             it.name.clone(),
@@ -68,15 +79,20 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
             read_only,
             rate,
             cell(it.verify_every_ms.map(span), "-"),
-            url,
+            cell((!protection.is_empty()).then(|| protection.join(", ")), "-"),
+            url + &as_of(it.as_of_ms),
         ]
     };
     let text = match stores.is_empty() {
         true => "There are no stores; 'torusctl backup store add URL' adds one.\n".to_owned(),
         false => table(
-            &["NAME", "ENCRYPTED", "READ-ONLY", ">RATE", "VERIFY EVERY", "URL"],
+            &["NAME", "ENCRYPTED", "READ-ONLY", ">RATE", "VERIFY EVERY", "PROTECTION", "URL"],
             stores.iter().map(row),
         ),
     };
     Ok(Report::new(text, BackupResult::Stores { stores }))
+}
+
+fn as_of(ms: Option<u64>) -> String {
+    ms.map_or_else(String::new, |ms| format!(" as of {}", utc(ms)))
 }

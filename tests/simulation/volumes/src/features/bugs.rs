@@ -3,7 +3,7 @@
 use torus_metadata::{Answer, Command, Event, Volume, VolumeEdit};
 use torus_simulation::PlantedBug;
 
-/// A bug that Torus has had.
+/// A bug that Torus has had, or that its design must avoid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeatureBug {
     /// A front end completes the requests of a client that has died.
@@ -18,6 +18,12 @@ pub enum FeatureBug {
     MirrorOwnsNothing,
     /// Only writers free space.
     ClosedVolumesNotSwept,
+    /// A cluster that was rolled back adds to the folder that it had.
+    RollbackUnnoticed,
+    /// A volume gets the default schedule of the cluster, and not that of its label.
+    LabelsIgnored,
+    /// An object keeps its first lock.
+    LocksNotRenewed,
 }
 
 impl PlantedBug for FeatureBug {
@@ -28,10 +34,13 @@ impl PlantedBug for FeatureBug {
         Self::ExpiryPurgesClones,
         Self::MirrorOwnsNothing,
         Self::ClosedVolumesNotSwept,
+        Self::RollbackUnnoticed,
+        Self::LabelsIgnored,
+        Self::LocksNotRenewed,
     ];
 
     fn name(self) -> &'static str {
-        ["F1", "F2", "F3", "F4", "F5", "F6"][self as usize]
+        ["F1", "F2", "F3", "F4", "F5", "F6", "F7", "F8", "F9"][self as usize]
     }
 
     fn is_available(self) -> bool {
@@ -74,6 +83,7 @@ impl FeatureBug {
         match self {
             Self::RestoreUnnoticed => volume.continuous_since = None,
             Self::DeletedVolumeExpires => volume.retired = None,
+            Self::LabelsIgnored => volume.labels.clear(),
             Self::ClosedVolumesNotSwept => volume.is_clean |= volume.lock.is_none(),
             _ => {}
         }

@@ -40,6 +40,7 @@ impl Tenant<'_> {
                 volumes: vec![self.volume().await?.id],
                 store,
                 schedule: schedule.clone(),
+                day_start: None,
             };
             persist("setting a schedule", async || self.site.order(&order).await).await?;
         }

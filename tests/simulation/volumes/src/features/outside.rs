@@ -12,11 +12,12 @@ use tokio::time::sleep;
 use torus_backup::Backend;
 use torus_simulation::Chance;
 
+use super::FeatureBug;
 use crate::Context;
 
 pub(super) const STORE_URL: &str = "file:///store";
 /// The date at which a run begins, in January 2027.
-const START_MS: u64 = 1_800_000_000_000;
+pub(super) const START_MS: u64 = 1_800_000_000_000;
 
 type Cause = Box<dyn Error + Send + Sync>;
 type Objects = BTreeMap<String, Bytes>;
@@ -38,6 +39,12 @@ pub(super) struct Outside {
     condition: Cell<Condition>,
     /// The store answers with an error for these objects, until they are written again.
     unreadable: RefCell<BTreeSet<String>>,
+    /// Until when objects are locked.
+    locks: RefCell<BTreeMap<String, u64>>,
+    /// How far the date is ahead of the simulated time.
+    pub(super) skipped_ms: Cell<u64>,
+    /// The index of each volume looks empty until it is written to.
+    pub(super) hides_indexes: Cell<bool>,
     /// Whether the store loses objects and is rolled back. No mirror and no running restore could survive that.
     pub(super) loses_data: bool,
 }
@@ -52,16 +59,30 @@ impl Outside {
             objects: RefCell::default(),
             condition,
             unreadable: RefCell::default(),
+            locks: RefCell::default(),
+            skipped_ms: Cell::new(0),
+            hides_indexes: Cell::new(false),
             loses_data,
         })
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        START_MS + self.context.trace.now_ms()
+        START_MS + self.skipped_ms.get() + self.context.trace.now_ms()
     }
 
     pub(super) fn add_image(&self, url: &str, image: Bytes) {
         self.with(url, |objects| objects.insert(String::new(), image));
+    }
+
+    /// Deletes every object whose lock would have ended by this time.
+    pub(super) fn attack(&self, ms: u64) {
+        let is_locked =
+            |name: &String| self.locks.borrow().get(name).is_some_and(|until| *until >= ms);
+        self.with(STORE_URL, |objects| objects.retain(|name, _| is_locked(name)));
+    }
+
+    fn is_hidden(&self, name: &str) -> bool {
+        self.hides_indexes.get() && name.starts_with("index/") && name.matches('/').count() == 2
     }
 
     /// Injects faults until it is dropped.
@@ -184,25 +205,42 @@ impl Backend for Connection {
         let found = self.request(|objects| objects.get(name).cloned()).await?;
         match found.is_some() && self.outside.unreadable.borrow().contains(name) {
             true => Err("the object has rotted".into()),
-            false => Ok(found),
+            false => Ok(found.filter(|_| !self.outside.is_hidden(name))),
         }
     }
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
         self.request(|objects| objects.insert(name.to_owned(), bytes)).await?;
         self.outside.unreadable.borrow_mut().remove(name);
+        self.outside.hides_indexes.update(|hides| hides && !self.outside.is_hidden(name));
         Ok(())
     }
 
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
         let prefix = format!("{folder}/");
         self.request(|objects| {
-            objects.keys().filter(|name| name.starts_with(&prefix)).cloned().collect()
+            objects
+                .keys()
+                .filter(|name| name.starts_with(&prefix) && !self.outside.is_hidden(name))
+                .cloned()
+                .collect()
         })
         .await
     }
 
     async fn remove(&self, name: &str) -> Result<(), Cause> {
         self.request(|objects| drop(objects.remove(name))).await
+    }
+
+    async fn lock(&self, name: &str, until_ms: u64) -> Result<bool, Cause> {
+        let exists = self.request(|objects| objects.contains_key(name)).await?;
+        if exists {
+            let mut locks = self.outside.locks.borrow_mut();
+            let lock = locks.entry(name.to_owned()).or_insert(until_ms);
+            if self.outside.context.feature_bug.get() != Some(&FeatureBug::LocksNotRenewed) {
+                *lock = until_ms.max(*lock);
+            }
+        }
+        Ok(exists)
     }
 }

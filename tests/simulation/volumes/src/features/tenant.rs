@@ -100,9 +100,9 @@ pub(super) struct Tenant<'a> {
 }
 
 impl<'a> Tenant<'a> {
-    /// Takes random steps, and leaves its volume closed and without a mirror or a schedule.
-    pub(super) async fn run(world: &'a World, number: u32) -> Checked<Self> {
-        let mut tenant = Self {
+    /// It has no volume yet.
+    pub(super) fn new(world: &'a World, number: u32) -> Self {
+        Self {
             world,
             chance: Chance::new(world.context.seed, &format!("tenant {number}")),
             number,
@@ -114,7 +114,12 @@ impl<'a> Tenant<'a> {
             mirror: None,
             trashed: Vec::new(),
             retired: Vec::new(),
-        };
+        }
+    }
+
+    /// Takes random steps, and leaves its volume closed and without a mirror or a schedule.
+    pub(super) async fn run(world: &'a World, number: u32) -> Checked<Self> {
+        let mut tenant = Self::new(world, number);
         tenant.create_volume().await?;
         for _ in 0..tenant.chance.within(8..24) {
             sleep(tenant.chance.millis(0..3000)).await;

@@ -1,0 +1,84 @@
+//! What the audit trail says about orders.
+
+use super::{Answer, Order};
+use crate::{Agent, DayStart, Manifest, Schedule};
+
+impl Agent {
+    /// What an order has changed, for the audit trail.
+    #[expect(clippy::too_many_lines, reason = "a table of the orders")]
+    pub async fn describe(&self, order: &Order, answer: &Answer) -> Option<String> {
+        let backups = match &answer.backups[..] {
+            few @ ([_] | [_, _] | [_, _, _]) => {
+                format!("backup {}", few.iter().map(Manifest::name).collect::<Vec<_>>().join(", "))
+            }
+            many => format!("{} backups", many.len()),
+        };
+        let by_force = |force: &bool| if *force { " by force" } else { "" };
+        let copies = |store: &Option<String>| {
+            store.as_ref().map_or("snapshots".to_owned(), |it| format!("backups to {it}"))
+        };
+        let rules = |schedule: &Option<Schedule>, start: &Option<DayStart>| {
+            schedule.as_ref().map_or("off".to_owned(), |it| it.text_from(start.as_ref()))
+        };
+        Some(match order {
+            Order::AddStore { name, settings, .. } => {
+                format!("add backup store {name} at {}", settings.url)
+            }
+            Order::ChangeStore { name, .. } => format!("change backup store {name}"),
+            Order::SetStore { name, settings, .. } => {
+                format!("change backup store {name} at {}", settings.url)
+            }
+            Order::RemoveStore(name) => format!("remove backup store {name}"),
+            Order::SetPassphrase { store, .. } => {
+                format!("change the passphrase of backup store {store}")
+            }
+            Order::SetSchedule { volumes, store, schedule, day_start } => {
+                format!(
+                    "set volume {}: {} {}",
+                    self.names(volumes).await,
+                    copies(store),
+                    rules(schedule, day_start)
+                )
+            }
+            Order::InheritSchedule { volumes, store } => {
+                format!("set volume {}: {} default", self.names(volumes).await, copies(store))
+            }
+            Order::SetDefault { label, store, schedule, day_start } => {
+                let whom =
+                    label.as_ref().map_or("the cluster".to_owned(), |it| format!("label {it}"));
+                format!(
+                    "set the default of {whom}: {} {}",
+                    copies(store),
+                    rules(schedule, day_start)
+                )
+            }
+            Order::BackUp { volumes, store, .. } => {
+                format!("back up {} to {store}", self.names(volumes).await)
+            }
+            Order::Cancel { volume, force } => {
+                format!("cancel the jobs of {}{}", self.names(&[*volume]).await, by_force(force))
+            }
+            Order::List(_)
+            | Order::Verify(_)
+            | Order::Probe(_)
+            | Order::Prune { is_trial: true, .. } => return None,
+            Order::Delete(choice) | Order::Prune { choice, .. } => {
+                format!("delete {backups} from {}", choice.store)
+            }
+            Order::Restore { choice, name: None, .. } => {
+                format!("restore {backups} from {}", choice.store)
+            }
+            Order::Restore { choice, name: Some(name), .. } => {
+                format!("restore {backups} from {} as {name}", choice.store)
+            }
+            Order::Import { name, .. } => format!("import volume {name} from an address"),
+            Order::AddMirror { name, store, volumes, .. } => {
+                format!("add mirror {name} of {} through {store}", self.names(volumes).await)
+            }
+            Order::FollowMirror { name, store } => format!("follow mirror {name} through {store}"),
+            Order::Promote { name, force } => format!("promote mirror {name}{}", by_force(force)),
+            Order::Demote { name, discard } => format!("demote mirror {name}{}", by_force(discard)),
+            Order::RemoveMirror(name) => format!("remove mirror {name}"),
+        })
+    }
+}

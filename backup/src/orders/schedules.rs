@@ -1,0 +1,133 @@
+//! Orders about the schedules of volumes, and about the defaults.
+
+use torus_blockstore::VolumeId;
+use torus_metadata::{FeatureLevel, Queries, RecordEdit};
+
+use super::check_group;
+use crate::error::Result;
+use crate::ids::random_name;
+use crate::tables::insert;
+use crate::world::now_ms;
+use crate::{Agent, DayStart, Error, Plan, PlanKind, Row, Schedule, defaults};
+
+/// What an order gives to volumes.
+pub(super) enum Setting<'a> {
+    Own(&'a Schedule, Option<&'a DayStart>),
+    Off,
+    Inherit,
+}
+
+impl Agent {
+    /// The plans for a store or for snapshots, and the edit that keeps the store from being removed meanwhile.
+    async fn plans_for(&self, store: Option<&str>) -> Result<(Vec<Row<Plan>>, Vec<RecordEdit>)> {
+        let mut edits = Vec::new();
+        if let Some(store) = store {
+            edits.push(self.writing_to(store).await?);
+        }
+        let mut plans = self.tables.all::<Plan>().await?;
+        plans.retain(|it| it.value.store.as_deref() == store);
+        Ok((plans, edits))
+    }
+
+    pub(super) async fn set_schedule(
+        &self,
+        volumes: &[VolumeId],
+        store: Option<&str>,
+        setting: Setting<'_>,
+    ) -> Result<()> {
+        check_group(volumes)?;
+        let ((plans, mut edits), store) = (self.plans_for(store).await?, store.map(str::to_owned));
+        let mut new = Vec::new();
+        match setting {
+            Setting::Own(schedule, start) => {
+                let former =
+                    plans.iter().find(|it| it.value.volumes.iter().any(|id| volumes.contains(id)));
+                let day_start =
+                    start.or(former.and_then(|it| it.value.day_start.as_ref())).cloned();
+                let plan =
+                    Plan { day_start, ..Plan::new(volumes.to_vec(), schedule.clone(), store) };
+                new.push(
+                    former.iter().fold(plan, |plan, former| plan.after(&former.value, now_ms())),
+                );
+            }
+            Setting::Off if self.tables.0.level().await? >= FeatureLevel::DEFAULT_SCHEDULES => {
+                let empty = Plan::new(Vec::new(), Schedule::default(), store);
+                new.extend(
+                    volumes
+                        .iter()
+                        .map(|id| Plan { kind: PlanKind::Exemption(*id), ..empty.clone() }),
+                );
+            }
+            Setting::Off | Setting::Inherit => {}
+        }
+        let inherits = matches!(setting, Setting::Inherit);
+        for mut row in
+            plans.into_iter().filter(|it| !inherits || it.value.kind != PlanKind::Inherited)
+        {
+            let plan = &mut row.value;
+            // The same group keeps its plan, so a script that sets it again and again causes no copies.
+            if let Some(same) = new.pop_if(|it| it.volumes == volumes && plan.volumes == volumes) {
+                let has_waited =
+                    plan.kind == PlanKind::Inherited && plan.last_ms == plan.created_ms;
+                *plan = Plan {
+                    created_ms: plan.created_ms,
+                    last_ms: if has_waited { 0 } else { plan.last_ms },
+                    ..same
+                };
+                edits.push(row.save());
+            } else if plan.volumes.extract_if(.., |id| volumes.contains(id)).count() > 0 {
+                edits.push(row.shrunk());
+                edits.extend(self.end_failing_job(&row.key).await?);
+            } else if matches!(plan.kind, PlanKind::Exemption(id) if volumes.contains(&id)) {
+                edits.push(row.delete());
+            }
+        }
+        edits.extend(new.iter().map(|plan| insert(&random_name(), plan)));
+        self.tables.commit(edits).await?;
+        if inherits { self.settle_defaults().await } else { Ok(()) }
+    }
+
+    /// Without a schedule, it removes the default.
+    pub(super) async fn set_default(
+        &self,
+        label: Option<&str>,
+        store: Option<&str>,
+        schedule: Option<&Schedule>,
+        start: Option<&DayStart>,
+    ) -> Result<()> {
+        let ((mut former, mut edits), kind) =
+            (self.plans_for(store).await?, PlanKind::Default(label.map(str::to_owned)));
+        former.retain(|it| it.value.kind == kind);
+        if schedule.is_none() && label.is_some() && former.is_empty() {
+            let why = "it has no default to remove; 'torusctl volume set VOLUME --backups off' exempts a volume from that of the cluster";
+            return Err(Error::Invalid { what: "the label", why });
+        }
+        edits.extend(former.iter().map(Row::delete));
+        if let Some(schedule) = schedule {
+            let day_start =
+                start.or(former.first().and_then(|it| it.value.day_start.as_ref())).cloned();
+            let plan = Plan {
+                kind,
+                day_start,
+                ..Plan::new(Vec::new(), schedule.clone(), store.map(str::to_owned))
+            };
+            edits.push(insert(&random_name(), &plan));
+        }
+        self.tables.commit(edits).await?;
+        self.settle_defaults().await
+    }
+
+    /// Applies the defaults now, so that the next command sees their effect. The first peer does the same.
+    async fn settle_defaults(&self) -> Result<()> {
+        let (volumes, mut plans) = (self.tables.0.volumes().await?.volumes, Default::default());
+        for _ in 0..=volumes.len() {
+            self.tables.refresh(&mut plans).await?;
+            match self.apply_defaults(defaults::edits(&plans.1, &volumes, now_ms())).await {
+                Ok(false) => break,
+                Err(error) if !error.is_conflict() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
