@@ -82,6 +82,7 @@ test-kubernetes: test-csi image
 	@tests/kubernetes/sanity nbd
 	@tests/kubernetes/faults
 	@tests/kubernetes/daemons
+	@RELEASED=$(RELEASED) tests/kubernetes/second-day $(or $(OLD),$$(bench/binaries-of $(RELEASED)))
 
 # `make bench NAME=threads` and `make bench-threads` run bench/threads. Each script begins with what it measures.
 NAME := compare

@@ -37,7 +37,7 @@ pub use error::Error;
 pub use manifest::{Description, Manifest};
 pub use mirror::{Mirror, Role};
 pub use offline::{BackupReader, OfflineStore};
-pub use orders::{Answer, Choice, Order};
+pub use orders::{Answer, Choice, Order, Proposal};
 pub use records::{
     Job, LastBackup, Lock, Origin, Part, Plan, PlanKind, Point, Secret, Series, StoreSettings, Work,
 };

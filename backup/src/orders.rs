@@ -203,6 +203,29 @@ pub enum Order {
         #[n(3)]
         day_start: Option<DayStart>,
     },
+    /// Gives a volume schedules where it has none of its own, and no backups that they could expire. So a controller of Kubernetes
+    /// may ask for it. Without a volume, it only checks the store.
+    #[n(22)]
+    Propose {
+        #[n(0)]
+        volume: Option<VolumeId>,
+        #[n(1)]
+        schedules: Proposal,
+    },
+}
+
+/// The schedules of a storage class.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Proposal {
+    #[n(0)]
+    pub snapshots: Option<Schedule>,
+    #[n(1)]
+    pub backups: Option<Schedule>,
+    /// `None`: the only one that can be written.
+    #[n(2)]
+    pub store: Option<String>,
+    #[n(3)]
+    pub day_start: Option<DayStart>,
 }
 
 /// The result of an order. Each fills the fields that it has something for.
@@ -339,6 +362,7 @@ impl Agent {
                 )
                 .await?
             }
+            Order::Propose { volume, schedules } => self.propose(*volume, schedules).await?,
             Order::BackUp { volumes, store, is_full } => {
                 answer.jobs.push(self.back_up(volumes, store, *is_full).await?)
             }

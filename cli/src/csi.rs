@@ -9,7 +9,7 @@ use torus_client::Failure;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::SecurityArguments;
-use torus_csi::{NodeOptions, Role};
+use torus_csi::{NodeOptions, Role, Settings};
 use torus_host::{interrupt, logging, open_files, threads};
 
 use crate::blk;
@@ -44,9 +44,8 @@ enum Mode {
 
 #[derive(Debug, Args)]
 struct Common {
-    /// The unix socket to listen on.
-    #[arg(long, value_name = "PATH")]
-    socket: PathBuf,
+    #[command(flatten)]
+    settings: Settings,
     /// Addresses of one or more torusd daemons; one that answers is enough.
     #[arg(
         short = 'C',
@@ -93,7 +92,7 @@ fn serve(common: &Common, role: Role) -> Result<ExitCode, Failure> {
     let runtime = threads::runtime("torus-csi", 1)?;
     let result = runtime.block_on(async {
         logging::follow_signals()?;
-        torus_csi::serve(role, Cluster::new(&common.cluster), &common.socket, interrupt::token()?)
+        torus_csi::serve(role, Cluster::new(&common.cluster), &common.settings, interrupt::token()?)
             .await
     });
     runtime.shutdown_background();

@@ -18,7 +18,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use nix::unistd::{User, geteuid, getuid};
+use nix::unistd::{AccessFlags, User, eaccess, geteuid, getuid};
 use tokio::runtime::Builder;
 use torus_dial::{
     Authority, Credentials, CredentialsError, Security, TlsClient, newest_authority_at,
@@ -248,9 +248,11 @@ async fn newest_authority(cluster: &[Address]) -> Option<Uuid> {
     None
 }
 
-/// Whether a file belongs to this user. One of another user must stay theirs.
+/// Whether this user can replace a file, and it stays theirs. Otherwise the cluster would list an end that the file does not have.
 fn is_own(file: &Path) -> bool {
+    let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     file.metadata().is_ok_and(|metadata| metadata.uid() == geteuid().as_raw())
+        && eaccess(folder, AccessFlags::W_OK).is_ok()
 }
 
 /// Whether a file was not renewed for this time.

@@ -176,7 +176,7 @@ fn run(command: &str, volume: &str, output_max: u64) -> io::Result<Vec<u8>> {
 }
 
 /// The key without the end of its line.
-fn checked(mut key: Vec<u8>) -> io::Result<Vec<u8>> {
+pub(crate) fn checked(mut key: Vec<u8>) -> io::Result<Vec<u8>> {
     if key.ends_with(b"\n") {
         key.pop();
     }

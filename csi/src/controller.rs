@@ -2,9 +2,11 @@
 //!
 //! A call locks its name first, then its volumes in the order of their IDs.
 
+mod api;
 mod groups;
 mod lists;
 mod parameters;
+mod recovery;
 mod snapshots;
 mod volumes;
 
@@ -83,7 +85,9 @@ impl Controller {
 }
 
 fn no_volume(id: impl std::fmt::Display) -> Status {
-    Status::not_found(format!("this controller has no volume {id}"))
+    Status::not_found(format!(
+        "this controller has no volume {id}; if it was restored or created by hand, an admin hands it over with 'torusctl kubernetes claims'"
+    ))
 }
 
 /// What is to be deleted may be gone.

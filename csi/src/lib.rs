@@ -14,6 +14,7 @@ mod size;
 mod usage;
 
 // The services.
+pub mod claims;
 mod controller;
 mod identity;
 mod keyed_lock;
@@ -23,15 +24,17 @@ mod service;
 
 pub use handle::Handles;
 pub use node::{Options as NodeOptions, serve_disk};
-pub use server::{Role, serve};
+pub use server::{Role, Settings, serve};
 pub use size::{SIZE_MAX, Sizes, signed};
 use tonic::Status;
 pub use usage::{FileSystem, Sharing, Usage};
 
-/// The name of the driver in storage classes.
+/// The name of the driver in storage classes, unless it is installed twice.
 pub const DRIVER: &str = "csi.torus";
 /// The key of a volume's ticket in its context.
 pub const TICKET: &str = "ticket";
+/// The key of a secret that has the key of an encrypted volume.
+const KEY: &str = "key";
 
 /// The messages and services of `proto/csi.proto`.
 #[expect(

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::VolumeId;
 use torus_dial::fingerprint_of;
-use torus_metadata::Snapshot;
+use torus_metadata::{Snapshot, Volume};
 
 const SINGLE: &str = "csi-";
 const GROUP: &str = "csi.group-";
-/// The snapshot that nodes attach in place of a volume that many of them read.
-pub const READ_ONLY: &str = "read-only";
+/// The snapshot that nodes of version 0.1 attach in place of a volume that many of them read.
+pub const READ_ONLY: &str = Snapshot::FOR_READERS;
 /// The longest name of a request, in bytes (section "Size Limits"), and the longest value of a label.
 const NAME_MAX: usize = 128;
 const LABEL_MAX: usize = 63;
@@ -29,6 +29,11 @@ pub fn of_snapshot(name: &str) -> String {
 /// The snapshot by which a volume is cloned.
 pub fn for_clone(name: &str) -> String {
     format!("{}{}", Snapshot::FOR_CLONE, of_volume(name))
+}
+
+/// The next snapshot for the readers of a volume.
+pub fn for_readers(volume: &Volume) -> String {
+    format!("{READ_ONLY}.csi-{}", volume.last_snapshot_id)
 }
 
 /// How the snapshots of all groups with this name begin.

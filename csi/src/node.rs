@@ -8,15 +8,21 @@
 //! | `rights` | the credentials for one volume |
 //! | `disks`, `loops` | the device and the process that serves it |
 //! | `file_systems`, `mounts` | the programs that format, mount and grow |
-//! | `staging`, `pods` | the calls |
+//! | `host`, `shutdown` | how disks outlive the driver, and end with their host |
+//! | `labels` | what a node tells other nodes and the controller |
+//! | `staging`, `readers`, `pods` | the calls |
 
 mod disks;
 mod file_systems;
+mod host;
+mod labels;
 mod loops;
 mod mounts;
 mod notes;
 mod pods;
+mod readers;
 mod rights;
+mod shutdown;
 mod staging;
 
 use std::fs::DirBuilder;
@@ -51,6 +57,9 @@ pub struct Options {
     /// A folder of the host for notes and credentials. It must be empty after a boot.
     #[arg(long, value_name = "DIRECTORY", default_value = "/run/torus-csi")]
     notes: PathBuf,
+    /// Move the processes of disks out of this container, so that they outlive it. It must share the PIDs of its host.
+    #[arg(long)]
+    outlive: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -92,6 +101,9 @@ impl Node {
         created.map_err(|error| {
             Failure::failed(format!("cannot create {}: {error}", options.notes.display()))
         })?;
+        if options.outlive {
+            host::enable()?;
+        }
         Ok(Self {
             cluster,
             options,

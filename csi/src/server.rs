@@ -3,16 +3,21 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use clap::Args;
 use tokio::net::UnixListener;
+use tokio::time::sleep;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
+use torus_metadata::FeatureLevel;
 
+use crate::DRIVER;
 use crate::controller::Controller;
 use crate::identity::Plugin;
 use crate::node::{self, Node};
@@ -23,6 +28,8 @@ use crate::wire::group_controller_server::GroupControllerServer;
 use crate::wire::identity_server::IdentityServer;
 use crate::wire::node_server::NodeServer;
 
+const RETRY: Duration = Duration::from_secs(2);
+
 /// Which part of the driver a process is.
 #[derive(Debug)]
 pub enum Role {
@@ -30,37 +37,96 @@ pub enum Role {
     Node(node::Options),
 }
 
-/// Serves until `stop`.
+/// The settings of both parts.
+#[derive(Debug, Args)]
+pub struct Settings {
+    /// The unix socket to listen on.
+    #[arg(long, value_name = "PATH")]
+    socket: PathBuf,
+    /// The name in storage classes. Each installation in a Kubernetes cluster needs its own.
+    #[arg(long, value_name = "NAME", env = "TORUS_DRIVER", default_value = DRIVER)]
+    driver: String,
+    /// Create this file once the cluster has answered, and kubelet has registered a node.
+    #[arg(long, value_name = "FILE")]
+    ready_file: Option<PathBuf>,
+}
+
+/// Serves until `stop`. A node ends its calls first: one that unmounts needs its disk, which may end with this process.
 pub async fn serve(
     role: Role,
     cluster: Cluster,
-    socket: &Path,
+    settings: &Settings,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
+    let Settings { socket, driver, ready_file } = settings;
+    let (plugin, probed) = (
+        Plugin { name: driver.clone(), registered: CancellationToken::new() },
+        Cluster::new(&cluster.addresses),
+    );
+    let (routes, node) = routes(role, cluster, &plugin)?;
     let listener = listen(socket)?;
-    let routes = routes(role, cluster)?.add_service(IdentityServer::new(Plugin));
     tracing::info!(socket = %socket.display(), "listening");
-    let serving =
-        Server::builder().add_routes(routes).serve_with_incoming(UnixListenerStream::new(listener));
-    // Calls in progress are repeated by Kubernetes.
-    stop.run_until_cancelled(serving).await.transpose()?;
-    Ok(fs::remove_file(socket)?)
+    let serving = async {
+        Ok(Server::builder()
+            .add_routes(routes)
+            .serve_with_incoming(UnixListenerStream::new(listener))
+            .await?)
+    };
+    let running =
+        async { tokio::try_join!(serving, announce(ready_file.as_deref(), &probed, &plugin)) };
+    stop.run_until_cancelled(running).await.transpose()?;
+    let removed = fs::remove_file(socket);
+    // Kubernetes repeats the calls of a controller.
+    if let Some(node) = node {
+        node.settle().await;
+        node.spawn_as_call(Node::leave);
+        node.settle().await;
+    }
+    Ok(removed?)
 }
 
-fn routes(role: Role, cluster: Cluster) -> Result<Routes, Failure> {
+fn routes(
+    role: Role,
+    cluster: Cluster,
+    plugin: &Plugin,
+) -> Result<(Routes, Option<Service<Node>>), Failure> {
+    let routes = Routes::new(IdentityServer::new(plugin.clone()));
     Ok(match role {
         Role::Controller => {
-            let service = Service::new(Controller::new(cluster));
-            Routes::new(ControllerServer::new(service.clone()))
-                .add_service(GroupControllerServer::new(service))
+            let (service, driver) = (Service::new(Controller::new(cluster)), plugin.name.clone());
+            service.spawn(async move |it| it.look_after_pods(&driver).await);
+            // kubelet does not know it.
+            plugin.registered.cancel();
+            (
+                routes
+                    .add_service(ControllerServer::new(service.clone()))
+                    .add_service(GroupControllerServer::new(service)),
+                None,
+            )
         }
         Role::Node(options) => {
             let service = Service::new(Node::new(cluster, options)?);
             service.spawn(Node::look_after_disks);
-            service.spawn(Node::remove_orphans);
-            Routes::new(NodeServer::new(service)).add_service(RegistrationServer::new(Plugin))
+            service.spawn(Node::prepare_shutdown);
+            service.spawn_as_call(Node::remove_orphans);
+            let routes = routes.add_service(RegistrationServer::new(plugin.clone()));
+            (routes.add_service(NodeServer::new(service.clone())), Some(service))
         }
     })
+}
+
+/// The driver stays ready whatever happens to the cluster later: Kubernetes replaces all pods at once that are not ready.
+async fn announce(file: Option<&Path>, cluster: &Cluster, plugin: &Plugin) -> Result<(), Failure> {
+    let Some(file) = file else { return Ok(()) };
+    if file.exists() {
+        fs::remove_file(file)?;
+    }
+    while let Err(failure) = cluster.require(FeatureLevel::CSI).await {
+        tracing::error!(error = failure.line(), "not ready: check the peers and the credentials");
+        sleep(RETRY).await;
+    }
+    plugin.registered.cancelled().await;
+    Ok(fs::write(file, "")?)
 }
 
 /// Replaces the socket of a process that was killed.

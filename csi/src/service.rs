@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tokio_util::task::LocalPoolHandle;
+use tokio_util::task::{LocalPoolHandle, TaskTracker};
 use tonic::{Request, Response, Status};
 
 pub(crate) type Answer<T> = Result<Response<T>, Status>;
@@ -14,23 +14,43 @@ pub(crate) type Answer<T> = Result<Response<T>, Status>;
 pub(crate) struct Service<T> {
     inner: Arc<T>,
     thread: LocalPoolHandle,
+    calls: TaskTracker,
 }
 
 impl<T> Clone for Service<T> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), thread: self.thread.clone() }
+        Self {
+            inner: Arc::clone(&self.inner),
+            thread: self.thread.clone(),
+            calls: self.calls.clone(),
+        }
     }
 }
 
 impl<T: Send + Sync + 'static> Service<T> {
     pub(crate) fn new(inner: T) -> Self {
-        Self { inner: Arc::new(inner), thread: LocalPoolHandle::new(1) }
+        Self { inner: Arc::new(inner), thread: LocalPoolHandle::new(1), calls: TaskTracker::new() }
     }
 
     /// Starts a task beside the calls.
     pub(crate) fn spawn(&self, task: impl AsyncFnOnce(&T) + Send + 'static) {
         let inner = Arc::clone(&self.inner);
         self.thread.spawn_pinned(async move || task(&inner).await);
+    }
+
+    /// The same for one that counts as a call.
+    pub(crate) fn spawn_as_call(&self, task: impl AsyncFnOnce(&T) + Send + 'static) {
+        let running = self.calls.token();
+        self.spawn(async move |inner| {
+            task(inner).await;
+            drop(running);
+        });
+    }
+
+    /// Waits for the calls that are running.
+    pub(crate) async fn settle(&self) {
+        self.calls.close();
+        self.calls.wait().await;
     }
 
     /// `name` is for the log, which never has a request: some contain secrets.
@@ -41,7 +61,12 @@ impl<T: Send + Sync + 'static> Service<T> {
         call: impl AsyncFnOnce(&T, Q) -> Result<A, Status> + Send + 'static,
     ) -> Answer<A> {
         let (inner, request) = (Arc::clone(&self.inner), request.into_inner());
+        let token = self.calls.token();
+        if self.calls.is_closed() {
+            return Err(Status::unavailable("the driver is stopping"));
+        }
         let running = self.thread.spawn_pinned(async move || {
+            let _token = token;
             let result = call(&inner, request).await;
             result.inspect_err(|status| tracing::warn!(call = name, code = ?status.code(), error = status.message(), "failed"))
         });

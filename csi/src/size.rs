@@ -3,6 +3,7 @@
 use tonic::Status;
 use torus_blockstore::Size;
 
+use crate::FileSystem;
 use crate::wire::SizeRange;
 
 /// Of a volume, in bytes.
@@ -27,6 +28,20 @@ impl Sizes {
             _ => Err(Status::invalid_argument(format!(
                 "the size range from {least} to {most} bytes is invalid"
             ))),
+        }
+    }
+
+    /// Leaves out the sizes that are too small for a file system.
+    pub(crate) fn fitting(self, kind: FileSystem) -> Self {
+        // mkfs.xfs(8) refuses less. A smaller ext4 has no journal, or little besides.
+        let least = match kind {
+            FileSystem::Xfs => 300 << 20,
+            FileSystem::Ext4 => 8 << 20,
+        };
+        if self.least == 0 && self.most >= least {
+            self
+        } else {
+            Self { least: self.least.max(least), ..self }
         }
     }
 

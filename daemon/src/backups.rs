@@ -21,7 +21,7 @@ use torus_client::cluster::Cluster;
 use torus_client::connection::{Connection, owner};
 use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
-use torus_dial::Caller;
+use torus_dial::{Access, Caller, Duty};
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
     Privilege, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
@@ -167,10 +167,21 @@ impl OrderServer {
     }
 
     fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), Failure> {
-        let Some((id, user)) = caller.and_then(|it| it.user.as_deref()) else { return Ok(()) };
+        let Some(credentials) = caller.and_then(|it| it.user.as_ref()) else { return Ok(()) };
         let no_users = || Failure::new(Code::Forbidden, "this daemon accepts no credentials");
-        let needs = if order.needs_admin() { Privilege::Admin } else { Privilege::Operator };
-        let checked = self.users.as_ref().ok_or_else(no_users)?.check(*id, user, needs);
+        let users = self.users.as_ref().ok_or_else(no_users)?;
+        let user = users.connected(Arc::clone(credentials));
+        let needs = match order {
+            Order::Propose { volume, .. }
+                if user.duty() == Some(Duty::Controller)
+                    && volume.is_none_or(|it| user.may(it, Access::Write)) =>
+            {
+                Privilege::Any
+            }
+            _ if order.needs_admin() => Privilege::Admin,
+            _ => Privilege::Operator,
+        };
+        let checked = users.check(credentials.0, &credentials.1, needs);
         checked.map_err(|forbidden| Failure::new(Code::Forbidden, forbidden.to_string()))
     }
 }

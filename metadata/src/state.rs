@@ -323,6 +323,7 @@ impl State {
             Command::EvictWriter { volume, epoch } => self.evict_writer(volume, epoch),
             Command::WantLock(volume) => self.want_lock(volume),
             Command::ShareVolume { volume, session } => self.share_volume(volume, session),
+            Command::SetTenancy { volume, tenancy } => self.set_tenancy(volume, tenancy),
             Command::MarkComplete(volume) => self.mark_complete(volume),
             Command::WithdrawRequest { request } => self.withdraw_request(request),
             Command::OpenSession { owner, ttl_ms } => self.open_session(owner, ttl_ms),

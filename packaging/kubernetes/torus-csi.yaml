@@ -10,6 +10,7 @@ metadata:
   name: torus
   annotations: {storageclass.kubernetes.io/is-default-class: "false"}
 provisioner: csi.torus
+reclaimPolicy: Delete
 allowVolumeExpansion: true
 # Deleted files give their space back to the cluster.
 mountOptions: [discard]
@@ -25,6 +26,8 @@ rules:
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [update, patch]}
 - {apiGroups: [""], resources: [events], verbs: [list, watch, create, update, patch]}
 - {apiGroups: [""], resources: [nodes, pods], verbs: [get, list, watch]}
+# To restart a pod that has lost its volume.
+- {apiGroups: [""], resources: [pods], verbs: [delete]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
 - apiGroups: [snapshot.storage.k8s.io, groupsnapshot.storage.k8s.io]
   resources: [volumesnapshotclasses, volumegroupsnapshotclasses]
@@ -49,19 +52,31 @@ spec:
     spec:
       # The kernel's NBD driver has its netlink interface only there.
       hostNetwork: true
+      hostPID: true
+      imagePullSecrets: []
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
       nodeSelector: {}
       tolerations: [{operator: Exists}]
-      terminationGracePeriodSeconds: 5
+      # The driver first ends its calls, such as an unmount.
+      terminationGracePeriodSeconds: 120
       containers:
       - name: driver
         image: torus:0.2.0
         # kubelet finds the driver by this socket. It sends the escaped path as the authority of HTTP/2 (grpc-go, encodeAuthority).
         # The crate http allows escapes there only before an @.
-        args: [node, --socket, /var/lib/kubelet/plugins_registry/csi@torus.sock]
+        args:
+        - node
+        - --socket=/var/lib/kubelet/plugins_registry/csi@torus.sock
+        - --notes=/run/torus-csi
+        - --ready-file=/tmp/ready
+        - --outlive
+        # An upgrade with a wrong value stops at the first node.
+        readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 5, timeoutSeconds: 10}
+        resources: {"requests":{"cpu":"100m","memory":"64Mi"}}
         env:
         - {name: TORUS_CLUSTER, value: "TORUS_PEERS"}
+        - {name: TORUS_DRIVER, value: csi.torus}
         - {name: TORUS_CREDENTIALS, value: /credentials/credentials.pem}
         - {name: TORUS_ATTACH, value: nbd}
         - {name: TORUS_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -71,6 +86,7 @@ spec:
         - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
         - {name: devices, mountPath: /dev}
         - {name: modules, mountPath: /lib/modules, readOnly: true}
+        - {name: groups, mountPath: /sys/fs/cgroup}
         # Disks outlive this container by these three.
         - {name: journals, mountPath: /dev/shm}
         - {name: claims, mountPath: /run/torus}
@@ -80,6 +96,7 @@ spec:
       - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: Directory}}
       - {name: devices, hostPath: {path: /dev}}
       - {name: modules, hostPath: {path: /lib/modules}}
+      - {name: groups, hostPath: {path: /sys/fs/cgroup}}
       - {name: journals, hostPath: {path: /dev/shm}}
       - {name: claims, hostPath: {path: /run/torus, type: DirectoryOrCreate}}
       - {name: notes, hostPath: {path: /run/torus-csi, type: DirectoryOrCreate}}
@@ -96,6 +113,8 @@ spec:
     metadata: {labels: {app: torus-controller}}
     spec:
       serviceAccountName: torus-controller
+      imagePullSecrets: []
+      hostNetwork: false
       priorityClassName: system-cluster-critical
       nodeSelector: {}
       terminationGracePeriodSeconds: 5
@@ -105,9 +124,12 @@ spec:
       containers:
       - name: driver
         image: torus:0.2.0
-        args: [controller, --socket, /csi/socket]
+        args: [controller, --socket, /csi/socket, --ready-file, /csi/ready]
+        readinessProbe: {exec: {command: [test, -e, /csi/ready]}, periodSeconds: 5, timeoutSeconds: 10}
+        resources: {"requests":{"cpu":"20m","memory":"32Mi"}}
         env:
         - {name: TORUS_CLUSTER, value: "TORUS_PEERS"}
+        - {name: TORUS_DRIVER, value: csi.torus}
         - {name: TORUS_CREDENTIALS, value: /credentials/credentials.pem}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         volumeMounts: [{name: socket, mountPath: /csi}, {name: credentials, mountPath: /credentials}]
@@ -115,11 +137,13 @@ spec:
         image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
         args: [--csi-address=/csi/socket, --timeout=60s, --retry-interval-max=30s, --extra-create-metadata]
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
         volumeMounts: [{name: socket, mountPath: /csi}]
       - name: resizer
         image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
         args: [--csi-address=/csi/socket, --timeout=60s, --retry-interval-max=30s, --handle-volume-inuse-error=false]
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
         volumeMounts: [{name: socket, mountPath: /csi}]
       - name: snapshotter
         image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
@@ -128,6 +152,7 @@ spec:
         - --retry-interval-max=30s
         - --feature-gates=CSIVolumeGroupSnapshot=false
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
         volumeMounts: [{name: socket, mountPath: /csi}]
       volumes:
       - {name: socket, emptyDir: {}}

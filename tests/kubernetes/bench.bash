@@ -82,3 +82,46 @@ pod() { # NAME NODE [SCRIPT]: with the claim of the same name at /data
 
 ready() { kubectl wait --for condition=Ready --timeout "${patience:-90s}" "$@" >/dev/null; }
 inside() { kubectl exec "$1" -- sh -ec "$2"; } # POD SCRIPT
+
+# Starts three daemons beside the control plane, and writes the credentials of the driver.
+torus_up() {
+  local join=() n role
+  for n in 1 2 3; do
+    start torusd$n control torusd --data-dir "$folder/torus$n" --size 1GiB --peer-address 10.46.0.1:4000$n --no-http --auto-join "${join[@]}"
+    [ $n != 1 ] || torusctl init --unattended --replication 3 >/dev/null
+    join=(--join 10.46.0.1:40001 --token-file "$folder/torus1/join-token")
+  done
+  torusctl wait --healthy --timeout 60s >/dev/null
+  for role in controller node; do torusctl credentials create kubernetes-$role --role $role --output "$folder/$role.pem" >/dev/null; done
+}
+
+# Runs the chart's driver on other nodes too, which make disks in another way.
+copy_driver() { # NAME LABEL VALUE WAY
+  kubectl get daemonset torus-node --namespace torus -o json | jq --arg app "$1" --arg key "$2" --arg value "$3" --arg way "$4" '
+    .metadata = {name: "torus-\($app)", namespace: "torus"} | .spec |= (.selector.matchLabels.app = $app | .template.metadata.labels.app = $app |
+      .template.spec |= (.nodeSelector = {($key): $value} | (.containers[0].env[] | select(.name == "TORUS_ATTACH").value) = $way))' | apply
+}
+
+# Prints a Deployment with the claim db. PostgreSQL comes from this host. A second container counts in it, and logs each number that was committed.
+database() {
+  local postgres mounts
+  postgres=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)
+  mounts='[{name: data, mountPath: /data}, {name: socket, mountPath: /tmp}, {name: usr, mountPath: /usr}, {name: lib, mountPath: /lib},
+  {name: lib64, mountPath: /lib64}, {name: users, mountPath: /etc/passwd}]'
+  cat <<END
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: db}, spec: {selector: {matchLabels: {app: db}}, template: {
+ metadata: {labels: {app: db}}, spec: {
+  securityContext: {runAsUser: $(id -u postgres), fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch},
+  terminationGracePeriodSeconds: 1,
+  tolerations: [{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 0}],
+  volumes: [{name: data, persistentVolumeClaim: {claimName: db}}, {name: socket, emptyDir: {}}, {name: usr, hostPath: {path: /usr}},
+   {name: lib, hostPath: {path: /lib}}, {name: lib64, hostPath: {path: /lib64}}, {name: users, hostPath: {path: /etc/passwd}}],
+  containers: [
+   {name: count, image: 'busybox:1.37', volumeMounts: $mounts, command: [/bin/sh, -c, "while /bin/sleep 0.05; do $postgres/psql -h /tmp -qAt
+     -c 'create table if not exists t (n int)' -c 'insert into t select count(*) + 1 from t returning n' 2>/dev/null; done"]},
+   {name: postgres, image: 'busybox:1.37', volumeMounts: $mounts, command: [/bin/sh, -ec, "[ -e /data/db ] || $postgres/initdb --no-locale /data/db;
+     /bin/rm -f /data/db/postmaster.pid; exec $postgres/postgres -D /data/db -k /tmp -h ''"]}]}}}}
+END
+}
+counted() { cat "$K8S_STATE/$1"/log/default_db-*/count/*.log 2>/dev/null | awk '{ print $NF }'; } # NODE
+has_counted() { [ "$(counted "$1" | tail -n 1)" -ge "$2" ]; }

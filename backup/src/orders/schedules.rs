@@ -3,12 +3,14 @@
 use torus_blockstore::VolumeId;
 use torus_metadata::{FeatureLevel, Queries, RecordEdit};
 
-use super::check_group;
+use super::{Proposal, check_group};
 use crate::error::Result;
 use crate::ids::random_name;
 use crate::tables::insert;
 use crate::world::now_ms;
-use crate::{Agent, DayStart, Error, Plan, PlanKind, Row, Schedule, defaults};
+use crate::{
+    Agent, DayStart, Error, Plan, PlanKind, Row, Schedule, Series, StoreSettings, defaults,
+};
 
 /// What an order gives to volumes.
 pub(super) enum Setting<'a> {
@@ -85,6 +87,48 @@ impl Agent {
         edits.extend(new.iter().map(|plan| insert(&random_name(), plan)));
         self.tables.commit(edits).await?;
         if inherits { self.settle_defaults().await } else { Ok(()) }
+    }
+
+    pub(super) async fn propose(
+        &self,
+        volume: Option<VolumeId>,
+        proposal: &Proposal,
+    ) -> Result<()> {
+        let Proposal { snapshots, backups, store, day_start } = proposal;
+        let mut wanted: Vec<_> = snapshots.iter().map(|it| (None, it)).collect();
+        if let Some(schedule) = backups {
+            let mut stores = self.tables.all::<StoreSettings>().await?;
+            stores.retain(|it| {
+                !it.value.is_read_only && store.as_ref().is_none_or(|name| *name == it.key)
+            });
+            let why = "it must name one of the stores that 'torusctl backup store list' shows as writable, unless there is just one";
+            let [only] = &stores[..] else {
+                return Err(Error::Invalid { what: "backupStore", why });
+            };
+            wanted.push((Some(only.key.clone()), schedule));
+        }
+        let Some(volume) = volume else { return Ok(()) };
+        for (store, schedule) in wanted {
+            let (plans, mut edits) = self.plans_for(store.as_deref()).await?;
+            let is_decided = |it: &Row<Plan>| match it.value.kind {
+                PlanKind::Own => it.value.volumes.contains(&volume),
+                ref kind => *kind == PlanKind::Exemption(volume),
+            };
+            let series = self
+                .tables
+                .get::<Series>(&Series::key(store.as_deref().unwrap_or(""), volume))
+                .await?;
+            if series.is_none() && !plans.iter().any(is_decided) {
+                let plan = Plan {
+                    day_start: day_start.clone(),
+                    ..Plan::new(vec![volume], schedule.clone(), store)
+                };
+                // It first runs when its next period begins: the volume is empty, and a node is about to open it.
+                edits.push(insert(&random_name(), &Plan { last_ms: plan.created_ms, ..plan }));
+                self.tables.commit(edits).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Without a schedule, it removes the default.

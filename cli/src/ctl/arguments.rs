@@ -76,6 +76,12 @@ pub struct Arguments {
     pub(crate) command: Command,
 }
 
+#[derive(Debug, Subcommand)]
+pub(crate) enum KubernetesCommand {
+    /// Give volumes to the controller, and print their claims for 'kubectl create -f -'
+    Claims(torus_csi::claims::Adoption),
+}
+
 impl Command {
     /// Whether it only reads the metadata, so that the knowledge of one daemon is enough.
     pub(crate) fn only_reads(&self) -> bool {
@@ -100,6 +106,7 @@ impl Command {
                     BackupCommand::Status { .. } | BackupCommand::Store(StoreCommand::List)
                 )
             }
+            Self::Kubernetes(_) => false,
             Self::Mirror(command) => matches!(command, MirrorCommand::List { .. }),
             Self::Token(command) => matches!(command, TokenCommand::List),
             Self::Client(command) | Self::Credentials(command) => {
@@ -162,6 +169,9 @@ pub(crate) enum Command {
     /// Keep a current copy of volumes in a second cluster
     #[command(subcommand)]
     Mirror(MirrorCommand),
+    /// Turn restored or promoted volumes into claims of Kubernetes
+    #[command(subcommand)]
+    Kubernetes(KubernetesCommand),
     /// Set when the blocks of a dead peer are rebuilt, and begin or end maintenance
     #[command(subcommand)]
     Cluster(ClusterCommand),

@@ -33,7 +33,7 @@ use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::RENEWAL;
 
-use super::arguments::{Arguments, BackupCommand, Command, StatusArguments};
+use super::arguments::{Arguments, BackupCommand, Command, KubernetesCommand, StatusArguments};
 use super::first_admin;
 use crate::report::{COLUMNS, Report};
 
@@ -107,6 +107,9 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
         Command::Snapshot(command) => snapshot::run(cluster, command).await,
         Command::Backup(command) => backup::run(cluster, command).await,
         Command::Mirror(command) => mirror::run(cluster, command).await,
+        Command::Kubernetes(KubernetesCommand::Claims(adoption)) => {
+            adoption.run(cluster).await.map(|list| Report::new(format!("{list:#}\n"), list))
+        }
         Command::Metadata(command) => metadata::run(cluster, command).await,
         Command::Token(command) => token::run(cluster, command).await,
         Command::Client(command) | Command::Credentials(command) => {

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use clap::Args;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
+pub use torus_backup::Proposal;
 use torus_backup::{DayStart, Order, Plan, PlanKind, Row, Schedule, ScheduleError};
 use torus_blockstore::VolumeId;
 use torus_metadata::{FeatureLevel, Volume};
@@ -68,6 +69,25 @@ impl TimeOfDay {
         cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
         Ok(Some(start))
     }
+}
+
+/// Parses a time with or without a zone, like `02:30 Europe/Berlin`. Without one, it is in UTC.
+pub fn day_start(text: &str) -> Result<DayStart, String> {
+    let (clock, zone) = text.trim().split_once(' ').unwrap_or((text, "UTC"));
+    DayStart::new(time(clock)?, zone.trim()).map_err(|error| error.to_string())
+}
+
+/// Gives a new volume its first schedules. Without a volume, it only checks that this is possible.
+pub async fn propose(
+    cluster: &Cluster,
+    volume: Option<VolumeId>,
+    schedules: &Proposal,
+) -> Result<(), Failure> {
+    if schedules.backups.is_some() || schedules.snapshots.is_some() {
+        cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
+        cluster.order(Order::Propose { volume, schedules: schedules.clone() }).await?;
+    }
+    Ok(())
 }
 
 /// Sets the default of a label or of the cluster, for a store or for snapshots. Without a schedule, it removes it.

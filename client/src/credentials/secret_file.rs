@@ -2,9 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::unistd::{getegid, getgroups};
 use torus_dial::small_file;
 
 /// Reads a file. Fails if other users can read it too.
@@ -12,7 +13,11 @@ pub fn read(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     // First, so that nobody is told to change the mode of a device or a disk image.
     let text = small_file::text_from(&file)?;
-    if file.metadata()?.permissions().mode() & 0o077 != 0 {
+    let found = file.metadata()?;
+    // In a pod with fsGroup, kubelet gives each file of a secret to that group, read-only (Kubernetes, `pkg/volume/volume_linux.go`).
+    let is_of_pod = found.mode() & 0o777 == 0o440
+        && getgroups()?.into_iter().chain([getegid()]).any(|it| it.as_raw() == found.gid());
+    if found.mode() & 0o077 != 0 && !is_of_pod {
         let text = "it is secret, but other users have access to it; run 'chmod 600' on it";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
@@ -33,6 +38,8 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]
@@ -44,5 +51,7 @@ mod tests {
         assert_eq!(read(&path).unwrap(), "two");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
         assert!(read(&path).unwrap_err().to_string().contains("chmod 600"));
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o440)).unwrap();
+        assert_eq!(read(&path).unwrap(), "two");
     }
 }

@@ -59,6 +59,19 @@ pub async fn create(cluster: &Cluster, new: NewVolume, layers: &Layers) -> Resul
     changed
 }
 
+/// Creates an empty volume that is encrypted with this secret, in one command.
+pub async fn create_encrypted(
+    cluster: &Cluster,
+    new: NewVolume,
+    layers: &Layers,
+    secret: Vec<u8>,
+) -> Result<Volume, Failure> {
+    let (spec, secret) = (block_spec(cluster, layers).await?, volume_key::checked(secret)?);
+    let key =
+        Some(tokio::task::spawn_blocking(move || new_key(&secret, KeyCost::default())).await??);
+    provision(cluster, Provision { spec, key, ..new.into() }).await
+}
+
 /// Creates a clone of a snapshot, or of the present content of a volume.
 pub async fn clone(
     cluster: &Cluster,
@@ -133,6 +146,6 @@ async fn provision(cluster: &Cluster, new: Provision) -> Result<Volume, Failure>
 
 impl From<NewVolume> for Provision {
     fn from(NewVolume { name, size, settings }: NewVolume) -> Self {
-        Self { name, size, settings, spec: None, source: None, tenancy: None }
+        Self { name, size, settings, spec: None, source: None, tenancy: None, key: None }
     }
 }

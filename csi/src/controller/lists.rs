@@ -12,7 +12,7 @@ use torus_metadata::{Domains, Queries, Snapshot, Volume};
 use super::Controller;
 use super::parameters::Parameters;
 use super::snapshots::describe;
-use crate::{Handles, SIZE_MAX, names, signed, wire};
+use crate::{Handles, SIZE_MAX, signed, wire};
 
 /// The most entries of a page. gRPC clients accept 4 MiB.
 const PAGE_MAX: usize = 5000;
@@ -54,9 +54,7 @@ impl Controller {
         let (handles, limit) = (self.handles().await?, limit(&request)?);
         let first = start(&request, |token| handles.snapshot(token))?;
         let is_meant = |volume: VolumeId, it: &Snapshot| {
-            !(it.is_retired
-                || it.name == names::READ_ONLY
-                || it.name.starts_with(Snapshot::FOR_CLONE))
+            !(it.is_retired || it.is_for_readers() || it.name.starts_with(Snapshot::FOR_CLONE))
                 && first <= Some((volume, it.id))
                 && (request.volume.is_empty() || handles.volume(&request.volume) == Some(volume))
                 && (request.snapshot.is_empty()
@@ -95,6 +93,15 @@ impl Controller {
             free: signed(free),
             largest_volume: Some(wire::Size { bytes: signed(largest) }),
         })
+    }
+
+    /// Whether writers wait for space.
+    pub(super) async fn is_full(&self) -> Result<bool, Status> {
+        let stores = self.stores().await?;
+        // Peers that do not answer count as full.
+        let all_answer = stores.up().count() == stores.metadata.ring.present().len();
+        Ok(all_answer
+            && free(&stores.metadata, &stores.statuses, stores.metadata.ring.replication) == 0)
     }
 
     /// Reads pages of volumes until they have given more than `limit` entries.

@@ -1,11 +1,14 @@
 //! The parameters of a storage class, and what the provisioner adds to them. Pure.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use tonic::Status;
+use torus_client::backups::schedules::{Proposal, day_start};
 use torus_client::volumes::settings::{PARAMETERS, as_parameter};
 use torus_metadata::VolumeSetting;
 
+use crate::claims::{CLAIM, NAMESPACE};
 use crate::names;
 
 /// The provisioner adds keys that begin like this, with `--extra-create-metadata`.
@@ -17,6 +20,8 @@ pub(super) struct Parameters {
     pub(super) replication: Option<u32>,
     pub(super) limits: Vec<VolumeSetting>,
     pub(super) labels: Vec<VolumeSetting>,
+    pub(super) is_encrypted: bool,
+    pub(super) schedules: Proposal,
 }
 
 impl Parameters {
@@ -40,11 +45,30 @@ impl Parameters {
                             .ok_or_else(|| wrong("3"))?,
                     );
                 }
-                (_, Some("pvc/name")) => found.labels.push(label("claim")),
-                (_, Some("pvc/namespace")) => found.labels.push(label("namespace")),
+                ("encrypted", _) => {
+                    found.is_encrypted = value.parse().map_err(|_| wrong("true"))?
+                }
+                ("snapshots", _) => {
+                    found.schedules.snapshots = Some(explained(key, value, value.parse())?)
+                }
+                ("backups", _) => {
+                    found.schedules.backups = Some(explained(key, value, value.parse())?)
+                }
+                ("backupStore", _) => found.schedules.store = Some(value.to_owned()),
+                ("at", _) => {
+                    found.schedules.day_start = Some(explained(key, value, day_start(value))?)
+                }
+                (_, Some("pvc/name")) => found.labels.push(label(CLAIM)),
+                (_, Some("pvc/namespace")) => found.labels.push(label(NAMESPACE)),
                 (_, Some(_)) => {}
                 (_, None) => found.limits.push(setting(key, value)?),
             }
+        }
+        let Proposal { snapshots, backups, store, day_start } = &found.schedules;
+        if backups.is_none() && (store.is_some() || (day_start.is_some() && snapshots.is_none())) {
+            return Err(Status::invalid_argument(
+                "the parameter backupStore needs backups, and at needs that or snapshots",
+            ));
         }
         Ok(found)
     }
@@ -53,6 +77,7 @@ impl Parameters {
     pub(super) fn essence(&self) -> String {
         let limits = self.limits.iter().filter_map(as_parameter);
         let replication = format!("replication={}", self.replication.unwrap_or(0));
+        let limits = limits.chain(self.is_encrypted.then(|| "encrypted".to_owned()));
         limits.fold(replication, |all, limit| format!("{all} {limit}"))
     }
 }
@@ -61,10 +86,14 @@ fn setting(key: &str, value: &str) -> Result<VolumeSetting, Status> {
     let Some((_, parse)) = PARAMETERS.iter().find(|(name, _)| *name == key) else {
         let known = PARAMETERS.map(|(name, _)| name).join(", ");
         return Err(Status::invalid_argument(format!(
-            "there is no parameter {key:?}; a storage class can have replication, {known}"
+            "there is no parameter {key:?}; a storage class can have replication, {known}, encrypted, snapshots, backups, backupStore, at"
         )));
     };
-    parse(value)
+    explained(key, value, parse(value))
+}
+
+fn explained<T>(key: &str, value: &str, parsed: Result<T, impl Display>) -> Result<T, Status> {
+    parsed
         .map_err(|why| Status::invalid_argument(format!("the parameter {key} is {value:?}: {why}")))
 }
 
@@ -92,6 +121,8 @@ mod tests {
             "csi.storage.k8s.io/pvc/name=db,csi.storage.k8s.io/pv/name=pvc-1",
             "replicas=2",
             "replication=0",
+            "encrypted=true,backups=daily:7,at=02:30 Europe/Berlin",
+            "at=02:30",
             "bandwidth=fast",
         ];
         expect![[r#"
@@ -99,8 +130,10 @@ mod tests {
             replication=2 bandwidth=1048576 iops=100 []
             replication=0 burst=2000 []
             replication=0 [Label("claim", "db")]
-            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst
+            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst, encrypted, snapshots, backups, backupStore, at
             the parameter replication is "0"; write it like "3"
+            replication=0 encrypted []
+            the parameter backupStore needs backups, and at needs that or snapshots
             the parameter bandwidth is "fast": "fast" is not a size; write a number with a unit, like 512MiB, 20G or 1.5TiB"#]].assert_eq(&all.map(check).join("\n"));
     }
 }

@@ -4,15 +4,21 @@
 //! never half a volume, and a repeated request is told from another one with the same name.
 
 use tonic::Status;
+use torus_blockstore::VolumeId;
+use torus_client::Failure;
+use torus_client::backups::schedules::propose;
+use torus_client::text::count;
 use torus_client::volumes::creation::{self, NewVolume};
 use torus_client::volumes::deletion;
 use torus_client::volumes::layers::Layers;
-use torus_metadata::{Command, Queries, Volume, VolumeSetting};
+use torus_metadata::{Command, Domains, Queries, Refusal, Snapshot, Volume, VolumeSetting};
 
 use super::parameters::Parameters;
 use super::{Controller, deleted};
 use crate::wire::source::Kind;
-use crate::{Sizes, TICKET, Usage, missing, names, required, signed, wire};
+use crate::{
+    FileSystem, KEY, Sizes, TICKET, Usage, claims, missing, names, required, signed, wire,
+};
 
 /// The label with the digest of the request.
 const REQUEST: &str = "csi-request";
@@ -23,7 +29,7 @@ impl Controller {
         request: wire::NewVolume,
     ) -> Result<wire::VolumeEntry, Status> {
         let name = names::of_volume(required("name", &request.name)?);
-        let (sizes, parameters) =
+        let (sizes, mut parameters) =
             (Sizes::of(request.size)?, Parameters::parse(&request.parameters)?);
         let source = request.source.as_ref().and_then(|source| source.kind.as_ref());
         let is_for_readers = Usage::check_all(&request.capabilities)?;
@@ -42,7 +48,7 @@ impl Controller {
             "{} readers={is_for_readers} source={source_id}",
             parameters.essence()
         ));
-        let handles = self.handles().await?;
+        let (handles, schedules) = (self.handles().await?, parameters.schedules.clone());
         let _guard = self.names.lock(&name).await;
         let volume = match self.cluster.query(|meta| meta.volume_by_name(&name)).await? {
             Some(found)
@@ -55,8 +61,19 @@ impl Controller {
                     "volume {name} exists, with another size, source or class"
                 )));
             }
-            None => self.provision(&request.name, sizes, parameters, source, digest).await?,
+            None => {
+                propose(&self.cluster, None, &schedules)
+                    .await
+                    .map_err(|it| Status::failed_precondition(it.line()))?;
+                parameters.labels.extend(claims::labels_of(&request.capabilities)?);
+                parameters.labels.push(VolumeSetting::Label(REQUEST.to_owned(), digest));
+                self.provision(&request, sizes, parameters, source).await?
+            }
         };
+        // After a final status, the provisioner would take the volume for not created.
+        propose(&self.cluster, Some(volume.id), &schedules)
+            .await
+            .map_err(|it| Status::unavailable(it.line()))?;
         let ticket = volume.tenancy.iter().map(|it| (TICKET.to_owned(), it.ticket.to_string()));
         let (size, id) = (signed(volume.size), handles.of_volume(volume.id));
         let volume = wire::Volume { size, id, context: ticket.collect(), source: request.source };
@@ -65,51 +82,109 @@ impl Controller {
 
     async fn provision(
         &self,
-        name: &str,
+        request: &wire::NewVolume,
         sizes: Sizes,
-        Parameters { replication, limits, labels }: Parameters,
+        parameters: Parameters,
         source: Option<&Kind>,
-        digest: String,
     ) -> Result<Volume, Status> {
-        let source = match source {
-            None => None,
-            Some(Kind::Snapshot(handle)) => {
-                let (volume, snapshot) = self.snapshot(&handle.id).await?;
-                self.check_copies(&volume, replication).await?;
-                Some((volume.id, snapshot))
-            }
-            Some(Kind::Volume(handle)) => {
-                let id = self.id_of(&handle.id).await?;
-                let _guard = self.volumes.lock(id).await;
-                let volume = self.volume(id).await?;
-                self.check_copies(&volume, replication).await?;
-                sizes.choose(Some(volume.size))?;
-                // An interrupted request may have taken it already.
-                Some((id, self.take_once(&volume, &names::for_clone(name)).await?))
-            }
-        };
-        let new = NewVolume {
-            name: names::of_volume(name),
-            size: sizes.choose(source.as_ref().map(|(_, snapshot)| snapshot.size))?,
-            settings: [limits, labels, vec![VolumeSetting::Label(REQUEST.to_owned(), digest)]]
-                .concat(),
-        };
+        let (name, settings) = (
+            names::of_volume(&request.name),
+            [&parameters.limits[..], &parameters.labels].concat(),
+        );
         let volume = match source {
-            Some((volume, snapshot)) => {
+            Some(source) => {
+                let (volume, snapshot) =
+                    self.snapshot_of(source, &request.name, sizes, &parameters).await?;
+                let new = NewVolume { name, size: sizes.choose(Some(snapshot.size))?, settings };
                 creation::clone_snapshot(&self.cluster, new, volume, snapshot.id).await?
             }
             None => {
-                creation::create(&self.cluster, new, &Layers { replication, ..Layers::default() })
-                    .await?
+                let usage = Usage::of(request.capabilities.first(), FileSystem::default())?;
+                let size = usage
+                    .file_system
+                    .map_or(sizes, |(kind, _)| sizes.fitting(kind))
+                    .choose(None)?;
+                self.create_empty(
+                    NewVolume { name, size, settings },
+                    &parameters,
+                    request.secrets.get(KEY),
+                )
+                .await?
             }
         };
         tracing::info!(volume = volume.name, "created");
         Ok(volume)
     }
 
-    /// A clone shares blocks with its source, so it has as many copies.
-    async fn check_copies(&self, source: &Volume, wanted: Option<u32>) -> Result<(), Status> {
-        let Some(wanted) = wanted else { return Ok(()) };
+    async fn create_empty(
+        &self,
+        new: NewVolume,
+        parameters: &Parameters,
+        key: Option<&String>,
+    ) -> Result<Volume, Status> {
+        let layers = Layers { replication: parameters.replication, ..Layers::default() };
+        if let Some(copies) = layers.replication {
+            let ring = self
+                .cluster
+                .query(|meta| meta.ring(None))
+                .await?
+                .ok_or_else(|| Failure::from(Refusal::NotInitialised))?;
+            let peers: Vec<_> = ring.members.iter().map(|it| it.peer).collect();
+            let hosts = Domains::of(&ring).hosts(&peers);
+            if copies as usize > hosts {
+                let hosts = count(hosts, "host");
+                return Err(Status::failed_precondition(format!(
+                    "the class has replication {copies}, but Torus stores blocks on {hosts}: use a class with fewer copies"
+                )));
+            }
+        }
+        Ok(match (parameters.is_encrypted, key) {
+            (false, _) => creation::create(&self.cluster, new, &layers).await?,
+            (true, Some(key)) => {
+                creation::create_encrypted(&self.cluster, new, &layers, key.clone().into()).await?
+            }
+            (true, None) => {
+                return Err(Status::invalid_argument(format!(
+                    "an encrypted class needs the parameters csi.storage.k8s.io/provisioner-secret-name and -namespace, for a secret with the entry {KEY:?}"
+                )));
+            }
+        })
+    }
+
+    /// The snapshot that the clone with this name is made of.
+    async fn snapshot_of(
+        &self,
+        source: &Kind,
+        name: &str,
+        sizes: Sizes,
+        class: &Parameters,
+    ) -> Result<(VolumeId, Snapshot), Status> {
+        match source {
+            Kind::Snapshot(handle) => {
+                let (volume, snapshot) = self.snapshot(&handle.id).await?;
+                self.check_source(&volume, class).await?;
+                Ok((volume.id, snapshot))
+            }
+            Kind::Volume(handle) => {
+                let id = self.id_of(&handle.id).await?;
+                let _guard = self.volumes.lock(id).await;
+                let volume = self.volume(id).await?;
+                self.check_source(&volume, class).await?;
+                sizes.choose(Some(volume.size))?;
+                // An interrupted request may have taken it already.
+                Ok((id, self.take_once(&volume, &names::for_clone(name)).await?))
+            }
+        }
+    }
+
+    /// A clone shares blocks with its source, so it has as many copies, and the same key.
+    async fn check_source(&self, source: &Volume, class: &Parameters) -> Result<(), Status> {
+        if source.key.is_some() != class.is_encrypted {
+            return Err(Status::invalid_argument(
+                "only one of the source and the class is encrypted: use the class of the source",
+            ));
+        }
+        let Some(wanted) = class.replication else { return Ok(()) };
         let ring = self.cluster.query(|meta| meta.ring(None)).await?;
         match ring.map(|ring| source.copies(&ring)).filter(|copies| *copies != wanted) {
             Some(copies) => Err(Status::invalid_argument(format!(
@@ -124,7 +199,12 @@ impl Controller {
         let delete = async {
             let id = self.id_of(&request.id).await?;
             let _guard = self.volumes.lock(id).await;
-            let volume = self.volume(id).await?;
+            let mut volume = self.volume(id).await?;
+            // Its node cannot unmount it while writes wait, and only this would make room for them.
+            if volume.lock.is_some() && self.is_full().await? {
+                self.evict(&volume).await?;
+                volume = self.volume(id).await?;
+            }
             let kept = volume.snapshots.iter().filter(|it| names::is_requested(&it.name));
             let kept = kept.map(|snapshot| snapshot.id).collect();
             deletion::retire(&self.cluster, &volume, kept).await?;

@@ -1,7 +1,7 @@
 //! The disks of a node. Each has a process of its own, with the credentials for its volume, that runs `torusblk`'s code.
 //!
-//! These processes end with the container of the driver. The kernel keeps their devices and lets I/O wait, and the journals
-//! in `/dev/shm` keep what was acknowledged. So the driver only has to start them again.
+//! These processes [outlive](super::host) the driver where they can. If one ends, the kernel keeps its device and lets I/O wait, and
+//! the journal in `/dev/shm` keeps what was acknowledged. So the driver only has to start it again.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,7 +22,7 @@ use torus_client::{Code, Failure};
 use torus_frontend::attach;
 
 use super::notes::{Disk, Ending, Folder};
-use super::{Attach, Node, loops};
+use super::{Attach, Node, host, loops, shutdown};
 use crate::SIZE_MAX;
 
 /// How often to look for disks without a process.
@@ -56,6 +56,10 @@ pub fn serve_disk<T>(
     if std::env::var_os("LISTEN_FDS").is_some() {
         set_pdeathsig(Signal::SIGTERM)?;
     }
+    let watched = folder.clone();
+    std::thread::Builder::new()
+        .name("shutdown".to_owned())
+        .spawn(move || shutdown::await_request(&watched))?;
     torusblk().inspect_err(|failure| {
         let ending = Ending { error: failure.line(), is_outdated: attach::is_outdated(failure) };
         // The log has the error in any case.
@@ -77,6 +81,14 @@ impl Node {
             Some(Disk { lost: Some(why), .. }) => return Err(Status::failed_precondition(why)),
             Some(Disk { device: Some(device), .. }) => return Ok(device),
             Some(disk) => disk,
+            // The kernel knows a disk only by the name of its volume, which another cluster may have too.
+            None if self.options.attach == Attach::Nbd
+                && attach::device_of(&source.parse().map_err(Failure::from)?)?.is_some() =>
+            {
+                return Err(Status::failed_precondition(format!(
+                    "another driver or torusblk has a disk named {source} on this node; detach that, or rename the volume"
+                )));
+            }
             None => {
                 Disk { source, attach: self.options.attach, is_shared, device: None, lost: None }
             }
@@ -134,7 +146,8 @@ impl Node {
                     attach::detach(&disk.source, false).await?;
                 }
                 Attach::Nbd => {}
-                Attach::Fuse => loops::detach(folder).await?,
+                Attach::Fuse if !loops::detach(folder).await? => return Ok(None),
+                Attach::Fuse => {}
             }
             Ok((!self.is_served(folder)).then_some(()))
         };
@@ -143,6 +156,7 @@ impl Node {
                 .with_hint("see 'torusctl status'")
         };
         wait_for(END_TIMEOUT, has_ended).await?.ok_or_else(late)?;
+        folder.relay_log();
         tracing::info!(volume = disk.source, "detached");
         folder.remove::<Disk>()
     }
@@ -151,10 +165,12 @@ impl Node {
     pub(crate) async fn look_after_disks(&self) {
         loop {
             let check = async |folder: Folder| {
+                folder.relay_log();
                 let Some(_guard) = self.disks.try_lock(&folder) else { return };
                 if let Err(status) = self.revive(&folder).await {
                     tracing::error!(volume = %folder, error = status.message(), "cannot serve the disk again");
                 }
+                self.update_labels(&folder).await;
             };
             match Folder::all(&self.options.notes) {
                 Ok(folders) => _ = join_all(folders.into_iter().map(check)).await,
@@ -188,7 +204,7 @@ impl Node {
             }
         };
         let why = format!(
-            "volume {} can no longer be used on this node, because {why}; delete its pods here",
+            "volume {} can no longer be used on this node, because {why}; its pods here must be restarted",
             disk.source
         );
         tracing::error!("{why}");
@@ -214,6 +230,9 @@ impl Node {
         if folder.credentials().exists() {
             command.arg("--credentials").arg(folder.credentials());
         }
+        if folder.key().exists() {
+            command.arg("--key-file").arg(folder.key());
+        }
         command
             .args(torus_dial::is_plain().then_some("--insecure"))
             .args(disk.is_shared.then_some("--shared"));
@@ -230,8 +249,14 @@ impl Node {
                 &SIZE_MAX.to_string(),
             ]),
         };
+        host::outlive(&mut command)?;
         // Ctrl-C for the driver is not for its disks.
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0).spawn();
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(folder.log()?)
+            .process_group(0)
+            .spawn();
         let program = command.as_std().get_program().display();
         let child =
             child.map_err(|error| Failure::failed(format!("cannot start {program}: {error}")))?;

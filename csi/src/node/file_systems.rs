@@ -7,11 +7,13 @@ use tokio::process::Command;
 use torus_client::Failure;
 use torus_client::size::Bytes;
 
-use super::mounts::run;
+use super::mounts::{output_of, run};
 use crate::FileSystem;
 
 /// Both leave out a last group of blocks that is too small to be useful. In bytes.
 const SLACK: u64 = 16 << 20;
+/// These turn off the features that Linux 5.14 lacks (mkfs.xfs(8)). A version of mkfs.xfs that refuses one lacks that feature too.
+const OLD_XFS: [[&str; 2]; 3] = [["-i", "nrext64=0"], ["-i", "exchange=0"], ["-n", "parent=0"]];
 
 pub(super) async fn make(kind: FileSystem, device: &Path) -> Result<(), Failure> {
     // A former attempt may have left something. Pods do not run as root, so nothing is reserved for it.
@@ -19,7 +21,40 @@ pub(super) async fn make(kind: FileSystem, device: &Path) -> Result<(), Failure>
         FileSystem::Ext4 => ("mkfs.ext4", &["-q", "-F", "-m", "0"][..]),
         FileSystem::Xfs => ("mkfs.xfs", &["-q", "-f"][..]),
     };
-    run(Command::new(program).args(options).arg(device)).await.map(drop)
+    let mut command = Command::new(program);
+    for option in OLD_XFS.into_iter().filter(|_| kind == FileSystem::Xfs) {
+        if run(Command::new(program).args(["-N", "-f"]).args(option).arg(device)).await.is_ok() {
+            command.args(option);
+        }
+    }
+    run(command.args(options).arg(device)).await.map(drop)
+}
+
+/// Repairs an ext4 that has recorded an error, as a boot would. XFS needs nothing before it is mounted (fsck.xfs(8)).
+pub(super) async fn check(kind: FileSystem, device: &Path) -> Result<(), Failure> {
+    // With other data, e2fsck might find the remains of a former file system.
+    if kind != FileSystem::Ext4
+        || run(Command::new("dumpe2fs").arg("-h").arg(device)).await.is_err()
+    {
+        return Ok(());
+    }
+    let output = output_of(Command::new("e2fsck").arg("-p").arg(device)).await?;
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+        .split_whitespace()
+        .take(80)
+        .collect::<Vec<_>>()
+        .join(" ");
+    // See "Exit code" in e2fsck(8).
+    match output.status.code() {
+        Some(0) => {}
+        Some(1..=3) => tracing::warn!(device = %device.display(), said, "repaired the file system"),
+        _ => {
+            return Err(Failure::failed(format!(
+                "its file system cannot be repaired safely: {said}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn mount(

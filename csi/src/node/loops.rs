@@ -86,10 +86,12 @@ pub(super) fn resize(device: &Path, size: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Does what is possible now. The kernel lets go of the file a little later, and nbdfuse ends after that.
-pub(super) async fn detach(folder: &Folder) -> Result<(), Failure> {
+/// Does what is possible now, and returns whether that was all. The kernel lets go of the file a little later.
+pub(super) async fn detach(folder: &Folder) -> Result<bool, Failure> {
     match find(folder)? {
-        Some(device) => run(Command::new("losetup").arg("--detach").arg(device)).await.map(drop),
-        None => mounts::unmount(&mount_point(folder)).await,
+        Some(device) => {
+            run(Command::new("losetup").arg("--detach").arg(device)).await.map(|_| false)
+        }
+        None => mounts::unmount(&mount_point(folder)).await.map(|()| true),
     }
 }

@@ -1,18 +1,31 @@
 //! Mounts, by the programs `mount` and `umount`, which know the options of all file systems.
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use tokio::process::Command;
+use tonic::Status;
 use torus_client::Failure;
 
-/// Runs a program, and returns what it prints.
-pub(super) async fn run(command: &mut Command) -> Result<String, Failure> {
+use super::host;
+
+/// Runs a program.
+pub(super) async fn output_of(command: &mut Command) -> Result<Output, Failure> {
     let output = command.env("LC_ALL", "C").stdin(Stdio::null()).output().await;
+    output.map_err(|error| {
+        Failure::failed(format!(
+            "cannot start {}: {error}",
+            command.as_std().get_program().display()
+        ))
+    })
+}
+
+/// Runs a program that must succeed, and returns what it prints.
+pub(super) async fn run(command: &mut Command) -> Result<String, Failure> {
+    let output = output_of(command).await?;
     let program = command.as_std().get_program().display();
-    let output =
-        output.map_err(|error| Failure::failed(format!("cannot start {program}: {error}")))?;
     if !output.status.success() {
         // mkfs.xfs adds its whole usage.
         let error = String::from_utf8_lossy(&output.stderr);
@@ -55,7 +68,39 @@ pub(super) async fn bind(source: &Path, path: &Path, is_read_only: bool) -> Resu
 
 pub(super) async fn unmount(path: &Path) -> Result<(), Failure> {
     while is_mounted(path)? {
-        run(Command::new("umount").arg(path)).await?;
+        let mut command = Command::new("umount");
+        // It cannot be killed while it waits for the disk, and would keep the container from ending.
+        host::outlive(&mut command)?;
+        run(command.arg(path)).await?;
     }
     Ok(())
+}
+
+/// Also ends the copies of the mount that other containers got at their start. Linux does that when the folder is removed
+/// (mount_namespaces(7), "Restrictions on mount namespaces").
+pub(super) async fn unmount_everywhere(path: &Path) -> Result<(), Failure> {
+    unmount(path).await?;
+    // It stays if it has files.
+    if fs::remove_dir(path).is_ok() {
+        fs::DirBuilder::new().mode(0o750).create(path)?;
+    }
+    Ok(())
+}
+
+/// kubelet creates these folders before it calls. A mount in one that only this container has would not reach the pod, which would
+/// write to the disk of its node.
+pub(super) fn check_shared(folder: &Path) -> Result<(), Status> {
+    if is_mounted(folder)? || folder.is_dir() {
+        return Ok(());
+    }
+    let is_own = |it: &&Path| it.ends_with("plugins/kubernetes.io") || it.ends_with("pods");
+    let own = folder
+        .ancestors()
+        .find(is_own)
+        .and_then(|it| it.ancestors().nth(if it.ends_with("pods") { 1 } else { 2 }));
+    Err(Status::failed_precondition(format!(
+        "the driver cannot see kubelet's folder {}: set node.kubeletDir in the chart to {}",
+        folder.display(),
+        own.map_or("kubelet's --root-dir".to_owned(), |it| it.display().to_string())
+    )))
 }

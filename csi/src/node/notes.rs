@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
@@ -66,6 +66,15 @@ pub(super) struct Ending {
     pub(super) is_outdated: bool,
 }
 
+/// This node has set a label of the volume, at this epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Labelled {
+    pub(super) epoch: u64,
+}
+
+impl Note for Labelled {
+    const FILE: &str = "labelled.json";
+}
 impl Note for Staged {
     const FILE: &str = "staged.json";
 }
@@ -116,6 +125,25 @@ impl Folder {
 
     pub(super) fn credentials(&self) -> PathBuf {
         self.0.join("credentials.pem")
+    }
+
+    /// The key of an encrypted volume.
+    pub(super) fn key(&self) -> PathBuf {
+        self.0.join("key")
+    }
+
+    /// The standard error of the disk's process. That of the driver ends with its container.
+    pub(super) fn log(&self) -> io::Result<File> {
+        File::options().create(true).read(true).append(true).open(self.0.join("log"))
+    }
+
+    /// Moves that to the log of the driver.
+    pub(super) fn relay_log(&self) {
+        let relay = |mut log: File| {
+            if io::copy(&mut log, &mut io::stderr())? > 0 { log.set_len(0) } else { Ok(()) }
+        };
+        // The folder may just have been removed.
+        let _ = self.log().and_then(relay);
     }
 }
 

@@ -31,6 +31,7 @@ impl Node {
         let staging = Path::new(required("staging path", &request.staging_path)?);
         let is_read_only = request.is_read_only
             || matches!(usage.sharing, Sharing::OneNodeReads | Sharing::ManyRead);
+        mounts::check_shared(path.parent().unwrap_or(&path))?;
         let _guard = self.calls.lock(&folder).await;
         self.forget_lost(&folder).await?;
         rights::note(&folder, &request.volume, &request.context, &BTreeMap::new())?;
@@ -129,7 +130,12 @@ impl Node {
     ) -> Result<wire::Statistics, Status> {
         let (folder, path) =
             (self.folder(&request.volume)?, required("volume path", &request.path)?);
-        let staged = staged_at(&folder, path)?;
+        // For a raw disk, kubelet names a path of its own (Kubernetes, `pkg/volume/csi/csi_plugin.go`, `NewBlockVolumeMapper`).
+        let is_raw = |it: &Staged| {
+            it.usage.file_system.is_none()
+                && Path::new(path).ancestors().any(|it| it.ends_with("volumeDevices"))
+        };
+        let staged = folder.read()?.filter(is_raw).map_or_else(|| staged_at(&folder, path), Ok)?;
         let disk: Disk = folder.read()?.ok_or_else(|| not_there(&folder, path))?;
         let problem = match &disk.lost {
             Some(why) => Some(why.clone()),

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::Node;
 use super::notes::{Folder, Rights};
-use crate::{Handles, TICKET};
+use crate::{Handles, KEY, TICKET};
 
 /// The key of a node-stage secret.
 const SECRET: &str = "credentials.pem";
@@ -33,8 +33,12 @@ pub(super) fn note(
     if folder.read::<Rights>()?.is_none() {
         folder.write(&Rights { handle: handle.to_owned(), ticket, issued: None })?;
     }
-    if let Some(pem) = secrets.get(SECRET) {
-        secret_file::write(&folder.credentials(), pem).map_err(Failure::from)?;
+    for (entry, file) in [(SECRET, folder.credentials()), (KEY, folder.key())] {
+        secrets
+            .get(entry)
+            .map(|text| secret_file::write(&file, text))
+            .transpose()
+            .map_err(Failure::from)?;
     }
     Ok(())
 }

@@ -8,20 +8,19 @@ use std::path::Path;
 
 use tonic::Status;
 use torus_client::Failure;
-use torus_client::clock::now_ms;
-use torus_metadata::{
-    Client, Command, Error, MetadataService, Queries, Refusal, Volume, VolumeSetting,
-};
+use torus_client::credentials::secret_file;
+use torus_metadata::{Client, Queries, Volume};
 
 use super::notes::{Disk, Folder, Rights, Staged};
-use super::{Node, file_systems, mounts, rights};
-use crate::{FileSystem, Sharing, Usage, names, required, wire};
+use super::{Node, file_systems, labels, mounts, rights};
+use crate::{FileSystem, KEY, Sharing, Usage, required, wire};
 
 impl Node {
     pub(super) async fn stage(&self, request: wire::Staging) -> Result<wire::Nothing, Status> {
         let wire::Staging { volume, staging_path, capability, secrets, context } = &request;
         let (folder, path) = (self.folder(volume)?, required("staging path", staging_path)?);
         let usage = Usage::of(capability.as_ref(), self.options.file_system)?;
+        mounts::check_shared(path.as_ref())?;
         let _guard = self.calls.lock(&folder).await;
         self.forget_lost(&folder).await?;
         rights::note(&folder, volume, context, secrets)?;
@@ -95,30 +94,23 @@ impl Node {
     ) -> Result<(), Status> {
         let meta = self.meta(folder).await?;
         let volume = self.volume(folder, &meta).await?;
-        if usage.sharing != Sharing::ManyRead {
-            return self.open(folder, &meta, volume, path, usage).await;
+        if volume.key.is_some() && !folder.key().exists() {
+            return Err(Status::failed_precondition(format!(
+                "volume {} is encrypted, so its PersistentVolume needs a nodeStageSecretRef with the entry {KEY:?}",
+                volume.name
+            )));
         }
-        let frozen = |volume: &Volume| {
-            volume.snapshots.iter().find(|it| it.name == names::READ_ONLY).map(|it| it.size)
-        };
-        let source = format!("{}@{}", volume.name, names::READ_ONLY);
-        let is_attached = folder.read::<Disk>()?.is_some_and(|disk| disk.source == source);
-        let size = match frozen(&volume) {
-            Some(size) if is_attached || folder.read::<Disk>()?.is_none() => size,
-            _ => self.freeze(folder, &meta, volume, path, usage).await?,
-        };
-        let device = self.attach(folder, source, size, false).await?;
-        if let Some((kind, flags)) = &usage.file_system
-            && !mounts::is_mounted(path)?
-        {
-            file_systems::mount(*kind, &device, path, &[flags, &["ro".to_owned()][..]].concat())
-                .await?;
+        if folder.read::<Disk>()?.is_none() {
+            self.clear_labels(&meta, &volume).await?;
         }
-        Ok(())
+        match usage.sharing {
+            Sharing::ManyRead => self.open_for_readers(folder, &meta, volume, path, usage).await,
+            _ => self.open(folder, &meta, volume, path, usage).await,
+        }
     }
 
     /// Attaches the volume for writing. Its file system is made, mounted and grown as needed.
-    async fn open(
+    pub(super) async fn open(
         &self,
         folder: &Folder,
         meta: &Client,
@@ -136,13 +128,19 @@ impl Node {
         let Some((kind, flags)) = &usage.file_system else {
             // What the pod writes must not look like an interrupted `mkfs`.
             if is_interrupted {
-                set_labels(meta, &volume, &[(Volume::FORMATTING, "")]).await?;
+                labels::set(meta, &volume, &[(Volume::FORMATTING, "")]).await?;
             }
             return Ok(());
         };
+        let is_writable = !flags.iter().any(|flag| flag == "ro");
         if !mounts::is_mounted(path)? {
             if !is_formatted && (is_interrupted || is_blank(meta, &volume).await?) {
                 format(meta, &volume, *kind, &device).await?;
+            } else if is_writable {
+                file_systems::check(*kind, &device).await.map_err(|failure| {
+                    let (name, why) = (&volume.name, failure.line());
+                    Status::failed_precondition(format!("volume {name}: {why}; take a snapshot, attach it with torusblk, and run e2fsck"))
+                })?;
             }
             file_systems::mount(*kind, &device, path, flags).await.map_err(|failure| {
                 let (name, kind) = (&volume.name, kind.name());
@@ -153,40 +151,13 @@ impl Node {
             })?;
         }
         // A clone may be larger than its source, and a volume may have grown while nobody used it.
-        if !flags.iter().any(|flag| flag == "ro") {
+        if is_writable {
             file_systems::grow(*kind, &device, path).await?;
         }
         Ok(())
     }
 
-    /// Takes the snapshot that all readers use, and returns its size. The file system is mounted once before, as it may have
-    /// to replay its log, which readers cannot. Another node may be doing the same; then Kubernetes repeats the call.
-    async fn freeze(
-        &self,
-        folder: &Folder,
-        meta: &Client,
-        volume: Volume,
-        path: &Path,
-        usage: &Usage,
-    ) -> Result<u64, Status> {
-        self.open(folder, meta, volume, path, usage).await?;
-        mounts::unmount(path).await?;
-        self.detach(folder).await?;
-        let Volume { id, size, head, .. } = self.volume(folder, meta).await?;
-        let head = head.ok_or_else(|| Status::internal("the volume has no checkpoint"))?;
-        let take = Command::SnapshotClosed {
-            volume: id,
-            head,
-            name: names::READ_ONLY.to_owned(),
-            created_ms: now_ms(),
-        };
-        match meta.execute(take).await {
-            Ok(_) | Err(Error::Refused(Refusal::SnapshotExists { .. })) => Ok(size),
-            Err(error) => Err(Failure::from(error).into()),
-        }
-    }
-
-    /// Credentials from a secret stay: kubelet sends that only to stage, and may go on with publishing.
+    /// Credentials and keys from a secret stay: kubelet sends that only to stage, and may go on with publishing.
     pub(super) async fn tear_down(&self, folder: &Folder) -> Result<(), Status> {
         if let Some(Staged { path, pods, .. }) = folder.read()? {
             for pod in pods.keys() {
@@ -197,13 +168,21 @@ impl Node {
                     )));
                 }
             }
-            mounts::unmount(&path).await?;
+            mounts::unmount_everywhere(&path).await?;
         }
         self.detach(folder).await?;
+        labels::attempt(self.unlabel(folder, |_| true)).await;
         self.give_back(folder).await?;
-        let has_secret = folder.credentials().exists()
-            && folder.read::<Rights>()?.is_some_and(|it| it.issued.is_none());
-        Ok(if has_secret { folder.remove::<Staged>() } else { folder.forget() }?)
+        if folder.credentials().exists()
+            && folder.read::<Rights>()?.is_some_and(|it| it.issued.is_none())
+        {
+            return Ok(folder.remove::<Staged>()?);
+        }
+        let key = secret_file::read(&folder.key());
+        folder.forget()?;
+        Ok(key
+            .map_or(Ok(()), |key| secret_file::write(&folder.key(), &key))
+            .map_err(Failure::from)?)
     }
 }
 
@@ -229,21 +208,9 @@ async fn format(
     kind: FileSystem,
     device: &Path,
 ) -> Result<(), Failure> {
-    set_labels(meta, volume, &[(Volume::FORMATTING, kind.name())]).await?;
+    labels::set(meta, volume, &[(Volume::FORMATTING, kind.name())]).await?;
     // Both programs sync the device before they end.
     file_systems::make(kind, device).await?;
     tracing::info!(volume = volume.name, file_system = kind.name(), "formatted");
-    set_labels(meta, volume, &[(Volume::FORMATTED, kind.name()), (Volume::FORMATTING, "")]).await
-}
-
-/// An empty value removes a label.
-async fn set_labels(
-    meta: &Client,
-    volume: &Volume,
-    labels: &[(&str, &str)],
-) -> Result<(), Failure> {
-    let settings =
-        labels.iter().map(|&(key, value)| VolumeSetting::Label(key.into(), value.into()));
-    let settings = settings.collect();
-    Ok(meta.execute(Command::ChangeVolume { volume: volume.id, settings }).await.map(drop)?)
+    labels::set(meta, volume, &[(Volume::FORMATTED, kind.name()), (Volume::FORMATTING, "")]).await
 }

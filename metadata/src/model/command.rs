@@ -6,6 +6,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
+use super::Tenancy;
 use super::{
     AuditEntry, AuthorityId, ContentVersion, Forwarding, GlobalMetadata, Head, Healing, Incident,
     IssuedCredentials, Peer, ProtectedKey, Provision, Ring, SessionId, Site, SnapshotId, Step,
@@ -569,5 +570,13 @@ pub enum Command {
         all: u64,
         #[n(2)]
         own: Vec<(SnapshotId, u64)>,
+    },
+    /// Gives a volume to a controller of Kubernetes.
+    #[n(82)]
+    SetTenancy {
+        #[n(0)]
+        volume: VolumeId,
+        #[n(1)]
+        tenancy: Tenancy,
     },
 }

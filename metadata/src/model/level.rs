@@ -124,6 +124,7 @@ impl Command {
             Self::WantPage { .. } | Self::LockFedVolume { .. } => FeatureLevel(7),
             Self::ChangeVolume { settings, .. } => with_settings(FeatureLevel(6), settings),
             Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => FeatureLevel(6),
+            Self::Provision(new) if new.key.is_some() => FeatureLevel(9),
             Self::Provision(new) => with_settings(FeatureLevel(8), &new.settings),
             Self::RetireVolume { .. }
             | Self::RetireSnapshot { .. }
@@ -134,6 +135,7 @@ impl Command {
             Self::DescribePeer { .. }
             | Self::ShareVolume { .. }
             | Self::MarkComplete(_)
+            | Self::SetTenancy { .. }
             | Self::LockAnyVolume { .. }
             | Self::PinAnySnapshot { .. }
             | Self::RaiseFormat { .. }

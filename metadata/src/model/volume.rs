@@ -166,6 +166,9 @@ pub struct Provision {
     /// Daemons set it for controllers.
     #[n(5)]
     pub tenancy: Option<Tenancy>,
+    /// A clone has that of its parent.
+    #[n(6)]
+    pub key: Option<ProtectedKey>,
 }
 
 /// The stay of a deleted volume in the trash.
@@ -187,6 +190,10 @@ impl Volume {
     pub const FORMATTED: &str = "formatted";
     /// The same for a file system that a node has begun to make.
     pub const FORMATTING: &str = "formatting";
+    /// The label by which a node of Kubernetes asks others to leave the volume to it while its driver is replaced.
+    pub const KEPT_FOR: &str = "kept-for";
+    /// The label that names a node whose pods can no longer use the volume.
+    pub const LOST_ON: &str = "lost-on";
 
     /// Whether it has a label, which is written as `KEY` or `KEY=VALUE`. `KEY=` means that it lacks it.
     pub fn has_label(&self, label: &str) -> bool {
@@ -331,6 +338,17 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// How the names begin of those that the nodes of Kubernetes attach for many readers. Version 0.1 has one, with just this name.
+    pub const FOR_READERS: &str = "read-only";
+
+    /// Every writer of the volume may delete such a one.
+    pub fn is_for_readers(&self) -> bool {
+        let rest = self.name.strip_prefix(Self::FOR_READERS);
+        rest.is_some_and(|it| {
+            it.is_empty() || it.strip_prefix(".csi-").is_some_and(|it| it.parse::<u64>().is_ok())
+        })
+    }
+
     /// How the names begin of those that schedules, backups and mirrors take.
     pub const SCHEDULED: &str = "auto-";
     pub const OF_BACKUP: &str = "backup-";

@@ -19,8 +19,8 @@ use self::describe::describe;
 pub(crate) use self::hide::{hide_from_reply, hide_from_watch};
 use crate::clock::now_ms;
 use crate::model::{
-    AuditEntry, Command, IssuedCredentials, Query, Report, SessionId, Table, Task, Tenancy, Token,
-    Volume, VolumeSetting, WriterRequestId,
+    AuditEntry, Command, IssuedCredentials, Query, Report, SessionId, Snapshot, SnapshotId, Table,
+    Task, Tenancy, Token, Volume, VolumeSetting, WriterRequestId,
 };
 use crate::rpc::Call;
 use crate::server::replica::Replica;
@@ -291,7 +291,7 @@ fn sender(command: &Command) -> Sender<'_> {
         }
         Command::SnapshotClosed { volume, .. } => Sender::SnapshotTaker(slice::from_ref(volume)),
         Command::ChangeVolume { volume, settings }
-            if !settings.is_empty() && settings.iter().all(is_about_mkfs) =>
+            if !settings.is_empty() && settings.iter().all(is_note_of_node) =>
         {
             Sender::User(*volume, Access::Write)
         }
@@ -304,7 +304,8 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::TrashVolume { volume, .. }
         | Command::RetireVolume { volume, .. } => Sender::CreatorOf(*volume),
         Command::Provision(new) => Sender::Controller(new.source.map(|(volume, _)| volume)),
-        Command::ResizeVolume { volume, epoch: None, request: None, .. } => Sender::Controller(Some(*volume)),
+        Command::ResizeVolume { volume, epoch: None, request: None, .. }
+        | Command::EvictWriter { volume, .. } => Sender::Controller(Some(*volume)),
         Command::RevokeCredentials(id) => Sender::Holder(*id),
         Command::CommitFlattened { request: None, .. }
         | Command::ResizeVolume { request: None, .. }
@@ -314,7 +315,6 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CloneVolume { .. }
         | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
         | Command::UndeleteVolume { .. }
-        | Command::EvictWriter { .. }
         | Command::MarkComplete(_)
         | Command::ProtectSnapshot { is_protected: true, .. }
         | Command::RemovePeer(_)
@@ -327,6 +327,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
         | Command::AskSeveralWriters { .. }
         | Command::ForgetLostVolumes
+        | Command::SetTenancy { .. }
         | Command::GiveUpPeer(_)
         | Command::ChangeVolumeKey { .. }
         | Command::CreateToken(_)
@@ -380,6 +381,13 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::Audit
             | Query::AuditAfter(_) => !matches!(user.role, Role::Client(_)),
         },
+        Call::Execute(_, Command::RetireSnapshot { volume, snapshot }, _)
+            if matches!(user.role, Role::Client(_))
+                && state.volumes.get(volume).is_some_and(|it| is_of_nodes(it, *snapshot))
+                && user.may(volume.get(), Access::Write) =>
+        {
+            true
+        }
         Call::Execute(_, command, _) => match (sender(command), &user.role) {
             (Sender::Daemon, _) => false,
             (_, Role::Admin) => true,
@@ -417,8 +425,15 @@ fn limited(caller: &Caller) -> Option<&User> {
     user.filter(|user| matches!(user.role, Role::Client(_)))
 }
 
-fn is_about_mkfs(setting: &VolumeSetting) -> bool {
-    matches!(setting, VolumeSetting::Label(key, _) if key == Volume::FORMATTED || key == Volume::FORMATTING)
+/// An admin may have given the plain name to a snapshot of a volume that Kubernetes does not manage.
+fn is_of_nodes(volume: &Volume, id: SnapshotId) -> bool {
+    let found = volume.snapshots.iter().find(|it| it.id == id && it.is_for_readers());
+    found.is_some_and(|it| volume.tenancy.is_some() || it.name != Snapshot::FOR_READERS)
+}
+
+fn is_note_of_node(setting: &VolumeSetting) -> bool {
+    let keys = [Volume::FORMATTED, Volume::FORMATTING, Volume::KEPT_FOR, Volume::LOST_ON];
+    matches!(setting, VolumeSetting::Label(key, _) if keys.contains(&key.as_str()))
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ impl Volume {
 
 impl Head {
     /// Whether it is the same checkpoint; the log position may differ.
-    pub(super) fn has_inode_of(&self, other: &Self) -> bool {
+    pub fn has_inode_of(&self, other: &Self) -> bool {
         self.inode_ref() == other.inode_ref()
     }
 }

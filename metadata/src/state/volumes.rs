@@ -5,7 +5,7 @@ use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 use super::checks::{NameError, check_size, in_use, name_error};
 use super::{Change, State, requests};
 use crate::model::{
-    Event, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Snapshot, Volume,
+    Event, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Snapshot, Tenancy, Volume,
     WriterRequestId,
 };
 
@@ -46,13 +46,13 @@ impl State {
     }
 
     pub(super) fn provision(&mut self, new: Provision) -> Result<Change, Refusal> {
-        let Provision { name, size, spec: block_spec, source, settings, tenancy } = new;
+        let Provision { name, size, spec: block_spec, source, settings, tenancy, key } = new;
         let new = match source {
             Some((volume, snapshot)) => {
                 let clone = self.new_clone(volume, snapshot, name)?;
                 NewVolume { size: size.max(clone.size), ..clone }
             }
-            None => NewVolume { name, size, block_spec, head: None, parent: None, key: None },
+            None => NewVolume { name, size, block_spec, head: None, parent: None, key },
         };
         let mut volume = Volume { tenancy, ..self.next_volume(new)? };
         volume.apply(settings)?;
@@ -63,6 +63,16 @@ impl State {
             events = self.retire_snapshot(parent, snapshot)?.events.unwrap_or_default();
         }
         self.insert_volume(volume, events)
+    }
+
+    pub(super) fn set_tenancy(
+        &mut self,
+        volume: VolumeId,
+        tenancy: Tenancy,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(volume)?;
+        volume.tenancy = Some(tenancy);
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
     pub(super) fn add_volume(&mut self, new: NewVolume) -> Result<Change, Refusal> {

@@ -41,6 +41,7 @@ const NOT_LISTED: &[(&str, &str)] = &[
     ("torusctl disk list", NEEDS_SYSTEMD),
     ("torusctl disk remove", NEEDS_SYSTEMD),
     ("torusctl disk replace", NEEDS_SYSTEMD),
+    ("torusctl kubernetes claims", "It prints a list of Kubernetes objects."),
     ("torusctl top", "It is interactive and prints no JSON; use `torusctl iostat`."),
 ];
 const NEEDS_SYSTEMD: &str = "Its output depends on the systemd services of the host.";

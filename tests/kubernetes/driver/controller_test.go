@@ -4,6 +4,7 @@ package driver
 import (
 	"fmt"
 	"math/rand"
+	"os"
 	"sync"
 	"testing"
 	"time"
@@ -150,6 +151,7 @@ func TestEachPartHasOnlyItsRights(t *testing.T) {
 	sh(t, "torusctl credentials create app --volume foreign --output "+node.dir+"/app.pem")
 	secrets := map[string]string{"credentials.pem": sh(t, "cat "+node.dir+"/app.pem")}
 	foreign := &csi.Volume{VolumeId: id}
+	must(0, os.Mkdir(node.staging(foreign), 0o750))
 	must(node.NodeStageVolume(background, &csi.NodeStageVolumeRequest{VolumeId: id, StagingTargetPath: node.staging(foreign), VolumeCapability: raw, Secrets: secrets}))
 	// The next driver frees a volume without pods, and keeps its secret for the pod that comes.
 	node.kill()

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -47,6 +48,10 @@ type plugin struct {
 	dir       string
 	arguments []string
 	process   *exec.Cmd
+	// The command that starts the driver, if there is one.
+	wrapper []string
+	// Those of each request to stage.
+	secrets map[string]string
 }
 
 func must[T any](value T, err error) T {
@@ -77,7 +82,8 @@ func (p *plugin) socket() string { return p.dir + "/socket" }
 
 // Programs in the folder bin of the plugin replace those of the host.
 func (p *plugin) run() {
-	p.process = exec.Command("torus-csi", p.arguments...)
+	words := slices.Concat(p.wrapper, []string{"torus-csi"}, p.arguments)
+	p.process = exec.Command(words[0], words[1:]...)
 	p.process.Env = append(os.Environ(), "TORUS_JOURNAL="+p.dir+"/journal", "PATH="+p.dir+"/bin:"+os.Getenv("PATH"))
 	p.process.Stderr = must(os.OpenFile(p.dir+"/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600))
 	must(0, p.process.Start())
@@ -185,11 +191,14 @@ func (p *plugin) deleteSnapshot(snapshot *csi.Snapshot) {
 func (p *plugin) staging(volume *csi.Volume) string { return p.dir + "/staged-" + volume.VolumeId }
 
 func (p *plugin) stage(volume *csi.Volume, use *csi.VolumeCapability) error {
-	_, err := p.NodeStageVolume(background, &csi.NodeStageVolumeRequest{VolumeId: volume.VolumeId, StagingTargetPath: p.staging(volume), VolumeCapability: use, VolumeContext: volume.VolumeContext})
+	// kubelet makes the folders. That of a lost disk cannot even be looked at.
+	os.Mkdir(p.staging(volume), 0o750)
+	_, err := p.NodeStageVolume(background, &csi.NodeStageVolumeRequest{VolumeId: volume.VolumeId, StagingTargetPath: p.staging(volume), VolumeCapability: use, VolumeContext: volume.VolumeContext, Secrets: p.secrets})
 	return err
 }
 
 func (p *plugin) publish(volume *csi.Volume, use *csi.VolumeCapability, path string) error {
+	must(0, os.MkdirAll(filepath.Dir(path), 0o750))
 	_, err := p.NodePublishVolume(background, &csi.NodePublishVolumeRequest{VolumeId: volume.VolumeId, StagingTargetPath: p.staging(volume), TargetPath: path, VolumeCapability: use, VolumeContext: volume.VolumeContext})
 	return err
 }

@@ -2,7 +2,7 @@
 
 /// The headings, and the commands below each.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Volumes", &["volume", "snapshot", "backup", "mirror"]),
+    ("Volumes", &["volume", "snapshot", "backup", "mirror", "kubernetes"]),
     ("Cluster", &["init", "peer", "disk", "cluster", "wait", "scrub"]),
     ("Monitoring", &["status", "health", "top", "iostat", "events", "watch", "login"]),
     ("Security", &["token", "client", "credentials", "authority", "audit"]),

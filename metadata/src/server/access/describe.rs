@@ -33,6 +33,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             Some((volume, id)) => format!("create volume {} from {}", new.name, snapshot(&volume, id)),
             None => format!("create volume {} of {}", new.name, Size(new.size)),
         },
+        Command::SetTenancy { volume, tenancy } => format!("give volume {} to {}", name(volume), tenancy.controller),
         Command::EvictWriter { volume, .. } => format!("evict the writer of volume {}", name(volume)),
         Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } | Command::RetireVolume { volume, .. } => {
             format!("delete volume {}", name(volume))

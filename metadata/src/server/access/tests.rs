@@ -232,6 +232,19 @@ fn with_duty(state: &mut State, id: u128, name: &str, duty: Duty) -> Caller {
     Caller { user: Some(Arc::new((id, user))), address: [10, 0, 0, 1].into() }
 }
 
+fn provision(source: Option<(VolumeId, SnapshotId)>) -> Command {
+    let (name, settings) = ("claim".to_owned(), Vec::new());
+    Command::Provision(Box::new(crate::model::Provision {
+        name,
+        size: 1,
+        spec: None,
+        source,
+        settings,
+        tenancy: None,
+        key: None,
+    }))
+}
+
 #[test]
 fn a_controller_has_only_the_volumes_of_its_name() {
     let mut state = state();
@@ -244,22 +257,13 @@ fn a_controller_has_only_the_volumes_of_its_name() {
     ];
     let callers: Vec<_> =
         (1..).zip(duties).map(|(id, (name, duty))| with_duty(&mut state, id, name, duty)).collect();
-    let provision = |source| {
-        let (name, settings) = ("claim".to_owned(), Vec::new());
-        Command::Provision(Box::new(crate::model::Provision {
-            name,
-            size: 1,
-            spec: None,
-            source,
-            settings,
-            tenancy: None,
-        }))
-    };
     let mut call = execute(provision(None));
     authorize(&state, &with_stored_rights(&state, &callers[0]), &mut call).unwrap();
     let Call::Execute(_, command, _) = call else { panic!("{call:?}") };
     state.apply(command).0.unwrap();
 
+    let tenancy = state.volumes[&volume(3)].tenancy.clone().unwrap();
+    let evict = |id| Command::EvictWriter { volume: volume(id), epoch: Default::default() };
     let retire = |id| Command::RetireVolume { volume: volume(id), kept: [].into(), now_ms: 0 };
     let commands = [
         ("create", provision(None)),
@@ -269,6 +273,9 @@ fn a_controller_has_only_the_volumes_of_its_name() {
             "grow its own",
             Command::ResizeVolume { volume: volume(3), epoch: None, size: 2, request: None },
         ),
+        ("evict from its own", evict(3)),
+        ("evict from disk", evict(1)),
+        ("take disk", Command::SetTenancy { volume: volume(1), tenancy }),
         ("delete its own", retire(3)),
         ("delete disk", retire(1)),
         ("revoke the guest", Command::RevokeCredentials(Uuid::from_u128(5))),
@@ -287,6 +294,9 @@ fn a_controller_has_only_the_volumes_of_its_name() {
         clone its own: yes yes no no no
         clone disk: no no no no no
         grow its own: yes yes no no no
+        evict from its own: yes yes no no no
+        evict from disk: no no no no no
+        take disk: no no no no no
         delete its own: yes yes no no no
         delete disk: no no no no no
         revoke the guest: no no no no yes

@@ -122,6 +122,7 @@ pub(super) fn parse(line: &str) -> Command {
             source: Some((volume(), snapshot(2))),
             settings: vec![VolumeSetting::Label(words[5].to_owned(), "x".to_owned())],
             tenancy: None,
+            key: None,
         })),
         "evict" => Command::EvictWriter { volume: volume(), epoch: epoch(2) },
         "want" => Command::WantLock(volume()),

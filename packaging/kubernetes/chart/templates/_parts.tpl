@@ -5,9 +5,32 @@
 
 {{- define "torus.environment" -}}
 - {name: TORUS_CLUSTER, value: {{ include "torus.peers" . }}}
+- {name: TORUS_DRIVER, value: {{ .Values.driverName }}}
 - {name: TORUS_CREDENTIALS, value: /credentials/credentials.pem}
 {{- end }}
 
 {{- define "torus.unprivileged" -}}
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+{{- end }}
+
+{{/* What a second installation adds to the names that it would share with the first. */}}
+{{- define "torus.suffix" -}}
+{{ if ne .Values.driverName "csi.torus" }}-{{ .Values.driverName }}{{ end }}
+{{- end }}
+
+{{/* The specification of a pod that runs torusctl with the credentials of the controller, up to its command. */}}
+{{- define "torus.torusctl" -}}
+automountServiceAccountToken: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+hostNetwork: {{ .Values.controller.hostNetwork }}
+terminationGracePeriodSeconds: 1
+volumes: [{name: credentials, secret: {secretName: torus-controller, defaultMode: 256}}]
+containers:
+- name: torusctl
+  image: {{ .Values.image }}
+  env:
+  {{- include "torus.environment" . | nindent 2 }}
+  {{ include "torus.unprivileged" . }}
+  resources: {{ toJson .Values.sidecars.resources }}
+  volumeMounts: [{name: credentials, mountPath: /credentials}]
 {{- end }}

@@ -1,6 +1,6 @@
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
-metadata: {name: csi.torus}
+metadata: {name: {{ .Values.driverName }}}
 spec:
   # A volume follows its pod. The cluster itself refuses a second writer, and shuts out a former one.
   attachRequired: false
@@ -12,7 +12,8 @@ kind: StorageClass
 metadata:
   name: {{ .Values.storageClass.name }}
   annotations: {storageclass.kubernetes.io/is-default-class: {{ .Values.storageClass.isDefault | quote }}}
-provisioner: csi.torus
+provisioner: {{ .Values.driverName }}
+reclaimPolicy: {{ .Values.storageClass.reclaimPolicy }}
 allowVolumeExpansion: true
 # Deleted files give their space back to the cluster.
 mountOptions: [discard]
@@ -25,7 +26,7 @@ parameters:
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata: {name: {{ .Values.storageClass.name }}}
-driver: csi.torus
+driver: {{ .Values.driverName }}
 deletionPolicy: Delete
 {{- end }}
 {{- if .Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1" }}
@@ -33,6 +34,6 @@ deletionPolicy: Delete
 apiVersion: groupsnapshot.storage.k8s.io/v1
 kind: VolumeGroupSnapshotClass
 metadata: {name: {{ .Values.storageClass.name }}}
-driver: csi.torus
+driver: {{ .Values.driverName }}
 deletionPolicy: Delete
 {{- end }}

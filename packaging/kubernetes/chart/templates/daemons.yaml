@@ -1,5 +1,7 @@
 {{- if .Values.daemons.enabled }}
 {{- $first := required "name the node that creates the cluster: --set daemons.firstNode=NAME" .Values.daemons.firstNode }}
+{{- $service := .Values.daemons.service }}
+{{- $disks := prepend .Values.daemons.disks (pick .Values.daemons "dataDir" "size") }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: torusd, namespace: {{ .Release.Namespace }}}
@@ -11,33 +13,69 @@ spec:
     metadata: {labels: {app: torusd}}
     spec:
       hostNetwork: true
+      securityContext: {{ toJson .Values.daemons.securityContext }}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
       nodeSelector: {torus/storage: "true"}
       tolerations: [{operator: Exists}]
       containers:
-      - name: torusd
-        image: {{ .Values.image }}
+      {{- range $at, $disk := $disks }}
+      - name: torusd{{ if $at }}-{{ $at }}{{ end }}
+        image: {{ $.Values.image }}
         command:
         - sh
         - -ec
         - |
-          set -- torusd --peer-address "$ADDRESS:40000" --auto-join
+          case $ADDRESS in *:*) ADDRESS="[$ADDRESS]" ;; esac
+          set -- torusd --peer-address "$ADDRESS:{{ add 40000 $at }}" --auto-join
+          {{- range $node, $zone := $.Values.daemons.zones }}
+          [ "$NODE" != {{ squote $node }} ] || set -- "$@" --zone {{ $zone }}
+          {{- end }}
+          {{- if $service.enabled }}
+          set -- "$@" --http-address "$ADDRESS:{{ add 4080 $at }}"{{ if $service.tlsSecret }} --http-tls /tls{{ end }}
+          {{- end }}
           # Once there is a token, there is a cluster. So a first node with a new disk joins it too.
-          until [ -e /token/token ] || [ "$NODE" = {{ $first }} ]; do sleep 1; done
+          until [ -e /token/token ]{{ if not $at }} || [ "$NODE" = {{ $first }} ]{{ end }}; do sleep 1; done
           [ ! -e /token/token ] || set -- "$@" --join "$TORUS_CLUSTER" --token-file /token/token
           exec "$@"
         env:
-        - {name: TORUS_CLUSTER, value: {{ include "torus.peers" . }}}
+        - {name: TORUS_CLUSTER, value: {{ include "torus.peers" $ }}}
         - {name: TORUS_DATA_DIR, value: /data/daemon}
-        - {name: TORUS_SIZE, value: {{ .Values.daemons.size | quote }}}
+        - {name: TORUS_SIZE, value: {{ $disk.size | quote }}}
         - {name: XDG_CONFIG_HOME, value: /data/admin}
         - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-        volumeMounts: [{name: data, mountPath: /data}, {name: token, mountPath: /token}]
+        resources: {{ toJson $.Values.daemons.resources }}
+        volumeMounts:
+        - {name: data{{ if $at }}-{{ $at }}{{ end }}, mountPath: /data}
+        - {name: token, mountPath: /token}
+        {{- if $service.tlsSecret }}
+        - {name: tls, mountPath: /tls}
+        {{- end }}
+      {{- end }}
       volumes:
       - {name: data, hostPath: {path: {{ .Values.daemons.dataDir }}, type: DirectoryOrCreate}}
+      {{- range $at, $disk := .Values.daemons.disks }}
+      - {name: data-{{ add1 $at }}, hostPath: {path: {{ $disk.dataDir }}, type: Directory}}
+      {{- end }}
+      {{- with $service.tlsSecret }}
+      - name: tls
+        secret: {secretName: {{ . }}, defaultMode: 256, items: [{key: tls.crt, path: server-cert.pem}, {key: tls.key, path: server-key.pem}]}
+      {{- end }}
       - {name: token, secret: {secretName: torus-token, optional: true, defaultMode: 256}}
+{{- if $service.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: torusd, namespace: {{ .Release.Namespace }}, labels: {app: torusd}}
+spec:
+  selector: {app: torusd}
+  ports:
+  {{- range $at, $_ := $disks }}
+  - {name: http{{ if $at }}-{{ $at }}{{ end }}, port: {{ add 4080 $at }}}
+  {{- end }}
+{{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -63,6 +101,8 @@ spec:
   template:
     spec:
       serviceAccountName: torus-init
+      securityContext: {{ toJson .Values.daemons.securityContext }}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       hostNetwork: true
       nodeName: {{ $first }}
       restartPolicy: OnFailure
@@ -74,9 +114,11 @@ spec:
         - -euc
         - |
           account=/var/run/secrets/kubernetes.io/serviceaccount
+          api=$KUBERNETES_SERVICE_HOST
+          [[ $api != *:* ]] || api="[$api]"
           secret() { # NAME CURL-OPTION...
-            curl -fsS -o /dev/null --cacert $account/ca.crt -H "Authorization: Bearer $(<$account/token)" "${@:2}" \
-              "https://$KUBERNETES_SERVICE_HOST:$KUBERNETES_SERVICE_PORT/api/v1/namespaces/$(<$account/namespace)/secrets/torus-$1?fieldManager=torus"
+            curl -gfsS -o /dev/null --cacert $account/ca.crt -H "Authorization: Bearer $(<$account/token)" "${@:2}" \
+              "https://$api:$KUBERNETES_SERVICE_PORT/api/v1/namespaces/$(<$account/namespace)/secrets/torus-$1?fieldManager=torus"
           }
           put() { # NAME KEY FILE
             echo "{apiVersion: v1, kind: Secret, metadata: {name: torus-$1}, data: {$2: $(base64 -w0 "$3")}}" |
@@ -95,4 +137,6 @@ spec:
         volumeMounts: [{name: data, mountPath: /data}]
       volumes:
       - {name: data, hostPath: {path: {{ .Values.daemons.dataDir }}, type: DirectoryOrCreate}}
+{{- else if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" (lookup "apps/v1" "DaemonSet" .Release.Namespace "torusd")) .Release.Name }}
+{{- fail "this upgrade would stop all daemons: add --reset-then-reuse-values; if you mean it, delete the DaemonSet torusd first" }}
 {{- end }}
