@@ -70,6 +70,12 @@ impl Tenant<'_> {
         .await
     }
 
+    async fn set_own(&self, schedule: Option<Schedule>) -> Checked {
+        let (volumes, store) = (vec![self.volume().await?.id], Some(STORE.to_owned()));
+        let order = Order::SetSchedule { volumes, store, schedule, day_start: None };
+        persist("setting a schedule", async || self.site.order(&order).await).await.map(drop)
+    }
+
     async fn series(&self) -> Checked<Series> {
         let found = self
             .site
@@ -110,19 +116,14 @@ impl Tenant<'_> {
     /// The idle site plays the cluster as it was when it had just begun the series: it has the folder, and lower revisions.
     async fn roll_back(&mut self, month: u64) -> Checked {
         let (former, backups) = (self.series().await?, self.backups().await?);
-        let off = Order::SetSchedule {
-            volumes: vec![former.volume],
-            store: Some(STORE.to_owned()),
-            schedule: None,
-            day_start: None,
-        };
-        persist("ending the schedule", async || self.site.order(&off).await).await?;
+        self.set_own(None).await?;
         (self.site, self.history) = (&self.world.sites[0], History::new());
         self.create_volume().await?;
-        self.set_default(None, 1).await?;
         let volume = self.volume().await?.id;
-        let series =
-            Series { folder: former.folder, ..Series::new(STORE, volume, Default::default()) };
+        let series = Series {
+            folder: former.folder.clone(),
+            ..Series::new(STORE, volume, Default::default())
+        };
         let value = Some(minicbor::to_vec(series).map_err(line)?.into());
         let records = vec![RecordEdit {
             table: Table::Series,
@@ -132,7 +133,9 @@ impl Tenant<'_> {
         }];
         self.site.execute(Command::Transact(Transaction { records, volumes: Vec::new() })).await?;
         let has_bug = self.world.context.feature_bug.get() == Some(&FeatureBug::RollbackUnnoticed);
-        self.world.outside.hides_indexes.set(has_bug);
+        self.world.outside.hidden.replace(has_bug.then_some(former.folder));
+        self.set_own(Some("monthly:1".parse().map_err(line)?)).await?;
+        self.live_in(month).await?;
         self.live_in(month + 1).await?;
         self.live_in(month + 2).await?;
         // The idle site may have had more commits than the other after all.

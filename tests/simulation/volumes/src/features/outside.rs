@@ -43,8 +43,8 @@ pub(super) struct Outside {
     locks: RefCell<BTreeMap<String, u64>>,
     /// How far the date is ahead of the simulated time.
     pub(super) skipped_ms: Cell<u64>,
-    /// The index of each volume looks empty until it is written to.
-    pub(super) hides_indexes: Cell<bool>,
+    /// The index of this folder looks empty until it is written to.
+    pub(super) hidden: RefCell<Option<String>>,
     /// Whether the store loses objects and is rolled back. No mirror and no running restore could survive that.
     pub(super) loses_data: bool,
 }
@@ -61,7 +61,7 @@ impl Outside {
             unreadable: RefCell::default(),
             locks: RefCell::default(),
             skipped_ms: Cell::new(0),
-            hides_indexes: Cell::new(false),
+            hidden: RefCell::default(),
             loses_data,
         })
     }
@@ -82,7 +82,10 @@ impl Outside {
     }
 
     fn is_hidden(&self, name: &str) -> bool {
-        self.hides_indexes.get() && name.starts_with("index/") && name.matches('/').count() == 2
+        self.hidden
+            .borrow()
+            .as_ref()
+            .is_some_and(|folder| name.starts_with(&format!("index/{folder}/")))
     }
 
     /// Injects faults until it is dropped.
@@ -212,7 +215,9 @@ impl Backend for Connection {
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
         self.request(|objects| objects.insert(name.to_owned(), bytes)).await?;
         self.outside.unreadable.borrow_mut().remove(name);
-        self.outside.hides_indexes.update(|hides| hides && !self.outside.is_hidden(name));
+        if self.outside.is_hidden(name) {
+            self.outside.hidden.take();
+        }
         Ok(())
     }
 
