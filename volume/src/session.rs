@@ -1,7 +1,6 @@
 //! Keeps the session of an open volume or snapshot alive. If the session ended because the metadata
 //! service was unavailable, it opens a new one and takes the lock again with the old epoch.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -54,28 +53,31 @@ pub async fn share(
 ) {
     // The session of the lock reports the counters.
     let options = Options { meter: None, ..options };
+    // It is also closed if `until` ends while the answer to `ShareVolume` is on its way.
+    let opened = Mutex::new(None);
     let register = || async {
         let (needed, present) = (FeatureLevel::OWNERS, meta.level().await?);
         if present < needed {
             return Err(MetadataError::from(Refusal::Level { needed, present }));
         }
         let session = open_session(&meta, &options).await?;
+        *opened.lock() = Some(session);
         meta.execute(Command::ShareVolume { volume, session }).await.map(|_| session)
     };
-    let (mut until, report) =
-        (pin!(until), |error| tracing::debug!(%volume, %error, "not listed as a client"));
-    let session = tokio::select! {
-        biased;
-        () = &mut until => return,
-        session = until_ok(options.session_ttl, register, report) => session,
+    let listed = async {
+        let report = |error| tracing::debug!(%volume, %error, "not listed as a client");
+        let session = until_ok(options.session_ttl, register, report).await;
+        keep(&meta, &options, session, Held::Share { volume }, Lease::default()).await
     };
     tokio::select! {
         biased;
         () = until => {}
-        _ = keep(&meta, &options, session, Held::Share { volume }, Lease::default()) => {}
+        _ = listed => {}
     }
-    // Otherwise it expires.
-    let _ = timeout(options.session_ttl, meta.execute(Command::CloseSession(session))).await;
+    if let Some(session) = opened.into_inner() {
+        // Otherwise it expires.
+        let _ = timeout(options.session_ttl, meta.execute(Command::CloseSession(session))).await;
+    }
 }
 
 /// Opens a session. It expires unless it is [kept](keep) alive.
