@@ -35,9 +35,7 @@ impl Agent {
         }
         self.tables.commit(edits).await?;
         let freed = async {
-            for job in
-                backups.iter().filter(|it| it.value.bytes() > 0 || it.value.failure.is_some())
-            {
+            for job in &backups {
                 self.free_cancelled(&job.value).await?;
             }
             Ok(())
@@ -55,8 +53,10 @@ impl Agent {
             return Ok(());
         };
         if job.parts.iter().any(|part| part.worker.is_some()) {
-            // Its peers stop sending within this time.
+            // Its peers stop sending within this time. They may have sent more than they have reported.
             sleep(2 * REPORT_INTERVAL).await;
+        } else if job.bytes() == 0 && job.failure.is_none() {
+            return Ok(());
         }
         let store = self.store(name).await?;
         for volume in &job.volumes {
