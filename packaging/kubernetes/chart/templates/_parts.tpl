@@ -34,3 +34,8 @@ containers:
   resources: {{ toJson .Values.sidecars.resources }}
   volumeMounts: [{name: credentials, mountPath: /credentials}]
 {{- end }}
+
+{{/* A value in quotes. Helm reads the numbers of a file as floats, and would print a million as 1e+06. */}}
+{{- define "torus.text" -}}
+{{ if kindIs "float64" . }}{{ toJson . | quote }}{{ else }}{{ quote . }}{{ end }}
+{{- end }}

@@ -19,7 +19,7 @@ allowVolumeExpansion: true
 mountOptions: [discard]
 parameters:
 {{- range $key, $value := .Values.storageClass.parameters }}
-  {{ $key }}: {{ $value | quote }}
+  {{ $key }}: {{ include "torus.text" $value }}
 {{- end }}
 {{- if .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
 ---

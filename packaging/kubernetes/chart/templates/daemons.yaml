@@ -42,7 +42,7 @@ spec:
         env:
         - {name: TORUS_CLUSTER, value: {{ include "torus.peers" $ }}}
         - {name: TORUS_DATA_DIR, value: /data/daemon}
-        - {name: TORUS_SIZE, value: {{ $disk.size | quote }}}
+        - {name: TORUS_SIZE, value: {{ include "torus.text" $disk.size }}}
         - {name: XDG_CONFIG_HOME, value: /data/admin}
         - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
