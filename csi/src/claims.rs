@@ -13,7 +13,7 @@ use torus_metadata::{Command, Feed, Queries, Refusal, Tenancy, Volume, VolumeSet
 use uuid::Uuid;
 
 use crate::wire::capability::Kind;
-use crate::{DRIVER, FileSystem, Handles, Sharing, TICKET, Usage, wire};
+use crate::{DRIVER, FileSystem, Handles, Sharing, TICKET, Usage, claim_name, wire};
 
 pub(crate) const NAMESPACE: &str = "namespace";
 pub(crate) const CLAIM: &str = "claim";
@@ -25,14 +25,14 @@ const ADOPTED: &str = "csi-adopted";
 
 #[derive(Debug, Args)]
 pub struct Adoption {
-    /// Names, or patterns like 'pvc-*' [default: all that have been a claim, and belong to no controller]
+    /// Names or patterns [default: all that have been a claim, except those that a controller has created in this cluster]
     #[arg(value_name = "VOLUME")]
     names: Vec<String>,
     /// The name in the controller's credentials [default: the only one]
     #[arg(long, value_name = "NAME")]
     controller: Option<String>,
     /// The storage class of the claims.
-    #[arg(long, value_name = "NAME", default_value = "torus")]
+    #[arg(long, value_name = "NAME", default_value = "torus", value_parser = class_name)]
     storage_class: String,
     /// The chart's driverName.
     #[arg(long, value_name = "NAME", default_value = DRIVER)]
@@ -44,8 +44,19 @@ pub struct Adoption {
     #[arg(long)]
     volumes_only: bool,
     /// The secret with the key of encrypted volumes. Without a namespace, it is in that of each claim.
-    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    #[arg(long, value_name = "[NAMESPACE/]NAME", value_parser = secret_name)]
     key_secret: Option<String>,
+}
+
+const NAME_RULE: &str =
+    "names in Kubernetes have a-z, 0-9, '-' and '.', with a letter or a digit at both ends";
+
+fn class_name(text: &str) -> Result<String, &'static str> {
+    (text.is_empty() || claim_name::is_valid(text)).then(|| text.to_owned()).ok_or(NAME_RULE)
+}
+
+fn secret_name(text: &str) -> Result<String, &'static str> {
+    text.splitn(2, '/').all(claim_name::is_valid).then(|| text.to_owned()).ok_or(NAME_RULE)
 }
 
 /// The labels that say how a new volume is used.
@@ -73,8 +84,27 @@ pub(crate) fn labels_of(capabilities: &[wire::Capability]) -> Result<Vec<VolumeS
         .collect())
 }
 
-fn claim_of(volume: &Volume) -> Option<(&String, &String)> {
-    volume.labels.get(NAMESPACE).zip(volume.labels.get(CLAIM))
+fn claim_of(volume: &Volume) -> Option<(&String, String)> {
+    volume.labels.get(NAMESPACE).zip(claim_name::read(&volume.labels))
+}
+
+/// A label from which no claim can be made, and the rule that it breaks. Admins may have set it.
+fn wrong_label(volume: &Volume) -> Option<(&'static str, &'static str)> {
+    let label = |key| volume.labels.get(key).map(String::as_str);
+    let (namespace, claim) = claim_of(volume)?;
+    match (label(TYPE), label(ACCESS)) {
+        _ if !claim_name::is_valid(namespace) => Some((NAMESPACE, NAME_RULE)),
+        _ if !claim_name::is_valid(&claim) => Some((CLAIM, NAME_RULE)),
+        (Some(kind), _) if kind != "block" && kind.parse::<FileSystem>().is_err() => {
+            Some((TYPE, "use block, ext4 or xfs"))
+        }
+        (_, None | Some("ReadWriteOnce" | "ReadWriteOncePod" | "ReadOnlyMany"))
+        | (Some("block"), Some("ReadWriteMany")) => None,
+        _ => Some((
+            ACCESS,
+            "use ReadWriteOnce, ReadWriteOncePod, ReadOnlyMany, or for a raw disk ReadWriteMany",
+        )),
+    }
 }
 
 impl Adoption {
@@ -97,8 +127,9 @@ impl Adoption {
             let error = format!(
                 "volume {name} belongs to a controller already, or is deleted or a standby"
             );
-            return Err(Failure::new(Code::WrongState, error)
-                .with_hint("leave it out, or take a clone of it"));
+            return Err(Failure::new(Code::WrongState, error).with_hint(
+                "leave it out, take a clone of it, undelete it, or promote its mirror",
+            ));
         }
         self.check(&volumes)?;
         let handles = Handles::of(
@@ -144,10 +175,16 @@ impl Adoption {
                 )
                 .with_hint(hint));
             };
-            if let Some(other) = claims.insert((namespace, claim), name) {
+            if let Some((key, rule)) = wrong_label(volume) {
+                let error = format!("the label {key} of volume {name} is not valid: {rule}");
+                return Err(Failure::new(Code::WrongState, error).with_hint(format!(
+                    "change it with 'torusctl volume set {name} --label {key}=VALUE'"
+                )));
+            }
+            if let Some(other) = claims.insert((namespace, claim.clone()), name) {
                 let error =
                     format!("both {name} and {other} have been the claim {claim} in {namespace}");
-                return Err(Failure::new(Code::Ambiguous, error).with_hint(format!("delete one, or give it another with 'torusctl volume set VOLUME --label {CLAIM}=NAME'")));
+                return Err(Failure::new(Code::Ambiguous, error).with_hint(format!("'torusctl backup list' shows which is newer; give the other a new claim with 'torusctl volume set VOLUME --label {CLAIM}=NAME'")));
             }
             if volume.key.is_some() && self.key_secret.is_none() {
                 return Err(Failure::usage(format!(
@@ -185,7 +222,8 @@ impl Adoption {
     /// The PersistentVolume and its claim, which are bound to each other.
     fn objects(&self, volume: &Volume, handle: &str, ticket: Option<Uuid>) -> [Value; 2] {
         let label = |key| volume.labels.get(key).map(String::as_str);
-        let (name, namespace, claim) = (format!("torus-{handle}"), label(NAMESPACE), label(CLAIM));
+        let (name, namespace, claim) =
+            (format!("torus-{handle}"), label(NAMESPACE), claim_name::read(&volume.labels));
         let (kind, size) =
             (label(TYPE).or(label(Volume::FORMATTED)), json!({"storage": volume.size.to_string()}));
         let mut spec = json!({

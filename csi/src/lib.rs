@@ -14,6 +14,7 @@ mod size;
 mod usage;
 
 // The services.
+mod claim_name;
 pub mod claims;
 mod controller;
 mod identity;

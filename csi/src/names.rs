@@ -14,7 +14,7 @@ const GROUP: &str = "csi.group-";
 pub const READ_ONLY: &str = Snapshot::FOR_READERS;
 /// The longest name of a request, in bytes (section "Size Limits"), and the longest value of a label.
 const NAME_MAX: usize = 128;
-const LABEL_MAX: usize = 63;
+pub(crate) const LABEL_MAX: usize = 63;
 
 /// Names such as `pvc-UUID` stay as they are.
 pub fn of_volume(name: &str) -> String {
@@ -66,7 +66,7 @@ pub fn digest(text: &str) -> String {
     fingerprint_of(text.as_bytes()).simple().to_string()
 }
 
-fn plain(text: &str, most: usize) -> String {
+pub(crate) fn plain(text: &str, most: usize) -> String {
     let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || "._-".contains(*letter);
     text.chars().filter(is_plain).skip_while(|it| ".-".contains(*it)).take(most).collect()
 }

@@ -8,8 +8,8 @@ use torus_client::backups::schedules::{Proposal, day_start};
 use torus_client::volumes::settings::{PARAMETERS, as_parameter};
 use torus_metadata::VolumeSetting;
 
-use crate::claims::{CLAIM, NAMESPACE};
-use crate::names;
+use crate::claims::NAMESPACE;
+use crate::{claim_name, names};
 
 /// The provisioner adds keys that begin like this, with `--extra-create-metadata`.
 const ADDED: &str = "csi.storage.k8s.io/";
@@ -58,7 +58,7 @@ impl Parameters {
                 ("at", _) => {
                     found.schedules.day_start = Some(explained(key, value, day_start(value))?)
                 }
-                (_, Some("pvc/name")) => found.labels.push(label(CLAIM)),
+                (_, Some("pvc/name")) => found.labels.extend(claim_name::labels(text)),
                 (_, Some("pvc/namespace")) => found.labels.push(label(NAMESPACE)),
                 (_, Some(_)) => {}
                 (_, None) => found.limits.push(setting(key, value)?),

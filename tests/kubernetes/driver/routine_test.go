@@ -119,8 +119,9 @@ func TestADriverThatTakesItsDisksAlongEndsItsUnmountsAndKeepsTheRest(t *testing.
 
 func TestAnEncryptedClaimIsBackedUpAndBecomesAClaimAgain(t *testing.T) {
 	controller, node, use := start(t, "controller"), start(t, "node"), capability("xfs", onePod)
+	claim := "db-of-an-operator-whose-claims-have-longer-names-than-fit-into-one-label-0"
 	class := map[string]string{"encrypted": "true", "backups": "yearly:3", "at": "02:30 Europe/Berlin",
-		"csi.storage.k8s.io/pvc/name": "db", "csi.storage.k8s.io/pvc/namespace": "shop"}
+		"csi.storage.k8s.io/pvc/name": claim, "csi.storage.k8s.io/pvc/namespace": "shop"}
 	_, err := controller.createIn(class, "sealed", size, use)
 	refused(t, err, codes.FailedPrecondition, "backupStore")
 	sh(t, "mkdir "+node.dir+"/store; torusctl backup store add file://"+node.dir+"/store")
@@ -140,10 +141,13 @@ func TestAnEncryptedClaimIsBackedUpAndBecomesAClaimAgain(t *testing.T) {
 	controller.delete(volume)
 
 	sh(t, "torusctl backup restore sealed --wait")
+	sh(t, "torusctl volume set sealed --label csi-type=raw")
+	sh(t, "(torusctl kubernetes claims --key-secret keys 2>&1 || true) | grep 'use block, ext4 or xfs'")
+	sh(t, "torusctl volume set sealed --label csi-type=xfs")
 	list := sh(t, "torusctl kubernetes claims --key-secret keys")
 	expect(t, sh(t, "torusctl kubernetes claims --key-secret keys"), list)
 	must(0, os.WriteFile(node.dir+"/list", []byte(list), 0o600))
-	expect(t, sh(t, "jq -c '.items[2] | [.metadata.namespace, .metadata.name, .spec.accessModes[0]]' "+node.dir+"/list"), `["shop","db","ReadWriteOncePod"]`)
+	expect(t, sh(t, "jq -c '.items[2] | [.metadata.namespace, .metadata.name, .spec.accessModes[0]]' "+node.dir+"/list"), `["shop","`+claim+`","ReadWriteOncePod"]`)
 	var again csi.Volume
 	must(0, json.Unmarshal([]byte(sh(t, "jq '.items[1].spec.csi | {volume_id: .volumeHandle, volume_context: .volumeAttributes}' "+node.dir+"/list")), &again))
 	t.Cleanup(func() { controller.delete(&again) })
