@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use tonic::Status;
 use torus_client::cluster::Cluster;
+use torus_client::volumes::changes::change_settings;
 use torus_client::volumes::selection;
 use torus_client::{Code, Failure};
 use torus_dial::{Duty, Name};
@@ -89,12 +90,15 @@ fn claim_of(volume: &Volume) -> Option<(&String, String)> {
 }
 
 /// A label from which no claim can be made, and the rule that it breaks. Admins may have set it.
-fn wrong_label(volume: &Volume) -> Option<(&'static str, &'static str)> {
+fn wrong_label(
+    volume: &Volume,
+    namespace: &str,
+    claim: &str,
+) -> Option<(&'static str, &'static str)> {
     let label = |key| volume.labels.get(key).map(String::as_str);
-    let (namespace, claim) = claim_of(volume)?;
     match (label(TYPE), label(ACCESS)) {
         _ if !claim_name::is_valid(namespace) => Some((NAMESPACE, NAME_RULE)),
-        _ if !claim_name::is_valid(&claim) => Some((CLAIM, NAME_RULE)),
+        _ if !claim_name::is_valid(claim) => Some((CLAIM, NAME_RULE)),
         (Some(kind), _) if kind != "block" && kind.parse::<FileSystem>().is_err() => {
             Some((TYPE, "use block, ext4 or xfs"))
         }
@@ -147,7 +151,7 @@ impl Adoption {
             let mut tenancy = volume.tenancy.clone();
             if let (None, Some(controller)) = (&tenancy, controller.clone()) {
                 let settings = vec![VolumeSetting::Label(ADOPTED.into(), "yes".into())];
-                cluster.execute(Command::ChangeVolume { volume: volume.id, settings }).await?;
+                change_settings(cluster, volume, settings).await?;
                 let tenancy =
                     tenancy.insert(Tenancy { controller, ticket: Uuid::new_v4() }).clone();
                 cluster.execute(Command::SetTenancy { volume: volume.id, tenancy }).await?;
@@ -175,7 +179,7 @@ impl Adoption {
                 )
                 .with_hint(hint));
             };
-            if let Some((key, rule)) = wrong_label(volume) {
+            if let Some((key, rule)) = wrong_label(volume, namespace, &claim) {
                 let error = format!("the label {key} of volume {name} is not valid: {rule}");
                 return Err(Failure::new(Code::WrongState, error).with_hint(format!(
                     "change it with 'torusctl volume set {name} --label {key}=VALUE'"

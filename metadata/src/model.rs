@@ -44,6 +44,9 @@ pub use self::volume::{
     Tenancy, Trashed, Volume, Window, WriterAnswer, WriterRequest,
 };
 
+/// The longest name of a volume or a snapshot.
+pub(crate) const NAME_MAX: usize = 255;
+
 /// Counts the changes of the state. Each command that changes something increments it. It survives
 /// a restore and is not the Raft log index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]

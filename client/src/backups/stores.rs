@@ -85,8 +85,9 @@ fn period(text: &str) -> Result<Duration, &'static str> {
 
 /// A typing error must not lock a bucket for decades.
 fn lock_period(text: &str) -> Result<Duration, &'static str> {
-    match period(text)?.as_secs() {
-        0 | 60..=LOCK_MAX_SECONDS => period(text),
+    let period = period(text)?;
+    match period.as_secs() {
+        0 | 60..=LOCK_MAX_SECONDS => Ok(period),
         _ => Err("write a time from 1m to 366days, or 'off'"),
     }
 }

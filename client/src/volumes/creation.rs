@@ -50,7 +50,7 @@ pub async fn create(cluster: &Cluster, new: NewVolume, layers: &Layers) -> Resul
     };
     let volume =
         cluster.execute_for_volume(Command::CreateVolume { name, size, spec, key }).await?;
-    // No command has both a key and settings.
+    // Below level 9, no command has both a key and settings.
     let changed = change_settings(cluster, &volume, settings).await;
     if changed.is_err() {
         // The first error is the one to report.

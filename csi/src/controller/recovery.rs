@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tonic::Status;
 use torus_client::clock::{now_ms, utc};
+use torus_client::volumes::changes::change_settings;
 use torus_metadata::{Command, Volume, VolumeSetting};
 
 use super::Controller;
@@ -117,7 +118,7 @@ impl Controller {
         pods.retain(|pod| names::label(text(pod, "/spec/nodeName")) == *node);
         if pods.is_empty() {
             let settings = vec![VolumeSetting::Label(Volume::LOST_ON.to_owned(), String::new())];
-            self.cluster.execute(Command::ChangeVolume { volume: volume.id, settings }).await?;
+            change_settings(&self.cluster, &volume, settings).await?;
         }
         for pod in pods.iter().filter(|it| it["metadata"]["deletionTimestamp"].is_null()) {
             let next =

@@ -37,7 +37,10 @@ pub(super) async fn set(
 
 impl Node {
     fn kept_until(&self, seconds: &str) -> String {
-        format!("{seconds}/{}", names::label(&self.options.name)).chars().take(63).collect()
+        format!("{seconds}/{}", names::label(&self.options.name))
+            .chars()
+            .take(names::LABEL_MAX)
+            .collect()
     }
 
     /// Removes the labels of this node. Fails if the volume is kept for another one.

@@ -1,15 +1,13 @@
 //! Stages a volume that many nodes read. They attach a snapshot, which the first of them takes after each change of the volume.
 
-use std::path::Path;
-
 use tonic::Status;
 use torus_client::Failure;
 use torus_client::clock::now_ms;
 use torus_metadata::{Client, Command, MetadataService, Snapshot, Volume};
 
-use super::notes::{Disk, Folder};
+use super::notes::{Disk, Folder, Staged};
 use super::{Node, file_systems, mounts};
-use crate::{Usage, names};
+use crate::names;
 
 /// The snapshot for readers that has the present content of the volume. There is none while that is open.
 fn current(volume: &Volume) -> Option<&Snapshot> {
@@ -26,14 +24,14 @@ impl Node {
         folder: &Folder,
         meta: &Client,
         volume: Volume,
-        path: &Path,
-        usage: &Usage,
+        staged: &Staged,
     ) -> Result<(), Status> {
+        let Staged { path, usage, .. } = staged;
         let source = |snapshot: &str| format!("{}@{snapshot}", volume.name);
         let source = match (folder.read::<Disk>()?, current(&volume)) {
             (Some(disk), _) if disk.source.contains('@') => disk.source,
             (None, Some(snapshot)) => source(&snapshot.name),
-            _ => source(&self.freeze(folder, meta, volume.clone(), path, usage).await?),
+            _ => source(&self.freeze(folder, meta, volume.clone(), staged).await?),
         };
         let device = self.attach(folder, source, volume.size, false).await?;
         if let Some((kind, flags)) = &usage.file_system
@@ -52,11 +50,10 @@ impl Node {
         folder: &Folder,
         meta: &Client,
         volume: Volume,
-        path: &Path,
-        usage: &Usage,
+        staged: &Staged,
     ) -> Result<String, Status> {
-        self.open(folder, meta, volume, path, usage).await?;
-        mounts::unmount_everywhere(path).await?;
+        self.open(folder, meta, volume, staged).await?;
+        mounts::unmount_everywhere(&staged.path).await?;
         self.detach(folder).await?;
         let volume = self.volume(folder, meta).await?;
         let head =

@@ -87,11 +87,7 @@ impl Node {
         result.map(|()| staged)
     }
 
-    async fn set_up(
-        &self,
-        folder: &Folder,
-        Staged { path, usage, .. }: &Staged,
-    ) -> Result<(), Status> {
+    async fn set_up(&self, folder: &Folder, staged: &Staged) -> Result<(), Status> {
         let meta = self.meta(folder).await?;
         let volume = self.volume(folder, &meta).await?;
         if volume.key.is_some() && !folder.key().exists() {
@@ -103,9 +99,9 @@ impl Node {
         if folder.read::<Disk>()?.is_none() {
             self.clear_labels(&meta, &volume).await?;
         }
-        match usage.sharing {
-            Sharing::ManyRead => self.open_for_readers(folder, &meta, volume, path, usage).await,
-            _ => self.open(folder, &meta, volume, path, usage).await,
+        match staged.usage.sharing {
+            Sharing::ManyRead => self.open_for_readers(folder, &meta, volume, staged).await,
+            _ => self.open(folder, &meta, volume, staged).await,
         }
     }
 
@@ -115,8 +111,7 @@ impl Node {
         folder: &Folder,
         meta: &Client,
         volume: Volume,
-        path: &Path,
-        usage: &Usage,
+        Staged { path, usage, .. }: &Staged,
     ) -> Result<(), Status> {
         let device = self
             .attach(folder, volume.name, volume.size, usage.sharing == Sharing::ManyWrite)

@@ -2,11 +2,11 @@
 
 use uuid::Uuid;
 
+use super::NAME_MAX;
+
 /// Follows the name of a volume while it is imported; eight random digits follow it.
 const IMPORTING: &str = ".importing-";
 const DIGITS: usize = 8;
-/// The longest name of a volume.
-const NAME_MAX: usize = 255;
 
 /// A name for a volume while it is imported; a long name is shortened.
 pub fn temporary_name(name: &str) -> String {

@@ -1,8 +1,7 @@
 //! What names and sizes may be, and other checks that several commands share.
 
-use crate::model::{Lock, Refusal, Volume};
+use crate::model::{Lock, NAME_MAX, Refusal, Volume};
 
-pub(super) const NAME_MAX: usize = 255;
 const SIZE_MAX: u64 = 256 << 40;
 /// Maximum number of snapshots of a volume. It keeps the volume's record, which every change event
 /// contains, below a megabyte.

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::VolumeId;
 
-use super::checks::{NAME_MAX, in_use};
+use super::checks::in_use;
 use super::{Change, State};
-use crate::model::{Command, Event, FeatureLevel, Refusal, Retired, Snapshot, SnapshotId, Volume};
+use crate::model::{
+    Command, Event, FeatureLevel, NAME_MAX, Refusal, Retired, Snapshot, SnapshotId, Volume,
+};
 
 /// Whether something that is retired may not be needed after this command.
 pub(super) fn may_release(command: &Command) -> bool {
