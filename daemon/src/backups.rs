@@ -24,7 +24,7 @@ use torus_client::{Code, Failure};
 use torus_dial::{Access, Caller, Duty};
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
-    Privilege, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
+    Privilege, Queries, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
 };
 use torus_volume::{Options, Services};
 
@@ -52,7 +52,8 @@ pub(crate) fn start(
         Some(member) => (member.service(), Arc::new(member.client().stale())),
         None => (Arc::clone(storage.view.service()), Arc::clone(storage.view.service())),
     };
-    let (observer, users) = (member.map(Member::observer), member.map(Member::users));
+    let observer = member.map(Member::observer);
+    let users = member.map(|it| (it.users(), it.own_service()));
     let (address, storage, stop) = (address.clone(), Arc::clone(storage), stop.clone());
     let work = async move || {
         while observer.as_ref().is_some_and(|it| it.level() < FeatureLevel::BACKUPS) {
@@ -131,14 +132,15 @@ impl Host for Daemon {
 struct OrderServer {
     agent: Rc<Agent>,
     metadata: Arc<dyn MetadataService>,
-    users: Option<Users>,
+    /// With the service of the member whose state they are read from.
+    users: Option<(Users, Arc<dyn MetadataService>)>,
 }
 
 impl OrderServer {
     async fn serve(self: Rc<Self>, ReceivedOrder { caller, body, mut answer }: ReceivedOrder) {
         let done = async {
             let order = Order::from_bytes(&body).map_err(failure)?;
-            self.admit(caller.as_ref(), &order)?;
+            self.admit(caller.as_ref(), &order).await?;
             let done = tokio::select! {
                 done = self.agent.execute(&order) => done.map_err(failure)?,
                 // Changes are completed even if the caller has gone.
@@ -166,10 +168,14 @@ impl OrderServer {
         drop(answer.send(done.to_bytes()));
     }
 
-    fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), Failure> {
+    async fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), Failure> {
         let Some(credentials) = caller.and_then(|it| it.user.as_ref()) else { return Ok(()) };
         let no_users = || Failure::new(Code::Forbidden, "this daemon accepts no credentials");
-        let users = self.users.as_ref().ok_or_else(no_users)?;
+        let (users, member) = self.users.as_ref().ok_or_else(no_users)?;
+        if let Order::Propose { volume: Some(volume), .. } = order {
+            // The volume was created a moment ago. A follower knows its owner only after a linearizable read.
+            member.volume_by_id(*volume).await?;
+        }
         let user = users.connected(Arc::clone(credentials));
         let needs = match order {
             Order::Propose { volume, .. }
