@@ -2,6 +2,11 @@
 {{- $first := required "name the node that creates the cluster: --set daemons.firstNode=NAME" .Values.daemons.firstNode }}
 {{- $service := .Values.daemons.service }}
 {{- $disks := prepend .Values.daemons.disks (pick .Values.daemons "dataDir" "size") }}
+{{- $folders := dict }}
+{{- range $disks }}
+{{- if hasKey $folders (clean .dataDir) }}{{ fail (printf "two disks have the dataDir %s: give each its own" .dataDir) }}{{ end }}
+{{- $_ := set $folders (clean .dataDir) true }}
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: torusd, namespace: {{ .Release.Namespace }}}
@@ -42,7 +47,7 @@ spec:
         env:
         - {name: TORUS_CLUSTER, value: {{ include "torus.peers" $ }}}
         - {name: TORUS_DATA_DIR, value: /data/daemon}
-        - {name: TORUS_SIZE, value: {{ include "torus.text" $disk.size }}}
+        - {name: TORUS_SIZE, value: {{ quote $disk.size }}}
         - {name: XDG_CONFIG_HOME, value: /data/admin}
         - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}

@@ -1,4 +1,7 @@
 {{- if .Values.drainGuard.nodes }}
+{{- if lt (int .Values.drainGuard.nodes) 3 }}
+{{- fail "drainGuard.nodes must be 0, or at least 3: with fewer nodes, the metadata loses its majority in a drain" }}
+{{- end }}
 # A drain evicts the guard of its node, which the budget allows only while the other guards are ready. That is why each asks about every
 # host, and not only its own. The guard of a drained node has no other place, so the next drain waits for that node.
 apiVersion: apps/v1
