@@ -214,7 +214,7 @@ pub enum Order {
     },
 }
 
-/// The schedules of a storage class.
+/// The schedules of a storage class. An empty one exempts the volume from the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Proposal {
     #[n(0)]

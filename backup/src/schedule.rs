@@ -73,6 +73,10 @@ fn period_of(period: u64, start: Option<&DayStart>, ms: u64) -> Option<u64> {
 }
 
 impl Schedule {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn shortest_ms(&self) -> u64 {
         self.0.first().map_or(YEAR, |(period, _)| *period).saturating_mul(1000)
     }

@@ -53,12 +53,7 @@ impl Agent {
                 );
             }
             Setting::Off if self.tables.0.level().await? >= FeatureLevel::DEFAULT_SCHEDULES => {
-                let empty = Plan::new(Vec::new(), Schedule::default(), store);
-                new.extend(
-                    volumes
-                        .iter()
-                        .map(|id| Plan { kind: PlanKind::Exemption(*id), ..empty.clone() }),
-                );
+                new.extend(volumes.iter().map(|id| exemption(*id, store.clone())));
             }
             Setting::Off | Setting::Inherit => {}
         }
@@ -97,15 +92,8 @@ impl Agent {
         let Proposal { snapshots, backups, store, day_start } = proposal;
         let mut wanted: Vec<_> = snapshots.iter().map(|it| (None, it)).collect();
         if let Some(schedule) = backups {
-            let mut stores = self.tables.all::<StoreSettings>().await?;
-            stores.retain(|it| {
-                !it.value.is_read_only && store.as_ref().is_none_or(|name| *name == it.key)
-            });
-            let why = "it must name one of the stores that 'torusctl backup store list' shows as writable, unless there is just one";
-            let [only] = &stores[..] else {
-                return Err(Error::Invalid { what: "backupStore", why });
-            };
-            wanted.push((Some(only.key.clone()), schedule));
+            let stores = self.proposed_stores(store.as_deref(), schedule).await?;
+            wanted.extend(stores.into_iter().map(|name| (Some(name), schedule)));
         }
         let Some(volume) = volume else { return Ok(()) };
         for (store, schedule) in wanted {
@@ -119,9 +107,12 @@ impl Agent {
                 .get::<Series>(&Series::key(store.as_deref().unwrap_or(""), volume))
                 .await?;
             if series.is_none() && !plans.iter().any(is_decided) {
-                let plan = Plan {
-                    day_start: day_start.clone(),
-                    ..Plan::new(vec![volume], schedule.clone(), store)
+                let plan = match schedule.is_empty() {
+                    true => exemption(volume, store),
+                    false => Plan {
+                        day_start: day_start.clone(),
+                        ..Plan::new(vec![volume], schedule.clone(), store)
+                    },
                 };
                 // It first runs when its next period begins: the volume is empty, and a node is about to open it.
                 edits.push(insert(&random_name(), &Plan { last_ms: plan.created_ms, ..plan }));
@@ -129,6 +120,31 @@ impl Agent {
             }
         }
         Ok(())
+    }
+
+    /// The stores that the backups of a storage class apply to. Only an exemption may apply to several, or to none.
+    async fn proposed_stores(
+        &self,
+        named: Option<&str>,
+        schedule: &Schedule,
+    ) -> Result<Vec<String>> {
+        let mut stores = self.tables.all::<StoreSettings>().await?;
+        stores.retain(|it| !it.value.is_read_only && named.is_none_or(|name| name == it.key));
+        let (what, why) = match (stores.len(), named) {
+            (1, _) => return Ok(vec![stores.remove(0).key]),
+            (_, None) if schedule.is_empty() => {
+                return Ok(stores.into_iter().map(|it| it.key).collect());
+            }
+            (0, None) => (
+                "the parameter backups",
+                "there is no writable store; add one with 'torusctl backup store add URL'",
+            ),
+            _ => (
+                "the parameter backupStore",
+                "it must name one of the stores that 'torusctl backup store list' shows as writable",
+            ),
+        };
+        Err(Error::Invalid { what, why })
     }
 
     /// Without a schedule, it removes the default.
@@ -174,4 +190,9 @@ impl Agent {
         }
         Ok(())
     }
+}
+
+/// The plan that keeps the defaults away from a volume.
+fn exemption(volume: VolumeId, store: Option<String>) -> Plan {
+    Plan { kind: PlanKind::Exemption(volume), ..Plan::new(Vec::new(), Schedule::default(), store) }
 }

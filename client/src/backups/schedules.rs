@@ -7,8 +7,8 @@ use std::str::FromStr;
 use clap::Args;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
-pub use torus_backup::Proposal;
-use torus_backup::{DayStart, Order, Plan, PlanKind, Row, Schedule, ScheduleError};
+use torus_backup::{DayStart, Order, Plan, PlanKind, Row, ScheduleError};
+pub use torus_backup::{Proposal, Schedule};
 use torus_blockstore::VolumeId;
 use torus_metadata::{FeatureLevel, Volume};
 

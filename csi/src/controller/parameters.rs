@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use tonic::Status;
-use torus_client::backups::schedules::{Proposal, day_start};
+use torus_client::backups::schedules::{NewSchedule, Proposal, Schedule, day_start};
 use torus_client::volumes::settings::{PARAMETERS, as_parameter};
 use torus_metadata::VolumeSetting;
 
@@ -48,12 +48,8 @@ impl Parameters {
                 ("encrypted", _) => {
                     found.is_encrypted = value.parse().map_err(|_| wrong("true"))?
                 }
-                ("snapshots", _) => {
-                    found.schedules.snapshots = Some(explained(key, value, value.parse())?)
-                }
-                ("backups", _) => {
-                    found.schedules.backups = Some(explained(key, value, value.parse())?)
-                }
+                ("snapshots", _) => found.schedules.snapshots = schedule(key, value)?,
+                ("backups", _) => found.schedules.backups = schedule(key, value)?,
                 ("backupStore", _) => found.schedules.store = Some(value.to_owned()),
                 ("at", _) => {
                     found.schedules.day_start = Some(explained(key, value, day_start(value))?)
@@ -80,6 +76,14 @@ impl Parameters {
         let limits = limits.chain(self.is_encrypted.then(|| "encrypted".to_owned()));
         limits.fold(replication, |all, limit| format!("{all} {limit}"))
     }
+}
+
+fn schedule(key: &str, value: &str) -> Result<Option<Schedule>, Status> {
+    Ok(match explained(key, value, value.parse())? {
+        NewSchedule::Own(schedule) => Some(schedule),
+        NewSchedule::Off => Some(Schedule::default()),
+        NewSchedule::Default => None,
+    })
 }
 
 fn setting(key: &str, value: &str) -> Result<VolumeSetting, Status> {

@@ -117,13 +117,38 @@ func TestADriverThatTakesItsDisksAlongEndsItsUnmountsAndKeepsTheRest(t *testing.
 	until(t, "it is no longer kept", func() bool { return !strings.Contains(sh(t, "torusctl volume info kept"), "kept-for") })
 }
 
+func TestAClassExemptsItsClaimsFromTheDefaults(t *testing.T) {
+	controller, use := start(t, "controller"), capability("", oneNode)
+	sh(t, "torusctl backup default --label namespace=lab --snapshots yearly:2")
+	class := map[string]string{"csi.storage.k8s.io/pvc/namespace": "lab", "backups": "off"}
+	covered := must(controller.createIn(class, "covered", size, use))
+	class["snapshots"] = "off"
+	exempt := must(controller.createIn(class, "exempt", size, use))
+	// This returns when the default has been applied to all volumes.
+	sh(t, "torusctl backup default --label namespace=lab --snapshots yearly:3")
+	expect(t, sh(t, "torusctl backup status covered | grep -c 'yearly:3 (default)'"), "1")
+	expect(t, sh(t, "torusctl backup status exempt | grep -c 'yearly:3 (default)' || true"), "0")
+	sh(t, "torusctl backup default --label namespace=lab --snapshots off")
+	controller.delete(covered)
+	controller.delete(exempt)
+}
+
+func TestOnlyControllersGiveSchedulesToClaims(t *testing.T) {
+	impostor := start(t, "controller")
+	impostor.kill()
+	impostor.arguments[len(impostor.arguments)-1] = *credentials + "/node.pem"
+	impostor.run()
+	_, err := impostor.createIn(map[string]string{"snapshots": "daily:1"}, "scheduled", size, capability("", oneNode))
+	refused(t, err, codes.FailedPrecondition, "kubernetes-node may not do this")
+}
+
 func TestAnEncryptedClaimIsBackedUpAndBecomesAClaimAgain(t *testing.T) {
 	controller, node, use := start(t, "controller"), start(t, "node"), capability("xfs", onePod)
 	claim := "db-of-an-operator-whose-claims-have-longer-names-than-fit-into-one-label-0"
 	class := map[string]string{"encrypted": "true", "backups": "yearly:3", "at": "02:30 Europe/Berlin",
 		"csi.storage.k8s.io/pvc/name": claim, "csi.storage.k8s.io/pvc/namespace": "shop"}
 	_, err := controller.createIn(class, "sealed", size, use)
-	refused(t, err, codes.FailedPrecondition, "backupStore")
+	refused(t, err, codes.FailedPrecondition, "torusctl backup store add")
 	sh(t, "mkdir "+node.dir+"/store; torusctl backup store add file://"+node.dir+"/store")
 	_, err = controller.createIn(class, "sealed", size, use)
 	refused(t, err, codes.InvalidArgument, "provisioner-secret-name")
