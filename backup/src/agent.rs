@@ -207,9 +207,16 @@ impl Agent {
     /// The edits that create volumes, with the IDs that come next.
     pub(crate) async fn creations(
         &self,
-        volumes: Vec<Description>,
+        mut volumes: Vec<Description>,
         feed: &Feed,
     ) -> Result<Vec<(VolumeId, VolumeEdit)>> {
+        // A restore must not wait for the end of an upgrade.
+        if self.tables.0.level().await? < torus_metadata::FeatureLevel::COMPRESSION {
+            for volume in volumes.iter_mut().filter(|it| it.is_compressed) {
+                tracing::warn!(volume = volume.name, "not compressed, as some daemons are too old");
+                volume.is_compressed = false;
+            }
+        }
         let ids = (self.tables.0.volumes().await?.last_id + 1..).map_while(VolumeId::new);
         Ok(ids.zip(volumes).map(|(id, volume)| (id, volume.creation(id, feed.clone()))).collect())
     }

@@ -26,6 +26,9 @@ pub struct Description {
     pub limits: Limits,
     #[n(5)]
     pub labels: BTreeMap<String, String>,
+    #[n(6)]
+    #[cbor(default)]
+    pub is_compressed: bool,
 }
 
 /// A backup of one volume. It is written last, when everything that it names is stored.
@@ -70,6 +73,7 @@ impl Description {
             key,
             limits,
             labels,
+            is_compressed,
             retired,
             // These belong to the volume in its own cluster.
             id: _,
@@ -101,15 +105,16 @@ impl Description {
             snapshot_bytes: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
-        Self { name, size, block_spec, key, limits, labels }
+        Self { name, size, block_spec, key, limits, labels, is_compressed }
     }
 
     pub(crate) fn creation(self, id: VolumeId, feed: Feed) -> VolumeEdit {
-        let Self { name, size, block_spec, key, limits, labels } = self;
+        let Self { name, size, block_spec, key, limits, labels, is_compressed } = self;
         VolumeEdit::Create(Box::new(Volume {
             key,
             limits,
             labels,
+            is_compressed,
             feed: Some(feed),
             ..Volume::new(id, name, size, block_spec)
         }))

@@ -129,6 +129,9 @@ pub enum Order {
         spec: Option<BlockSpec>,
         #[n(4)]
         rate: u64,
+        /// `None`: the default of the cluster.
+        #[n(5)]
+        compress: Option<bool>,
     },
     #[n(13)]
     AddMirror {
@@ -382,9 +385,9 @@ impl Agent {
                 let image = Image::open(url).await?;
                 (answer.bytes, answer.first_page) = (image.size, image.content(0..1).await?.into());
             }
-            Order::Import { url, name, size, spec, rate } => {
-                answer.jobs.push(self.import(url, name, *size, spec.as_ref(), *rate).await?)
-            }
+            Order::Import { url, name, size, spec, rate, compress } => answer
+                .jobs
+                .push(self.import(url, name, *size, spec.as_ref(), *rate, *compress).await?),
             Order::AddMirror { name, store, volumes, every_ms } => {
                 self.add_mirror(name, store, volumes, *every_ms).await?
             }

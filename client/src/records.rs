@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 use torus_metadata::{
     Feed, GlobalMetadata, Group, GroupMember, Head, Healing, LogPosition, Peer, Ring, RingMember,
-    Session, Snapshot, Volume, Window,
+    Session, Snapshot, Volume, VolumeDefaults, Window,
 };
 use uuid::Uuid;
 
@@ -41,6 +41,22 @@ record! {
         maintenance: bool = healing.is_in_maintenance,
         rebuild_rate: Option<u64> = healing.rebuild_rate,
         min_rebuild_rate: Option<u64> = healing.rebuild_rate_min,
+    }
+}
+
+record! {
+    pub fn defaults(defaults: VolumeDefaults) -> DefaultsRecord {
+        compress: bool = defaults.is_compressed,
+    }
+}
+
+record! {
+    /// What `torusctl cluster` sets.
+    pub fn cluster_settings(of_healing: &Healing, of_volumes: VolumeDefaults) -> ClusterSettingsRecord {
+        #[serde(flatten)]
+        healing: HealingRecord = healing(of_healing),
+        #[serde(flatten)]
+        defaults: DefaultsRecord = defaults(of_volumes),
     }
 }
 

@@ -72,9 +72,9 @@ pub use model::{
     Report, Requests, Response, Retired, Revision, Ring, RingKind, RingKindError, RingMember,
     RingVersion, Scrub, Session, SessionId, Site, Snapshot, SnapshotId, SnapshotOwner, Step,
     Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed, Volume, VolumeActivity,
-    VolumeEdit, VolumeFormat, VolumeList, VolumeSetting, Window, WriterAnswer, WriterId,
-    WriterRequest, WriterRequestId, final_name, heal, host_of, machines, majority, spare_domains,
-    temporary_name,
+    VolumeDefaults, VolumeEdit, VolumeFormat, VolumeList, VolumeSetting, Window, WriterAnswer,
+    WriterId, WriterRequest, WriterRequestId, final_name, heal, host_of, machines, majority,
+    spare_domains, temporary_name,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};

@@ -38,7 +38,7 @@ pub use self::owner::SnapshotOwner;
 pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};
-pub use self::settings::{Limits, VolumeSetting};
+pub use self::settings::{Limits, VolumeDefaults, VolumeSetting};
 pub use self::volume::{
     Head, Lock, LogPosition, Parent, ProtectedKey, Provision, Retired, Snapshot, Step, Task,
     Tenancy, Trashed, Volume, Window, WriterAnswer, WriterRequest,

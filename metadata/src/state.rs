@@ -46,7 +46,7 @@ use torus_blockstore::{PeerId, VolumeId};
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     Incident, IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
-    RingVersion, Session, SessionId, Table, Token, TokenId, Volume,
+    RingVersion, Session, SessionId, Table, Token, TokenId, Volume, VolumeDefaults,
 };
 
 /// The volumes in one page of a list.
@@ -124,6 +124,9 @@ pub struct State {
     #[n(21)]
     #[cbor(default)]
     pub(crate) tables: BTreeMap<Table, records::Rows>,
+    #[n(22)]
+    #[cbor(default)]
+    pub(crate) defaults: VolumeDefaults,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
@@ -184,6 +187,7 @@ impl State {
                 level: self.level,
                 revision,
                 healing: self.healing,
+                defaults: self.defaults,
             },
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
             Query::VolumesFrom(first) => {
@@ -385,6 +389,7 @@ impl State {
             Command::AddCredentials(credentials) => self.add_credentials(credentials),
             Command::RevokeCredentials(id) => self.revoke_credentials(id),
             Command::ChangeVolume { volume, settings } => self.change_volume(volume, settings),
+            Command::SetVolumeDefaults(defaults) => self.set_volume_defaults(defaults),
             Command::CreateOwnVolume { credentials, name, size, key } => {
                 self.create_own_volume(credentials, name, size, key)
             }

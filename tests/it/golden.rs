@@ -122,6 +122,12 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
         if list.contains("\"aged\"") {
             check_compacted();
         }
+        if list.contains("\"packed\"") {
+            assert!(ctl(&["volume", "info", "packed"]).stdout.contains("Compression ratio"));
+            assert!(ctl(&["--json", "cluster", "get"]).stdout.contains("\"compress\": true"));
+            let found = ctl(&["volume", "export", "packed", "-"]).success().stdout;
+            assert!(found.as_bytes() == [content("second\n"), content("first\n")].concat());
+        }
         if list.contains("deleted-") {
             assert!(
                 ctl(&["volume", "export", "heir", "-"]).stdout.as_bytes() == content("second\n")

@@ -17,6 +17,7 @@ mod client_crash;
 mod clients;
 mod clocks;
 mod clones;
+mod compression;
 mod configuration;
 mod copies;
 mod crash_points;

@@ -11,7 +11,6 @@ use crate::PageCache;
 use crate::extent::{Location, StoredRun};
 use crate::forwarding::Moves;
 use crate::map::Map;
-use crate::record::UNIT;
 
 /// Parts of the table that one step scans, and sources that one retires.
 const PARTS: u32 = 8;
@@ -126,15 +125,7 @@ impl Adoption {
                     self.targets.insert(to.block, number);
                     number
                 });
-            map.set(
-                to.page,
-                to.count,
-                Some(Location {
-                    block,
-                    offset: (to.offset / UNIT) as u16,
-                    header: (to.header / UNIT) as u16,
-                }),
-            );
+            map.set(to.page, to.count, Some(Location { block, position: to.position }));
             from.pages().zip(to.pages()).for_each(|(from, to)| cache.moved(from, to));
         }
         !stale.is_empty()

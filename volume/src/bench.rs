@@ -15,7 +15,8 @@ use crate::extent::Location;
 use crate::log::{Identity, Log, PoolOp, WindowBlocks};
 use crate::map::Map;
 use crate::overlay::Overlay;
-use crate::record::{ExtentKind, PAGE, Place, RecordExtent, decode_header, encode_header};
+use crate::position::Position;
+use crate::record::{ExtentKind, PAGE, Place, RecordExtent, UNIT, decode_header, encode_header};
 use crate::writer::ENCODED_AT_ONCE;
 
 const INODE: INodeIndex = INodeIndex(1);
@@ -65,20 +66,23 @@ fn map_with_block() -> (Map, u32) {
     (map, block)
 }
 
+fn location(block: u32, page: u64) -> Location {
+    Location { block, position: Position::plain(0, (page % 1000) as u32 * UNIT) }
+}
+
 /// Sets and looks up pages in the map of 1 GiB that was written in random order.
 pub fn map(criterion: &mut Criterion) {
     const PAGES: u64 = (1 << 30) / PAGE as u64;
     let (mut map, block) = map_with_block();
     let mut page = scattered(PAGES);
-    let location = |page: u64| Location { block, offset: (page % 1000) as u16, header: 0 };
     for _ in 0..2 * PAGES {
         let page = page();
-        map.set(page, 1, Some(location(page)));
+        map.set(page, 1, Some(location(block, page)));
     }
     criterion.bench_function("map/set", |bencher| {
         bencher.iter(|| {
             let page = page();
-            map.set(page, 1, Some(location(page)));
+            map.set(page, 1, Some(location(block, page)));
         });
     });
     criterion.bench_function("map/lookup", |bencher| {
@@ -135,7 +139,7 @@ pub fn checkpoint(criterion: &mut Criterion) {
     let mut page = scattered(PAGES);
     let mut write = |map: &mut Map, count| {
         for page in std::iter::repeat_with(&mut page).take(count) {
-            map.set(page, 1, Some(Location { block, offset: (page % 1000) as u16, header: 0 }));
+            map.set(page, 1, Some(location(block, page)));
         }
     };
     write(&mut map, 2 * PAGES as usize);

@@ -22,6 +22,7 @@ use torus_blockstore::{BlockRef, VolumeId};
 
 use crate::extent::StoredRun;
 use crate::planted::{InjectedBug, is_planted};
+use crate::position::Position;
 use crate::record::PAGE;
 
 const PAGE_BYTES: usize = PAGE as usize;
@@ -58,8 +59,7 @@ struct Ring {
 #[derive(Clone, Copy)]
 struct Entry {
     page: u64,
-    /// Block and offset.
-    place: (BlockRef, u32),
+    place: (BlockRef, Position),
     crc: u32,
 }
 
@@ -121,7 +121,7 @@ impl PageCache {
         let Some(ring) = self.ring.as_ref().filter(|_| content.len() < LARGE) else { return };
         let mut ring = ring.lock();
         for (run, content) in run.pages().zip(content.chunks_exact(PAGE_BYTES)) {
-            let (page, place) = (run.page, (run.block, run.offset));
+            let (page, place) = (run.page, (run.block, run.position));
             ring.put(Entry { page, place, crc: crc32fast::hash(content) }, content);
         }
     }
@@ -169,7 +169,7 @@ impl PageCache {
         let mut ring = ring.lock();
         if let Some(at) = ring.find(from) {
             ring.unlink(at);
-            ring.entries[at].place = (to.block, to.offset);
+            ring.entries[at].place = (to.block, to.position);
             ring.link(at);
         }
     }
@@ -217,7 +217,7 @@ impl Ring {
     /// The entry of a page, if it has the version that is stored there.
     fn find(&self, page: StoredRun) -> Option<usize> {
         let at = self.position((page.block.volume, page.page))?;
-        let place = (page.block, page.offset);
+        let place = (page.block, page.position);
         let is_it = self.entries[at].place == place || is_planted(InjectedBug::CachedVersion);
         is_it.then_some(at)
     }
@@ -279,7 +279,7 @@ mod tests {
     fn place(volume: u64, index: u64) -> StoredRun {
         let (volume, inode) = (VolumeId::new(volume).unwrap(), INodeIndex(2));
         let block = BlockRef { volume, kind: BlockKind::Data, inode, index: BlockIndex(index) };
-        StoredRun { page: 0, count: 1, block, offset: 512, header: 0 }
+        StoredRun { page: 0, count: 1, block, position: Position::plain(0, 512) }
     }
 
     fn run(page: u64, place: StoredRun, count: u32) -> StoredRun {
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(found[..2], [None, None], "one of the pages of block 1 is left");
         assert_eq!(found[2].as_deref(), Some(&pages(2, 2)[..]));
         assert_eq!(found[3].as_deref(), Some(&pages(3, 2)[..]));
-        let second = StoredRun { offset: 512 + PAGE, ..place(1, 1) };
+        let second = place(1, 1).part(1, 1);
         assert_eq!(cache.get(run(11, second, 1)).as_deref(), Some(&pages(1, 2)[PAGE_BYTES..]));
         assert_eq!(cache.get(run(31, place(1, 3), 1)), None);
     }

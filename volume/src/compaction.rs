@@ -50,7 +50,17 @@ pub struct Compactor {
     /// The first page that was not looked at.
     page: u64,
     packer: Packer,
+    /// The most targets. Compressed pages may take more space as copies than they did beside their neighbours.
+    targets_max: u64,
     wall_clock: fn() -> u64,
+}
+
+/// The pages of a range that are in sources.
+struct Read {
+    pages: Vec<StoredPage>,
+    has_compressed: bool,
+    /// The page after the range.
+    next: u64,
 }
 
 impl Compactor {
@@ -116,8 +126,7 @@ impl Compactor {
         let keeper = owner.moment.id;
         let first = target(volume.id, id, keeper, 0);
         cluster.identity.inode = first.inode;
-        let (targets, is_encrypted) =
-            (Map::new(volume.id, volume.block_spec.clone()), volume.key.is_some());
+        let targets = Map::new(volume.id, volume.block_spec.clone());
         let compactor = Self {
             followed,
             id,
@@ -130,13 +139,8 @@ impl Compactor {
             reader,
             sources,
             page: 0,
-            packer: Packer {
-                cluster,
-                map: targets,
-                next: first.index,
-                is_encrypted,
-                pending: Vec::new(),
-            },
+            packer: Packer::new(cluster, &now, targets, first.index),
+            targets_max: limits.room() / u64::from(block_size) * 5 / 4 + 2,
             wall_clock: options.wall_clock,
         };
         if now.compaction.forwardings.iter().any(|it| !volume.compaction.forwardings.contains(it)) {
@@ -185,10 +189,16 @@ impl Compactor {
             }
             self.pass_on().await?;
         };
-        if let Some((pages, next)) = read {
+        if let Some(Read { pages, has_compressed, next }) = read {
             self.page = next;
+            self.packer.compresses |= has_compressed;
             self.packer.pending.extend(pages);
             self.packer.store_pending(false).await?;
+            if self.packer.compresses
+                && self.packer.map.table.totals().own_blocks > self.targets_max
+            {
+                return Err(Error::NoSpace);
+            }
             if self.packer.is_map_full() && self.inode.0 + 2 < self.id.0 + Forwarding::INODES {
                 self.store_map().await?;
             }
@@ -207,8 +217,8 @@ impl Compactor {
         Ok(Some(manifest.forwarding))
     }
 
-    /// The next pages in sources, and the page after the range that they are from.
-    async fn read_more(&self) -> Result<Option<(Vec<StoredPage>, u64)>, Error> {
+    /// The next pages in sources.
+    async fn read_more(&self) -> Result<Option<Read>, Error> {
         let Some((runs, next)) = self.map.next_runs(self.page).await? else { return Ok(None) };
         let runs: Vec<_> = runs
             .into_iter()
@@ -220,7 +230,8 @@ impl Compactor {
         let pages =
             read_stored(&self.reader, &runs, self.packer.is_encrypted, StoredRun::stored_pages)
                 .await?;
-        Ok(Some((pages.into_iter().flatten().collect(), next)))
+        let has_compressed = runs.iter().any(StoredRun::is_compressed);
+        Ok(Some(Read { pages: pages.into_iter().flatten().collect(), has_compressed, next }))
     }
 
     /// The owner was deleted. The next one has all that is still needed, unless the volume went back to the deleted one.

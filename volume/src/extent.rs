@@ -7,12 +7,11 @@
 //! |      0 |    2 | start  | first page, relative to the leaf                   |
 //! |      2 |    2 | count  | pages                                              |
 //! |      4 |    4 | block  | number in the volume's block table                 |
-//! |      8 |    2 | offset | of the first page in the block, in 512 bytes       |
-//! |     10 |    2 | header | of its record's header in the block, in 512 bytes  |
+//! |      8 |    4 | where  | the [`Position`] of the first page in the block    |
 
 use torus_blockstore::BlockRef;
 
-use crate::record::{PAGE, UNIT};
+use crate::position::Position;
 
 /// Pages in a leaf: 4 MiB of the volume.
 pub(crate) const LEAF_PAGES: u64 = 1024;
@@ -20,23 +19,19 @@ pub(crate) const LEAF_PAGES: u64 = 1024;
 const EXTENT_LEN: usize = 12;
 /// Encoded size of the largest leaf, in bytes.
 pub(crate) const LEAF_LENGTH_MAX: u64 = LEAF_PAGES * EXTENT_LEN as u64;
-const UNITS_PER_PAGE: u16 = (PAGE / UNIT) as u16;
 
 /// Where a page is stored, in the eight bytes that the map has for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
     /// Number in the volume's block table.
     pub(crate) block: u32,
-    /// Offset of the page in the block, in units of 512 bytes.
-    pub(crate) offset: u16,
-    /// Offset of its record's header in the block, in units of 512 bytes.
-    pub(crate) header: u16,
+    pub(crate) position: Position,
 }
 
 impl Location {
     /// The location of the page that follows this one by `pages`.
     pub(crate) fn advanced(self, pages: u16) -> Self {
-        Self { offset: self.offset + pages * UNITS_PER_PAGE, ..self }
+        Self { position: self.position.advanced(pages), ..self }
     }
 }
 
@@ -53,12 +48,6 @@ impl Extent {
         self.start + self.count
     }
 
-    /// End of its last page in the block, in units of 512 bytes. At most 2^16, the size of the
-    /// largest block.
-    fn units_end(&self) -> u32 {
-        u32::from(self.location.offset) + u32::from(self.count) * u32::from(UNITS_PER_PAGE)
-    }
-
     fn part(&self, from: u16, to: u16) -> Self {
         Self { start: from, count: to - from, location: self.location.advanced(from - self.start) }
     }
@@ -67,7 +56,8 @@ impl Extent {
 /// A run of pages that a change unmapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Displaced {
-    pub(crate) block: u32,
+    /// That of one of them.
+    pub(crate) location: Location,
     pub(crate) pages: u32,
 }
 
@@ -93,17 +83,25 @@ pub struct StoredRun {
     pub page: u64,
     pub count: u32,
     pub block: BlockRef,
-    /// Offset of the first page in the block, in bytes.
-    pub(crate) offset: u32,
-    /// Offset of the record's header in the block, in bytes.
-    pub(crate) header: u32,
+    /// That of the first page.
+    pub(crate) position: Position,
 }
 
 impl StoredRun {
     /// `count` of its pages, after the first `skipped`.
     pub(crate) fn part(self, skipped: u32, count: u32) -> Self {
-        let (page, offset) = (self.page + u64::from(skipped), self.offset + skipped * PAGE);
-        Self { page, count, offset, ..self }
+        let position = self.position.advanced(skipped as u16);
+        Self { page: self.page + u64::from(skipped), count, position, ..self }
+    }
+
+    /// The block and the offset of its record.
+    pub(crate) fn record(&self) -> (BlockRef, u32) {
+        (self.block, self.position.header())
+    }
+
+    /// Whether its record is compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.position.is_compressed()
     }
 
     /// Its pages, one by one.
@@ -120,7 +118,7 @@ pub(crate) const LEAF_MEMORY_MAX: usize =
     size_of::<Leaf>() + LEAF_PAGES as usize * size_of::<Location>();
 
 /// Marks an unmapped page in a dense leaf.
-pub(crate) const UNMAPPED: Location = Location { block: u32::MAX, offset: 0, header: 0 };
+pub(crate) const UNMAPPED: Location = Location { block: u32::MAX, position: Position::plain(0, 0) };
 
 /// The locations of a leaf's pages.
 #[derive(Clone, Debug)]
@@ -217,7 +215,8 @@ impl Leaf {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.lookup(0, LEAF_PAGES as u16, |Run { page, count, location }| {
             let (start, count) = (page as u16, count as u16);
-            let Some(Location { block, offset, header }) = location else { return };
+            let Some(Location { block, position }) = location else { return };
+            let [offset, header] = position.encode();
             let mut extent = [0; EXTENT_LEN];
             extent[..2].copy_from_slice(&start.to_le_bytes());
             extent[2..4].copy_from_slice(&count.to_le_bytes());
@@ -242,12 +241,11 @@ impl Leaf {
                 return None;
             }
             free_from = end;
-            let location = Location { block, offset: half(8), header: half(10) };
-            let extent = Extent { start, count, location };
-            if extent.units_end() > 1 << 16 || block == UNMAPPED.block {
+            let position = Position::decode([half(8), half(10)], count.into())?;
+            if block == UNMAPPED.block {
                 return None;
             }
-            extents.push(extent);
+            extents.push(Extent { start, count, location: Location { block, position } });
         }
         if !chunks.remainder().is_empty() {
             return None;
@@ -269,7 +267,7 @@ fn set_extent(
     let mut insert: [Option<Extent>; 3] = [None; 3];
     for extent in &extents[first..last] {
         let (from, to) = (extent.start.max(start), extent.end().min(end));
-        displaced(Displaced { block: extent.location.block, pages: u32::from(to - from) });
+        displaced(Displaced { location: extent.location, pages: u32::from(to - from) });
     }
     if first < last {
         let (left, right) = (extents[first], extents[last - 1]);
@@ -286,11 +284,7 @@ fn merge_at(extents: &mut Vec<Extent>, first: usize) {
     let mut index = first.saturating_sub(1);
     while index + 1 < extents.len() && index <= first + 2 {
         let (left, right) = (extents[index], extents[index + 1]);
-        if left.end() == right.start
-            && left.location.block == right.location.block
-            && left.location.header == right.location.header
-            && left.units_end() == u32::from(right.location.offset)
-        {
+        if left.end() == right.start && left.location.advanced(left.count) == right.location {
             extents[index].count += right.count;
             extents.remove(index + 1);
         } else {
@@ -317,7 +311,7 @@ fn set_locations(
     for page in 0..count {
         let place = &mut locations[usize::from(start + page)];
         if *place != UNMAPPED {
-            displaced(Displaced { block: place.block, pages: 1 });
+            displaced(Displaced { location: *place, pages: 1 });
         }
         *place = location.map_or(UNMAPPED, |location| location.advanced(page));
     }
@@ -326,17 +320,9 @@ fn set_locations(
 /// The longest run of consecutively stored pages from `at` on and before `end`.
 fn run_of(locations: &[Location; LEAF_PAGES as usize], at: u16, end: u16) -> Run {
     let first = locations[usize::from(at)];
-    let units =
-        |page: u16| u32::from(first.offset) + u32::from(page - at) * u32::from(UNITS_PER_PAGE);
     let continues = |page: u16| {
-        let place = locations[usize::from(page)];
-        match first == UNMAPPED {
-            true => place == UNMAPPED,
-            false => {
-                (place.block, place.header) == (first.block, first.header)
-                    && u32::from(place.offset) == units(page)
-            }
-        }
+        let expected = if first == UNMAPPED { first } else { first.advanced(page - at) };
+        locations[usize::from(page)] == expected
     };
     let stop = (at + 1..end).find(|&page| !continues(page)).unwrap_or(end);
     let location = (first != UNMAPPED).then_some(first);
@@ -348,6 +334,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::record::UNIT;
+
+    impl Location {
+        /// In a plain record. Both offsets are in units of 512 bytes.
+        pub(crate) fn at(block: u32, offset: u16, header: u16) -> Self {
+            let [header, offset] = [header, offset].map(|it| u32::from(it) * UNIT);
+            Self { block, position: Position::plain(header, offset) }
+        }
+
+        pub(crate) fn offset(self) -> u16 {
+            self.position.encode()[0]
+        }
+    }
 
     impl Leaf {
         /// The extents, in order.
@@ -362,14 +361,14 @@ mod tests {
     }
 
     fn at(block: u32, offset: u16) -> Option<Location> {
-        Some(Location { block, offset, header: 0 })
+        Some(Location::at(block, offset, 0))
     }
 
     fn pages(leaf: &Leaf) -> Vec<Option<(u32, u16)>> {
         let mut pages = Vec::new();
         leaf.lookup(0, LEAF_PAGES as u16, |run| {
             for page in 0..run.count as u16 {
-                pages.push(run.location.map(|l| (l.block, l.offset + page * UNITS_PER_PAGE)));
+                pages.push(run.location.map(|l| (l.block, l.offset() + page * 8)));
             }
         });
         pages
@@ -387,7 +386,7 @@ mod tests {
     #[test]
     fn the_last_page_of_the_largest_block_can_be_mapped() {
         let mut leaf = Leaf::default();
-        leaf.set(0, 1, at(1, 65_528), |_| ());
+        leaf.set(0, 1, Some(Location::at(1, 65_528, 65_527)), |_| ());
         leaf.set(1, 1, at(1, 8), |_| ());
         let mut bytes = Vec::new();
         leaf.encode(&mut bytes);
@@ -400,7 +399,7 @@ mod tests {
         let mut displaced = Vec::new();
         leaf.set(0, 10, at(1, 8), |_| ());
         leaf.set(3, 4, None, |run| displaced.push(run));
-        assert_eq!(displaced, [Displaced { block: 1, pages: 4 }]);
+        assert_eq!(displaced, [Displaced { location: Location::at(1, 8, 0), pages: 4 }]);
         assert_eq!(pages(&leaf)[2..8], [Some((1, 24)), None, None, None, None, Some((1, 64))]);
     }
 
@@ -417,10 +416,10 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let mut leaf = Leaf::default();
-        leaf.set(2, 3, Some(Location { block: 4, offset: 5, header: 6 }), |_| ());
+        leaf.set(2, 3, Some(Location::at(4, 7, 6)), |_| ());
         let mut bytes = Vec::new();
         leaf.encode(&mut bytes);
-        assert_eq!(bytes, [2, 0, 3, 0, 4, 0, 0, 0, 5, 0, 6, 0]);
+        assert_eq!(bytes, [2, 0, 3, 0, 4, 0, 0, 0, 7, 0, 6, 0]);
         assert_eq!(Leaf::decode(&bytes).map(|leaf| leaf.extents()), Some(leaf.extents()));
         assert!(Leaf::decode(&bytes[..11]).is_none());
     }
@@ -436,13 +435,13 @@ mod tests {
             let mut model = vec![None; LEAF_PAGES as usize];
             for (start, count, block, offset) in changes {
                 let mut displaced = 0;
-                let location = (block > 0).then_some(Location { block, offset, header: 0 });
+                let location = (block > 0).then_some(Location::at(block, offset, 0));
                 leaf.set(start, count, location, |run| displaced += run.pages);
                 let mut expected = 0;
                 for page in 0..count {
                     let slot = &mut model[usize::from(start + page)];
                     expected += u32::from(slot.is_some());
-                    *slot = location.map(|l| (l.block, l.offset + page * UNITS_PER_PAGE));
+                    *slot = location.map(|l| (l.block, l.offset() + page * 8));
                 }
                 prop_assert_eq!(displaced, expected);
             }

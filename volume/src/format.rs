@@ -1,10 +1,10 @@
 //! When a volume gets the [new format](VolumeFormat::New), which shuts out clients from before level 9. A writer asks for it
-//! only once the map is large enough to need patches, and a peer only for a compaction.
+//! only to compress, or once the map is large enough to need patches. A peer asks only for a compaction.
 
 use std::time::Duration;
 
 use torus_blockstore::Epoch;
-use torus_metadata::{Command, FeatureLevel, Queries, VolumeFormat};
+use torus_metadata::{Command, FeatureLevel, Queries, Volume, VolumeFormat};
 
 use crate::cluster::Cluster;
 use crate::map::{Budget, Map};
@@ -14,10 +14,23 @@ use crate::{Error, Options};
 /// machine has migrated.
 const SHARED_DELAY: Duration = Duration::from_secs(3600);
 
-/// The format that a writer should ask for, if that is higher than the `present` one.
+/// What the metadata says.
+#[derive(Clone, Copy)]
+pub(crate) struct Present {
+    format: VolumeFormat,
+    pub(crate) is_compressed: bool,
+}
+
+impl Present {
+    pub(crate) fn of(volume: &Volume) -> Self {
+        Self { format: volume.format, is_compressed: volume.is_compressed }
+    }
+}
+
+/// The format that a writer should ask for, if that is higher than the present one.
 pub(crate) fn wanted_format(
     options: &Options,
-    present: VolumeFormat,
+    Present { format: present, is_compressed }: Present,
     map: &Map,
     epoch: Epoch,
     open_for: Duration,
@@ -27,7 +40,9 @@ pub(crate) fn wanted_format(
         return None;
     }
     let is_large = map.index().live_bytes() >= options.aging.patched_from_bytes;
-    Some(if is_large { VolumeFormat::New } else { VolumeFormat::Upgradable })
+    // After a restore of older metadata, the log may have had compressed records that the format does not allow.
+    let needs_new = is_large || is_compressed || map.table.totals().saved() > 0;
+    Some(if needs_new { VolumeFormat::New } else { VolumeFormat::Upgradable })
         .filter(|it| *it > present)
 }
 

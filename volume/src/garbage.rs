@@ -193,7 +193,7 @@ mod tests {
         let mut table = BlockTable::new(VolumeId::new(1).unwrap(), BlockSpec::default());
         for (index, live) in live.iter().enumerate() {
             let number = table.add(INODE, BlockIndex(index as u64));
-            table.add_live(number, *live);
+            table.add_live(number, *live, 0);
             table.sealed(number, Seal { length: 128 * PAGE, crc: 0 });
         }
         table
@@ -282,7 +282,7 @@ mod tests {
         let mut table = table(&[]);
         for index in 0..300 {
             let number = table.add(INODE, BlockIndex(index));
-            table.add_live(number, 10);
+            table.add_live(number, 10, 0);
             table.sealed(number, Seal { length: 11 * PAGE, crc: 0 });
         }
         let survey = survey_of(&table, None, END, ROOM);

@@ -193,6 +193,10 @@ impl VolumeKey {
     pub(crate) fn decrypt_block(&self, headers: &[Header], block: &Bytes) -> Option<Bytes> {
         let mut decrypted = BytesMut::from(&block[..]);
         for header in headers {
+            // No writer with a key makes one.
+            if header.frame.is_some() {
+                return None;
+            }
             let (mut at, mut index) = ((header.place.offset + header.length) as usize, 0);
             for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
                 let range = at..at + (extent.count * PAGE) as usize;
@@ -255,9 +259,10 @@ mod tests {
         let place = Place { block, epoch: Epoch(6), sequence: 7, offset: 0, previous: None };
         let extents = vec![RecordExtent { page: 8, count: 2, kind: ExtentKind::Data }];
         let data = vec![Bytes::from(vec![1; 2 * PAGE as usize])];
-        let mut batch = Batch { extents: extents.clone(), data, pages: 2, crcs: Vec::new() };
+        let mut batch = Batch { extents: extents.clone(), data, pages: 2, ..Batch::default() };
         let tags = key.encrypt(&place, &mut batch);
-        let header = Header { place, length: 512, extents, page_crcs: vec![0, 0], tags };
+        let header = crate::record::encode_header(&place, &extents, &[0, 0], &tags);
+        let header = crate::record::decode_header(&header, block, 0).unwrap();
         (key, header, batch.data.remove(0))
     }
 

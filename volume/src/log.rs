@@ -19,12 +19,13 @@ use torus_blockstore::{
     VolumeId, joined_crc,
 };
 
-use self::encode::encode;
-use crate::extent::{Location, StoredRun};
+use self::encode::Encoded;
+pub(crate) use self::encode::encode;
+use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::map::Map;
-use crate::overlay::{Batch, Overlay};
-use crate::record::{ExtentKind, PAGE, Place, UNIT, max_header};
+use crate::overlay::{Batch, Overlay, Room};
+use crate::record::Place;
 
 /// An unsealed block.
 #[derive(Debug)]
@@ -36,6 +37,8 @@ pub(crate) struct OpenBlock {
     /// Content by offset.
     pieces: BTreeMap<u32, Bytes>,
     length: u32,
+    /// Bytes that compression has saved.
+    saved: u32,
     crc: u32,
     /// Length up to which a sync was requested.
     sync_requested: u32,
@@ -159,6 +162,12 @@ impl Log {
         self.open.len()
     }
 
+    /// How many blocks their pages would need without compression.
+    pub(crate) fn open_plain_blocks(&self) -> usize {
+        let saved: usize = self.open.iter().map(|block| block.saved as usize).sum();
+        self.open.len() + saved / self.identity.block_size as usize
+    }
+
     /// Whether every block before `index` is sealed.
     pub(crate) fn is_sealed_before(&self, index: BlockIndex) -> bool {
         self.open.front().is_none_or(|block| block.block.index >= index)
@@ -201,7 +210,7 @@ impl Log {
 
     /// Writes the buffered operations into records as far as there are blocks for them, updates the
     /// map, and returns the operations for the peers. Begins no further block after `enough` bytes. `placed` learns
-    /// where pages are stored now, and their content.
+    /// where pages are stored now, and their content, except for the frames of large writes.
     pub(crate) fn append(
         &mut self,
         overlay: &mut Overlay,
@@ -211,18 +220,20 @@ impl Log {
     ) -> Vec<PoolOp> {
         let mut ops = Vec::new();
         let before = self.written;
-        while !overlay.is_empty()
+        while overlay.has_record()
             && self.written - before < enough
-            && self.ensure_open_block(map, &mut ops)
+            && self.ensure_open_block(overlay, map, &mut ops)
         {
             let Some(block) = self.open.back_mut() else { break };
             let start = block.length;
             let mut pieces = Payload::default();
-            let cipher = self.cipher.as_ref();
-            while !overlay.is_empty()
-                && let room @ 1.. = block.room(self.identity.block_size, cipher.is_some())
+            let (cipher, block_size) = (self.cipher.as_ref(), self.identity.block_size);
+            while overlay.has_record()
+                && let room =
+                    (Room { block_size, used: block.length, is_encrypted: cipher.is_some() })
+                && overlay.fits(room)
             {
-                let batch = overlay.take_batch(room);
+                let mut batch = overlay.take_record(room);
                 self.sequence += 1;
                 let place = Place {
                     block: block.block,
@@ -231,7 +242,17 @@ impl Log {
                     offset: block.length,
                     previous: if block.length == 0 { self.last } else { None },
                 };
-                block.add_record(&place, batch, cipher, map, &mut placed, &mut pieces);
+                // The frames of a large write are small, but no more worth caching than the rest of it.
+                let is_large = batch.frame.is_some() && !batch.crcs.is_empty();
+                let contents = if is_large { Vec::new() } else { batch.data.clone() };
+                let record = encode(&place, &mut batch, cipher, block_size);
+                map.set_record(block.number, record.first, &batch.extents);
+                let runs = record.first.of_extents(&batch.extents).filter_map(|(it, position)| {
+                    let (page, count) = (it.page, it.count);
+                    Some(StoredRun { page, count, block: place.block, position: position? })
+                });
+                runs.zip(contents).for_each(|(run, content)| placed(run, content));
+                block.add_record(place.sequence, record, batch, &mut pieces);
                 self.last = Some((block.block.index, block.length));
             }
             let bytes = block.length - start;
@@ -289,10 +310,16 @@ impl Log {
 
     /// Makes sure that the last block has room for a record: closes a full one and opens the next.
     /// `false` if the windows have no block left.
-    fn ensure_open_block(&mut self, map: &mut Map, ops: &mut Vec<PoolOp>) -> bool {
+    fn ensure_open_block(
+        &mut self,
+        overlay: &Overlay,
+        map: &mut Map,
+        ops: &mut Vec<PoolOp>,
+    ) -> bool {
         let Identity { volume, inode, block_size, .. } = self.identity;
         let is_encrypted = self.cipher.is_some();
-        if self.last_open().is_some_and(|block| block.room(block_size, is_encrypted) > 0) {
+        let room = self.last_open().map(|it| Room { block_size, used: it.length, is_encrypted });
+        if room.is_some_and(|room| overlay.fits(room)) {
             return true;
         }
         ops.extend(self.close_block(map));
@@ -360,6 +387,7 @@ impl OpenBlock {
             number,
             pieces: BTreeMap::new(),
             length: 0,
+            saved: 0,
             crc: 0,
             sync_requested: 0,
             acknowledged: 0,
@@ -370,47 +398,17 @@ impl OpenBlock {
         }
     }
 
-    /// How many pages fit into the next record.
-    fn room(&self, block_size: u32, is_encrypted: bool) -> usize {
-        let taken = self.length + max_header(is_encrypted);
-        (block_size.saturating_sub(taken) / PAGE) as usize
-    }
-
-    /// Adds a record with this batch and appends its bytes to `pieces`.
-    fn add_record(
-        &mut self,
-        place: &Place,
-        mut batch: Batch,
-        cipher: Option<&VolumeKey>,
-        map: &mut Map,
-        placed: &mut impl FnMut(StoredRun, Bytes),
-        pieces: &mut Payload,
-    ) {
-        let mut contents = batch.data.clone().into_iter();
-        let (header, page_crcs) = encode(place, &mut batch, cipher);
-        let header_unit = (self.length / UNIT) as u16;
-        let mut offset = self.length + header.len() as u32;
-        for extent in &batch.extents {
-            let location = (extent.kind == ExtentKind::Data).then_some(Location {
-                block: self.number,
-                offset: (offset / UNIT) as u16,
-                header: header_unit,
-            });
-            map.set(extent.page, extent.count, location);
-            if location.is_some() {
-                let (page, count) = (extent.page, extent.count);
-                let run = StoredRun { page, count, block: self.block, offset, header: self.length };
-                contents.next().into_iter().for_each(|content| placed(run, content));
-                offset += extent.count * PAGE;
-            }
-        }
+    /// Adds a record and appends its bytes to `pieces`.
+    fn add_record(&mut self, sequence: u64, record: Encoded, batch: Batch, pieces: &mut Payload) {
+        let Encoded { header, crcs, first } = record;
+        self.saved += first.saved(batch.pages as u32);
         for piece in std::iter::once(&header).chain(&batch.data) {
             self.pieces.insert(self.length, piece.clone());
             self.length += piece.len() as u32;
         }
         pieces.push(header);
-        pieces.push_pages(batch.data, &page_crcs);
-        self.records.push_back((self.length, place.sequence));
+        pieces.push_pages(batch.data, &crcs);
+        self.records.push_back((self.length, sequence));
     }
 
     fn append_op(&self, offset: u32, data: Payload, epoch: Epoch) -> PoolOp {

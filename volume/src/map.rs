@@ -28,7 +28,8 @@ pub(crate) use self::patching::Budget;
 pub(crate) use self::shared::SharedMap;
 use crate::checkpoint::{BRANCH_LEAVES, Index, LeafPlace, ObjectRef, Objects, Root, Written};
 use crate::extent::{LEAF_MEMORY_MAX, LEAF_PAGES, Leaf, Location, Run, StoredRun};
-use crate::record::UNIT;
+use crate::position::Position;
+use crate::record::{Header, RecordExtent};
 use crate::table::{BlockTable, PART_NUMBERS};
 
 const BRANCH_PAGES: u64 = BRANCH_LEAVES * LEAF_PAGES;
@@ -126,6 +127,7 @@ impl Map {
         if writer != volume {
             totals.foreign_blocks += std::mem::take(&mut totals.own_blocks);
             totals.foreign_pages += std::mem::take(&mut totals.own_pages);
+            totals.foreign_saved += std::mem::take(&mut totals.own_saved);
             totals.own_bytes = 0;
             written = Written::default();
         }
@@ -166,9 +168,16 @@ impl Map {
     /// and updates the live counts of the table.
     pub(crate) fn set(&mut self, page: u64, count: u32, location: Option<Location>) {
         if let Some(location) = location {
-            self.table.add_live(location.block, count);
+            self.table.add_live(location.block, count, location.position.saved(count));
         }
         self.change_or_patch(Change { page, count, location });
+    }
+
+    /// Applies a record in block number `block`, whose first page is at `first`.
+    pub(crate) fn set_record(&mut self, block: u32, first: Position, extents: &[RecordExtent]) {
+        for (RecordExtent { page, count, .. }, position) in first.of_extents(extents) {
+            self.set(page, count, position.map(|position| Location { block, position }));
+        }
     }
 
     fn change(&mut self, change: Change) {
@@ -279,12 +288,19 @@ impl Map {
 
     /// Where a run is stored; `None` if it is unmapped and reads as zeros.
     pub(crate) fn resolve(&self, Run { page, count, location }: Run) -> Option<StoredRun> {
-        let Location { block, offset, header } = location?;
+        let Location { block, position } = location?;
         let Some(block) = self.table.block(block) else {
             unreachable!("the map points at block {block}, which is not in the table")
         };
-        let (offset, header) = (u32::from(offset) * UNIT, u32::from(header) * UNIT);
-        Some(StoredRun { page, count, block, offset, header })
+        Some(StoredRun { page, count, block, position })
+    }
+
+    /// The runs of an extent that are still mapped to its record. The pages must be [`ready`](Self::ready).
+    pub(crate) fn runs_in(&self, record: &Header, extent: &RecordExtent) -> Vec<StoredRun> {
+        let mut runs = Vec::new();
+        self.lookup(extent.page, extent.count, |run| runs.extend(self.resolve(run)));
+        runs.retain(|run| run.record() == (record.place.block, record.place.offset));
+        runs
     }
 
     /// The first page from `from` on that may be mapped. For a leaf that is not in memory, this is
@@ -407,11 +423,16 @@ impl Map {
 fn apply(number: u64, leaf: &mut Leaf, change: Change, table: &mut BlockTable) {
     let Change { page, count, location } = clipped(change, number);
     let start = (page - number * LEAF_PAGES) as u16;
-    leaf.set(start, count as u16, location, |run| table.remove_live(run.block, run.pages));
+    leaf.set(start, count as u16, location, |run| discount(table, run.location, run.pages));
     if location.is_none() && u64::from(count) == LEAF_PAGES {
         // The leaf is empty, so free its memory.
         *leaf = Leaf::default();
     }
+}
+
+/// Pages of one record are no longer mapped.
+fn discount(table: &mut BlockTable, Location { block, position }: Location, pages: u32) {
+    table.remove_live(block, pages, position.saved(pages));
 }
 
 /// The part of a change that affects one leaf. They must overlap.

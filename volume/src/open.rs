@@ -13,7 +13,7 @@ use torus_metadata::{
 };
 
 use crate::cluster::{Cluster, Services, WindowPlan};
-use crate::format::wanted_format;
+use crate::format::{Present, wanted_format};
 use crate::forwarding::Forwardings;
 use crate::journal::Journal;
 use crate::key::VolumeKey;
@@ -152,7 +152,8 @@ async fn lock_and_start(
     cluster.forwardings = Forwardings::of(&volume, None);
     let budget = (volume.format == VolumeFormat::New).then(|| options.patch_budget());
     let Recovered { map, replayed, tail } = recover(&cluster, &volume, budget, deadline).await?;
-    if let Some(format) = wanted_format(options, volume.format, &map, epoch, Duration::ZERO) {
+    let present = Present::of(&volume);
+    if let Some(format) = wanted_format(options, present, &map, epoch, Duration::ZERO) {
         timeout_at(deadline, cluster.clone().raise_format(format))
             .await
             .map_err(|_| OpenError::TimedOut)??;
@@ -165,6 +166,7 @@ async fn lock_and_start(
     let rewritten = tail.as_ref().map(|tail| (tail.peers.clone(), tail.block));
     let pool = Arc::clone(&cluster.pool);
     let status = Status::new(volume.size, Error::Closed);
+    status.compressor().switch(followed.newest.borrow().1.compresses());
     let start = Start {
         map,
         head,

@@ -1,14 +1,20 @@
 //! The buffer of writes that are acknowledged but not yet in a record. Reads of their pages are
 //! served from it.
 
+mod frames;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+pub(crate) use self::frames::Room;
+use crate::compression::{Compressor, FRAME_PAGES, Frame};
 use crate::record::{ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent};
 
 /// From this many bytes on, checksums take longer than to pass them to another thread.
 const CHECKED_AHEAD: usize = 64 << 10;
+/// A larger write would hold up its connection for more than 10 ms. The writer compresses it in steps.
+const COMPRESSED_AHEAD_MAX: usize = 2 << 20;
 
 /// The data of a write.
 #[derive(Clone, Debug)]
@@ -16,19 +22,31 @@ pub(crate) struct WriteData {
     pub(crate) bytes: Bytes,
     /// The CRC of each page. Empty if the log computes them.
     crcs: Vec<u32>,
+    /// If compression was tried: its result for each [`FRAME_PAGES`] pages.
+    frames: Vec<Option<Frame>>,
 }
 
 impl WriteData {
-    /// Computes the checksums of a large write now, so that the thread of the writer need not.
-    pub(crate) fn checked(bytes: Bytes) -> Self {
-        let is_worth = bytes.len() >= CHECKED_AHEAD;
-        Self { crcs: if is_worth { page_crcs(&bytes).collect() } else { Vec::new() }, bytes }
+    /// Checksums and compresses a large write now, so that the thread of the writer need not.
+    pub(crate) fn prepared(bytes: Bytes, compressor: Option<&Compressor>) -> Self {
+        const STEP: usize = FRAME_PAGES * PAGE as usize;
+        let length = bytes.len();
+        if length < CHECKED_AHEAD {
+            return bytes.into();
+        }
+        let compress = |compressor: &Compressor| {
+            let units = (0..length).step_by(STEP).map(|at| bytes.slice(at..length.min(at + STEP)));
+            units.map(|unit| compressor.attempt(&[unit])).collect()
+        };
+        let compressor = compressor.filter(|it| it.is_on() && length <= COMPRESSED_AHEAD_MAX);
+        let frames = compressor.map(compress).unwrap_or_default();
+        Self { crcs: page_crcs(&bytes).collect(), frames, bytes }
     }
 }
 
 impl From<Bytes> for WriteData {
     fn from(bytes: Bytes) -> Self {
-        Self { bytes, crcs: Vec::new() }
+        Self { bytes, crcs: Vec::new(), frames: Vec::new() }
     }
 }
 
@@ -46,9 +64,17 @@ struct Pending {
     data: Option<Bytes>,
     /// As in [`WriteData`].
     crcs: Vec<u32>,
+    /// The [serial number](frames) of its first page. For a zeroing, that of the next page of data.
+    serial: u64,
+    /// Whether compression was tried before it was queued.
+    is_tried: bool,
 }
 
 impl Pending {
+    fn serial_end(&self) -> u64 {
+        self.serial + if self.data.is_some() { self.count.into() } else { 0 }
+    }
+
     fn cost(&self) -> usize {
         OPERATION_COST + self.data.as_ref().map_or(0, Bytes::len)
     }
@@ -70,6 +96,8 @@ pub(crate) struct Batch {
     pub(crate) pages: usize,
     /// The CRCs of the first pages, as far as they are known.
     pub(crate) crcs: Vec<u32>,
+    /// All the pages, if the record is compressed.
+    pub(crate) frame: Option<Frame>,
 }
 
 /// The buffered content of a page.
@@ -88,6 +116,13 @@ pub(crate) struct Overlay {
     /// Spans without overlap, by their first page. Those of operations that have left the queue are removed now and then.
     index: BTreeMap<u64, Span>,
     bytes: usize,
+    /// By the serial numbers of their first pages.
+    frames: BTreeMap<u64, Frame>,
+    /// The serial numbers before which all pages were queued, tried for compression, and taken.
+    queued_pages: u64,
+    tried_pages: u64,
+    taken_pages: u64,
+    holds_untried: bool,
 }
 
 /// Memory cost of an operation in bytes, in addition to the payload. Zeroings have no payload, but must count towards
@@ -97,14 +132,19 @@ const OPERATION_COST: usize = 128;
 impl Overlay {
     /// Queues `data`, which is whole pages, for `page` and those after it.
     pub(crate) fn write(&mut self, page: u64, data: impl Into<WriteData>) {
-        let WriteData { bytes, crcs } = data.into();
-        let count = bytes.len() as u32 / PAGE;
-        self.push(Pending { page, count, data: Some(bytes), crcs });
+        let WriteData { bytes, crcs, frames } = data.into();
+        let (count, serial) = (bytes.len() as u32 / PAGE, self.queued_pages);
+        let is_tried = !frames.is_empty();
+        let frames = (serial..).step_by(FRAME_PAGES).zip(frames);
+        self.frames.extend(frames.filter_map(|(serial, frame)| Some((serial, frame?))));
+        self.queued_pages += u64::from(count);
+        self.push(Pending { page, count, data: Some(bytes), crcs, serial, is_tried });
     }
 
     /// Queues the zeroing of pages.
     pub(crate) fn zero(&mut self, page: u64, count: u32) {
-        self.push(Pending { page, count, data: None, crcs: Vec::new() });
+        let serial = self.queued_pages;
+        self.push(Pending { page, count, data: None, crcs: Vec::new(), serial, is_tried: false });
     }
 
     /// Size of the buffer in bytes, including a fixed cost per operation.
@@ -157,11 +197,12 @@ impl Overlay {
 
     /// Takes the oldest operations that fit into one record of at most `max_pages` pages. A long
     /// write is split.
-    pub(crate) fn take_batch(&mut self, max_pages: usize) -> Batch {
-        let mut batch = Batch::default();
+    pub(crate) fn take_batch(&mut self, max_pages: usize, frame: Option<Frame>) -> Batch {
+        let mut batch = Batch { frame, ..Batch::default() };
         let room = max_pages.min(MAX_PAGES);
         while let Some(pending) = self.queue.front_mut() {
-            if batch.extents.len() == MAX_EXTENTS {
+            if batch.extents.len() == MAX_EXTENTS || (batch.frame.is_some() && batch.pages == room)
+            {
                 break;
             }
             let Some(data) = &mut pending.data else {
@@ -188,6 +229,8 @@ impl Overlay {
             let whole = count == pending.count;
             pending.page += u64::from(count);
             pending.count -= count;
+            pending.serial += u64::from(count);
+            self.taken_pages = pending.serial;
             if whole {
                 self.pop();
             }
@@ -261,13 +304,13 @@ mod tests {
         overlay.write(0, page(1));
         overlay.write(10, Bytes::from([vec![2; 4096], vec![3; 4096], vec![4; 4096]].concat()));
         overlay.zero(0, 2);
-        let batch = overlay.take_batch(3);
+        let batch = overlay.take_batch(3, None);
         assert_eq!((batch.pages, batch.extents.len()), (3, 2));
         assert_eq!(overlay.bytes(), 4096 + 2 * OPERATION_COST);
         assert_eq!(overlay.page(11), None);
         assert_eq!(overlay.page(12), Some(Page::Data(page(4))));
         assert_eq!(overlay.page(0), Some(Page::Zero));
-        let batch = overlay.take_batch(3);
+        let batch = overlay.take_batch(3, None);
         assert_eq!(batch.extents[0], RecordExtent { page: 12, count: 1, kind: ExtentKind::Data });
         assert_eq!(batch.extents[1], RecordExtent { page: 0, count: 2, kind: ExtentKind::Zero });
         assert!(overlay.is_empty());
@@ -284,7 +327,7 @@ mod tests {
             for (fill, (kind, first, count)) in (0_u8..).zip(steps) {
                 let pages = (0..count).flat_map(|at| [fill, at as u8].repeat(PAGE as usize / 2));
                 match kind {
-                    0 => drop(overlay.take_batch(count as usize)),
+                    0 => drop(overlay.take_batch(count as usize, None)),
                     1 => overlay.zero(first, count),
                     _ => overlay.write(first, pages.collect::<Bytes>()),
                 }

@@ -34,6 +34,10 @@ pub enum InjectedBug {
     Reordered = 12,
     /// Whether the metadata may lack forwardings, because it was restored.
     LostForwarding = 13,
+    /// Whether a frame that was made ahead still has the pages that are copied.
+    StaleFrame = 14,
+    /// Whether pages are compressed, when the live bytes of their block are counted.
+    SavedBytes = 15,
 }
 
 #[cfg(feature = "planted")]

@@ -1,4 +1,4 @@
-//! Reads pages from the replicas, checks each page against the CRC in its record, and decrypts it.
+//! Reads pages from the replicas, decompresses them, checks each against the CRC in its record, and decrypts it.
 
 mod batch;
 
@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::log::Log;
+use crate::position::Form;
 use crate::record::{Header, PAGE, decode_header, max_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 use crate::transfer::{is_to_come, wait_for_page};
@@ -54,6 +55,8 @@ impl Content {
 pub(crate) enum Piece {
     Loaded(Content),
     Stored(StoredRun),
+    /// With its record, from the log. Decompressing it would hold up the writer.
+    Compressed(StoredRun, Bytes),
 }
 
 impl Piece {
@@ -77,7 +80,9 @@ impl Piece {
     pub(crate) fn into_content(self) -> Content {
         match self {
             Self::Loaded(content) => content,
-            Self::Stored(run) => unreachable!("{} has not been read", run.block),
+            Self::Stored(run) | Self::Compressed(run, _) => {
+                unreachable!("{} has not been read", run.block)
+            }
         }
     }
 }
@@ -104,24 +109,24 @@ impl Located {
 
 impl StoredRun {
     /// The pages, if the log has their block in memory.
-    pub(crate) fn in_log(&self, log: &Log, cipher: Option<&VolumeKey>) -> Option<Vec<Bytes>> {
-        let (mut at, end) = (self.offset, self.offset + self.count * PAGE);
-        let header = match cipher {
-            Some(_) => {
-                decode_header(&log.read(self.block, self.header)?, self.block, self.header).ok()
-            }
-            None => None,
+    pub(crate) fn in_log(&self, log: &Log, cipher: Option<&VolumeKey>) -> Option<Vec<Piece>> {
+        let (block, start) = self.record();
+        let Form::Plain { offset } = self.position.form() else {
+            return Some(vec![Piece::Compressed(*self, log.read(block, start)?)]);
         };
+        let (mut at, end) = (offset, offset + self.count * PAGE);
+        let header =
+            cipher.and_then(|_| decode_header(&log.read(block, start)?, block, start).ok());
         let mut pieces = Vec::new();
         while at < end {
             let mut piece = log.read(self.block, at)?;
             piece.truncate((end - at) as usize);
-            let before = (at - self.offset) / PAGE;
+            let before = (at - offset) / PAGE;
             at += piece.len() as u32;
             if let Some(cipher) = cipher {
                 piece = self.decrypt(cipher, header.as_ref()?, before, &piece)?;
             }
-            pieces.push(piece);
+            pieces.push(Piece::data(piece));
         }
         Some(pieces)
     }
@@ -131,13 +136,30 @@ impl StoredRun {
         cache.get(self).map_or(Piece::Stored(self), Piece::data)
     }
 
-    /// The ranges of the header and of the pages. The first may be longer than the header.
+    /// The pages, from the records and the content of their whole block. Those of a plain record were checked before.
+    pub(crate) fn in_block(&self, headers: &[Header], bytes: &Bytes) -> Option<Bytes> {
+        match self.position.form() {
+            Form::Plain { offset } => {
+                Some(bytes.slice(offset as usize..(offset + self.count * PAGE) as usize))
+            }
+            Form::Compressed { .. } => {
+                let at =
+                    headers.binary_search_by_key(&self.position.header(), |it| it.place.offset);
+                self.checked(&headers[at.ok()?], Bytes::new())
+            }
+        }
+    }
+
+    /// The ranges of the header and of the pages. The first may be longer than the header. A compressed record is all header.
     fn ranges(&self, is_encrypted: bool) -> [ByteRange; 2] {
-        let length = max_header(is_encrypted).min(self.offset - self.header);
-        [
-            ByteRange { offset: self.header, length },
-            ByteRange { offset: self.offset, length: self.count * PAGE },
-        ]
+        let start = self.position.header();
+        let (length, offset, pages) = match self.position.form() {
+            Form::Plain { offset } => {
+                (max_header(is_encrypted).min(offset - start), offset, self.count)
+            }
+            Form::Compressed { length, .. } => (length, start + length, 0),
+        };
+        [ByteRange { offset: start, length }, ByteRange { offset, length: pages * PAGE }]
     }
 
     /// Reads the pages from one replica after another until an intact copy is found that `open` accepts. `None` if their
@@ -201,10 +223,8 @@ impl StoredRun {
                 Err(source) => return Err(Error::Read { block: self.block, source }),
             };
             let data = bytes.slice(bytes.len() - pages.length as usize..);
-            let header = decode_header(&bytes, self.block, self.header).ok();
-            if let Some(data) =
-                header.filter(|it| self.is_intact(it, &data)).and_then(|it| open(self, &it, data))
-            {
+            let header = decode_header(&bytes, self.block, header.offset).ok();
+            if let Some(data) = header.and_then(|it| open(self, &it, self.checked(&it, data)?)) {
                 return Ok(Some(data));
             }
             tracing::warn!(%peer, block = %self.block, "a copy fails its checksum");
@@ -222,11 +242,16 @@ impl StoredRun {
         Ok(*cluster.resolve(&[self]).await? != [self])
     }
 
-    fn is_intact(&self, header: &Header, pages: &[u8]) -> bool {
-        let numbered = || pages.chunks_exact(PAGE as usize).enumerate();
-        self.index_in(header).is_some_and(|first| {
-            numbered().all(|(index, page)| header.page_is_intact(first + index, page))
-        })
+    /// The pages if they are intact. `plain` has the bytes of the second [range](Self::ranges).
+    fn checked(&self, header: &Header, plain: Bytes) -> Option<Bytes> {
+        let first = self.index_in(header)?;
+        if !self.is_compressed() {
+            return header.are_intact(first, &plain).then_some(plain);
+        }
+        let all = header.decompressed()?;
+        let own = all.get(first * PAGE as usize..)?.get(..(self.count * PAGE) as usize)?;
+        // A slice would keep the other pages in memory.
+        Some(if own.len() == all.len() { all.clone() } else { Bytes::copy_from_slice(own) })
     }
 
     /// Decrypts pages that follow the first `before` of this run.
@@ -243,8 +268,14 @@ impl StoredRun {
 
     /// The number of the first page in its record.
     pub(crate) fn index_in(&self, header: &Header) -> Option<usize> {
-        let behind = (self.offset - self.header).checked_sub(header.length)?;
-        Some((behind / PAGE) as usize)
+        let index = match (self.position.form(), header.first().form()) {
+            (Form::Plain { offset }, Form::Plain { offset: first }) => {
+                offset.checked_sub(first)? / PAGE
+            }
+            (Form::Compressed { index, .. }, Form::Compressed { .. }) => index,
+            _ => return None,
+        };
+        Some(index as usize)
     }
 }
 
@@ -304,12 +335,22 @@ pub(crate) async fn fetch(cluster: &Cluster, pieces: Vec<Piece>) -> Result<Vec<C
     let runs: Vec<_> = pieces.iter().filter_map(Piece::stored).collect();
     let mut parts = read_runs(cluster, &runs).await?.into_iter().peekable();
     // Large reads are not cached, however scattered they are.
-    let is_cached = runs.len() < batch::RUNS_MIN;
+    let is_cached = !batch::is_worth(&runs);
     let mut contents = Vec::with_capacity(pieces.len());
     for piece in pieces {
-        let Some(run) = piece.stored() else {
-            contents.push(piece.into_content());
-            continue;
+        let run = match piece {
+            Piece::Stored(run) => run,
+            Piece::Loaded(content) => {
+                contents.push(content);
+                continue;
+            }
+            Piece::Compressed(run, record) => {
+                let (block, start) = run.record();
+                let header = decode_header(&record, block, start).ok();
+                let pages = header.and_then(|it| run.checked(&it, Bytes::new()));
+                contents.push(Content::Data(pages.ok_or(Error::Damaged { block })?));
+                continue;
+            }
         };
         while let Some((part, content)) =
             parts.next_if(|(part, _)| part.page < run.page + u64::from(run.count))

@@ -9,7 +9,7 @@
 //! | offset | size | field        | meaning                                                    |
 //! |-------:|-----:|--------------|------------------------------------------------------------|
 //! |      0 |    4 | magic        | `TREC`                                                     |
-//! |      4 |    2 | version      | 1; 2 if the pages are encrypted; 3 if for another record   |
+//! |      4 |    2 | version      | 1 plain; 2 encrypted; 3 for another record; 4 compressed   |
 //! |      6 |    2 | header units | size of the header, padding included, in 512 bytes         |
 //! |      8 |   24 | block        | the [`BlockRef`] of its block                              |
 //! |     32 |    8 | epoch        | of the writer                                              |
@@ -24,15 +24,25 @@
 //! |      … |    4 | page CRC…    | CRC-32 of each page that follows                           |
 //! |      … |   16 | tag…         | of each encrypted page; only in version 2                  |
 //! |      … |   48 | envelope…    | [`Envelope`] of each page; only in version 3               |
+//! |      … |    2 | codec        | 1 for Zstandard; only in version 4, like the next two      |
+//! |      … |    2 | frame length | in bytes                                                   |
+//! |      … |      | frame        | all pages, compressed together                             |
 //!
 //! Extents are applied in order. Kind 0 writes the next pages that follow the header; kind 1 zeroes
 //! its pages and has no data. In the first record of a generation, `previous` is 2^64-1.
+//!
+//! A record of version 4 (level 9) is only a header: its size and its CRC include the frame. It has one to eight pages, no
+//! extent of kind 1, and at most seven eighths of the size of its pages.
+
+use std::sync::OnceLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use torus_blockstore::field::{u16_at, u32_at, u64_at};
 use torus_blockstore::{BlockIndex, BlockRef, Epoch};
 
+use crate::compression::{FRAME_PAGES, Frame};
 use crate::planted::{InjectedBug, is_planted};
+use crate::position::Position;
 
 /// Bytes in a page, the unit of the map.
 pub const PAGE: u32 = 4096;
@@ -55,6 +65,10 @@ const MAGIC: [u8; 4] = *b"TREC";
 const VERSION: u16 = 1;
 const VERSION_ENCRYPTED: u16 = 2;
 const VERSION_COPIED: u16 = 3;
+const VERSION_COMPRESSED: u16 = 4;
+const ZSTANDARD: u16 = 1;
+/// The codec and the length of a frame.
+const FRAME_PREFIX: usize = 4;
 const BLOCK: usize = 8;
 const EPOCH: usize = 32;
 const SEQUENCE: usize = 40;
@@ -106,6 +120,10 @@ pub(crate) struct Header {
     pub(crate) page_crcs: Vec<u32>,
     /// Only if the pages are encrypted. In version 3, the parts of their envelopes.
     pub(crate) tags: Vec<Tag>,
+    /// Only if the pages are compressed. Then none follow the header.
+    pub(crate) frame: Option<Frame>,
+    /// The result of [`decompressed`](Self::decompressed).
+    pub(crate) pages: OnceLock<Option<Bytes>>,
 }
 
 /// Why bytes are not a valid record.
@@ -129,7 +147,12 @@ pub(crate) const fn header_length(extents: usize, pages: usize, tags: usize) -> 
     bytes.next_multiple_of(UNIT as usize) as u32
 }
 
-/// The largest header in bytes. A reader fetches this much if it does not know the length.
+/// Enough bytes for a compressed record with this many pages and a frame of this length.
+pub(crate) const fn compressed_length(pages: usize, frame: usize) -> u32 {
+    (FIXED + pages * (EXTENT + 4) + FRAME_PREFIX + frame).next_multiple_of(UNIT as usize) as u32
+}
+
+/// The largest header of a record that is not compressed, in bytes. A reader fetches this much if it does not know the length.
 pub(crate) const fn max_header(is_encrypted: bool) -> u32 {
     header_length(MAX_EXTENTS, MAX_PAGES, if is_encrypted { MAX_PAGES } else { 0 })
 }
@@ -146,13 +169,39 @@ pub(crate) fn encode_header(
 ) -> Bytes {
     assert!(extents.len() <= MAX_EXTENTS && page_crcs.len() <= MAX_PAGES, "record too large");
     let length = header_length(extents.len(), page_crcs.len(), tags.len());
-    let mut out = BytesMut::with_capacity(length as usize);
-    out.put_slice(&MAGIC);
-    out.put_u16_le(match tags.len() {
+    let version = match tags.len() {
         0 => VERSION,
         count if count == page_crcs.len() => VERSION_ENCRYPTED,
         _ => VERSION_COPIED,
-    });
+    };
+    encode(version, length, place, extents, page_crcs, &[tags.as_flattened()])
+}
+
+/// Encodes a whole compressed record for a block of `block_size` bytes.
+pub(crate) fn encode_compressed(
+    place: &Place,
+    extents: &[RecordExtent],
+    page_crcs: &[u32],
+    frame: &Frame,
+    block_size: u32,
+) -> Bytes {
+    let prefix = [ZSTANDARD, frame.bytes.len() as u16].map(u16::to_le_bytes);
+    let rest = [prefix.as_flattened(), &frame.bytes];
+    encode(VERSION_COMPRESSED, frame.record_length(block_size), place, extents, page_crcs, &rest)
+}
+
+/// `rest` follows the CRCs of the pages.
+fn encode(
+    version: u16,
+    length: u32,
+    place: &Place,
+    extents: &[RecordExtent],
+    page_crcs: &[u32],
+    rest: &[&[u8]],
+) -> Bytes {
+    let mut out = BytesMut::with_capacity(length as usize);
+    out.put_slice(&MAGIC);
+    out.put_u16_le(version);
     out.put_u16_le((length / UNIT) as u16);
     out.put_slice(&place.block.encode());
     out.put_u64_le(place.epoch.0);
@@ -179,7 +228,7 @@ pub(crate) fn encode_header(
     for crc in page_crcs {
         out.put_u32_le(*crc);
     }
-    out.put_slice(tags.as_flattened());
+    rest.iter().for_each(|part| out.put_slice(part));
     out.resize(length as usize, 0);
     let crc = crc32fast::hash(&out);
     out[CRC..FIXED].copy_from_slice(&crc.to_le_bytes());
@@ -208,8 +257,9 @@ pub(crate) fn decode_header(
     if bytes.len() < FIXED || bytes[..4] != MAGIC {
         return Err(RecordError::Magic);
     }
-    let tags_per_page = match u16_at(bytes, 4) {
-        VERSION => 0,
+    let version = u16_at(bytes, 4);
+    let tags_per_page = match version {
+        VERSION | VERSION_COMPRESSED => 0,
         VERSION_ENCRYPTED => 1,
         VERSION_COPIED => ENVELOPE_TAGS,
         version => return Err(RecordError::Version(version)),
@@ -217,11 +267,18 @@ pub(crate) fn decode_header(
     let length = u32::from(u16_at(bytes, 6)) * UNIT;
     let (pages, extents) = (usize::from(u16_at(bytes, PAGES)), usize::from(u16_at(bytes, EXTENTS)));
     let tags = pages * tags_per_page;
-    if pages > MAX_PAGES
-        || extents > MAX_EXTENTS
-        || length != header_length(extents, pages, tags)
-        || bytes.len() < length as usize
-    {
+    let is_consistent = match version {
+        VERSION_COMPRESSED => {
+            (extents.max(1)..=FRAME_PAGES).contains(&pages)
+                && (UNIT..=pages as u32 * PAGE / 8 * 7).contains(&length)
+        }
+        _ => {
+            pages <= MAX_PAGES
+                && extents <= MAX_EXTENTS
+                && length == header_length(extents, pages, tags)
+        }
+    };
+    if !is_consistent || bytes.len() < length as usize {
         return Err(RecordError::Malformed);
     }
     let bytes = &bytes[..length as usize];
@@ -261,10 +318,36 @@ pub(crate) fn decode_header(
     let page_crcs =
         bytes[extents_end..crcs_end].chunks_exact(4).map(|crc| u32_at(crc, 0)).collect();
     let tags = bytes[crcs_end..].as_chunks().0[..tags].to_vec();
-    Ok(Header { place, length, extents, page_crcs, tags })
+    let frame = (version == VERSION_COMPRESSED).then(|| decode_frame(bytes, &extents, pages));
+    let frame = frame.map(|it| it.ok_or(RecordError::Malformed)).transpose()?;
+    Ok(Header { place, length, extents, page_crcs, tags, frame, pages: OnceLock::new() })
+}
+
+fn decode_frame(record: &[u8], extents: &[RecordExtent], pages: usize) -> Option<Frame> {
+    let rest = &record[FIXED + extents.len() * EXTENT + pages * 4..];
+    let frame = rest[FRAME_PREFIX..].get(..u16_at(rest, 2).into())?;
+    let is_valid = u16_at(rest, 0) == ZSTANDARD
+        && compressed_length(pages, frame.len()) as usize <= record.len()
+        && extents.iter().all(|extent| extent.kind == ExtentKind::Data);
+    is_valid.then(|| Frame { bytes: Bytes::copy_from_slice(frame), pages })
 }
 
 impl Header {
+    /// The position of the record's first page.
+    pub(crate) fn first(&self) -> Position {
+        let start = self.place.offset;
+        match &self.frame {
+            Some(frame) => Position::compressed(start, self.length, frame.pages),
+            None => Position::plain(start, start + self.length),
+        }
+    }
+
+    /// The pages of a compressed record, if they match their CRCs. Only the first call takes time.
+    pub(crate) fn decompressed(&self) -> Option<&Bytes> {
+        let decompress = || self.frame.as_ref()?.decompress().filter(|it| self.are_intact(0, it));
+        self.pages.get_or_init(decompress).as_ref()
+    }
+
     /// The envelope of page number `index`, if it is encrypted.
     pub(crate) fn envelope(&self, index: usize) -> Option<Envelope> {
         if self.tags.len() > self.page_crcs.len() {
@@ -288,13 +371,14 @@ impl Header {
 
     /// Size of the whole record in bytes.
     pub(crate) fn record_length(&self) -> u32 {
-        self.length + PAGE * self.page_crcs.len() as u32
+        self.length + if self.frame.is_some() { 0 } else { PAGE * self.page_crcs.len() as u32 }
     }
 
-    /// Whether `page`, number `index` in the record, matches its CRC.
-    pub(crate) fn page_is_intact(&self, index: usize, page: &[u8]) -> bool {
+    /// Whether `pages`, from number `first` in the record on, match their CRCs.
+    pub(crate) fn are_intact(&self, first: usize, pages: &[u8]) -> bool {
+        let is_intact = |(page, index)| self.page_crcs.get(index) == Some(&crc32fast::hash(page));
         is_planted(InjectedBug::PageCrc)
-            || self.page_crcs.get(index).is_some_and(|crc| *crc == crc32fast::hash(page))
+            || pages.chunks_exact(PAGE as usize).zip(first..).all(is_intact)
     }
 }
 
@@ -315,96 +399,4 @@ fn decode_extent(bytes: &[u8]) -> Result<RecordExtent, RecordError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use torus_blockstore::{BlockKind, INodeIndex, VolumeId};
-
-    use super::*;
-
-    fn block() -> BlockRef {
-        BlockRef {
-            volume: VolumeId::new(3).unwrap(),
-            kind: BlockKind::Data,
-            inode: INodeIndex(4),
-            index: BlockIndex(5),
-        }
-    }
-
-    fn example() -> (Place, Vec<RecordExtent>, Vec<u32>) {
-        let place = Place {
-            block: block(),
-            epoch: Epoch(6),
-            sequence: 7,
-            offset: 0,
-            previous: Some((BlockIndex(4), 0x8000)),
-        };
-        let extents = vec![
-            RecordExtent { page: 8, count: 1, kind: ExtentKind::Data },
-            RecordExtent { page: 9, count: 10, kind: ExtentKind::Zero },
-        ];
-        (place, extents, vec![0x0b0c_0d0e])
-    }
-
-    #[test]
-    fn golden_bytes() {
-        let (place, extents, crcs) = example();
-        let bytes = encode_header(&place, &extents, &crcs, &[]);
-        #[rustfmt::skip]
-        let expected = [
-            b'T', b'R', b'E', b'C',  1, 0,  1, 0,
-            3, 0, 0, 0, 0, 0, 0, 0,  4, 0, 0, 0, 0, 0, 0, 0,  5, 0, 0, 0, 0, 0, 0, 0,
-            6, 0, 0, 0, 0, 0, 0, 0,  7, 0, 0, 0, 0, 0, 0, 0,
-            0, 0, 0, 0,  0, 0x80, 0, 0,  4, 0, 0, 0, 0, 0, 0, 0,
-            1, 0, 2, 0,  0x29, 0x84, 0xcd, 0x81,
-            8, 0, 0, 0, 0, 0, 0, 0,  1, 0, 0, 0, 0, 0, 0, 0,
-            9, 0, 0, 0, 0, 0, 0, 0,  10, 0, 0, 0, 1, 0, 0, 0,
-            0x0e, 0x0d, 0x0c, 0x0b,
-        ];
-        assert_eq!(bytes.len(), 512);
-        assert_eq!(bytes[..expected.len()], expected);
-        let header = decode_header(&bytes, block(), 0).unwrap();
-        assert_eq!(header, Header { place, length: 512, extents, page_crcs: crcs, tags: vec![] });
-    }
-
-    #[test]
-    fn encrypted_pages_have_tags() {
-        let (place, extents, crcs) = example();
-        let bytes = encode_header(&place, &extents, &crcs, &[[9; 16]]);
-        assert_eq!((bytes[4], &bytes[108..124], bytes[124]), (2, &[9; 16][..], 0));
-        assert_eq!(decode_header(&bytes, block(), 0).unwrap().tags, [[9; 16]]);
-    }
-
-    #[test]
-    fn every_flipped_byte_is_refused() {
-        let (place, extents, crcs) = example();
-        for tags in [&[][..], &[[9; 16]]] {
-            let bytes = encode_header(&place, &extents, &crcs, tags);
-            for index in 0..bytes.len() {
-                let mut damaged = bytes.to_vec();
-                damaged[index] ^= 1;
-                assert!(decode_header(&damaged, block(), 0).is_err(), "byte {index}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_record_of_another_block_or_offset_is_refused() {
-        let (place, extents, crcs) = example();
-        let bytes = encode_header(&place, &extents, &crcs, &[]);
-        let elsewhere = BlockRef { index: BlockIndex(6), ..block() };
-        assert_eq!(decode_header(&bytes, elsewhere, 0), Err(RecordError::Foreign));
-        assert_eq!(decode_header(&bytes, block(), 512), Err(RecordError::Foreign));
-    }
-
-    #[test]
-    fn the_largest_header_has_the_stated_size() {
-        assert_eq!((max_header(false), max_header(true)), (2048, 4096));
-    }
-
-    proptest! {
-        #[test]
-        fn garbage_is_refused(bytes in proptest::collection::vec(any::<u8>(), 0..2048)) {
-            prop_assert!(decode_header(&bytes, block(), 0).is_err());
-        }
-    }
-}
+mod tests;

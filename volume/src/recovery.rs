@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Placement};
 use torus_metadata::{Volume, Window};
 
-use crate::record::{Header, PAGE, UNIT, decode_header, resembles_record};
+use crate::record::{Header, UNIT, decode_header, resembles_record};
 
 mod driver;
 mod given_up;
@@ -166,11 +166,7 @@ fn record_at(block: BlockRef, offset: u32, bytes: &[u8]) -> Option<Header> {
     let header = decode_header(bytes.get(offset as usize..)?, block, offset).ok()?;
     let start = (offset + header.length) as usize;
     let pages = bytes.get(start..(offset + header.record_length()) as usize)?;
-    let intact = pages
-        .chunks_exact(PAGE as usize)
-        .enumerate()
-        .all(|(index, page)| header.page_is_intact(index, page));
-    intact.then_some(header)
+    header.are_intact(0, pages).then_some(header)
 }
 
 /// A block that may have records of the log.

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use crate::Error;
+use crate::compression::Compressor;
 
 /// The most bytes of large writes that enter the buffer at a time, in KiB.
 const LARGE_WRITES: u32 = 4 << 10;
@@ -24,6 +25,7 @@ struct State {
     /// Whether the buffer has room for large writes.
     has_room: watch::Sender<bool>,
     large_writes: Semaphore,
+    compressor: Compressor,
 }
 
 impl Status {
@@ -35,6 +37,7 @@ impl Status {
             has_failed: watch::Sender::new(false),
             has_room: watch::Sender::new(true),
             large_writes: Semaphore::new(LARGE_WRITES as usize),
+            compressor: Compressor::default(),
         }))
     }
 
@@ -44,6 +47,10 @@ impl Status {
 
     pub(crate) fn set_size(&self, size: u64) {
         self.0.size.store(size, Ordering::Release);
+    }
+
+    pub(crate) fn compressor(&self) -> &Compressor {
+        &self.0.compressor
     }
 
     pub(crate) fn set_room(&self, has_room: bool) {

@@ -4,10 +4,13 @@
 //! A block without live pages is *dead*. The next checkpoint removes it from the table, and its
 //! number is reused. The table is [stored](format) in parts of 1,024 numbers, which are loaded on demand.
 //!
+//! Beside its count, a block has the bytes that compression saves on these pages.
+//!
 //! A count includes pages that a [patch](crate::map) hides. If a block has only such pages, it can be *retired*: it dies
 //! at once, but its number stays taken until the count is zero.
 
 mod format;
+mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +18,8 @@ use std::sync::Arc;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockSpec, INodeIndex, Seal, VolumeId};
 
 pub(crate) use self::format::{blocks_of_part, encode_tally};
-use crate::record::PAGE;
+pub(crate) use self::totals::Totals;
+use self::totals::stored_bytes;
 
 /// Numbers per stored part.
 pub(crate) const PART_NUMBERS: u32 = 1024;
@@ -34,12 +38,14 @@ pub(crate) struct Entry {
     pub(crate) seal: Option<Seal>,
     /// Mapped pages.
     pub(crate) live: u32,
+    /// Bytes that compression saves on them.
+    pub(crate) saved: u32,
 }
 
 impl Entry {
-    /// Mapped bytes.
+    /// The bytes that the mapped pages take.
     pub(crate) fn live_bytes(&self) -> u64 {
-        u64::from(self.live) * u64::from(PAGE)
+        stored_bytes(self.live.into(), self.saved.into())
     }
 }
 
@@ -60,24 +66,22 @@ pub(crate) struct Slot {
 const _: () = assert!(size_of::<Slot>() == 16);
 
 /// The entries of a part. It is copied before it changes while a checkpoint still needs the old one.
-pub(crate) type Part = Arc<Vec<Slot>>;
+pub(crate) type Part = Arc<Entries>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Entries {
+    slots: Vec<Slot>,
+    /// The saved bytes of the first slots. The others have none, so plain volumes need no memory for this.
+    saved: Vec<u32>,
+}
+
+impl Entries {
+    fn saved(&self, number: u32) -> u32 {
+        self.saved.get((number % PART_NUMBERS) as usize).copied().unwrap_or(0)
+    }
+}
 
 const FREE_SLOT: Slot = Slot { source: 0, live: FREE, index: 0, length: 0, crc: 0 };
-
-/// Totals of the whole table, including parts that are not loaded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
-    /// Blocks of this volume.
-    pub(crate) own_blocks: u64,
-    /// Bytes of its sealed blocks.
-    pub(crate) own_bytes: u64,
-    /// Mapped pages in them.
-    pub(crate) own_pages: u64,
-    /// Blocks of a clone's parents.
-    pub(crate) foreign_blocks: u64,
-    /// Mapped pages in them.
-    pub(crate) foreign_pages: u64,
-}
 
 /// All data blocks that the map refers to.
 #[derive(Debug)]
@@ -160,7 +164,7 @@ impl BlockTable {
                 if number.is_multiple_of(PART_NUMBERS) {
                     self.parts.push(Some(Part::default()));
                 }
-                self.part_mut(number).push(FREE_SLOT);
+                self.part_mut(number).slots.push(FREE_SLOT);
                 number
             }
         };
@@ -172,7 +176,8 @@ impl BlockTable {
 
     /// The block with this number, unless it is retired. Its part must be loaded.
     pub(crate) fn get(&self, number: u32) -> Option<Entry> {
-        self.entry(self.find(number)?)
+        let part = self.parts.get((number / PART_NUMBERS) as usize)?.as_ref()?;
+        self.entry(self.find(number)?, part.saved(number))
     }
 
     /// The name of any block that the map can refer to.
@@ -191,10 +196,10 @@ impl BlockTable {
 
     /// The blocks of one part, if it is loaded.
     pub(crate) fn entries_of(&self, part: u32) -> impl Iterator<Item = (u32, Entry)> {
-        let slots = self.parts.get(part as usize).into_iter().flatten().flat_map(|it| it.iter());
-        slots
-            .zip(part * PART_NUMBERS..)
-            .filter_map(|(slot, number)| Some((number, self.entry(slot)?)))
+        self.parts.get(part as usize).into_iter().flatten().flat_map(move |it| {
+            let slots = it.slots.iter().zip(part * PART_NUMBERS..);
+            slots.filter_map(|(slot, number)| Some((number, self.entry(slot, it.saved(number))?)))
+        })
     }
 
     /// Whether the block is this volume's own, not a parent's.
@@ -218,8 +223,8 @@ impl BlockTable {
         }
     }
 
-    /// Adds pages that are now mapped to this block.
-    pub(crate) fn add_live(&mut self, number: u32, pages: u32) {
+    /// Adds pages that are now mapped to this block, and the bytes that compression saves on them.
+    pub(crate) fn add_live(&mut self, number: u32, pages: u32, saved: u32) {
         let is_own = self.is_own_number(number);
         let slot = self.slot_mut(number);
         assert!(
@@ -227,13 +232,16 @@ impl BlockTable {
             "block {number} cannot take {pages} pages"
         );
         slot.live += pages as u16;
-        *self.pages_of(is_own) += u64::from(pages);
+        if saved > 0 {
+            *self.saved_mut(number) += saved;
+        }
+        self.totals.add(is_own, pages, saved);
         self.set_dead(number, false);
         self.dirty.insert(number / PART_NUMBERS);
     }
 
     /// Removes pages that are no longer mapped to this block.
-    pub(crate) fn remove_live(&mut self, number: u32, pages: u32) {
+    pub(crate) fn remove_live(&mut self, number: u32, pages: u32, saved: u32) {
         let is_own = self.is_own_number(number);
         self.dirty.insert(number / PART_NUMBERS);
         let slot = self.slot_mut(number);
@@ -244,8 +252,11 @@ impl BlockTable {
         );
         slot.live -= pages as u16;
         let Slot { live, length, .. } = *slot;
+        if saved > 0 {
+            *self.saved_mut(number) -= saved;
+        }
         if live < RETIRED {
-            *self.pages_of(is_own) -= u64::from(pages);
+            self.totals.remove(is_own, pages, saved);
         }
         if live == 0 && length != OPEN {
             self.set_dead(number, true);
@@ -257,7 +268,7 @@ impl BlockTable {
     /// Lets a sealed block die whose counted pages are all hidden.
     pub(crate) fn retire(&mut self, number: u32) {
         let Some(entry) = self.get(number).filter(|entry| entry.live > 0) else { return };
-        *self.pages_of(self.is_own(&entry)) -= u64::from(entry.live);
+        self.totals.remove(self.is_own(&entry), entry.live, entry.saved);
         self.slot_mut(number).live |= RETIRED;
         self.set_dead(number, true);
     }
@@ -363,13 +374,17 @@ impl BlockTable {
 
     /// Memory use in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.parts.iter().flatten().map(|part| part.capacity() * size_of::<Slot>()).sum()
+        let bytes = |it: &Part| {
+            it.slots.capacity() * size_of::<Slot>() + it.saved.capacity() * size_of::<u32>()
+        };
+        self.parts.iter().flatten().map(bytes).sum()
     }
 
     fn find(&self, number: u32) -> Option<&Slot> {
         self.parts
             .get((number / PART_NUMBERS) as usize)?
             .as_ref()?
+            .slots
             .get((number % PART_NUMBERS) as usize)
     }
 
@@ -378,12 +393,13 @@ impl BlockTable {
         BlockRef { index: BlockIndex(source.index.0 | u64::from(slot.index)), ..source }
     }
 
-    fn entry(&self, slot: &Slot) -> Option<Entry> {
+    fn entry(&self, slot: &Slot, saved: u32) -> Option<Entry> {
         let seal = (slot.length != OPEN).then_some(Seal { length: slot.length, crc: slot.crc });
         (slot.live < RETIRED).then(|| Entry {
             block: self.name(slot),
             seal,
             live: slot.live.into(),
+            saved,
         })
     }
 
@@ -405,11 +421,13 @@ impl BlockTable {
         if is_own { &mut self.totals.own_blocks } else { &mut self.totals.foreign_blocks }
     }
 
-    fn pages_of(&mut self, is_own: bool) -> &mut u64 {
-        if is_own { &mut self.totals.own_pages } else { &mut self.totals.foreign_pages }
+    fn saved_mut(&mut self, number: u32) -> &mut u32 {
+        let (saved, at) = (&mut self.part_mut(number).saved, (number % PART_NUMBERS) as usize);
+        saved.resize(saved.len().max(at + 1), 0);
+        &mut saved[at]
     }
 
-    fn part_mut(&mut self, number: u32) -> &mut Vec<Slot> {
+    fn part_mut(&mut self, number: u32) -> &mut Entries {
         match self.parts.get_mut((number / PART_NUMBERS) as usize) {
             Some(Some(part)) => Arc::make_mut(part),
             _ => unreachable!("the map points at block {number}, whose part is not in memory"),
@@ -417,7 +435,7 @@ impl BlockTable {
     }
 
     fn slot_mut(&mut self, number: u32) -> &mut Slot {
-        &mut self.part_mut(number)[(number % PART_NUMBERS) as usize]
+        &mut self.part_mut(number).slots[(number % PART_NUMBERS) as usize]
     }
 }
 

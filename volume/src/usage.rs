@@ -22,6 +22,8 @@ use crate::{Options, Services};
 pub struct VolumeUsage {
     /// Mapped pages.
     pub mapped: u64,
+    /// What compression saves on the mapped pages.
+    pub saved: u64,
     /// The volume's own blocks.
     pub stored: u64,
     /// The part of `stored` that is not mapped: overwritten pages, record headers and the unused ends
@@ -42,6 +44,12 @@ pub struct VolumeUsage {
 }
 
 impl VolumeUsage {
+    /// The mapped bytes for each byte that they take; `None` if nothing is compressed.
+    #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
+    pub fn compression_ratio(&self) -> Option<f64> {
+        (self.saved > 0).then(|| self.mapped as f64 / self.mapped.saturating_sub(self.saved) as f64)
+    }
+
     /// Bytes written per byte that clients wrote; `None` before the first write.
     #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
     pub fn write_amplification(&self) -> Option<f64> {
@@ -80,18 +88,19 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
         let in_parents = (totals.own_pages + totals.foreign_pages) * page;
         return Ok(VolumeUsage {
             mapped: in_parents,
+            saved: totals.saved(),
             in_parents,
             made_ms,
             open_log,
             ..VolumeUsage::default()
         });
     }
-    let (stored, own) =
-        (data_blocks(volume, head, &root, block_size) * block_size, totals.own_pages * page);
+    let stored = data_blocks(volume, head, &root, block_size) * block_size;
     Ok(VolumeUsage {
-        mapped: own + totals.foreign_pages * page,
+        mapped: (totals.own_pages + totals.foreign_pages) * page,
+        saved: totals.saved(),
         stored,
-        garbage: stored.saturating_sub(own),
+        garbage: stored.saturating_sub(totals.live_bytes()),
         in_parents: totals.foreign_pages * page,
         inodes,
         written: root.written.client,
@@ -105,7 +114,7 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
 fn data_blocks(volume: &Volume, head: &Head, root: &Root, block_size: u64) -> u64 {
     let unadopted = volume.compaction.forwardings.iter().filter(|it| !it.is_adopted_by(head));
     let freed: u64 = unadopted.map(|it| it.sources.saturating_sub(it.targets)).sum();
-    let least = (root.totals.own_pages * u64::from(PAGE)).div_ceil(block_size);
+    let least = root.totals.live_bytes().div_ceil(block_size);
     root.totals.own_blocks.saturating_sub(freed).max(least.min(root.totals.own_blocks))
 }
 

@@ -135,8 +135,12 @@ impl Volume {
     pub async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
         self.check(offset, data.len() as u64)?;
         let is_aligned = (offset | data.len() as u64).is_multiple_of(PAGE.into());
-        let data =
-            if is_aligned && !self.is_encrypted { WriteData::checked(data) } else { data.into() };
+        // Like a flush, a write with FUA does not wait for compression.
+        let compressor = (!fua).then(|| self.status.compressor());
+        let data = match is_aligned && !self.is_encrypted {
+            true => WriteData::prepared(data, compressor),
+            false => data.into(),
+        };
         self.request(|reply| Request::Write { offset, data, fua, reply }).await
     }
 

@@ -23,7 +23,7 @@
 //! | `checkpoints` | when the map is stored, and when a snapshot is taken |
 //! | `lookup`, `paging` | where a read finds its data, and which parts of the map are in memory |
 //! | `tasks`, `group`, `flatten`, `resize` | what other clients request |
-//! | `collect`, `reclaim`, `sweep` | which blocks are copied and deleted |
+//! | `collect`, `copies`, `reclaim`, `sweep` | which blocks are copied and deleted |
 //! | `adopting`, `scans` | when the map follows a compaction; what is read ahead or put in order |
 //!
 //! **What this costs.** One volume uses at most one core for everything but reads from peers, which
@@ -34,6 +34,7 @@ mod admission;
 mod adopting;
 mod checkpoints;
 mod collect;
+mod copies;
 mod event;
 mod flatten;
 mod flush;
@@ -61,11 +62,11 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use torus_blockstore::INodeIndex;
-use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata, VolumeFormat};
+use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
 
 use self::event::Event;
 use crate::cluster::Cluster;
-use crate::format::wanted_format;
+use crate::format::{Present, wanted_format};
 use crate::garbage::short_length;
 use crate::groups::Groups;
 use crate::journal::Journal;
@@ -121,7 +122,7 @@ pub(crate) struct Writer {
     adopting: adopting::Adopting,
     scans: scans::Scans,
     options: Options,
-    format: VolumeFormat,
+    format: Present,
     is_raising_format: bool,
     /// How long the volume has been open.
     ticks: u32,
@@ -180,7 +181,7 @@ impl Writer {
             adopting: adopting::Adopting::default(),
             scans: scans::Scans::default(),
             options: options.clone(),
-            format: start.metadata.format,
+            format: Present::of(&start.metadata),
             is_raising_format: false,
             ticks: 0,
             awaits_sweep: true,

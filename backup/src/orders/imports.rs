@@ -18,6 +18,7 @@ impl Agent {
         size: u64,
         spec: Option<&BlockSpec>,
         rate: u64,
+        compress: Option<bool>,
     ) -> Result<String> {
         let image = Image::open(url).await?;
         if let Some(job) = self.running_import(name).await? {
@@ -28,7 +29,17 @@ impl Agent {
         }
         let (block_spec, (key, limits, labels)) =
             (spec.unwrap_or(&self.global.block_spec).clone(), Default::default());
-        let volume = Description { name: name.to_owned(), size, block_spec, key, limits, labels };
+        let is_compressed =
+            compress.unwrap_or(self.tables.0.volume_defaults().await?.is_compressed);
+        let volume = Description {
+            name: name.to_owned(),
+            size,
+            block_spec,
+            key,
+            limits,
+            labels,
+            is_compressed,
+        };
         let secret = Secret {
             url: Some(url.to_owned()),
             sample: Some(image.sample().await?),

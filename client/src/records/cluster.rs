@@ -78,6 +78,7 @@ pub struct Dump {
     origin: Option<OriginRecord>,
     settings: Option<ClusterRecord>,
     healing: Option<HealingRecord>,
+    volume_defaults: Option<super::DefaultsRecord>,
     ring: Option<RingRecord>,
     group: Option<GroupRecord>,
     peers: Vec<PeerRecord>,
@@ -101,7 +102,8 @@ pub fn dump(backup: &Backup) -> Dump {
     ];
     for answer in queries.map(|query| backup.state().answer(&query)) {
         match answer {
-            Answer::Cluster { global, healing, .. } => {
+            Answer::Cluster { global, healing, defaults, .. } => {
+                dump.volume_defaults = Some(super::defaults(defaults));
                 dump.healing = Some(super::healing(&healing));
                 dump.settings = global.as_ref().map(super::cluster);
             }

@@ -168,6 +168,8 @@ record! {
         made_ms: u64 = usage.made_ms,
         open_log: u64 = usage.open_log,
         write_amplification: Option<f64> = usage.write_amplification(),
+        saved_by_compression: u64 = usage.saved,
+        compression_ratio: Option<f64> = usage.compression_ratio(),
         snapshots: Vec<SnapshotSpace> = volume
             .snapshots
             .iter()

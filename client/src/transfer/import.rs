@@ -34,6 +34,7 @@ use crate::stream::{Chunk, Moment, StreamError};
 use crate::volumes::content::{IN_FLIGHT, Tally};
 use crate::volumes::layers::Layers;
 use crate::volumes::opening::interrupted;
+use crate::volumes::settings::Compression;
 
 /// The first size of a volume if that of the image is not known.
 const FIRST_SIZE: Bytes = Bytes(1 << 30);
@@ -54,6 +55,8 @@ pub struct Import {
     pub format: Option<Format>,
     #[command(flatten)]
     pub layers: Layers,
+    #[command(flatten)]
+    pub compression: Compression,
     /// For a stream of changes: first reset the volume to the snapshot that they are based on.
     #[arg(long)]
     pub force: bool,
@@ -120,7 +123,7 @@ impl<'a> Job<'a> {
         if self.arguments.force {
             return Err(Failure::usage("--force is only for streams of changes"));
         }
-        New::create(self.cluster, &self.arguments.name, size, &self.arguments.layers).await
+        New::create(self.cluster, self.arguments, size).await
     }
 
     async fn image(&self, image: Image) -> Result<Imported, Failure> {
@@ -146,7 +149,7 @@ impl<'a> Job<'a> {
     }
 
     async fn stream(&self, stream: Incoming) -> Result<Imported, Failure> {
-        let Import { name, size, layers, force, .. } = self.arguments;
+        let Import { name, size, layers, compression, force, .. } = self.arguments;
         if size.is_some() {
             return Err(Failure::usage("the stream sets the size of the volume; leave out --size"));
         }
@@ -158,13 +161,13 @@ impl<'a> Job<'a> {
         let snapshot = (!to.name.is_empty()).then_some(&to);
         let tally = if header.from.is_none() {
             self.create(size).await?.fill(snapshot, self.stop, work).await?
-        } else if *layers == Layers::default() {
+        } else if *layers == Layers::default() && compression.wanted().is_none() {
             let old = Old::find(self.cluster, name, &header).await?;
             old.change(&to, *force, self.stop, work).await?
         } else {
             return Err(Failure::usage(
                 "a stream of changes updates an existing volume; leave out --block-spec, \
-                 --replication and --encrypt",
+                 --replication, --encrypt and --compress",
             ));
         };
         Ok(Imported { size, tally, snapshot: snapshot.map(|to| to.name.clone()) })

@@ -38,6 +38,11 @@ pub struct NewVolume {
 pub async fn create(cluster: &Cluster, new: NewVolume, layers: &Layers) -> Result<Volume, Failure> {
     if !layers.encrypt {
         volume_key::check_unused()?;
+    } else if new.settings.contains(&VolumeSetting::Compress(true)) {
+        // Before the user is asked for a key.
+        return Err(Failure::usage(
+            "an encrypted volume cannot be compressed; leave out --compress",
+        ));
     }
     let spec = block_spec(cluster, layers).await?;
     if !layers.encrypt && !new.settings.is_empty() {

@@ -26,14 +26,36 @@ pub struct Settings {
     /// Add or change a label; KEY= removes it.
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     label: Vec<VolumeSetting>,
+    #[command(flatten)]
+    compression: Compression,
+}
+
+/// Whether new data is compressed.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Compression {
+    /// Compress the data that is written from now on. Not for encrypted volumes.
+    #[arg(long)]
+    compress: bool,
+    /// Do not compress new data, even if the cluster or the source of a clone does.
+    #[arg(long, conflicts_with = "compress")]
+    no_compress: bool,
+}
+
+impl Compression {
+    /// `None` if neither option is given.
+    pub fn wanted(self) -> Option<bool> {
+        (self.compress || self.no_compress).then_some(self.compress)
+    }
 }
 
 impl Settings {
-    pub const OPTIONS: [&str; 4] = ["iops", "bandwidth", "burst", "label"];
+    pub const OPTIONS: [&str; 6] =
+        ["iops", "bandwidth", "burst", "label", "compress", "no_compress"];
 
     pub fn all(&self) -> Vec<VolumeSetting> {
-        let Self { iops, bandwidth, burst, label } = self;
-        [iops, bandwidth, burst].into_iter().flatten().chain(label).cloned().collect()
+        let Self { iops, bandwidth, burst, label, compression } = self;
+        let compress = &compression.wanted().map(VolumeSetting::Compress);
+        [iops, bandwidth, burst, compress].into_iter().flatten().chain(label).cloned().collect()
     }
 }
 
@@ -41,8 +63,8 @@ impl Settings {
 pub type Parser = fn(&str) -> Result<VolumeSetting, String>;
 
 /// The settings that a storage class can have.
-pub const PARAMETERS: [(&str, Parser); 3] =
-    [("iops", iops), ("bandwidth", bandwidth), ("burst", burst)];
+pub const PARAMETERS: [(&str, Parser); 4] =
+    [("iops", iops), ("bandwidth", bandwidth), ("burst", burst), ("compress", compress)];
 
 /// A setting as a parameter with a plain number. The CSI driver stores a digest of these texts, so they never change.
 pub fn as_parameter(setting: &VolumeSetting) -> Option<String> {
@@ -50,16 +72,18 @@ pub fn as_parameter(setting: &VolumeSetting) -> Option<String> {
         VolumeSetting::Iops(iops) => Some(format!("iops={iops}")),
         VolumeSetting::BytesPerSecond(bytes) => Some(format!("bandwidth={bytes}")),
         VolumeSetting::BurstMs(ms) => Some(format!("burst={ms}")),
+        VolumeSetting::Compress(is_on) => Some(format!("compress={is_on}")),
         VolumeSetting::Label(..) => None,
     }
 }
 
 /// The name and the value of each kind of setting. The value is `None` if nothing is set.
-pub fn describe(volume: &Volume) -> [(&'static str, Option<String>); 2] {
+pub fn describe(volume: &Volume) -> [(&'static str, Option<String>); 3] {
     let labels = volume.labels.iter().map(|(key, value)| format!("{key}={value}"));
     [
         ("Limits", volume.limits.are_set().then(|| volume.limits.to_string())),
         ("Labels", labels.reduce(|all, label| format!("{all} {label}"))),
+        ("Compression", volume.is_compressed.then(|| "zstd".to_owned())),
     ]
 }
 
@@ -67,6 +91,7 @@ record! {
     pub fn record(volume: &Volume) -> SettingsRecord {
         limits: LimitsRecord = limits(volume.limits),
         labels: BTreeMap<String, String> = volume.labels.clone(),
+        compress: bool = volume.is_compressed,
     }
 }
 
@@ -101,6 +126,10 @@ fn bandwidth(text: &str) -> Result<VolumeSetting, String> {
 fn burst(text: &str) -> Result<VolumeSetting, String> {
     or_off(text, |text| Ok(u64::try_from(duration(text)?.as_millis()).unwrap_or(u64::MAX)))
         .map(VolumeSetting::BurstMs)
+}
+
+fn compress(text: &str) -> Result<VolumeSetting, String> {
+    text.parse().map(VolumeSetting::Compress).map_err(|_| r#"write "true" or "false""#.into())
 }
 
 fn label(text: &str) -> Result<VolumeSetting, &'static str> {

@@ -122,6 +122,8 @@ mod tests {
             "",
             "replication= 2,iops=100,bandwidth=1Mi",
             "burst=2s",
+            "compress=true",
+            "compress=zstd",
             "csi.storage.k8s.io/pvc/name=db,csi.storage.k8s.io/pv/name=pvc-1",
             "replicas=2",
             "replication=0",
@@ -133,8 +135,10 @@ mod tests {
             replication=0 []
             replication=2 bandwidth=1048576 iops=100 []
             replication=0 burst=2000 []
+            replication=0 compress=true []
+            the parameter compress is "zstd": write "true" or "false"
             replication=0 [Label("claim", "db")]
-            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst, encrypted, snapshots, backups, backupStore, at
+            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst, compress, encrypted, snapshots, backups, backupStore, at
             the parameter replication is "0"; write it like "3"
             replication=0 encrypted []
             the parameter backupStore needs backups, and at needs that or snapshots

@@ -10,8 +10,8 @@ use super::Tenancy;
 use super::{
     AuditEntry, AuthorityId, ContentVersion, Forwarding, GlobalMetadata, Head, Healing, Incident,
     IssuedCredentials, Peer, ProtectedKey, Provision, Ring, SessionId, Site, SnapshotId, Step,
-    Task, Token, TokenId, Transaction, VolumeFormat, VolumeSetting, Window, WriterId,
-    WriterRequestId,
+    Task, Token, TokenId, Transaction, VolumeDefaults, VolumeFormat, VolumeSetting, Window,
+    WriterId, WriterRequestId,
 };
 
 /// A change of the state.
@@ -579,4 +579,6 @@ pub enum Command {
         #[n(1)]
         tenancy: Tenancy,
     },
+    #[n(83)]
+    SetVolumeDefaults(#[n(0)] VolumeDefaults),
 }

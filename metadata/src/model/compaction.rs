@@ -16,7 +16,7 @@ pub enum VolumeFormat {
     /// Any client can use it, but none from before level 9 has done so since a newer one opened it.
     #[n(1)]
     Upgradable,
-    /// Only clients of level 9 can use it, as it may have forwardings and patches.
+    /// Only clients of level 9 can use it, as it may have forwardings, patches and compressed records.
     #[n(2)]
     New,
 }

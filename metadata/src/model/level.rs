@@ -15,7 +15,7 @@
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
-//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction |
+//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -32,6 +32,8 @@ impl FeatureLevel {
     pub const OWNERS: Self = Self(9);
     /// From this level on, volumes can have the [new format](super::VolumeFormat::New).
     pub const COMPACTION: Self = Self(9);
+    /// From this level on, volumes can be compressed.
+    pub const COMPRESSION: Self = Self(9);
     /// From this level on, schedules have defaults and a time of day.
     pub const DEFAULT_SCHEDULES: Self = Self(9);
     /// From this level on, the CSI driver works, and clients can share a volume.
@@ -136,6 +138,7 @@ impl Command {
             | Self::ShareVolume { .. }
             | Self::MarkComplete(_)
             | Self::SetTenancy { .. }
+            | Self::SetVolumeDefaults(_)
             | Self::LockAnyVolume { .. }
             | Self::PinAnySnapshot { .. }
             | Self::RaiseFormat { .. }
@@ -151,6 +154,7 @@ impl Command {
 impl VolumeEdit {
     fn level(&self) -> FeatureLevel {
         match self {
+            Self::Create(new) if new.is_compressed => FeatureLevel::COMPRESSION,
             Self::Create(_)
             | Self::Fence(_)
             | Self::Reset(_)
@@ -169,6 +173,7 @@ fn with_settings(command: FeatureLevel, settings: &[VolumeSetting]) -> FeatureLe
         | VolumeSetting::BytesPerSecond(_)
         | VolumeSetting::BurstMs(_)
         | VolumeSetting::Label(..) => FeatureLevel(6),
+        VolumeSetting::Compress(_) => FeatureLevel::COMPRESSION,
     };
     settings.iter().map(level).fold(command, FeatureLevel::max)
 }

@@ -10,7 +10,7 @@ use torus_blockstore::VolumeId;
 use crate::model::healing::Healing;
 use crate::model::{
     AuditEntry, FeatureLevel, GlobalMetadata, Group, Incident, IssuedCredentials, Peer, Record,
-    Revision, Ring, RingVersion, Session, SnapshotId, Table, Token, Volume,
+    Revision, Ring, RingVersion, Session, SnapshotId, Table, Token, Volume, VolumeDefaults,
 };
 
 /// A query of the state.
@@ -78,6 +78,9 @@ pub enum Answer {
         #[n(5)]
         #[cbor(default)]
         healing: Healing,
+        #[n(6)]
+        #[cbor(default)]
+        defaults: VolumeDefaults,
     },
     /// `lost`: IDs that a former generation may have assigned to volumes that are not known here.
     #[n(1)]

@@ -25,6 +25,14 @@ pub struct Limits {
     pub burst_ms: u64,
 }
 
+/// What new volumes get unless they say otherwise. Clones and restored volumes have the settings of their source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct VolumeDefaults {
+    /// Not for encrypted volumes.
+    #[n(0)]
+    pub is_compressed: bool,
+}
+
 /// One change of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum VolumeSetting {
@@ -37,6 +45,8 @@ pub enum VolumeSetting {
     /// A key and its value. An empty value removes the label.
     #[n(3)]
     Label(#[n(0)] String, #[n(1)] String),
+    #[n(4)]
+    Compress(#[n(0)] bool),
 }
 
 impl Volume {
@@ -58,6 +68,10 @@ impl Volume {
                     _ = self.labels.remove(&key)
                 }
                 VolumeSetting::Label(key, value) => _ = self.labels.insert(key, value),
+                VolumeSetting::Compress(true) if self.key.is_some() => {
+                    return Err(Refusal::COMPRESS_ENCRYPTED);
+                }
+                VolumeSetting::Compress(is_on) => self.is_compressed = is_on,
             }
         }
         if self.labels.len() > LABELS_MAX {
@@ -93,6 +107,8 @@ impl fmt::Display for VolumeSetting {
             Self::BurstMs(0) => write!(f, "no burst"),
             Self::BurstMs(ms) => write!(f, "burst {:?}", Duration::from_millis(*ms)),
             Self::Label(key, value) => write!(f, "label {key}={value}"),
+            Self::Compress(true) => write!(f, "compression"),
+            Self::Compress(false) => write!(f, "no compression"),
         }
     }
 }

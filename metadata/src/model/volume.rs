@@ -121,6 +121,10 @@ pub struct Volume {
     /// What deleting all snapshots would free, as a peer has last counted it. Only if that takes long.
     #[n(34)]
     pub snapshot_bytes: Option<u64>,
+    /// Whether new data should be compressed. [`compresses`](Self::compresses) says whether it is.
+    #[n(35)]
+    #[cbor(default)]
+    pub is_compressed: bool,
 }
 
 /// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
@@ -240,6 +244,7 @@ impl Volume {
             compaction: Compaction::default(),
             unswept: BTreeSet::new(),
             snapshot_bytes: None,
+            is_compressed: false,
         }
     }
 
@@ -262,6 +267,11 @@ impl Volume {
     /// Whether only clients of level 7 may write it.
     pub fn needs_new_client(&self) -> bool {
         self.feed.is_some() || self.has_copied_pages
+    }
+
+    /// Whether new data is compressed. That waits for the format which shuts out the clients that could not read it.
+    pub fn compresses(&self) -> bool {
+        self.is_compressed && self.format == VolumeFormat::New && self.key.is_none()
     }
 
     /// The head, if it has all data: the volume has no writer and no log to recover.

@@ -320,6 +320,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::RemovePeer(_)
         | Command::SetRing(_)
         | Command::SetVotersMax(_)
+        | Command::SetVolumeDefaults(_)
         | Command::SetHealing(_) => Sender::Operator,
         Command::PurgeVolume(_)
         | Command::ProtectSnapshot { is_protected: false, .. }

@@ -8,7 +8,8 @@ use torus_blockstore::VolumeId;
 
 use crate::model::{
     Answer, AuditEntry, FeatureLevel, GlobalMetadata, Group, Healing, Incident, IssuedCredentials,
-    Peer, Query, Record, Revision, Ring, RingVersion, Table, Token, Volume, VolumeList,
+    Peer, Query, Record, Revision, Ring, RingVersion, Table, Token, Volume, VolumeDefaults,
+    VolumeList,
 };
 use crate::service::MetadataService;
 use crate::service::error::Error;
@@ -34,6 +35,8 @@ pub trait Queries: MetadataService {
         /// `None` before `init`.
         fn settings() -> Option<(GlobalMetadata, Healing)> =
             Query::Cluster, Answer::Cluster { global, healing, .. } => global.zip(Some(healing));
+        fn volume_defaults() -> VolumeDefaults =
+            Query::Cluster, Answer::Cluster { defaults, .. } => defaults;
         fn level() -> FeatureLevel = Query::Cluster, Answer::Cluster { level, .. } => level;
         fn volumes() -> VolumeList =
             Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>

@@ -7,7 +7,9 @@ use torus_blockstore::{BlockIndex, VolumeId};
 use super::checks::{check_size, in_use};
 use super::snapshots::{add_snapshot, release_checkpoint};
 use super::{Change, State, requests};
-use crate::model::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
+use crate::model::{
+    Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit, VolumeFormat,
+};
 
 /// Readers whose page is pushed out ask again.
 const WANTED_MAX: usize = 128;
@@ -80,7 +82,9 @@ impl State {
         let (mut names, mut rings) = (BTreeMap::new(), BTreeSet::new());
         for (id, edit) in edits {
             let volume = if let VolumeEdit::Create(new) = edit {
-                let Volume { name, size, block_spec, key, limits, labels, feed, .. } = *new;
+                let Volume {
+                    name, size, block_spec, key, limits, labels, feed, is_compressed, ..
+                } = *new;
                 self.check_new_name(&name)?;
                 check_size(size)?;
                 last_id += 1;
@@ -90,7 +94,12 @@ impl State {
                 if names.insert(name.clone(), id).is_some() {
                     return Err(Refusal::VolumeExists { name });
                 }
-                Volume { key, limits, labels, feed, ..Volume::new(id, name, size, block_spec) }
+                let mut volume = Volume::new(id, name, size, block_spec);
+                // A standby has no writer that could ask for the format.
+                if is_compressed && feed == Some(Feed::Standby) {
+                    (volume.format, volume.lineage) = (VolumeFormat::New, 1);
+                }
+                Volume { key, limits, labels, feed, is_compressed, ..volume }
             } else {
                 let mut volume = edited.remove(&id).map_or_else(|| self.volume(id).cloned(), Ok)?;
                 rings.extend(volume.windows.iter().map(|window| window.ring));

@@ -46,7 +46,18 @@ impl State {
         epoch: Epoch,
         format: VolumeFormat,
     ) -> Result<Change, Refusal> {
-        let (volume, mut events) = (self.volume_locked_by(id, epoch)?, Vec::new());
+        self.volume_locked_by(id, epoch)?;
+        let events = self.raise(id, format)?;
+        if events.is_empty() { Change::nothing() } else { Change::done(events) }
+    }
+
+    /// Raises the format as far as older clients allow. None of them may have the lock.
+    pub(super) fn raise(
+        &mut self,
+        id: VolumeId,
+        format: VolumeFormat,
+    ) -> Result<Vec<Event>, Refusal> {
+        let (volume, mut events) = (self.volume_mut(id)?, Vec::new());
         let has_old_reader =
             volume.snapshots.iter().any(|it| !it.readers.is_subset(&it.new_readers));
         if volume.format == VolumeFormat::Old && format != VolumeFormat::Old && !has_old_reader {
@@ -56,7 +67,7 @@ impl State {
         if format == VolumeFormat::New {
             events.extend(self.upgrade(id).unwrap_or_default());
         }
-        if events.is_empty() { Change::nothing() } else { Change::done(events) }
+        Ok(events)
     }
 
     /// Gives a volume and all its clones the new format. `None` if older clients may use one of them.

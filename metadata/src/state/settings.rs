@@ -1,10 +1,12 @@
-//! Limits and labels of volumes, and the quotas of clients.
+//! The settings of volumes, their defaults, and the quotas of clients.
 
 use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
 use super::{Change, State};
-use crate::model::{Event, Outcome, ProtectedKey, Refusal, VolumeSetting};
+use crate::model::{
+    Event, Feed, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeFormat, VolumeSetting,
+};
 
 const CREATED_MAX: usize = 1000;
 
@@ -16,8 +18,21 @@ impl State {
     ) -> Result<Change, Refusal> {
         let mut volume = self.volume(id)?.clone();
         volume.apply(settings)?;
+        // A standby has no writer that could ask for the format.
+        let needs_format = volume.is_compressed && volume.feed == Some(Feed::Standby);
         self.volumes.insert(id, volume.clone());
-        Change::with(Outcome::Volume(volume.clone()), vec![Event::VolumeChanged(volume)])
+        let mut events = vec![Event::VolumeChanged(volume)];
+        if needs_format {
+            events.extend(self.raise(id, VolumeFormat::New)?);
+        }
+        Change::with(Outcome::Volume(self.volume(id)?.clone()), events)
+    }
+
+    pub(super) fn set_volume_defaults(&mut self, new: VolumeDefaults) -> Result<Change, Refusal> {
+        match std::mem::replace(&mut self.defaults, new) == new {
+            true => Change::nothing(),
+            false => Change::done(Vec::new()),
+        }
     }
 
     /// The size of the trash does not count, as peers purge it when they need room.

@@ -9,6 +9,7 @@ use crate::model::{Command, FeatureLevel};
 
 mod clones;
 mod compaction;
+mod compression;
 mod feeds;
 mod generation;
 mod heads;

@@ -95,7 +95,9 @@ impl State {
         let id = VolumeId::new(self.last_volume_id + 1).ok_or(Refusal::VOLUMES_EXHAUSTED)?;
         let block_spec = block_spec.unwrap_or_else(|| global.block_spec.clone());
         let source = parent.and_then(|it| self.volumes.get(&it.volume));
+        let by_default = self.defaults.is_compressed && key.is_none();
         Ok(Volume {
+            is_compressed: source.map_or(by_default, |it| it.is_compressed),
             head,
             parent,
             key,

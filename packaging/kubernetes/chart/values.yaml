@@ -19,7 +19,7 @@ storageClass:
   name: torus
   isDefault: false
   reclaimPolicy: Delete
-  # Also: replication, iops, bandwidth, burst, snapshots, backups, backupStore, at, encrypted
+  # Also: replication, iops, bandwidth, burst, compress, snapshots, backups, backupStore, at, encrypted
   parameters:
     csi.storage.k8s.io/fstype: ext4
 

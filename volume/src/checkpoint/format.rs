@@ -42,6 +42,13 @@
 //! |      8 |    4 | patches       | number of patches                                             |
 //! |     12 |   36 | tally…        | u32 number of its part, place                                 |
 //! |      … |   48 | patch…        | u64 number of its branch, place, u64 pages; the oldest first  |
+//!
+//! A root with compressed pages (level 9) has this in front of all:
+//!
+//! | offset | size | field         | meaning                                                       |
+//! |-------:|-----:|---------------|---------------------------------------------------------------|
+//! |      0 |    4 | mark          | 2^32-2                                                        |
+//! |      4 |   16 | saved         | u64 bytes that compression saves on own and on foreign pages  |
 
 use std::collections::BTreeMap;
 
@@ -61,6 +68,7 @@ pub(super) const ENTRY_LEN: usize = 40;
 const ROOT_FIXED: usize = 96;
 const INODE_LEN: usize = 32;
 const EXTENDED: u32 = u32::MAX;
+const COMPRESSED: u32 = u32::MAX - 1;
 
 /// Where an object is stored, with its length and checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,6 +175,9 @@ impl Root {
             .iter()
             .flat_map(|(branch, all)| all.iter().map(|it| (*branch, it.place, it.pages)));
         let (patches, mut out) = (patches.collect::<Vec<_>>(), Vec::new());
+        if self.totals.saved() > 0 {
+            (COMPRESSED, self.totals.own_saved, self.totals.foreign_saved).put(&mut out);
+        }
         if !(self.tallies.is_empty() && patches.is_empty()) {
             (EXTENDED, self.tallies.len() as u32, patches.len() as u32).put(&mut out);
             self.tallies.iter().for_each(|(part, place)| (*part, *place).put(&mut out));
@@ -202,6 +213,10 @@ impl Root {
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let (mut tallies, mut patches) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
         let from = &mut bytes;
+        let (_, own_saved, foreign_saved) = match from.starts_with(&COMPRESSED.to_le_bytes()) {
+            true => Field::take(from)?,
+            false => (COMPRESSED, 0, 0),
+        };
         if from.starts_with(&EXTENDED.to_le_bytes()) {
             let (_, tally_count, patch_count) = <(u32, u32, u32)>::take(from)?;
             tallies = (0..tally_count).map(|_| Field::take(from)).collect::<Option<_>>()?;
@@ -225,7 +240,15 @@ impl Root {
             tallies,
             patches,
             numbers,
-            totals: Totals { own_blocks, own_bytes, own_pages, foreign_blocks, foreign_pages },
+            totals: Totals {
+                own_blocks,
+                own_bytes,
+                own_pages,
+                foreign_blocks,
+                foreign_pages,
+                own_saved,
+                foreign_saved,
+            },
             written: Written { client, log, copied, inodes: written_inodes },
             made_ms,
         };
@@ -293,6 +316,7 @@ mod tests {
                 own_pages: 3,
                 foreign_blocks: 4,
                 foreign_pages: 5,
+                ..Totals::default()
             },
             written: Written { client: 6, log: 7, copied: 8, inodes: 9 },
             made_ms: 10,
@@ -303,7 +327,10 @@ mod tests {
             bytes[..24],
             [2, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 4, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]
         );
-        assert_eq!(Root::decode(&bytes), Some(root));
+        let compressed = Root { totals: Totals { own_saved: 11, ..root.totals }, ..root.clone() };
+        let marked = compressed.encode();
+        assert_eq!((&marked[..5], &marked[20..]), (&[254, 255, 255, 255, 11][..], &bytes[..]));
+        assert_eq!([Root::decode(&bytes), Root::decode(&marked)], [Some(root), Some(compressed)]);
         for end in 0..bytes.len() {
             assert_eq!(Root::decode(&bytes[..end]), None, "cut at {end}");
         }

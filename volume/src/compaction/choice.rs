@@ -44,7 +44,7 @@ impl Limits {
 
     /// The most bytes to copy. The sources are freed only at the end, and writers need space meanwhile. A full cluster lends
     /// half of its reserve, as deleting snapshots might otherwise free nothing.
-    fn room(&self) -> u64 {
+    pub(super) fn room(&self) -> u64 {
         (self.space.free / 2).max(self.space.wanted / 2 / self.peers.max(1))
     }
 

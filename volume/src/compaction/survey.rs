@@ -9,10 +9,11 @@ use super::choice::{Choice, Limits, choose};
 use crate::block_bits::BlockBits;
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
-use crate::forwarding::{Manifest, target, unmarked};
+use crate::forwarding::{Manifest, marked, target, unmarked};
 use crate::map::SharedMap;
+use crate::record::PAGE;
 use crate::sweep::Moment;
-use crate::table::BlockTable;
+use crate::table::{BlockTable, Totals};
 
 /// A map that has every needed page of the blocks between the snapshot before it and itself.
 #[derive(Clone, Copy)]
@@ -108,7 +109,8 @@ impl Owner<'_> {
         let (map_bytes, totals) =
             map.with(|map| Some((map.index().live_bytes(), map.table.totals()))).await?;
         let limits = Limits { map_bytes, ..limits };
-        if (totals.own_blocks * u64::from(limits.capacity())).saturating_sub(totals.own_pages)
+        if (totals.own_blocks * u64::from(limits.capacity()))
+            .saturating_sub(in_pages(totals.live_bytes()))
             < limits.gain_min()
         {
             return Ok(Choice::TooLittleGarbage);
@@ -116,21 +118,28 @@ impl Owner<'_> {
         let is_needed = |it: &&Forwarding| {
             !it.is_adopted_by(self.head) && self.owns(target(volume.id, it.id, it.keeper, 0))
         };
-        let mut manifests = Vec::new();
+        let (mut manifests, mut copied) = (Vec::new(), Vec::new());
         for forwarding in volume.compaction.forwardings.iter().filter(is_needed) {
             manifests.push(
                 cluster.inodes().manifest(volume.id, forwarding.id, forwarding.length).await?,
             );
+            copied.push(cluster.inodes().root_of(marked(volume.id, forwarding.map)).await?.totals);
         }
         map.with(|map| {
             map.request_table().then(|| {
-                let (table, means) = (&map.table, mean_pages(&map.table, &manifests));
+                let table = &map.table;
+                // Copies may be compressed better or worse than their sources were.
+                let size = |(mean, all): (u32, &Totals)| {
+                    in_pages(u64::from(mean) * all.live_bytes() / all.own_pages.max(1)) as u32
+                };
+                let means: Vec<_> =
+                    mean_pages(table, &manifests).into_iter().zip(&copied).map(size).collect();
                 let is_listed =
                     |block| manifests.iter().all(|it| unmarked(block) != Some(it.forwarding.id));
                 let blocks = || {
                     let listed = table
                         .iter()
-                        .map(|(_, it)| (it.block, it.live))
+                        .map(|(_, it)| (it.block, in_pages(it.live_bytes()) as u32))
                         .filter(|(it, _)| it.volume == volume.id && is_listed(*it));
                     let targets = manifests.iter().zip(&means).flat_map(
                         |(Manifest { forwarding: it, .. }, mean)| {
@@ -148,6 +157,11 @@ impl Owner<'_> {
         })
         .await
     }
+}
+
+/// Compressed pages count as the plain ones that would take the same space.
+fn in_pages(bytes: u64) -> u64 {
+    bytes.div_ceil(PAGE.into())
 }
 
 /// For each forwarding that the table has not adopted, how many pages of a target it still needs on average.

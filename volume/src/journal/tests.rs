@@ -53,7 +53,7 @@ impl Host {
     /// All buffered writes are in the log, which ends with this record.
     fn append(&mut self, record: u32) {
         while !self.writes.is_empty() {
-            self.writes.take_batch(100);
+            self.writes.take_batch(100, None);
         }
         let operations = self.writes.accepted();
         self.journal().appended(record.into(), operations);

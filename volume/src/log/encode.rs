@@ -4,14 +4,25 @@ use bytes::Bytes;
 
 use crate::key::VolumeKey;
 use crate::overlay::{Batch, page_crcs};
-use crate::record::{PAGE, Place, encode_header};
+use crate::position::Position;
+use crate::record::{PAGE, Place, encode_compressed, encode_header};
 
-/// Encrypts the pages of `batch` if there is a key. Returns the header that comes before them, and their CRCs.
-pub(super) fn encode(
+/// What a record has beside the data of its batch.
+pub(crate) struct Encoded {
+    pub(crate) header: Bytes,
+    /// Of the pages that follow the header.
+    pub(crate) crcs: Vec<u32>,
+    /// The position of the first page.
+    pub(crate) first: Position,
+}
+
+/// Leaves in `batch` the data that follows the header: encrypted pages if there is a key, and none if it has a frame.
+pub(crate) fn encode(
     place: &Place,
     batch: &mut Batch,
     cipher: Option<&VolumeKey>,
-) -> (Bytes, Vec<u32>) {
+    block_size: u32,
+) -> Encoded {
     let tags = cipher.map(|cipher| cipher.encrypt(place, batch)).unwrap_or_default();
     let mut crcs = std::mem::take(&mut batch.crcs);
     if cipher.is_some() {
@@ -22,7 +33,16 @@ pub(super) fn encode(
         crcs.extend(page_crcs(data.get(known..).unwrap_or_default()));
         known = known.saturating_sub(data.len());
     }
-    (encode_header(place, &batch.extents, &crcs, &tags), crcs)
+    let Some(frame) = &batch.frame else {
+        let header = encode_header(place, &batch.extents, &crcs, &tags);
+        let first = Position::plain(place.offset, place.offset + header.len() as u32);
+        return Encoded { header, crcs, first };
+    };
+    assert!(cipher.is_none(), "a frame would reveal the pages of an encrypted volume");
+    batch.data.clear();
+    let header = encode_compressed(place, &batch.extents, &crcs, frame, block_size);
+    let first = Position::compressed(place.offset, header.len() as u32, frame.pages);
+    Encoded { header, crcs: Vec::new(), first }
 }
 
 #[cfg(test)]
@@ -44,11 +64,11 @@ mod tests {
             let (mut overlay, mut fills) = (Overlay::default(), (0..=u8::MAX).cycle());
             for length in lengths {
                 let bytes = fills.by_ref().take(length).flat_map(|fill| [fill; PAGE as usize]);
-                overlay.write(0, WriteData::checked(bytes.collect()));
+                overlay.write(0, WriteData::prepared(bytes.collect(), None));
             }
             while !overlay.is_empty() {
-                let mut batch = overlay.take_batch(room);
-                let (_, crcs) = encode(&place, &mut batch, None);
+                let mut batch = overlay.take_batch(room, None);
+                let crcs = encode(&place, &mut batch, None, 512 << 10).crcs;
                 assert_eq!(crcs, page_crcs(&batch.data.concat()).collect::<Vec<_>>());
             }
         }

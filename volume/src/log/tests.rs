@@ -2,6 +2,7 @@
 //! durable.
 
 use super::*;
+use crate::record::{PAGE, UNIT};
 use expect_test::{Expect, expect};
 use torus_blockstore::{BlockSpec, INodeRef};
 
@@ -183,7 +184,7 @@ fn unsealed_blocks_are_read_from_memory() {
     let mut found = Vec::new();
     harness.map.lookup(4, 1, |run| found.push(run));
     let location = found[0].location.unwrap();
-    let offset = u32::from(location.offset) * UNIT;
+    let offset = u32::from(location.offset()) * UNIT;
     let block = harness.map.table.get(location.block).unwrap().block;
     let piece = harness.log.read(block, offset).unwrap();
     assert_eq!(piece, data.slice(4096..));

@@ -7,14 +7,13 @@
 //! |      0 |    4 | start  | first page, relative to the branch                     |
 //! |      4 |    4 | count  | pages                                                  |
 //! |      8 |    4 | block  | number in the block table; 2^32-1 if they are unmapped |
-//! |     12 |    2 | offset | of the first page in the block, in 512 bytes           |
-//! |     14 |    2 | header | of its record's header in the block, in 512 bytes      |
+//! |     12 |    4 | where  | the [`Position`] of the first page in the block        |
 
 use bytes::{Buf, BufMut};
 
 use super::{BRANCH_PAGES, Change, clip};
 use crate::extent::{Location, UNMAPPED};
-use crate::record::{PAGE, UNIT};
+use crate::position::Position;
 
 pub(super) const CHANGE_LEN: usize = 16;
 
@@ -104,7 +103,7 @@ impl Patch {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         for Entry { start, count, location } in &self.entries {
             [*start, *count, location.block].into_iter().for_each(|it| out.put_u32_le(it));
-            [location.offset, location.header].into_iter().for_each(|it| out.put_u16_le(it));
+            location.position.encode().into_iter().for_each(|it| out.put_u16_le(it));
         }
     }
 
@@ -114,13 +113,14 @@ impl Patch {
         patch.entries.reserve_exact(bytes.len() / CHANGE_LEN);
         while bytes.len() >= CHANGE_LEN {
             let [start, count, block] = [(); 3].map(|()| bytes.get_u32_le());
-            let [offset, header] = [(); 2].map(|()| bytes.get_u16_le());
-            let entry = Entry { start, count, location: Location { block, offset, header } };
+            let numbers = [(); 2].map(|()| bytes.get_u16_le());
+            let location = match block == UNMAPPED.block {
+                true => (numbers == [0, 0]).then_some(UNMAPPED)?,
+                false => Location { block, position: Position::decode(numbers, count)? },
+            };
+            let entry = Entry { start, count, location };
             let change = entry.change();
-            let units_end = u64::from(offset) + u64::from(count) * u64::from(PAGE / UNIT);
-            let is_placed =
-                change.location.is_none_or(|_| units_end <= 1 << 16 && block != UNMAPPED.block);
-            if count == 0 || change.page < free_from || change.end() > BRANCH_PAGES || !is_placed {
+            if count == 0 || change.page < free_from || change.end() > BRANCH_PAGES {
                 return None;
             }
             free_from = change.end();
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let (mut patch, mut hidden, mut bytes) = (Patch::default(), Vec::new(), Vec::new());
-        let location = Some(Location { block: 3, offset: 4, header: 1 });
+        let location = Some(Location::at(3, 4, 1));
         patch.set(Change { page: 1, count: 3, location }, |_| unreachable!());
         patch.set(Change { page: 0, count: 2, location: None }, |it| {
             hidden.push((it.page, it.count))

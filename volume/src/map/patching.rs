@@ -432,6 +432,6 @@ impl Map {
 
 fn discount(table: &mut BlockTable, hidden: Change) {
     if let Some(location) = hidden.location {
-        table.remove_live(location.block, hidden.count);
+        super::discount(table, location, hidden.count);
     }
 }

@@ -24,7 +24,7 @@ fn inode(index: u64) -> INodeRef {
 fn block(map: &mut Map, index: u64) -> Location {
     let block = map.table.add(INodeIndex(1), BlockIndex(index));
     map.table.sealed(block, Seal { length: 1 << 19, crc: 0 });
-    Location { block, offset: 8, header: 7 }
+    Location::at(block, 8, 7)
 }
 
 fn runs(map: &Map, page: u64, count: u32) -> Vec<Run> {
@@ -82,7 +82,7 @@ fn a_run_can_span_two_leaves() {
     let mut map = map();
     let location = block(&mut map, 0);
     map.set(1022, 4, Some(location));
-    let at = |offset| Some(Location { offset, ..location });
+    let at = |offset| Some(Location::at(location.block, offset, 7));
     assert_eq!(
         runs(&map, 1021, 6),
         [
@@ -247,7 +247,7 @@ proptest! {
                     blocks += 1;
                     let location = (step != 0).then(|| block(&mut map, blocks));
                     for (index, place) in model[page as usize..].iter_mut().take(count as usize).enumerate() {
-                        *place = location.map(|it| (blocks, it.advanced(index as u16).offset));
+                        *place = location.map(|it| (blocks, it.advanced(index as u16).offset()));
                     }
                     map.set(page, count.min(8192 - page as u32), location);
                 }
@@ -271,7 +271,7 @@ proptest! {
                     let mut found = Vec::new();
                     stored.lookup(0, 8192, |run| found.extend((0..run.count as u16).map(|at| {
                         let place = run.location?.advanced(at);
-                        Some((stored.table.get(place.block)?.block.index.0, place.offset))
+                        Some((stored.table.get(place.block)?.block.index.0, place.offset()))
                     })));
                     prop_assert_eq!(found, expected);
                 }

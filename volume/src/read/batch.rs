@@ -8,10 +8,19 @@ use crate::extent::StoredRun;
 use crate::record::{Header, PAGE, decode_header};
 
 /// Fewer runs are read one by one, and so are those with more pages.
-pub(super) const RUNS_MIN: usize = 8;
+const RUNS_MIN: usize = 8;
 const PAGES_MAX: u32 = 8;
+/// This many compressed pages are in several records, which are likely to be neighbours.
+const COMPRESSED_PAGES_MIN: u32 = 16;
+/// Decompressing this many takes about a millisecond.
+const RECORDS_PER_STEP: usize = 16;
 /// To read this many bytes in vain costs about as much as another range.
 const GAP_MAX: u32 = PAGE;
+
+pub(super) fn is_worth(runs: &[StoredRun]) -> bool {
+    let compressed = runs.iter().filter(|run| run.is_compressed()).map(|run| run.count);
+    runs.len() >= RUNS_MIN || compressed.sum::<u32>() >= COMPRESSED_PAGES_MIN
+}
 
 /// The result of `open` for each run that was read intact. It may end early.
 pub(super) async fn read<T>(
@@ -20,12 +29,12 @@ pub(super) async fn read<T>(
     is_encrypted: bool,
     open: impl Fn(StoredRun, &Header, Bytes) -> Option<T>,
 ) -> Vec<Option<T>> {
-    if runs.len() < RUNS_MIN {
+    if !is_worth(runs) {
         return Vec::new();
     }
     let mut short: Vec<_> =
         runs.iter().enumerate().filter(|(_, run)| run.count <= PAGES_MAX).collect();
-    short.sort_unstable_by_key(|(_, run)| (run.block, run.header));
+    short.sort_unstable_by_key(|(_, run)| run.record());
     let ranges = joined(
         short
             .iter()
@@ -40,16 +49,24 @@ pub(super) async fn read<T>(
         Some(contents[at].as_ref()?.slice(start..start + range.length as usize))
     };
     let mut found: Vec<_> = runs.iter().map(|_| None).collect();
-    for record in short.chunk_by(|(_, a), (_, b)| (a.block, a.header) == (b.block, b.header)) {
+    let mut decompressed = 0;
+    for record in short.chunk_by(|(_, a), (_, b)| a.record() == b.record()) {
         let first = record[0].1;
-        let header = bytes(first.block, first.ranges(is_encrypted)[0]);
-        let Some(header) = header.and_then(|it| decode_header(&it, first.block, first.header).ok())
+        let [range, _] = first.ranges(is_encrypted);
+        let header = bytes(first.block, range);
+        let Some(header) = header.and_then(|it| decode_header(&it, first.block, range.offset).ok())
         else {
             continue;
         };
+        // The task of the writer reads too, and must not be held up.
+        decompressed += usize::from(first.is_compressed());
+        if decompressed > RECORDS_PER_STEP {
+            decompressed = 0;
+            tokio::task::yield_now().await;
+        }
         for &(at, run) in record {
             let pages = bytes(run.block, run.ranges(is_encrypted)[1])
-                .filter(|it| run.is_intact(&header, it));
+                .and_then(|it| run.checked(&header, it));
             found[at] = pages.and_then(|pages| open(*run, &header, pages));
         }
     }

@@ -14,12 +14,11 @@ use super::given_up::{ROUNDS, Registered};
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, log_blocks, shows_end};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
-use crate::extent::Location;
 use crate::log::BlockContent;
 use crate::map::{Budget, Map};
 use crate::overlay::Overlay;
 use crate::planted::{InjectedBug, is_planted};
-use crate::record::{ExtentKind, Header, PAGE, UNIT};
+use crate::record::{ExtentKind, Header, PAGE};
 use crate::retry::RETRY_DELAY;
 use crate::{Error, OpenError};
 
@@ -46,16 +45,22 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// Queues the writes of these records in order.
+    /// Queues the writes of these records in order. They keep their frames, so they need no more space than before.
     pub(crate) fn replay(&self, overlay: &mut Overlay) {
         for header in &self.headers {
-            let mut at = (header.place.offset + header.length) as usize;
+            let (bytes, mut at) = match header.decompressed() {
+                Some(pages) => (pages, 0),
+                None => (&self.bytes, (header.place.offset + header.length) as usize),
+            };
+            if let Some(frame) = header.frame.clone() {
+                overlay.add_frame(overlay.next_serial(), frame);
+            }
             for extent in &header.extents {
                 match extent.kind {
                     ExtentKind::Zero => overlay.zero(extent.page, extent.count),
                     ExtentKind::Data => {
                         let length = (extent.count * PAGE) as usize;
-                        overlay.write(extent.page, self.bytes.slice(at..at + length));
+                        overlay.write(extent.page, bytes.slice(at..at + length));
                         at += length;
                     }
                 }
@@ -209,6 +214,9 @@ impl Recovery<'_> {
             }
             None => bytes,
         };
+        if records.headers.iter().any(|it| it.frame.is_some() && it.decompressed().is_none()) {
+            return Err(Error::Damaged { block }.into());
+        }
         Ok(Tail { block, peers, headers: records.headers, bytes })
     }
 
@@ -476,26 +484,6 @@ fn replay_block(found: &Found, map: &mut Map) -> Seal {
     let seal = Seal::of(&found.bytes[..found.records.length as usize]);
     let number = map.table.add(found.block.inode, found.block.index);
     map.table.sealed(number, seal);
-    found.records.headers.iter().for_each(|header| apply(header, number, map));
+    found.records.headers.iter().for_each(|it| map.set_record(number, it.first(), &it.extents));
     seal
-}
-
-/// Adds the pages of a record in block `number` to the map.
-fn apply(header: &Header, number: u32, map: &mut Map) {
-    let place = header.place.offset;
-    let mut offset = place + header.length;
-    for extent in &header.extents {
-        match extent.kind {
-            ExtentKind::Zero => map.set(extent.page, extent.count, None),
-            ExtentKind::Data => {
-                let location = Location {
-                    block: number,
-                    offset: (offset / UNIT) as u16,
-                    header: (place / UNIT) as u16,
-                };
-                map.set(extent.page, extent.count, Some(location));
-                offset += extent.count * PAGE;
-            }
-        }
-    }
 }

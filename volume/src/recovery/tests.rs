@@ -6,7 +6,7 @@ use expect_test::{Expect, expect};
 use torus_blockstore::{BlockKind, Seal, VolumeId};
 use torus_metadata::{LogPosition, RingVersion};
 
-use crate::record::{ExtentKind, Place, RecordExtent, encode_header};
+use crate::record::{ExtentKind, PAGE, Place, RecordExtent, encode_header};
 
 const INODE: INodeIndex = INodeIndex(5);
 

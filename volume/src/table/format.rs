@@ -8,30 +8,37 @@
 //!
 //! From level 9 on, a retired block has 2^15 added to its count. And a part may have a *tally*, which replaces its counts:
 //! a `u16` for each number, and 2^16-1 for an unused one. It has an eighteenth of the size.
+//!
+//! If a part has compressed pages (level 9), 2^31 is added to `count`, and a `u32` for each number follows the counts: the bytes
+//! that compression saves. They follow the counts of a tally in the same way.
 
 use std::sync::Arc;
 
 use torus_blockstore::{BlockRef, BlockSet, Seal};
 
-use super::{BlockTable, FREE, FREE_SLOT, PART_NUMBERS, Part, RETIRED};
+use super::{BlockTable, Entries, FREE, FREE_SLOT, PART_NUMBERS, Part, RETIRED};
+
+/// Is added to the count of a part that lists saved bytes.
+const HAS_SAVED: u32 = 1 << 31;
 
 /// A block with its count.
 type Stored = (BlockRef, Seal, u16);
 
 impl BlockTable {
     /// Encodes one part. All its blocks must be sealed.
-    pub(crate) fn encode_part(&self, slots: &Part) -> Vec<u8> {
-        let mut out = (slots.len() as u32).to_le_bytes().to_vec();
+    pub(crate) fn encode_part(&self, part: &Part) -> Vec<u8> {
+        let saved = encode_saved(part);
+        let count = part.slots.len() as u32 + if saved.is_empty() { 0 } else { HAS_SAVED };
+        let mut out = count.to_le_bytes().to_vec();
         let mut blocks = BlockSet::new(self.spec.clone());
-        for slot in &**slots {
+        for slot in &part.slots {
             let is_used = slot.live != FREE;
             out.extend_from_slice(&if is_used { slot.live.into() } else { u32::MAX }.to_le_bytes());
             if is_used {
                 blocks.push(self.name(slot), Seal { length: slot.length, crc: slot.crc });
             }
         }
-        out.extend_from_slice(&blocks.encode());
-        out
+        [out, saved, blocks.encode()].concat()
     }
 
     /// Loads a part. `None` if the bytes are not valid.
@@ -43,14 +50,14 @@ impl BlockTable {
     ) -> Option<()> {
         let first = part * PART_NUMBERS;
         let expected = self.count.checked_sub(first)?.min(PART_NUMBERS) as usize;
-        let stored = decode(bytes, tally).filter(|stored| stored.len() == expected)?;
+        let (stored, saved) = decode(bytes, tally).filter(|(it, _)| it.len() == expected)?;
         let mut slots = Vec::with_capacity(PART_NUMBERS as usize);
         for (stored, number) in stored.into_iter().zip(first..) {
             self.free.extend(stored.is_none().then_some(number));
             slots
                 .push(stored.map_or(FREE_SLOT, |(block, seal, live)| self.slot(block, live, seal)));
         }
-        *self.parts.get_mut(part as usize)? = Some(Arc::new(slots));
+        *self.parts.get_mut(part as usize)? = Some(Arc::new(Entries { slots, saved }));
         let is_noted = |(_, entry): &(u32, super::Entry)| entry.live == 0 || self.is_short(entry);
         for (number, entry) in self.entries_of(part).filter(is_noted).collect::<Vec<_>>() {
             self.set_dead(number, entry.live == 0);
@@ -60,8 +67,14 @@ impl BlockTable {
     }
 }
 
-pub(crate) fn encode_tally(slots: &Part) -> Vec<u8> {
-    slots.iter().flat_map(|slot| slot.live.to_le_bytes()).collect()
+pub(crate) fn encode_tally(part: &Part) -> Vec<u8> {
+    part.slots.iter().flat_map(|slot| slot.live.to_le_bytes()).chain(encode_saved(part)).collect()
+}
+
+/// Empty if nothing is saved.
+fn encode_saved(part: &Part) -> Vec<u8> {
+    let count = if part.saved.iter().any(|it| *it > 0) { part.slots.len() as u32 } else { 0 };
+    (0..count).flat_map(|number| part.saved(number).to_le_bytes()).collect()
 }
 
 /// The blocks that a stored part needs. `None` if the bytes are not valid.
@@ -69,15 +82,19 @@ pub(crate) fn blocks_of_part(
     bytes: &[u8],
     tally: Option<&[u8]>,
 ) -> Option<impl Iterator<Item = BlockRef> + use<>> {
-    let stored = decode(bytes, tally)?.into_iter().flatten();
+    let stored = decode(bytes, tally)?.0.into_iter().flatten();
     Some(stored.filter(|(.., live)| *live < RETIRED).map(|(block, ..)| block))
 }
 
-/// With `None` for unused numbers.
-fn decode(bytes: &[u8], tally: Option<&[u8]>) -> Option<Vec<Option<Stored>>> {
-    let (count, rest) = bytes.split_first_chunk()?;
-    let count = Some(u32::from_le_bytes(*count)).filter(|count| *count <= PART_NUMBERS)? as usize;
-    let (counts, blocks) = rest.split_at_checked(4 * count)?;
+/// The blocks, with `None` for unused numbers, and their saved bytes.
+fn decode(bytes: &[u8], tally: Option<&[u8]>) -> Option<(Vec<Option<Stored>>, Vec<u32>)> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    let first = u32::from_le_bytes(*first);
+    let count = Some(first & !HAS_SAVED).filter(|count| *count <= PART_NUMBERS)? as usize;
+    let (counts, rest) = rest.split_at_checked(4 * count)?;
+    let (saved, blocks) = rest.split_at_checked(if first < HAS_SAVED { 0 } else { 4 * count })?;
+    let (tally, saved) =
+        tally.map_or(Some((&[][..], saved)), |it| it.split_at_checked(2 * count))?;
     let blocks = BlockSet::decode(blocks)?;
     let (mut blocks, mut stored) = (blocks.iter(), Vec::with_capacity(count));
     for live in counts.as_chunks().0.iter().map(|live| u32::from_le_bytes(*live)) {
@@ -91,14 +108,14 @@ fn decode(bytes: &[u8], tally: Option<&[u8]>) -> Option<Vec<Option<Stored>>> {
             }
         });
     }
-    if blocks.next().is_some() || tally.is_some_and(|tally| tally.len() != 2 * count) {
+    if blocks.next().is_some() || ![0, 4 * count].contains(&saved.len()) {
         return None;
     }
-    for (stored, live) in stored.iter_mut().zip(tally.unwrap_or_default().as_chunks().0) {
+    for (stored, live) in stored.iter_mut().zip(tally.as_chunks().0) {
         match u16::from_le_bytes(*live) {
             FREE => *stored = None,
             live => stored.as_mut()?.2 = live,
         }
     }
-    Some(stored)
+    Some((stored, saved.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it)).collect()))
 }

@@ -45,21 +45,18 @@ impl Builder {
         let mut cluster = Cluster::new(services, &volume, epoch, options, None);
         cluster.identity.inode = cluster.clone().reserve_inodes(1).await?[0];
         let mut map = match &volume.head {
-            Some(head) => {
-                Map::stored(id, volume.block_spec, head.volume, &cluster.inodes().root(head).await?)
-            }
-            None => Map::new(id, volume.block_spec),
+            Some(head) => Map::stored(
+                id,
+                volume.block_spec.clone(),
+                head.volume,
+                &cluster.inodes().root(head).await?,
+            ),
+            None => Map::new(id, volume.block_spec.clone()),
         };
         if volume.format == VolumeFormat::New {
             map.allow_patches(options.patch_budget());
         }
-        let packer = Packer {
-            cluster,
-            map,
-            next: BlockIndex(0),
-            is_encrypted: volume.key.is_some(),
-            pending: Vec::new(),
-        };
+        let packer = Packer::new(cluster, &volume, map, BlockIndex(0));
         let mut builder = Self { packer, _followed: followed, options: options.clone() };
         builder.packer.load().await?;
         if volume.compaction.lost_after.is_none() {
@@ -112,7 +109,7 @@ impl Builder {
             let totals = self.packer.map.table.totals();
             let stored =
                 (totals.own_blocks - self.packer.map.table.own_dead()) * u64::from(block_size);
-            let live = totals.own_pages * u64::from(PAGE);
+            let live = totals.live_bytes();
             let garbage = stored.saturating_sub(live);
             if garbage >= before || garbage <= limit.allowed(live, garbage) {
                 return Ok(());
@@ -148,32 +145,31 @@ impl Builder {
 
     /// `None` for a block that cannot be read now. It stays then.
     async fn live_pages(&mut self, number: u32) -> Result<Option<Vec<StoredPage>>, Error> {
+        let Some(Entry { block, seal: Some(seal), saved, .. }) = self.packer.map.table.get(number)
+        else {
+            return Ok(None);
+        };
+        let Some((headers, bytes)) = read_whole(&self.packer.cluster, block, seal.length).await
+        else {
+            return Ok(None);
+        };
+        self.packer.compresses |= saved > 0;
         let mut pages = BTreeMap::new();
-        if let Some(Entry { block, seal: Some(seal), .. }) = self.packer.map.table.get(number)
-            && let Some((headers, bytes)) =
-                read_whole(&self.packer.cluster, block, seal.length).await
-        {
-            for header in &headers {
-                for extent in header.extents.iter().filter(|it| it.kind == ExtentKind::Data) {
-                    while !self.packer.map.ready(extent.page, extent.count) {
-                        self.packer.load().await?;
-                    }
-                    self.packer.map.lookup(extent.page, extent.count, |run| {
-                        let live = self
-                            .packer
-                            .map
-                            .resolve(run)
-                            .filter(|it| (it.block, it.header) == (block, header.place.offset));
-                        let found = live.and_then(|it| {
-                            it.stored_pages(header, bytes.slice(it.offset as usize..))
-                        });
-                        pages.extend(found.into_iter().flatten().map(|page| (page.number, page)));
-                    });
+        for header in &headers {
+            for extent in header.extents.iter().filter(|it| it.kind == ExtentKind::Data) {
+                while !self.packer.map.ready(extent.page, extent.count) {
+                    self.packer.load().await?;
+                }
+                for run in self.packer.map.runs_in(header, extent) {
+                    let content = run.in_block(&headers, &bytes);
+                    let Some(found) = content.and_then(|it| run.stored_pages(header, it)) else {
+                        return Ok(None);
+                    };
+                    pages.extend(found.into_iter().map(|page| (page.number, page)));
                 }
             }
-            return Ok(Some(pages.into_values().collect()));
         }
-        Ok(None)
+        Ok(Some(pages.into_values().collect()))
     }
 
     /// Makes the map independent of the forwardings from the time when the volume had a writer.

@@ -9,10 +9,11 @@ use bytes::{Bytes, BytesMut};
 use torus_blockstore::{BlockRef, Epoch};
 
 use super::StoredPage;
-use crate::extent::{Location, StoredRun};
+use crate::extent::StoredRun;
+use crate::position::{Form, Position};
 use crate::record::{
-    ENVELOPE_TAGS, ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, Place, RecordExtent, UNIT,
-    encode_header, header_length, max_header,
+    ENVELOPE_TAGS, ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, Place, RecordExtent, encode_header,
+    header_length, max_header,
 };
 
 /// Joins pages that follow each other.
@@ -57,14 +58,14 @@ impl BlockLayout {
         }
     }
 
-    /// The layout of a block, from all its runs in the order of their offsets.
-    pub(super) fn of_runs(runs: &[StoredRun]) -> Self {
-        let record = |runs: &[StoredRun]| RecordLayout {
-            header: runs[0].header,
-            data: runs[0].offset,
-            pages: runs.iter().flat_map(|run| run.pages()).map(|run| run.page).collect(),
+    /// The layout of a block, from all its runs in the order of their positions. `None` if any is compressed.
+    pub(super) fn of_runs(runs: &[StoredRun]) -> Option<Self> {
+        let record = |runs: &[StoredRun]| {
+            let Form::Plain { offset: data } = runs[0].position.form() else { return None };
+            let pages = runs.iter().flat_map(|run| run.pages()).map(|run| run.page).collect();
+            Some(RecordLayout { header: runs[0].position.header(), data, pages })
         };
-        Self(runs.chunk_by(|a, b| a.header == b.header).map(record).collect())
+        runs.chunk_by(|a, b| a.record() == b.record()).map(record).collect::<Option<_>>().map(Self)
     }
 
     /// The pages, in their order in the block.
@@ -77,15 +78,9 @@ impl BlockLayout {
         self.0.last().map_or(0, |last| last.data + last.pages.len() as u32 * PAGE)
     }
 
-    /// Calls `found` with the first page, the count and the location of each run. `block` is the number in the table.
-    pub(super) fn locate(&self, block: u32, mut found: impl FnMut(u64, u32, Location)) {
-        for record in &self.0 {
-            let (header, mut offset) = ((record.header / UNIT) as u16, record.data);
-            for RecordExtent { page, count, .. } in record.extents() {
-                found(page, count, Location { block, offset: (offset / UNIT) as u16, header });
-                offset += count * PAGE;
-            }
-        }
+    /// The extents of each record, after the position of its first page.
+    pub(super) fn records(&self) -> impl Iterator<Item = (Position, Vec<RecordExtent>)> {
+        self.0.iter().map(|it| (Position::plain(it.header, it.data), it.extents()))
     }
 
     /// The bytes of the block. `None` unless each page comes to lie where the layout has it.
@@ -160,15 +155,17 @@ mod tests {
         assert!(bytes.len() <= block_size as usize);
         let (headers, mut runs, mut read) =
             (whole_records(block, &bytes).unwrap(), Vec::new(), Vec::new());
-        layout.locate(0, |page, count, at| {
-            let (offset, header) = (u32::from(at.offset) * UNIT, u32::from(at.header) * UNIT);
-            let run = StoredRun { page, count, block, offset, header };
-            let header = headers.iter().find(|it| it.place.offset == header).unwrap();
-            read.extend(run.stored_pages(header, bytes.slice(offset as usize..)).unwrap());
-            runs.extend(run.pages());
-        });
+        for ((first, extents), header) in layout.records().zip(&headers) {
+            for (RecordExtent { page, count, .. }, position) in first.of_extents(&extents) {
+                let run = StoredRun { page, count, block, position: position.unwrap() };
+                read.extend(
+                    run.stored_pages(header, run.in_block(&headers, &bytes).unwrap()).unwrap(),
+                );
+                runs.extend(run.pages());
+            }
+        }
         assert!(read == pages);
-        assert_eq!(BlockLayout::of_runs(&runs), layout);
+        assert_eq!(BlockLayout::of_runs(&runs), Some(layout));
     }
 
     #[test]

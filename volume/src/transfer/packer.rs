@@ -3,13 +3,17 @@
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeRef, Seal};
+use torus_metadata::Volume;
 
+use super::compressed::PartialBlock;
 use super::{BlockLayout, StoredPage, store};
 use crate::Error;
 use crate::checkpoint::{LoadError, MAX_REWRITE};
 use crate::cluster::Cluster;
 use crate::log::Identity;
 use crate::map::Map;
+use crate::position::Position;
+use crate::record::RecordExtent;
 
 /// Blocks that are stored at the same time.
 const STORES: usize = 8;
@@ -23,26 +27,63 @@ pub(crate) struct Packer {
     pub(crate) is_encrypted: bool,
     /// Pages that are in no block yet.
     pub(crate) pending: Vec<StoredPage>,
+    /// Set for good once a page was compressed where it came from: its copy must not take more space than it frees.
+    pub(crate) compresses: bool,
+    pub(super) partial: Option<PartialBlock>,
 }
 
 impl Packer {
+    pub(crate) fn new(cluster: Cluster, volume: &Volume, map: Map, next: BlockIndex) -> Self {
+        let (is_encrypted, compresses) = (volume.key.is_some(), volume.compresses());
+        Self { cluster, map, next, is_encrypted, pending: Vec::new(), compresses, partial: None }
+    }
+
     pub(super) fn layout(&self, pages: &[u64]) -> BlockLayout {
         BlockLayout::fill(pages, self.cluster.identity.block_size, self.is_encrypted)
     }
 
     /// Adds a block to the map.
     pub(super) fn add(&mut self, layout: &BlockLayout) -> BlockRef {
+        let block = self.next_block();
+        self.add_block(block, layout.length(), layout.records());
+        block
+    }
+
+    pub(super) fn next_block(&mut self) -> BlockRef {
         let (Identity { volume, inode, .. }, index) = (self.cluster.identity, self.next);
         self.next.0 += 1;
-        let number = self.map.table.add(inode, index);
-        layout.locate(number, |page, count, location| self.map.set(page, count, Some(location)));
-        // The data may not be known yet. Peers have the CRC of the block, and records those of its pages.
-        self.map.table.sealed(number, Seal { length: layout.length(), crc: 0 });
         BlockRef { volume, kind: BlockKind::Data, inode, index }
+    }
+
+    /// Each record comes with the position of its first page.
+    pub(super) fn add_block(
+        &mut self,
+        block: BlockRef,
+        length: u32,
+        records: impl IntoIterator<Item = (Position, Vec<RecordExtent>)>,
+    ) {
+        let number = self.map.table.add_any(block);
+        records
+            .into_iter()
+            .for_each(|(first, extents)| self.map.set_record(number, first, &extents));
+        // The data may not be known yet. Peers have the CRC of the block, and records those of its pages.
+        self.map.table.sealed(number, Seal { length, crc: 0 });
     }
 
     /// Without `all`, the last block waits for more pages.
     pub(crate) async fn store_pending(&mut self, all: bool) -> Result<(), Error> {
+        if self.compresses {
+            let blocks = self.pack_compressed(all).await;
+            let stores =
+                blocks.into_iter().map(|(block, data)| store(&self.cluster, block, Some(data)));
+            together(stores.collect()).await?;
+        } else {
+            self.store_plain(all).await?;
+        }
+        self.load().await
+    }
+
+    async fn store_plain(&mut self, all: bool) -> Result<(), Error> {
         let numbers: Vec<_> = self.pending.iter().map(|page| page.number).collect();
         let (mut blocks, mut start) = (Vec::new(), 0);
         while start < numbers.len() {
@@ -54,15 +95,13 @@ impl Packer {
             blocks.push((self.add(&layout), layout, start..end));
             start = end;
         }
-        let stores = blocks.iter().map(|(block, layout, range)| {
-            store(&self.cluster, *block, layout, &self.pending[range.clone()])
+        let (cluster, pending) = (&self.cluster, &self.pending);
+        let stores = blocks.into_iter().map(|(block, layout, range)| async move {
+            store(cluster, block, layout.encode(block, &pending[range])).await
         });
-        stream::iter(stores.collect::<Vec<_>>())
-            .buffer_unordered(STORES)
-            .try_collect::<()>()
-            .await?;
+        together(stores.collect()).await?;
         self.pending.drain(..start);
-        self.load().await
+        Ok(())
     }
 
     /// Reads what the map waits for.
@@ -104,4 +143,8 @@ impl Packer {
         self.map.evict_unchanged(self.cluster.map_bytes);
         Ok(blocks)
     }
+}
+
+async fn together(stores: Vec<impl Future<Output = Result<(), Error>>>) -> Result<(), Error> {
+    stream::iter(stores).buffer_unordered(STORES).try_collect().await
 }

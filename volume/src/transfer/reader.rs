@@ -84,9 +84,13 @@ impl StoredReader {
     /// The blocks that a [`Builder`](super::Builder) has reserved for the pages of this range.
     pub async fn reserved(&self, pages: Range<u64>) -> Result<Vec<(BlockRef, BlockLayout)>, Error> {
         let mut runs: Vec<_> = self.runs(pages).await?.collect();
-        runs.sort_unstable_by_key(|run| (run.block, run.offset));
+        runs.sort_unstable_by_key(|run| (run.block, run.position));
         let blocks = runs.chunk_by(|a, b| a.block == b.block);
-        Ok(blocks.map(|runs| (runs[0].block, BlockLayout::of_runs(runs))).collect())
+        let layout = |runs: &[StoredRun]| {
+            let block = runs[0].block;
+            Ok((block, BlockLayout::of_runs(runs).ok_or(Error::Misfit { block })?))
+        };
+        blocks.map(layout).collect()
     }
 
     /// Stores one of them durably. That can be repeated.
@@ -96,7 +100,7 @@ impl StoredReader {
         layout: &BlockLayout,
         pages: &[StoredPage],
     ) -> Result<(), Error> {
-        store(&self.cluster, block, layout, pages).await
+        store(&self.cluster, block, layout.encode(block, pages)).await
     }
 
     /// Whether a peer that answers has the block.

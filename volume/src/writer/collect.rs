@@ -16,15 +16,16 @@ use tokio::time::Instant;
 use torus_blockstore::{BlockRef, ByteRange, PeerId, Space};
 use torus_metadata::{Snapshot, Volume, VolumeFormat};
 
+use super::copies::Frames;
 use super::event::Victim;
 use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::garbage::{GarbageLimit, MERGED_AT_ONCE, Survey, has_excess_garbage, spare_garbage};
-use crate::overlay::Overlay;
-use crate::record::{ExtentKind, Header, PAGE};
+use crate::record::{ExtentKind, Header};
 use crate::recovery::whole_records;
+use crate::status::Status;
 use crate::sweep::Moment;
 
 /// Concurrent victims while clients are busy, and while they are idle or space is short.
@@ -37,6 +38,7 @@ const IDLE: Duration = Duration::from_millis(200);
 pub(super) struct Collector {
     /// Blocks to copy, best first. Their numbers may be reused before their turn.
     victims: VecDeque<(u32, BlockRef)>,
+    /// Victims that are being read or compressed.
     reading: usize,
     /// Victims that were read and wait for the map or the log.
     read: VecDeque<Victim>,
@@ -153,12 +155,12 @@ impl Writer {
         space.wanted.saturating_sub(space.free.saturating_add(pending))
     }
 
-    /// Bytes that the volume's own blocks take, without dead ones, and how many of them are mapped.
+    /// Bytes that the volume's own blocks take, without dead ones, and how many of them the mapped pages take.
     fn stored_and_live(&self) -> (u64, u64) {
         let totals = self.map.table.totals();
         let blocks = totals.own_blocks.saturating_sub(self.map.table.own_dead());
         let stored = blocks * u64::from(self.cluster.identity.block_size);
-        (stored, totals.own_pages * u64::from(PAGE))
+        (stored, totals.live_bytes())
     }
 
     /// Whether there is more garbage than is allowed on full peers. Copying frees only whole blocks.
@@ -287,7 +289,9 @@ impl Writer {
         self.collector.reading += 1;
         let cluster = self.cluster.clone();
         let read = async move { read_whole(&cluster, block, seal.length).await };
-        self.start(read, move |content| Event::VictimRead(Victim { number, block, content }));
+        self.start(read, move |content| {
+            Event::VictimRead(Victim { number, block, content, frames: None })
+        });
     }
 
     pub(super) fn collected(&mut self, victim: Victim) {
@@ -314,7 +318,7 @@ impl Writer {
 
     /// Copies the live pages of a victim. Returns the victim if parts of the map must be loaded
     /// first.
-    fn copy_forward(&mut self, victim: Victim) -> Option<Victim> {
+    fn copy_forward(&mut self, mut victim: Victim) -> Option<Victim> {
         let Some((headers, bytes)) = &victim.content else { return None };
         let entry = self.map.table.get(victim.number);
         if entry.is_none_or(|entry| entry.block != victim.block) || self.is_left(victim.block) {
@@ -333,24 +337,30 @@ impl Writer {
         if !is_ready {
             return Some(victim);
         }
+        // A record may have older versions of a page too.
         let mut originals = BTreeMap::new();
         for header in headers {
             for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
-                self.map.lookup(extent.page, extent.count, |run| {
-                    let record = (victim.block, header.place.offset);
-                    let is_live = |run: &StoredRun| (run.block, run.header) == record;
-                    let live = self.map.resolve(run).filter(is_live);
-                    // The record may have older versions of a page too.
-                    originals.extend(
-                        live.into_iter().flat_map(StoredRun::pages).map(|it| (it.page, it)),
-                    );
-                });
+                let live = self.map.runs_in(header, extent).into_iter().flat_map(StoredRun::pages);
+                originals.extend(live.map(|it| (it.page, it)));
             }
         }
-        let content = |page: &StoredRun| &bytes[page.offset as usize..][..PAGE as usize];
-        let is_copied = self.append_copies(
-            &originals.into_values().map(|page| (page, content(&page))).collect::<Vec<_>>(),
-        );
+        if victim.frames.is_none()
+            && Frames::are_needed(originals.values(), self.status.compressor())
+        {
+            self.collector.reading += 1;
+            let compressed =
+                victim.compress(originals.into_values().collect(), self.status.clone());
+            self.start(compressed, Event::VictimRead);
+            return None;
+        }
+        let pages = originals.into_values().map(|it| Some((it, it.in_block(headers, bytes)?)));
+        let Some(pages) = pages.collect::<Option<Vec<_>>>() else {
+            tracing::warn!(block = %victim.block, "a record cannot be decompressed");
+            self.collector.skipped.insert(victim.block);
+            return None;
+        };
+        let is_copied = self.append_copies(&pages, victim.frames.take().unwrap_or_default());
         let left = self.map.table.get(victim.number).map_or(0, |entry| entry.live);
         if is_copied && self.map.has_patches() {
             self.map.table.retire(victim.number);
@@ -365,25 +375,16 @@ impl Writer {
         }
         None
     }
+}
 
-    /// Writes single pages again, which are in the order of the volume. Returns whether the log had room for all.
-    pub(super) fn append_copies(&mut self, pages: &[(StoredRun, &[u8])]) -> bool {
-        let mut copies = Overlay::default();
-        for run in pages.chunk_by(|a, b| a.0.page + 1 == b.0.page) {
-            // Slices would keep whole blocks in memory.
-            copies.write(
-                run[0].0.page,
-                Bytes::from(run.iter().map(|(_, content)| *content).collect::<Vec<_>>().concat()),
-            );
+impl Victim {
+    /// Makes the frames for the copies of these pages.
+    async fn compress(mut self, pages: Vec<StoredRun>, status: Status) -> Self {
+        if let Some((headers, bytes)) = &self.content {
+            let pages = pages.into_iter().filter_map(|it| Some((it, it.in_block(headers, bytes)?)));
+            self.frames = Some(Frames::of(pages, status.compressor()).await);
         }
-        // Pages that clients use stay in the cache, and no others enter it.
-        let original = |page: u64| pages[pages.partition_point(|(it, _)| it.page < page)].0;
-        let ops = self.log.append(&mut copies, &mut self.map, u64::MAX, |run, _| {
-            run.pages().for_each(|copy| self.cluster.cache.moved(original(copy.page), copy));
-        });
-        ops.into_iter().for_each(|op| self.send(op));
-        self.map.written.copied += (pages.len() as u64 - copies.pages()) * u64::from(PAGE);
-        copies.is_empty()
+        self
     }
 }
 

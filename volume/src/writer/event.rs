@@ -12,10 +12,10 @@ use torus_blockstore::{
 use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequestId};
 
 use super::Writer;
+use super::copies::{Frames, Original};
 use crate::Error;
 use crate::adoption::NextRuns;
 use crate::checkpoint::LoadError;
-use crate::extent::StoredRun;
 use crate::forwarding::Moves;
 use crate::log::WindowBlocks;
 use crate::map::ObjectName;
@@ -31,7 +31,7 @@ pub(super) enum Event {
     /// Five seconds have passed.
     Tick,
     LockLost(Error),
-    /// Other tasks have run, so the next part of the buffer can be sent.
+    /// Other tasks have run, so the next part of the buffer can be compressed or sent.
     Yielded,
     LingerOver,
     SpaceCheckDue,
@@ -68,7 +68,7 @@ pub(super) enum Event {
     MovesRead(Result<NextRuns, LoadError>),
     ReadAhead,
     /// The scattered pages of the chunk with this number.
-    ChunkRead(u64, Result<Vec<(StoredRun, Bytes)>, Error>),
+    ChunkRead(u64, Vec<Original>, Frames),
     /// Closing has waited long enough for a sweep.
     SweepOverdue,
     VictimRead(Victim),
@@ -94,6 +94,8 @@ pub(super) struct Victim {
     pub(super) block: BlockRef,
     /// `None` if no intact copy can be read now.
     pub(super) content: Option<(Vec<Header>, Bytes)>,
+    /// Set when its live pages were compressed.
+    pub(super) frames: Option<Frames>,
 }
 
 /// How an unaligned write is answered.
@@ -119,7 +121,8 @@ impl Writer {
             Event::Request(request) => self.request(request),
             Event::MetadataChanged(newest) => self.metadata_changed(newest.0, newest.1),
             Event::Tick => self.tick(),
-            Event::Yielded | Event::Reported => {}
+            Event::Yielded => self.buffer.is_yielding = false,
+            Event::Reported => {}
             Event::LingerOver => self.buffer.end_linger(),
             Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
             Event::PagesMerged(merged, write) => self.pages_merged(merged, write),
@@ -144,7 +147,7 @@ impl Writer {
             Event::MovesOpened(volume, id, moves) => self.moves_opened(volume, id, moves),
             Event::MovesRead(runs) => self.moves_read(runs),
             Event::ReadAhead => self.scans.is_reading_ahead = false,
-            Event::ChunkRead(chunk, parts) => self.chunk_read(chunk, parts),
+            Event::ChunkRead(chunk, pages, frames) => self.chunk_read(chunk, pages, frames),
             Event::SweepOverdue => self.awaits_sweep = false,
             Event::VictimRead(victim) => self.collected(victim),
             Event::Deleted(count, Ok(failed)) => self.deleted(count, &failed),

@@ -6,6 +6,8 @@
 //! 1. When all writes that it covers are in records, a sync of these records is requested.
 //! 2. When the last of these records is durable on all its peers, the flush is answered.
 //!
+//! Small writes are compressed while they are collected, but not while a flush waits: that sends them as they are.
+//!
 //! Until writes are durable, the [journal](Journal) keeps them for the next process.
 
 use std::collections::VecDeque;
@@ -32,7 +34,7 @@ const LINGER: Duration = Duration::from_millis(2);
 /// A client that has just flushed will do it again. A short timer would wake this thread between its requests, and send
 /// some writes without their sync.
 const LINGER_AFTER_FLUSH: Duration = Duration::from_millis(20);
-/// The most blocks that may wait for their seal.
+/// The most blocks that may wait for their seal. They count by their size before compression, as the journal has that.
 const MAX_OPEN_BLOCKS: usize = 16;
 
 /// Whether buffered writes are held back to be batched.
@@ -51,6 +53,7 @@ pub(super) struct Buffer {
     pub(super) writes: Overlay,
     pub(super) journal: Option<Journal>,
     linger: Linger,
+    pub(super) is_yielding: bool,
     /// Whether a flush was requested since the timer was last started.
     has_flushed: bool,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
@@ -129,8 +132,12 @@ impl Buffer {
 impl Writer {
     /// Sends what is due, and answers the flushes whose records are durable.
     pub(super) fn continue_flushes(&mut self) {
-        if self.can_append() && (self.buffer.needs_sync() || self.is_batch_due()) {
-            self.append();
+        let is_due = self.buffer.needs_sync() || self.is_batch_due();
+        let is_behind = !self.buffer.needs_sync() && self.compress_batch(is_due);
+        match is_due && self.can_append() {
+            true if is_behind => self.append_released(),
+            true => self.append(),
+            false => {}
         }
         match (self.buffer.linger, self.buffer.writes.is_empty()) {
             (Linger::Over, true) => self.buffer.linger = Linger::No,
@@ -152,7 +159,24 @@ impl Writer {
     /// Whether records can be written now.
     pub(super) fn can_append(&self) -> bool {
         let is_paused = self.windows.is_moving() || self.checkpoints.is_append_paused;
-        !is_paused && self.log.open_blocks() <= MAX_OPEN_BLOCKS
+        !is_paused && self.log.open_plain_blocks() <= MAX_OPEN_BLOCKS
+    }
+
+    /// Takes a step in compressing the batch. Returns whether another must follow.
+    fn compress_batch(&mut self, is_due: bool) -> bool {
+        let compressor = self.status.compressor();
+        let is_behind = compressor.is_on() && self.buffer.writes.compress(compressor, is_due);
+        if is_behind {
+            self.continue_after_others();
+        }
+        is_behind
+    }
+
+    /// Has the loop take the next step after other tasks have run.
+    fn continue_after_others(&mut self) {
+        if !std::mem::replace(&mut self.buffer.is_yielding, true) {
+            self.start(tokio::task::yield_now(), |()| Event::Yielded);
+        }
     }
 
     /// Whether the batch is large enough or has waited long enough.
@@ -167,6 +191,12 @@ impl Writer {
     /// Writes buffered operations into records and sends them, about a block at a time: the peers work on it while this
     /// task goes on. Requests a sync when all that a flush covers is in records.
     pub(super) fn append(&mut self) {
+        self.buffer.writes.release_untried();
+        self.append_released();
+    }
+
+    /// The same without the pages that wait to be compressed.
+    fn append_released(&mut self) {
         let enough = self.cluster.identity.block_size.into();
         let mut placed = Vec::new();
         let cache = |run, content| placed.push((run, content));
@@ -175,8 +205,7 @@ impl Writer {
             journal.appended(self.log.sequence(), self.buffer.writes.taken());
         }
         if !ops.is_empty() && !self.buffer.writes.is_empty() {
-            // The loop takes the next step after other tasks have run.
-            self.start(tokio::task::yield_now(), |()| Event::Yielded);
+            self.continue_after_others();
         }
         if self.buffer.is_covered() {
             self.log.request_sync(&mut ops);
@@ -220,7 +249,7 @@ mod tests {
             let record = step[word.len()..].parse().unwrap_or_default();
             match word {
                 "write" => buffer.writes.zero(0, 1),
-                "record" => drop(buffer.writes.take_batch(1)),
+                "record" => drop(buffer.writes.take_batch(1, None)),
                 "flush" => {
                     let (reply, answer) = oneshot::channel();
                     buffer.flush(reply);

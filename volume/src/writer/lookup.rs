@@ -105,7 +105,7 @@ impl Writer {
                 return pieces.push(Piece::hole(run.count));
             };
             match stored.in_log(&self.log, self.cluster.cipher.as_ref()) {
-                Some(here) => pieces.extend(here.into_iter().map(Piece::data)),
+                Some(here) => pieces.extend(here),
                 None => pieces.push(stored.in_cache(&self.cluster.cache)),
             }
         });

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use torus_metadata::Meter;
 
 use crate::map::Map;
-use crate::record::PAGE;
 
 pub(super) struct Metering {
     meter: Arc<Meter>,
@@ -25,7 +24,7 @@ impl Metering {
     pub(super) fn count_space(&mut self, map: &Map) {
         let (mut reading, totals) = (self.meter.lock(), map.table.totals());
         reading.counters.stored_bytes += stored(map).saturating_sub(self.counted);
-        reading.garbage = totals.own_bytes.saturating_sub(totals.own_pages * u64::from(PAGE));
+        reading.garbage = totals.own_bytes.saturating_sub(totals.live_bytes());
         self.counted = stored(map);
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::copies::{Frames, Original};
 use super::{Event, Writer};
-use crate::Error;
 use crate::extent::StoredRun;
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::{Piece, read_runs};
@@ -94,20 +94,26 @@ impl Writer {
             runs.clear();
         }
         let (cluster, reader) = (self.cluster.clone(), self.reclaimer.reader());
+        let status = self.status.clone();
         self.scans.is_reading_chunk = true;
         let read = async move {
             let _until_read = reader;
             tokio::task::yield_now().await;
-            read_runs(&cluster, &runs).await
+            let parts = read_runs(&cluster, &runs).await.unwrap_or_default();
+            let pages: Vec<_> = parts.into_iter().flat_map(single_pages).collect();
+            match Frames::are_needed(runs.iter(), status.compressor()) {
+                true => (Frames::of(pages.clone().into_iter(), status.compressor()).await, pages),
+                false => (Frames::default(), pages),
+            }
         };
-        self.start(read, move |parts| Event::ChunkRead(chunk, parts));
+        self.start(read, move |(frames, pages)| Event::ChunkRead(chunk, pages, frames));
     }
 
     /// Writes the pages of a chunk again that are still where they were read.
-    pub(super) fn chunk_read(&mut self, chunk: u64, parts: Result<Vec<(StoredRun, Bytes)>, Error>) {
+    pub(super) fn chunk_read(&mut self, chunk: u64, mut pages: Vec<Original>, frames: Frames) {
         self.scans.is_reading_chunk = false;
-        let (page, parts) = (chunk * u64::from(CHUNK), parts.unwrap_or_default());
-        if !parts.is_empty()
+        let page = chunk * u64::from(CHUNK);
+        if !pages.is_empty()
             && self.stopped.is_none()
             && self.can_copy()
             && self.map.ready(page, CHUNK)
@@ -118,11 +124,9 @@ impl Writer {
                 now.binary_search_by_key(&page.page, |it| it.page).is_ok_and(|at| now[at] == *page)
                     || is_planted(InjectedBug::Reordered)
             };
-            let pages = parts
-                .iter()
-                .flat_map(|(run, content)| run.pages().zip(content.chunks(PAGE as usize)));
-            self.append_copies(&pages.filter(|(page, _)| is_there(page)).collect::<Vec<_>>());
-        } else if !parts.is_empty() {
+            pages.retain(|(page, _)| is_there(page));
+            self.append_copies(&pages, frames);
+        } else if !pages.is_empty() {
             return;
         }
         self.scans.scanned.remove(&chunk);
@@ -144,4 +148,8 @@ impl Writer {
         });
         runs
     }
+}
+
+fn single_pages((run, mut content): (StoredRun, Bytes)) -> impl Iterator<Item = Original> {
+    run.pages().map(move |page| (page, content.split_to(PAGE as usize)))
 }

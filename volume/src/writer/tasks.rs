@@ -10,6 +10,7 @@ use super::group::Group;
 use super::resize::Resizing;
 use super::{Event, Writer};
 use crate::Error;
+use crate::format::Present;
 use crate::request::{NewSnapshot, Request, Requester};
 
 /// What other clients can request, with the requests that are not finished yet.
@@ -57,7 +58,11 @@ impl Writer {
         self.collector.metadata_changed(&volume);
         self.cluster.forwardings.follow(&volume);
         self.adopting.metadata_changed(&volume);
-        self.format = volume.format;
+        let former = std::mem::replace(&mut self.format, Present::of(&volume));
+        self.status.compressor().switch(volume.compresses());
+        if volume.is_compressed && !former.is_compressed && self.stopped.is_none() {
+            self.raise_format();
+        }
         if volume.format == VolumeFormat::New {
             self.map.allow_patches(self.options.patch_budget());
         }

@@ -37,6 +37,8 @@ pub(crate) enum Setting {
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },
+    /// Whether new volumes are compressed, unless they are encrypted. Existing ones do not change
+    Compress { state: Switch },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

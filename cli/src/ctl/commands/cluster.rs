@@ -6,7 +6,7 @@ use torus_client::clock::span;
 use torus_client::cluster::Cluster;
 use torus_client::records;
 use torus_client::size::Bytes;
-use torus_metadata::{Command, Healing, Queries, Refusal};
+use torus_metadata::{Command, Healing, Queries, Refusal, VolumeDefaults};
 
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 use crate::report::Report;
@@ -15,8 +15,14 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
     let Some((_, healing)) = cluster.query(Queries::settings).await? else {
         return Err(refused(&Refusal::NotInitialised));
     };
+    let defaults = cluster.query(Queries::volume_defaults).await?;
     let new = match command {
-        ClusterCommand::Get => return Ok(report(healing)),
+        ClusterCommand::Get => return Ok(report(healing, defaults)),
+        ClusterCommand::Set(Setting::Compress { state }) => {
+            let new = VolumeDefaults { is_compressed: *state == Switch::On };
+            cluster.execute(Command::SetVolumeDefaults(new)).await?;
+            return Ok(report(healing, new));
+        }
         ClusterCommand::Set(Setting::HealAfter { time: HealAfter(after_ms) }) => {
             Healing { after_ms: *after_ms, ..healing }
         }
@@ -32,14 +38,15 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
     };
     let rebuild_rate_min = new.rebuild_rate_min.or(healing.rebuild_rate_min.and(Some(0)));
     cluster.execute(Command::SetHealing(Healing { rebuild_rate_min, ..new })).await?;
-    Ok(report(new))
+    Ok(report(new, defaults))
 }
 
-fn report(healing: Healing) -> Report {
+fn report(healing: Healing, defaults: VolumeDefaults) -> Report {
     let after = healing.after_ms.map_or("off".to_owned(), span);
     let [rate, least] = [healing.rebuild_rate, healing.rebuild_rate_min]
         .map(|rate| rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate))));
-    let maintenance = if healing.is_in_maintenance { "on" } else { "off" };
+    let [maintenance, compress] = [healing.is_in_maintenance, defaults.is_compressed]
+        .map(|is_on| if is_on { "on" } else { "off" });
     let meaning = match healing {
         Healing { is_in_maintenance: true, .. } => {
             "Blocks of absent peers stay where they are until 'torusctl cluster maintenance off'."
@@ -51,9 +58,9 @@ fn report(healing: Healing) -> Report {
     };
     Report::new(
         format!(
-            "heal-after        {after}\nrebuild-rate      {rate}\nmin-rebuild-rate  {least}\nmaintenance       {maintenance}\n\n{meaning}\n"
+            "heal-after        {after}\nrebuild-rate      {rate}\nmin-rebuild-rate  {least}\nmaintenance       {maintenance}\ncompress          {compress}\n\n{meaning}\n"
         ),
-        records::healing(&healing),
+        records::cluster_settings(&healing, defaults),
     )
 }
 
@@ -70,18 +77,19 @@ mod tests {
             rebuild-rate      auto
             min-rebuild-rate  auto
             maintenance       off
+            compress          off
 
             Blocks of peers that are absent for longer than heal-after are copied to others.
         "#]]
-        .assert_eq(&report(Healing::default()).text);
+        .assert_eq(&report(Healing::default(), VolumeDefaults::default()).text);
         let off = Healing {
             after_ms: None,
             is_in_maintenance: true,
             rebuild_rate: Some(50 << 20),
             rebuild_rate_min: None,
         };
-        expect![[r#"{"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
-            .assert_eq(&report(off).json.to_string());
+        expect![[r#"{"compress":true,"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
+            .assert_eq(&report(off, VolumeDefaults { is_compressed: true }).json.to_string());
     }
 
     #[test]

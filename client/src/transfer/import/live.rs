@@ -36,7 +36,11 @@ pub async fn run(
     }
     volume_key::check_unused()?;
     checks::volume_name(name)?;
-    let spec = block_spec(cluster, layers).await?;
+    let (spec, compress) = (block_spec(cluster, layers).await?, arguments.compression.wanted());
+    if compress == Some(true) {
+        // An older daemon would ignore it.
+        cluster.require(torus_metadata::FeatureLevel::COMPRESSION).await?;
+    }
     let image = cluster.order(Order::Probe(url.to_owned())).await?;
     match Kind::of_head(&image.first_page).filter(|_| format.is_none()) {
         None => {}
@@ -60,6 +64,7 @@ pub async fn run(
         size,
         spec,
         rate: fill.rate.unwrap_or(0),
+        compress,
     };
     cluster.await_fills(&cluster.order(order).await?.jobs, fill.wait, observer).await?;
     Ok(size)

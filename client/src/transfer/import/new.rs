@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Queries, Refusal};
+use torus_metadata::{Command, Queries, Refusal, VolumeSetting};
 use torus_volume::Volume;
 
 use super::fill::fill;
@@ -17,8 +17,8 @@ use crate::advice::refused;
 use crate::cluster::{Cluster, wait_for};
 use crate::name::temporary_name;
 use crate::stream::Moment;
+use crate::transfer::import::Import;
 use crate::volumes::creation;
-use crate::volumes::layers::Layers;
 use crate::volumes::opening::{interrupted, open};
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.
@@ -33,18 +33,19 @@ pub(super) struct New<'a> {
 }
 
 impl<'a> New<'a> {
-    /// Creates the volume; fails if there is one called `name`.
+    /// Creates the volume; fails if there is one with its name.
     pub(super) async fn create(
         cluster: &'a Cluster,
-        name: &'a str,
+        arguments: &'a Import,
         size: u64,
-        layers: &Layers,
     ) -> Result<Self, Failure> {
+        let Import { name, layers, compression, .. } = arguments;
         if cluster.query(|meta| meta.volume_by_name(name)).await?.is_some() {
             return Err(refused(&Refusal::VolumeExists { name: name.to_owned() }));
         }
         let temporary = temporary_name(name);
-        let new = creation::NewVolume { name: temporary.clone(), size, settings: Vec::new() };
+        let settings = Vec::from_iter(compression.wanted().map(VolumeSetting::Compress));
+        let new = creation::NewVolume { name: temporary.clone(), size, settings };
         let volume = creation::create(cluster, new, layers).await?;
         Ok(Self { cluster, name, temporary, volume: volume.id })
     }

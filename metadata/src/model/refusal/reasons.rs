@@ -141,6 +141,7 @@ reasons! {
     45 QUOTA_COUNT "the volume" "a client can have created at most 1000, including those in the trash"
     46 PEER_SITE "the peer's description" "its machine may have 255 bytes, and its paths 4096"
     47 MIRRORED "the change" "a mirror needs the volume or the snapshot; see 'torusctl mirror list'"
+    48 COMPRESS_ENCRYPTED "compression" "the volume is encrypted, and the sizes of compressed data would reveal its content"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"
     61 VOTES_GATHER "the promotion" "fewer hosts or zones could fail; name a voter of the same host with --instead-of"
 }

@@ -92,6 +92,9 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             .unwrap_or_else(|| format!("change the ring to version {}", ring.version.0)),
         Command::SetVotersMax(count) => format!("set the number of voters to {count}"),
         Command::SetHealing(new) => setting_changes(&state.healing, &state.healing.changed_to(*new))?,
+        Command::SetVolumeDefaults(new) => {
+            format!("set compress to {}", if new.is_compressed { "on" } else { "off" })
+        }
         Command::ForgetLostVolumes => "forget lost volumes".to_owned(),
         Command::CreateToken(token) => format!("create token {}", token.id.0),
         Command::RevokeToken(token) => format!("revoke token {}", token.0),

@@ -153,6 +153,7 @@ fn peers(answers: &Answers) {
          cluster set heal-after 20m
          cluster set rebuild-rate 100MiB
          cluster set min-rebuild-rate 10MiB
+         cluster set compress on
          cluster maintenance on
          cluster get",
     );

@@ -47,7 +47,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
     ("number", &[
         "members[].applied", "members[].feature_level", "lag", "snapshot_age_ms", "unsaved",
         "quorum_acked_ms", "peer.id", "blocks[].length", "peers[].left_ms", "frees", "own",
-        "write_amplification", "volumes[].left_ms", "backups[].sent",
+        "write_amplification", "compression_ratio", "volumes[].left_ms", "backups[].sent",
         "peers[].id", "peers[].size", "peers[].used", "reserve", "counted_revision",
         "damaged_volume", "days_left", "seconds_left", "ended_ms", "scrubs.*[]", "rebuild_rate", "min_rebuild_rate",
         "limits.iops", "limits.bytes_per_second", "burst_ms", "stores[].bytes_per_second",

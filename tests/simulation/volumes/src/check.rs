@@ -269,7 +269,7 @@ pub(crate) async fn check_space(cluster: &Arc<Cluster>, volume: &Tracked) -> Res
         if metadata.is_clean {
             return match leaked.first() {
                 Some(leaked) => Err(format!("{name} is clean, but {leaked} came back")),
-                None => Ok(()),
+                None => super::compression::check_count(cluster, &client, &metadata).await,
             };
         }
         if started.elapsed() > RECLAIM_LIMIT {

@@ -15,7 +15,7 @@ use torus_blockstore::{BlockPool, BlockRef, BlockSpec, BlockStore, Epoch, SimDis
 use torus_distributor::Distributor;
 use torus_metadata::{
     Answer, Command, Error, GlobalMetadata, Healing, MetadataService, Outcome, Peer, ProtectedKey,
-    Query, Ring, RingKind, RingMember, RingVersion, Scope, View,
+    Query, Ring, RingKind, RingMember, RingVersion, Scope, View, VolumeDefaults,
 };
 use torus_simulation::Chance;
 use torus_volume::{
@@ -158,6 +158,8 @@ impl Cluster {
         // Nodes are often down for longer.
         let healing = Healing { after_ms: Some(10_000), ..Healing::default() };
         self.execute(Command::SetHealing(healing)).await?;
+        let defaults = VolumeDefaults { is_compressed: self.context.swarm.compressed };
+        self.execute(Command::SetVolumeDefaults(defaults)).await?;
         for volume in 0..self.context.swarm.volumes {
             let (name, size) = (volume_name(volume), self.context.swarm.pages * 4096);
             let key = self.context.swarm.encrypted.then_some(KEY);

@@ -4,6 +4,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "a flush was answered",
     "a checkpoint was stored",
     "short blocks were packed",
+    "compressed pages were counted",
     "a volume was closed",
     "a volume was taken over",
     "a client died",

@@ -20,6 +20,7 @@
 mod check;
 mod cluster;
 mod compaction;
+mod compression;
 mod connection;
 mod deletions;
 mod enumeration;

@@ -81,6 +81,10 @@ pub enum Mutation {
     ReorderedUnchecked,
     /// M34: a sweep deletes the forwardings that restored metadata lacks.
     LostForwardingSwept,
+    /// M35: a frame is copied although some of its pages were overwritten after it was made.
+    StaleFrameCopied,
+    /// M36: compressed pages count as whole ones, so their blocks never seem to have garbage.
+    CompressionUncounted,
 }
 
 impl Mutation {
@@ -101,6 +105,8 @@ impl Mutation {
             Self::PatchesReversed => Some(torus_volume::InjectedBug::Patches),
             Self::ReorderedUnchecked => Some(torus_volume::InjectedBug::Reordered),
             Self::LostForwardingSwept => Some(torus_volume::InjectedBug::LostForwarding),
+            Self::StaleFrameCopied => Some(torus_volume::InjectedBug::StaleFrame),
+            Self::CompressionUncounted => Some(torus_volume::InjectedBug::SavedBytes),
             _ => None,
         }
     }
@@ -134,6 +140,8 @@ impl PlantedBug for Mutation {
         Self::PatchesReversed,
         Self::ReorderedUnchecked,
         Self::LostForwardingSwept,
+        Self::StaleFrameCopied,
+        Self::CompressionUncounted,
     ];
 
     fn name(self) -> &'static str {
@@ -164,6 +172,8 @@ impl PlantedBug for Mutation {
             Self::PatchesReversed => "M32",
             Self::ReorderedUnchecked => "M33",
             Self::LostForwardingSwept => "M34",
+            Self::StaleFrameCopied => "M35",
+            Self::CompressionUncounted => "M36",
         }
     }
 
@@ -183,6 +193,8 @@ impl PlantedBug for Mutation {
                 | Self::PatchesReversed
                 | Self::ReorderedUnchecked
                 | Self::LostForwardingSwept
+                | Self::StaleFrameCopied
+                | Self::CompressionUncounted
         );
         !is_in_volume || cfg!(feature = "planted")
     }

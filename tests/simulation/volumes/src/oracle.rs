@@ -30,6 +30,8 @@ pub(crate) const SECTOR: u64 = 512;
 const PAGE_SECTORS: u64 = 8;
 /// Bits of a sector's content that contain the sector's number.
 const INDEX_BITS: u32 = 20;
+/// 2^64 divided by the golden ratio, as in Fibonacci hashing.
+const NOISE: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The part of a write in one page.
 #[derive(Clone, Copy, Debug)]
@@ -526,8 +528,21 @@ fn index(sector: u64) -> usize {
 
 /// The content of sectors `first..end` with this value.
 pub(crate) fn content(first: u64, end: u64, value: u64) -> Vec<u8> {
-    let words = usize::try_from(SECTOR).unwrap_or(0) / size_of::<u64>();
-    (first..end).flat_map(|sector| word(sector, value).to_le_bytes().repeat(words)).collect()
+    let mut bytes = Vec::with_capacity(usize::try_from((end - first) * SECTOR).unwrap_or(0));
+    let words = (first..end).flat_map(|sector| words(word(sector, value)));
+    words.for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
+    bytes
+}
+
+/// The sector that begins with this word. Depending on its value, none, a third, two thirds or all of the rest is noise, so
+/// that writes compress more or less.
+fn words(first: u64) -> impl Iterator<Item = u64> {
+    const COUNT: u64 = SECTOR / 8;
+    let noisy = (first >> INDEX_BITS) % 4 * (COUNT / 3);
+    (0..COUNT).map(move |at| match (1..=noisy).contains(&at) {
+        true => (first << 6 | at).wrapping_mul(NOISE).rotate_left(29).wrapping_mul(NOISE),
+        false => first,
+    })
 }
 
 fn word(sector: u64, value: u64) -> u64 {
@@ -541,7 +556,7 @@ pub(crate) fn values(first: u64, bytes: &[u8]) -> Result<Vec<u64>, String> {
         .map(|(bytes, sector)| {
             let start: [u8; 8] = bytes[..8].try_into().unwrap_or_default();
             let found = u64::from_le_bytes(start);
-            if !bytes.chunks(8).all(|word| word == start) {
+            if !bytes.as_chunks().0.iter().copied().eq(words(found).map(u64::to_le_bytes)) {
                 return Err(format!("sector {sector} is torn"));
             }
             let value = found >> INDEX_BITS;

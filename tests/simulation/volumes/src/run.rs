@@ -99,6 +99,10 @@ async fn run(context: Arc<Context>) -> u64 {
         let taking = groups::take(Arc::clone(&cluster));
         tasks.push(AbortOnDropHandle::new(tokio::spawn(taking)));
     }
+    if swarm.compressed {
+        let switching = super::compression::switch(Arc::clone(&cluster));
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(switching)));
+    }
     let mut left = swarm.unsafe_ms;
     while left > 0 && !context.trace.has_failed() {
         let part = left.min(500);

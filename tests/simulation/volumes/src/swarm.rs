@@ -76,6 +76,8 @@ pub(crate) struct Swarm {
     /// Clients keep acknowledged writes in memory that survives them.
     pub(crate) journals: bool,
     pub(crate) encrypted: bool,
+    /// New volumes are compressed, unless they are encrypted.
+    pub(crate) compressed: bool,
     /// Nodes are drained and removed for good.
     pub(crate) removals: bool,
     /// A second program maintains the volumes.
@@ -135,6 +137,7 @@ impl Swarm {
             renames: off,
             journals: off,
             encrypted: off,
+            compressed: off,
             removals: off,
             upkeep: off,
         }
@@ -143,6 +146,7 @@ impl Swarm {
     /// The settings under `seed`.
     pub(crate) fn draw(seed: u64) -> Self {
         let (mut swarm, chance) = (Self::draw_for_nodes(seed), Chance::new(seed, "hosts"));
+        swarm.compressed = Chance::new(seed, "compression").percent(50);
         // With lost writes only one node fails.
         if swarm.replication > 1 && !swarm.loses_writes() && chance.percent(40) {
             swarm.layout = Layout::draw(&chance, swarm.replication);
@@ -215,6 +219,7 @@ impl Swarm {
             renames: on(30),
             journals: on(60),
             encrypted: on(30),
+            compressed: false,
             removals: on(30),
             upkeep: on(40),
             lost_sectors: on(25),

@@ -16,7 +16,7 @@ fn content(map: &mut Map, streams: &Streams) -> Vec<Option<(u64, u16)>> {
     }
     let place = |run: Run, at| {
         let place = run.location?.advanced(at);
-        Some((map.table.get(place.block)?.block.index.0, place.offset))
+        Some((map.table.get(place.block)?.block.index.0, place.offset()))
     };
     runs(map, FIRST, PAGES)
         .into_iter()
@@ -40,7 +40,7 @@ proptest! {
                     blocks += 1;
                     let location = (step != 0).then(|| block(&mut map, blocks));
                     for (index, place) in model[page as usize..].iter_mut().take(count as usize).enumerate() {
-                        *place = location.map(|it| (blocks, it.advanced(index as u16).offset));
+                        *place = location.map(|it| (blocks, it.advanced(index as u16).offset()));
                     }
                     map.set(FIRST + page, count, location);
                 }

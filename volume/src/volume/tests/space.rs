@@ -64,7 +64,7 @@ fn opening_a_large_volume_reads_little() {
         for (index, page) in (0..PAGES).step_by(127).enumerate() {
             let block = map.table.add(INodeIndex(1), BlockIndex(index as u64));
             let pages = (PAGES - page).min(127) as u32;
-            map.set(page, pages, Some(Location { block, offset: 2, header: 0 }));
+            map.set(page, pages, Some(Location::at(block, 2, 0)));
             map.table.sealed(block, Seal { length: pages * 4096, crc: 0 });
         }
     });
@@ -91,7 +91,7 @@ fn random_overwrites_of_a_large_volume_take_limited_memory() {
             let block = map.table.add(INodeIndex(1), BlockIndex(leaf));
             for page in 0..LEAF {
                 let offset = 2 + 8 * (page % 2) as u16 * 3;
-                map.set(leaf * LEAF + page, 1, Some(Location { block, offset, header: 0 }));
+                map.set(leaf * LEAF + page, 1, Some(Location::at(block, offset, 0)));
             }
             map.table.sealed(block, Seal { length: BLOCK_SIZE, crc: 0 });
         }

@@ -1,4 +1,4 @@
-//! `torusctl volume set`: limits, labels and schedules.
+//! `torusctl volume set`: settings and schedules.
 
 use torus_backup::Schedule;
 use torus_client::Failure;

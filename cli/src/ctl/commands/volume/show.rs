@@ -15,7 +15,7 @@ use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
 use torus_client::volumes::{deletion, settings};
 use torus_client::{Failure, records};
-use torus_metadata::{Snapshot, Volume};
+use torus_metadata::{Feed, Snapshot, Volume};
 
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::tables;
@@ -153,7 +153,20 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         format!("{name:width$}  {value}\n")
     };
     let text: String = lines.into_iter().map(line).collect();
-    text + &leftover(volume).unwrap_or_default()
+    text + &leftover(volume).unwrap_or_default() + compression_delay(volume)
+}
+
+/// A note if a volume in use does not compress although it should.
+fn compression_delay(volume: &Volume) -> &'static str {
+    let is_written = volume.user().is_some() || volume.feed == Some(Feed::Standby);
+    match is_written && volume.is_compressed && !volume.compresses() {
+        true => {
+            "Nothing is compressed yet, as older programs may use the volume, its snapshots or its clones.\n\
+             Upgrade and restart them, and open each clone once. A shared volume may take another hour,\n\
+             and a standby needs 'torusctl volume set --compress' again.\n"
+        }
+        false => "",
+    }
 }
 
 #[cfg(test)]
@@ -187,7 +200,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","clones":[],"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
+        expect![[r#"{"block_spec":"crc,base","clones":[],"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
             Size:         10.0 GiB

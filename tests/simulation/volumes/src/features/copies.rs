@@ -87,7 +87,17 @@ impl Tenant<'_> {
             self.world.outside.add_image(&url, content.map(page).concat().into());
             image.settle(content, 0);
             let size = PAGES as u64 * u64::from(PAGE);
-            (Order::Import { url, name: name.clone(), size, spec: None, rate: FILL_RATE }, &image)
+            (
+                Order::Import {
+                    url,
+                    name: name.clone(),
+                    size,
+                    spec: None,
+                    rate: FILL_RATE,
+                    compress: None,
+                },
+                &image,
+            )
         };
         site.order_until("a restore or import", &order, async || site.volume(&name).await.is_ok())
             .await?;
