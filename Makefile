@@ -106,12 +106,14 @@ bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
 bench-growth: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
+bench-codes: BENCH_SETUP = $@ $(if $(WITH_CEPH),bench bench-ceph)
 bench-clients: BENCH_SETUP =
 bench-aged: BENCH_SETUP = bench $@ $(if $(WITH_CEPH),bench-ceph)
 
 BENCH_RUN = $<
 bench-compare: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $(FOR_DOCS) $<
 bench-aged: BENCH_RUN = other=$(or $(OLD),$$(bench/binaries-of $(RELEASED))) && BENCH_OTHER=$$other $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
+bench-codes: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $<
 bench-threads: BENCH_RUN = $(BESIDE) $<
 bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
 bench-backup: BENCH_RUN = $< "$(MEBIBYTES)" "$(COPIES)"

@@ -3,6 +3,8 @@
 # containers or systemd. All its files are in $ceph, and its processes are in `pids`.
 
 ceph=${folder:?comes from processes.bash}/ceph
+# A script may change these before it starts the cluster: the number of OSDs, and the MiB that each has beside the image.
+ceph_osds=3 ceph_spare=4096
 
 # Settings that make it fast on such a machine and keep all its files in $ceph.
 ceph_conf() { # MONITOR OSD-BYTES
@@ -53,8 +55,8 @@ osd_op_num_threads_per_shard = 2
 END
 }
 
-ceph_clean() { # whether three OSDs are up, and all placement groups have all their copies
-  ceph --connect-timeout 10 status --format json | jq -e '.osdmap.num_up_osds == 3 and .pgmap.num_pgs > 0 and
+ceph_clean() { # whether all OSDs are up, and all placement groups have all their copies
+  ceph --connect-timeout 10 status --format json | jq -e --argjson osds "$ceph_osds" '.osdmap.num_up_osds == $osds and .pgmap.num_pgs > 0 and
     ([.pgmap.pgs_by_state[] | select(.state_name | startswith("active+clean")) | .count] | add) == .pgmap.num_pgs'
 }
 
@@ -83,7 +85,7 @@ ceph_bootstrap() { # IMAGE MEBIBYTES
   local n port monitor osd_bytes
   port=$(free_port) monitor="[v2:127.0.0.1:$port]"
   # The volume, half as much again for the effects of random writes, and Ceph's own needs.
-  osd_bytes=$((($2 * 3 / 2 + 4096) << 20))
+  osd_bytes=$((($2 * 3 / 2 + ceph_spare) << 20))
   mkdir "$ceph" "$ceph/mon" "$ceph/mgr"
   ceph_conf "$monitor" "$osd_bytes" >"$CEPH_CONF"
   ceph-authtool --create-keyring "$ceph/mon.keyring" --gen-key -n mon. --cap mon 'allow *'
@@ -96,7 +98,7 @@ ceph_bootstrap() { # IMAGE MEBIBYTES
   wait_for 30 answers "127.0.0.1:$port"
   ceph auth get-or-create mgr.x mon 'allow profile mgr' osd 'allow *' mds 'allow *' -o "$ceph/mgr/keyring"
   start ceph-mgr ceph-mgr -f -i x
-  for n in 0 1 2; do ceph_osd_up $n "$osd_bytes"; done
+  for ((n = 0; n < ceph_osds; n++)); do ceph_osd_up $n "$osd_bytes"; done
   ceph osd pool create rbd 64 64 replicated
   ceph_await_clean 120
   rbd pool init rbd
@@ -116,6 +118,6 @@ ceph_image() { echo "rbd:rbd/$1:id=admin:conf=$CEPH_CONF"; } # IMAGE: its name f
 ceph_down() {
   local name
   # No clean shutdown is needed, as all its data is deleted.
-  for name in ceph-osd0 ceph-osd1 ceph-osd2 ceph-mgr ceph-mon; do kill9 $name; done
+  for name in "${!pids[@]}"; do [[ $name != ceph-* ]] || kill9 "$name"; done
   rm -rf "$ceph"
 }

@@ -28,6 +28,10 @@ fill_disk() { # MEBIBYTES
   fio --name=fill --ioengine=nbd --uri="$uri" --size="${1}m" --rw=write --bs=1m --iodepth=8 --end_fsync=1 >/dev/null
 }
 
+ext4_image() { # FOLDER IMAGE
+  mkfs.ext4 -q -N "$(($(find "$1" -xdev | wc -l) + 1000))" -d "$1" "$2" "$(($(du -smx "$1" | cut -f 1) * 6 / 5 + 256))M" >/dev/null
+}
+
 # fio prints its messages before the JSON.
 only_json() { sed -n '/^{/,$p'; }
 fio_json() { fio --output-format=json "$@" | only_json; }

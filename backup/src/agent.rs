@@ -180,9 +180,13 @@ impl Agent {
             ));
         }
         let copies = volume.block_spec.copies().unwrap_or(ring.replication);
-        let checked =
-            volume.classes.layouts(copies).try_for_each(|layout| ring.check_class(&layout));
-        if let Err(refusal) = checked {
+        if let Err(refusal @ Refusal::CodeTooWide { .. }) =
+            ring.check_classes(&volume.classes, copies, None)
+        {
+            volume.classes.cold_code = None;
+            warnings.push(format!("Volume {name} does not keep its code, because {refusal}."));
+        }
+        if let Err(refusal) = ring.check_classes(&volume.classes, copies, None) {
             volume.classes = Classes::default();
             warnings.push(format!("Volume {name} does not keep its classes, because {refusal}."));
         }

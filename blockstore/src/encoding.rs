@@ -4,7 +4,7 @@
 use minicbor::decode::{self, Decode, Decoder};
 use minicbor::encode::{self, Encode, Encoder, Write};
 
-use crate::{BlockSpec, DiskClass, VolumeId};
+use crate::{BlockSpec, DiskClass, ErasureCode, VolumeId};
 
 impl<C> Encode<C> for VolumeId {
     fn encode<W: Write>(
@@ -41,7 +41,7 @@ macro_rules! encode_as_text {
         }
     )*};
 }
-encode_as_text!(BlockSpec DiskClass);
+encode_as_text!(BlockSpec DiskClass ErasureCode);
 
 /// Encodes a UUID as its 16 bytes: `#[cbor(with = "torus_blockstore::uuid_bytes")]`.
 pub mod uuid_bytes {

@@ -29,6 +29,9 @@ pub enum Error {
     /// The read or seal extends past the end of the block.
     #[error("{block} has {length} bytes, but {end} were requested")]
     TooShort { block: BlockRef, length: u32, end: u64 },
+    /// A piece was written as a block or the other way round, or it has the wrong size.
+    #[error("{block} cannot be stored in this form")]
+    WrongForm { block: BlockRef },
     /// The block is sealed and cannot be appended to.
     #[error("{block} is sealed")]
     Sealed { block: BlockRef },

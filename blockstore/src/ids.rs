@@ -13,11 +13,14 @@
 //! |      8 |    8 | inode  | [`INodeIndex`]                         |
 //! |     16 |    8 | index  | [`BlockIndex`], position in the INode  |
 //!
+//! The kind of a [`Piece`] has the bytes 2, 16 K + M for the code K+M, and the index of the piece.
+//!
 //! Source: CoreOS Torus, `storage.go`, `BlockRef.ToBytesBuf` and `SetBlockType`.
 
 use std::fmt;
 use std::str::FromStr;
 
+use crate::Piece;
 use crate::field::u64_at;
 use minicbor::{Decode, Encode};
 
@@ -92,6 +95,8 @@ pub enum BlockKind {
     Data,
     /// A part of a checkpoint.
     INode,
+    /// A piece of the data block that has the same name otherwise.
+    Piece(Piece),
 }
 
 /// Identifies a block in the cluster.
@@ -112,6 +117,7 @@ impl BlockRef {
         let kind = match self.kind {
             BlockKind::Data => 0,
             BlockKind::INode => 1,
+            BlockKind::Piece(piece) => piece.encode(),
         };
         let mut bytes = [0; Self::LEN];
         bytes[PACKED..INODE].copy_from_slice(&(kind << VOLUME_BITS | self.volume.0).to_le_bytes());
@@ -127,7 +133,10 @@ impl BlockRef {
         let kind = match packed >> VOLUME_BITS {
             0 => BlockKind::Data,
             1 => BlockKind::INode,
-            kind => return Err(DecodeError::UnknownKind(kind)),
+            kind => {
+                let piece = Piece::all().find(|piece| piece.encode() == kind);
+                BlockKind::Piece(piece.ok_or(DecodeError::UnknownKind(kind))?)
+            }
         };
         let inode = INodeIndex(u64_at(bytes, INODE));
         let index = BlockIndex(u64_at(bytes, INDEX));

@@ -4,6 +4,7 @@
 //! [`BlockStore`]. Data that `sync` has acknowledged survives a power loss. A sealed block always
 //! returns the bytes that were sealed, unless the disk corrupts them.
 
+mod code;
 mod disk;
 mod encoding;
 mod error;
@@ -23,6 +24,7 @@ mod spec;
 mod store;
 mod temp;
 
+pub use code::{CodeError, ErasureCode, Piece};
 pub use disk::{DirLock, Disk, DiskFile, Mapping, OsDisk};
 #[cfg(any(test, feature = "sim"))]
 pub use disk::{Fault, SilentWriteFault, SimCounts, SimDisk};

@@ -7,6 +7,7 @@
 //! | `block/data-current.blk` | one slot of the block size per block, preallocated              |
 //! | `block/map-current.blk`  | 24 bytes per slot: its [`BlockRef`] (960 KiB for 20 GiB of data)|
 //! | `block/seal-current.blk` | 16 bytes per slot: state, length and checksum                   |
+//! | `block/piece-current.blk`| 256 bytes per slot, once there are pieces: see [`piece_table`]  |
 //! | `block/superblock`       | block size, capacity and owner of the other files               |
 //!
 //! [`slot`] describes the two tables, [`superblock`] the superblock. The tables are read when the store
@@ -49,6 +50,8 @@ mod commit;
 mod files;
 mod index;
 mod pack;
+mod piece_table;
+mod pieces;
 mod recover;
 mod slot;
 mod superblock;
@@ -58,6 +61,7 @@ use blocks::Entry;
 use commit::{CommitResult, GroupCommit};
 pub(crate) use files::owner;
 use index::{Changes, FreeSlot, Index};
+use piece_table::PieceTable;
 use recover::{Content, checksum, recover};
 use slot::{SealEntry, SlotIndex};
 use tables::Tables;
@@ -77,6 +81,7 @@ pub struct Mfile {
     data: Box<dyn DiskFile>,
     data_path: PathBuf,
     tables: Mutex<Tables>,
+    pieces: PieceTable,
     state: Mutex<State>,
     /// Notified when a block is unlocked.
     unlocked: Condvar,
@@ -122,12 +127,14 @@ impl Mfile {
     pub fn open(identity: Arc<PeerIdentity>, options: MfileOptions) -> Result<Self, Error> {
         let files = files::open(&identity, options)?;
         let geometry = files.geometry;
-        let Content { index, may_hide_blocks } = recover(&files)?;
+        let pieces = PieceTable::open(&identity)?;
+        let Content { index, may_hide_blocks } = recover(&files, &pieces)?;
         Ok(Self {
             geometry,
             data: files.data,
             data_path: files.data_path,
             tables: Mutex::new(files.tables),
+            pieces,
             state: Mutex::new(State { index, poisoned: false, waiting: 0 }),
             unlocked: Condvar::new(),
             commit: GroupCommit::default(),
@@ -222,7 +229,7 @@ impl Mfile {
         };
         loop {
             let end = u64::from(offset) + length as u64;
-            let available = readable(entry.state, self.geometry.block_size);
+            let available = readable(block, entry.state, self.geometry.block_size);
             if u64::from(available) < end {
                 return Err(Error::TooShort { block, length: available, end });
             }
@@ -256,6 +263,9 @@ impl Mfile {
         if changes.data {
             self.data.sync().map_err(Error::io("sync", &self.data_path))?;
         }
+        if changes.directories {
+            self.pieces.sync()?;
+        }
         for (&slot, name) in &changes.map {
             tables.map.write(slot, name)?;
         }
@@ -263,8 +273,16 @@ impl Mfile {
             tables.map.sync()?;
         }
         let data = (&*self.data, &*self.data_path, self.geometry.block_size);
-        tables.store_seals(data, changes.seals.iter().map(|(slot, entry)| (*slot, *entry)))?;
-        tables.store_seals(data, changes.replaced.iter().map(|slot| (*slot, SealEntry::Clear)))
+        tables.store_seals(
+            data,
+            &self.pieces,
+            changes.seals.iter().map(|(slot, entry)| (*slot, *entry)),
+        )?;
+        tables.store_seals(
+            data,
+            &self.pieces,
+            changes.replaced.iter().map(|slot| (*slot, SealEntry::Clear)),
+        )
     }
 }
 
@@ -335,7 +353,10 @@ impl BlockStore for Mfile {
     }
 
     fn short_blocks(&self) -> usize {
-        self.lock().index.short.len()
+        /// Counting more pieces would hold the lock for too long.
+        const LOOSE_MAX: usize = 1024;
+        let index = &self.lock().index;
+        index.short.len() + index.loose_pieces(LOOSE_MAX).len()
     }
 
     fn pack(&self, limit: usize) -> Result<(), Error> {
@@ -345,7 +366,7 @@ impl BlockStore for Mfile {
                 break;
             }
         }
-        Ok(())
+        self.pack_pieces(limit)
     }
 
     fn may_hide_blocks(&self) -> bool {
@@ -415,6 +436,7 @@ impl BlockStore for Mfile {
     }
 
     fn check_files(&self) -> Result<(), Error> {
+        self.pieces.check()?;
         files::check(&self.identity, self.geometry)
     }
 
@@ -479,15 +501,19 @@ impl BlockStore for Mfile {
                 self.sync()?;
                 continue;
             };
-            match state.index.get(block) {
-                Some(_) => state.index.lock(block),
-                None => {
-                    state.index.create(block, slot);
-                }
-            }
+            state.index.lock_for_put(block, slot);
             break slot.index;
         };
         self.replace(block, slot, data)
+    }
+
+    fn put_piece(&self, name: BlockRef, seal: Seal, data: &[u8]) -> Result<(), Error> {
+        self.store_piece(name, seal, data)
+    }
+
+    fn content_seal(&self, name: BlockRef) -> Option<Seal> {
+        let index = &self.lock().index;
+        index.get(name).and_then(|entry| index.content_seal(entry.slot, entry.state))
     }
 
     fn state(&self, block: BlockRef) -> Option<BlockState> {

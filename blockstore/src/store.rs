@@ -37,6 +37,13 @@ pub enum BlockState {
     Sealed(Seal),
 }
 
+impl BlockState {
+    /// The seal, if the block is complete.
+    pub fn seal(self) -> Option<Seal> {
+        if let Self::Sealed(seal) = self { Some(seal) } else { None }
+    }
+}
+
 impl Seal {
     /// Computes the seal of a block's content.
     ///
@@ -72,7 +79,8 @@ pub trait BlockStore: Send + Sync + 'static {
         0
     }
 
-    /// Lets up to `limit` short, sealed blocks share their space. It is free after the next [`sync`](Self::sync).
+    /// Lets up to `limit` short, sealed blocks share their space, and closes gaps between pieces. The space is free
+    /// after the next [`sync`](Self::sync).
     /// Versions before feature level 7 do not find these blocks.
     fn pack(&self, limit: usize) -> Result<(), Error> {
         let _ = limit;
@@ -156,6 +164,17 @@ pub trait BlockStore: Send + Sync + 'static {
     /// as in a crash. It is durable after the next [`sync`](Self::sync).
     fn put(&self, block: BlockRef, data: &[u8]) -> Result<(), Error>;
 
+    /// Like [`put`](Self::put), for a [piece](crate::Piece). Its state has `seal`, which is that of its whole block.
+    fn put_piece(&self, name: BlockRef, seal: Seal, data: &[u8]) -> Result<(), Error> {
+        let _ = (seal, data);
+        Err(Error::WrongForm { block: name })
+    }
+
+    /// The length and the checksum of the bytes that a sealed block or a piece should have.
+    fn content_seal(&self, name: BlockRef) -> Option<Seal> {
+        self.state(name)?.seal()
+    }
+
     /// The state of `block`. `None` if it is not stored.
     fn state(&self, block: BlockRef) -> Option<BlockState>;
 
@@ -196,7 +215,7 @@ pub(crate) fn check_seal(
         let same = state == BlockState::Sealed(seal);
         return if same { Ok(true) } else { Err(Error::SealConflict { block, length, crc }) };
     }
-    let length = readable(state, block_size);
+    let length = readable(block, state, block_size);
     if length < seal.length {
         return Err(Error::TooShort { block, length, end: u64::from(seal.length) });
     }
@@ -204,7 +223,10 @@ pub(crate) fn check_seal(
 }
 
 /// Number of bytes of a block that can be read.
-pub(crate) fn readable(state: BlockState, block_size: u32) -> u32 {
+pub(crate) fn readable(block: BlockRef, state: BlockState, block_size: u32) -> u32 {
+    if let Some(piece) = block.piece() {
+        return piece.code().piece_size(block_size);
+    }
     match state {
         BlockState::Open { length } => length,
         BlockState::Sealed(seal) => seal.length,
@@ -212,18 +234,33 @@ pub(crate) fn readable(state: BlockState, block_size: u32) -> u32 {
     }
 }
 
-/// The end of a write at `offset`. Fails if it is past the block size.
+/// The end of a write at `offset`. Fails if it is past the block size, or the name is that of a piece.
 pub(crate) fn checked_end(
     block: BlockRef,
     offset: u32,
     length: usize,
     block_size: u32,
 ) -> Result<u32, Error> {
+    if block.piece().is_some() {
+        return Err(Error::WrongForm { block });
+    }
     let end = u64::from(offset) + length as u64;
     match u32::try_from(end) {
         Ok(end) if end <= block_size => Ok(end),
         _ => Err(Error::TooLong { block, end, block_size }),
     }
+}
+
+/// The size of a piece. Fails if `name` is that of a block, or the data or the seal do not fit.
+pub(crate) fn checked_piece_size(
+    name: BlockRef,
+    seal: Seal,
+    data: &[u8],
+    block_size: u32,
+) -> Result<u32, Error> {
+    let size = name.piece().map(|piece| piece.code().piece_size(block_size));
+    size.filter(|size| *size as usize == data.len() && seal.length <= block_size)
+        .ok_or(Error::WrongForm { block: name })
 }
 
 pub(crate) fn check_crc(block: BlockRef, expected: u32, found: u32) -> Result<(), Error> {

@@ -1,12 +1,14 @@
 //! A block store in memory, for tests and for peers that need no durability. Its blocks are lost
-//! when the process ends, so they are never unsettled.
+//! when the process ends, so they are never unsettled. A piece counts as a whole block.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::store::{check_append, check_crc, check_seal, checked_end, readable};
+use crate::store::{
+    check_append, check_crc, check_seal, checked_end, checked_piece_size, readable,
+};
 use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, Seal};
 
 /// A block store in memory.
@@ -38,6 +40,15 @@ impl Temp {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<BlockRef, Block>> {
         self.blocks.lock()
+    }
+
+    fn insert(&self, block: BlockRef, seal: Seal, data: &[u8]) -> Result<(), Error> {
+        let mut blocks = self.lock();
+        if !blocks.contains_key(&block) {
+            self.check_room(blocks.len())?;
+        }
+        blocks.insert(block, Block { data: data.to_vec(), seal: Some(seal) });
+        Ok(())
     }
 
     fn check_room(&self, used: usize) -> Result<(), Error> {
@@ -82,7 +93,7 @@ impl BlockStore for Temp {
     fn read(&self, block: BlockRef, offset: u32, buffer: &mut [u8]) -> Result<(), Error> {
         let blocks = self.lock();
         let stored = blocks.get(&block).ok_or(Error::NoSuchBlock { block })?;
-        let length = readable(stored.state(), self.geometry.block_size);
+        let length = readable(block, stored.state(), self.geometry.block_size);
         let start = offset as usize;
         match stored.data.get(start..start + buffer.len()) {
             Some(bytes) => buffer.copy_from_slice(bytes),
@@ -116,12 +127,16 @@ impl BlockStore for Temp {
 
     fn put(&self, block: BlockRef, data: &[u8]) -> Result<(), Error> {
         checked_end(block, 0, data.len(), self.geometry.block_size)?;
-        let mut blocks = self.lock();
-        if !blocks.contains_key(&block) {
-            self.check_room(blocks.len())?;
-        }
-        blocks.insert(block, Block { data: data.to_vec(), seal: Some(Seal::of(data)) });
-        Ok(())
+        self.insert(block, Seal::of(data), data)
+    }
+
+    fn put_piece(&self, name: BlockRef, seal: Seal, data: &[u8]) -> Result<(), Error> {
+        checked_piece_size(name, seal, data, self.geometry.block_size)?;
+        self.insert(name, seal, data)
+    }
+
+    fn content_seal(&self, name: BlockRef) -> Option<Seal> {
+        self.lock().get(&name).and_then(|stored| stored.seal.map(|_| Seal::of(&stored.data)))
     }
 
     fn state(&self, block: BlockRef) -> Option<BlockState> {

@@ -17,7 +17,8 @@ pub fn refused(refusal: &Refusal) -> Failure {
         Refusal::ClassTooSmall { .. } => {
             "'torusctl peer list' shows the classes; add disks of this one, or start peers with 'torusd --class'"
         }
-        Refusal::OldClient { .. } => {
+        Refusal::CodeTooWide { .. } => "add disks or hosts, or choose another --cold-code or class",
+Refusal::OldClient { .. } => {
             "upgrade and restart it; if it has ended, open and close the volume once"
         }
         Refusal::OnlyWriterShrinks => "it was made larger in the meantime; try again",

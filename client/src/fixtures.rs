@@ -115,6 +115,7 @@ pub fn metadata(ring: &[u16]) -> Metadata {
         healing: Healing::default(),
         ring: self::ring(ring),
         former_rings: vec![],
+        defaults: Default::default(),
         group: Members { members: peers.iter().map(place).collect(), ..Members::default() },
         peers,
         volumes: vec![],

@@ -6,8 +6,8 @@ use std::fmt;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{
-    GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal, Ring, Volume,
-    host_of, layouts,
+    Coding, GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal, Ring, Volume,
+    VolumeDefaults, host_of, layouts,
 };
 use uuid::Uuid;
 
@@ -29,6 +29,7 @@ pub struct Metadata {
     pub peers: Vec<Peer>,
     pub group: Group,
     pub volumes: Vec<Volume>,
+    pub defaults: VolumeDefaults,
 }
 
 /// A daemon: a registered peer, a member of the Raft group, or both.
@@ -46,6 +47,7 @@ impl Metadata {
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
         let mut all = Self::without_volumes(cluster).await?;
         all.volumes = cluster.volumes().await?;
+        all.defaults = cluster.query(Queries::volume_defaults).await?;
         let windows = all.volumes.iter().flat_map(|volume| &volume.windows);
         let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
         versions.remove(&all.ring.version);
@@ -74,7 +76,16 @@ impl Metadata {
         let (mut ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
         // The ring learns of a new class only when a volume depends on it.
         ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
-        Ok(Self { global, healing, ring, former_rings, peers, group, volumes })
+        Ok(Self {
+            defaults: VolumeDefaults::default(),
+            global,
+            healing,
+            ring,
+            former_rings,
+            peers,
+            group,
+            volumes,
+        })
     }
 
     /// All daemons by ID, then those without one.
@@ -189,7 +200,20 @@ impl Metadata {
         layouts(&self.ring, &self.volumes)
     }
 
-    /// Those of them that new data gets.
+    /// How the cold data of the volumes is coded.
+    pub fn codings(&self) -> BTreeSet<Coding> {
+        self.volumes.iter().filter_map(|volume| volume.classes.coding()).collect()
+    }
+
+    /// The parent of a clone, the parent of that one, and so on.
+    pub fn ancestors<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Volume> {
+        let parent = |clone: &&Volume| {
+            clone.parent.and_then(|parent| self.volumes.iter().find(|it| it.id == parent.volume))
+        };
+        std::iter::successors(Some(volume), parent).skip(1)
+    }
+
+    /// The layouts that new data gets.
     pub fn write_layouts(&self) -> BTreeSet<Layout> {
         let own = self.volumes.iter().map(|volume| volume.layout(&self.ring));
         own.chain([Layout::anywhere(self.ring.replication)]).collect()

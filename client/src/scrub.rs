@@ -7,8 +7,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use torus_base::chain;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
-use torus_distributor::{PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::{Command, Head, Peer, Report, Scrub, Volume, VolumeFormat};
+use torus_distributor::{Parts, PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
+use torus_metadata::{Command, Head, Peer, Report, Scrub, Snapshot, Volume, VolumeFormat};
 use torus_volume::{PAGE, needed_blocks, stored_pages};
 
 use crate::clock::now_ms;
@@ -96,16 +96,35 @@ pub async fn run(
     let mut result = Outcome { verified, damaged: total, ..Outcome::default() };
     result.lost = damaged.values().flatten().copied().collect();
     // A peer that cannot repair its copies may be the only one with a problem.
-    for peer in metadata.peers.iter().filter(|peer| peer.stores_blocks()) {
-        result.lost = without_intact(&path, peer.id, result.lost, at_once).await;
+    let storing: Vec<PeerId> =
+        metadata.peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id).collect();
+    for peer in &storing {
+        result.lost = without_intact(&path, *peer, result.lost, at_once).await;
     }
+    result.lost = without_enough_pieces(&path, &storing, result.lost).await;
     damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
     damaged.retain(|_, blocks| !blocks.is_empty());
     result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
+    let volumes = || metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
+    // Too few pieces are a loss only if a volume needs their block. Otherwise a peer has missed a deletion.
+    if statuses.values().all(Result::is_ok)
+        && statuses.values().flatten().any(|status| status.redundancy.unreadable > 0)
+    {
+        let is_filled = |volume: &Volume| volume.snapshots.iter().all(Snapshot::keeps_data);
+        for volume in
+            volumes().filter(|volume| volume.format == VolumeFormat::New && is_filled(volume))
+        {
+            result.lost.extend(not_stored(cluster, &path, &metadata.peers, volume.id).await?);
+        }
+    }
     forget_compacted(cluster, &mut result.lost).await?;
-    let is_meant = |it: &&Volume| it.is_incomplete && volume.is_none_or(|id| id == it.id);
-    for incomplete in metadata.volumes.iter().filter(is_meant) {
-        result.lost.extend(never_stored(cluster, &path, &metadata.peers, incomplete).await?);
+    // A cancelled restore or import has left blocks out. If none is needed any more, the volume counts as complete.
+    for incomplete in volumes().filter(|volume| volume.is_incomplete) {
+        let missing = not_stored(cluster, &path, &metadata.peers, incomplete.id).await?;
+        if missing.is_empty() {
+            cluster.execute(Command::MarkComplete(incomplete.id)).await?;
+        }
+        result.lost.extend(missing);
     }
     result.places = locate(cluster, metadata, &result.lost).await;
     result.silent = silent.into_iter().map(Daemon::from).collect();
@@ -136,20 +155,17 @@ async fn forget_compacted(cluster: &Cluster, lost: &mut BTreeSet<BlockRef>) -> R
     Ok(())
 }
 
-/// The blocks that a cancelled restore or import has left out. If none is needed any more, the volume counts as complete.
-async fn never_stored(
+/// The blocks that a volume needs, and the peers do not have.
+async fn not_stored(
     cluster: &Cluster,
     path: &TcpPeers,
     peers: &[Peer],
-    volume: &Volume,
+    id: VolumeId,
 ) -> Result<BTreeSet<BlockRef>, Failure> {
-    let needed = needed_blocks(&cluster.connect_for_blocks().await?.services, volume).await?;
+    let Some(volume) = cluster.find_volume(id).await? else { return Ok(BTreeSet::new()) };
+    let needed = needed_blocks(&cluster.connect_for_blocks().await?.services, &volume).await?;
     let storing: Vec<Peer> = peers.iter().filter(|peer| peer.stores_blocks()).cloned().collect();
-    let missing = missing(path, &storing, needed).await;
-    if missing.is_empty() {
-        cluster.execute(Command::MarkComplete(volume.id)).await?;
-    }
-    Ok(missing)
+    Ok(missing(path, &storing, needed).await)
 }
 
 async fn record_end(cluster: &Cluster, peer: PeerId, observer: &dyn Observer) {
@@ -219,6 +235,25 @@ async fn without_intact(
         }
     }
     blocks
+}
+
+/// Those of the blocks that cannot be rebuilt from intact pieces.
+async fn without_enough_pieces(
+    path: &TcpPeers,
+    peers: &[PeerId],
+    blocks: BTreeSet<BlockRef>,
+) -> BTreeSet<BlockRef> {
+    let mut lost = BTreeSet::new();
+    for (block, parts) in Parts::ask(path, peers, &Vec::from_iter(blocks)).await {
+        let mut intact = Parts::default();
+        for part in parts.found.into_iter().filter(|part| part.name.piece().is_some()) {
+            if without_intact(path, part.peer, [part.name].into(), 1).await.is_empty() {
+                intact.found.push(part);
+            }
+        }
+        lost.extend((!intact.is_readable()).then_some(block));
+    }
+    lost
 }
 
 /// The copies of a peer, which verifies them first. Damaged ones are unsettled.

@@ -13,3 +13,4 @@ pub mod peers;
 pub mod problems;
 pub mod redundancy;
 pub mod state;
+pub mod survival;

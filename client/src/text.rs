@@ -32,6 +32,16 @@ pub fn of_class(words: &str, layout: &torus_blockstore::Layout) -> String {
     layout.class.as_ref().map(|class| format!("{words}{class}")).unwrap_or_default()
 }
 
+/// `db, web and 7 more`
+pub fn some_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
+    const NAMES_MAX: usize = 5;
+    let first: Vec<&str> = names.by_ref().take(NAMES_MAX).collect();
+    match names.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,6 +49,9 @@ pub enum Refusal {
     /// The writer has deleted the block in the meantime, so the repaired copy is obsolete.
     #[error("the block was deleted")]
     Deleted,
+    /// The peer has no copy. The block can be read from the pieces of several peers.
+    #[error("it holds only a piece of the block")]
+    InPieces,
     /// The client's credentials do not allow the request.
     #[error("the credentials of this client do not allow the request")]
     Forbidden,
@@ -71,6 +74,13 @@ pub enum PeerError {
     /// Its disk has failed or hangs. That is no news of its copies, which may be intact.
     #[error("the peer cannot use its store")]
     StoreDown,
+}
+
+impl PeerError {
+    /// Whether it says nothing about what the peer has.
+    pub(crate) fn is_silence(&self) -> bool {
+        !matches!(self, Self::Refused(refusal) if *refusal != Refusal::ShuttingDown)
+    }
 }
 
 /// A message from the network is invalid.

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A write of an old epoch is either in the store before a fence is acknowledged, or rejected.
 //! - Only a volume's writer can replace a valid sealed copy. Without the writer, copies are deleted
-//!   only by [`Keeper::drop_misplaced`] and [`Keeper::drop_deleted`].
+//!   only by [`Keeper::drop_misplaced`], [`Request::Release`] and [`Keeper::drop_deleted`].
 //! - The reply to a state query for ring version `v` stays valid until this peer changes to another
 //!   version. Misplaced copies are dropped only under the version for which they were confirmed. So
 //!   two peers with different rings never both drop a block because the other has it.
@@ -20,6 +20,8 @@ mod content;
 mod damage;
 mod deleted;
 mod growth;
+mod listing;
+mod pieces;
 #[cfg(test)]
 mod tests;
 
@@ -185,7 +187,7 @@ impl Keeper {
                 now(Response::Data(self.read_many(&ranges, false)?.unwrap_or_default()))
             }
             Request::Fetch { block } => {
-                let copy = content::fetch(&*self.store, block, || self.suspect(block))?;
+                let copy = content::fetch(&*self.store, block, || self.suspect_once(block))?;
                 now(Response::Fetched(copy))
             }
             Request::Seal { block, epoch, seal } => self.seal(block, epoch, seal),
@@ -194,10 +196,15 @@ impl Keeper {
             Request::State(query) => now(Response::States(self.states(&query)?)),
             Request::Delete { epoch, blocks } => self.delete(epoch, &blocks),
             Request::List { volume, after } => {
-                now(Response::Blocks(content::list(&*self.store, volume, after)))
+                now(Response::Blocks(listing::list(&*self.store, volume, after)))
             }
+            Request::Parts(blocks) => now(Response::Parts(self.parts(&blocks))),
+            Request::PutPiece { name, seal, may_use_reserve, data } => {
+                self.put_piece(name, seal, may_use_reserve, &data)
+            }
+            Request::Release { ring, names } => self.release(ring, &names),
             Request::Suspect { block } => {
-                self.suspect(block);
+                self.local_parts(block).for_each(|name| self.suspect(name));
                 now(Response::Done)
             }
             Request::Status => {
@@ -380,7 +387,7 @@ impl Keeper {
     }
 
     fn states(&self, query: &StateQuery) -> Result<Vec<Option<BlockState>>, Refusal> {
-        let bad = if query.verify { self.verify(&query.blocks)? } else { BTreeSet::new() };
+        let bad = if query.verify { self.verify(query)? } else { BTreeSet::new() };
         // While the ring stays the same, the reported copies are not dropped.
         let ring = self.ring.read();
         if query.ring.is_some_and(|version| version != *ring) {
@@ -388,17 +395,23 @@ impl Keeper {
         }
         let state = |block: &BlockRef| {
             let state = self.store.state(*block);
-            if bad.contains(block) { state.and(Some(BlockState::Unsettled)) } else { state }
+            let is_bad =
+                !bad.is_empty() && self.local_parts(*block).any(|name| bad.contains(&name));
+            if is_bad { Some(BlockState::Unsettled) } else { state }
         };
         Ok(query.blocks.iter().map(state).collect())
     }
 
     /// Returns the sealed blocks whose content is corrupt, and schedules their repair. All others
-    /// are durable.
-    fn verify(&self, blocks: &[BlockRef]) -> Result<BTreeSet<BlockRef>, Refusal> {
+    /// are durable. A scrub names no ring, and knows pieces only by the names of their blocks.
+    fn verify(&self, query: &StateQuery) -> Result<BTreeSet<BlockRef>, Refusal> {
         self.store.sync().map_err(|error| self.refuse(error))?;
+        let names = match query.ring {
+            Some(_) => query.blocks.clone(),
+            None => query.blocks.iter().flat_map(|block| self.local_parts(*block)).collect(),
+        };
         let bad: BTreeSet<BlockRef> =
-            blocks.iter().copied().filter(|&block| !self.is_good(block)).collect();
+            names.into_iter().filter(|&block| !self.is_good(block)).collect();
         bad.iter().for_each(|&block| self.suspect(block));
         Ok(bad)
     }
@@ -480,21 +493,23 @@ impl Keeper {
     }
 
     /// Deletes a block that its writer deleted on other peers, or whose volume was deleted. This is
-    /// safe because block references are never reused.
+    /// safe because block references are never reused. Its pieces are deleted with it.
     pub(crate) fn drop_deleted(&self, block: BlockRef) -> Result<bool, Refusal> {
         // The claim waits for a concurrent put, whose copy is then deleted too. Later repairs are
         // rejected, so that peers that missed the deletion learn of it when they push their copy.
+        let block = block.whole();
         let _claim = self.claims.claim(block);
         self.deleted.lock().insert(block);
-        self.store.delete(block).map_err(to_refusal)
+        block.parts().try_fold(false, |has_existed, name| {
+            Ok(self.store.delete(name).map_err(to_refusal)? || has_existed)
+        })
     }
 
     /// Verifies the content of a sealed block on the disk. Returns `true` for unsealed and missing blocks.
     pub(crate) fn is_good(&self, block: BlockRef) -> bool {
-        match self.store.state(block) {
-            Some(BlockState::Sealed(seal)) => content::verify(&*self.store, block, seal).is_ok(),
-            _ => true,
-        }
+        self.store
+            .content_seal(block)
+            .is_none_or(|seal| content::verify(&*self.store, block, seal).is_ok())
     }
 
     /// Reads from the page cache. Returns `None` if the data is not cached.
@@ -533,6 +548,7 @@ fn to_refusal(error: Error) -> Refusal {
         Error::Sealed { .. } | Error::SealConflict { .. } => Refusal::Sealed,
         Error::Unsettled { .. } => Refusal::Unsettled,
         Error::Checksum { .. } => Refusal::Corrupt,
+        Error::WrongForm { .. } => Refusal::Invalid,
         error => {
             tracing::error!(
                 error = &error as &(dyn std::error::Error + 'static),

@@ -10,8 +10,10 @@
 //! - After a fence is acknowledged, the peer accepts no writes of older epochs (`keeper`).
 //! - A read fails only after all peers that may have the block were tried (`pool`).
 //! - No copy is deleted because a peer did not answer (`rebalance`).
+//! - The copies of a cold block are dropped only when all its pieces are verified (`rebalance::coding`).
 //! - Writers stop while peers still have space for checkpoints and repair (`space`).
 
+mod erasure;
 mod ring;
 
 #[cfg(feature = "bench")]
@@ -27,6 +29,8 @@ mod load;
 mod outbox;
 mod server;
 
+mod hedge;
+mod parts;
 mod peers;
 mod pool;
 mod rings;
@@ -43,6 +47,7 @@ pub use counters::{Count, StoreCounters, Traffic};
 pub use disk::{Attempt, Stall};
 pub use error::{FrameError, PeerError, Refusal};
 pub use keeper::{Due, Keeper};
+pub use parts::{Part, Parts};
 pub use peers::{Health, HealthMap, PeerFuture, Peers, Purpose, TcpPeers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;

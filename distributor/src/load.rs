@@ -1,5 +1,5 @@
 //! How much of the time clients wait for this peer. Rebuilds give way only to clients that wait a lot: because they are
-//! busy, or because the rebuild has slowed them down.
+//! busy, or because the rebuild has slowed them down. The moves of cold data give way to all but nearly idle clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,17 +12,21 @@ const REQUEST_MICROS: u64 = 100;
 /// Clients may wait for a fifth of the time, and for this long in addition, before they count as held up.
 const SHARE: u32 = 5;
 const BURST: Duration = Duration::from_millis(40);
+/// With a fiftieth of the time, they count as active.
+const ACTIVE_SHARE: u32 = 50;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClientLoad {
-    /// Since the last look.
+    /// Since the start.
     waited_micros: AtomicU64,
-    seen: Mutex<Seen>,
+    held_up: Mutex<Seen>,
+    active: Mutex<Seen>,
 }
 
 #[derive(Debug, Default)]
 struct Seen {
     at: Option<Instant>,
+    waited_micros: u64,
     /// By how much the waits exceed their share.
     excess: Duration,
     hold_ups: u64,
@@ -40,9 +44,20 @@ impl ClientLoad {
 
     /// A number that grows with each call while clients are held up.
     pub(crate) fn hold_ups(&self) -> u64 {
-        let (mut seen, now) = (self.seen.lock(), Instant::now());
-        let waited = Duration::from_micros(self.waited_micros.swap(0, Ordering::Relaxed));
-        let allowed = seen.at.replace(now).map_or(waited, |last| (now - last) / SHARE);
+        self.look(&mut self.held_up.lock(), SHARE)
+    }
+
+    /// The same while they are active.
+    pub(crate) fn activity(&self) -> u64 {
+        self.look(&mut self.active.lock(), ACTIVE_SHARE)
+    }
+
+    fn look(&self, seen: &mut Seen, share: u32) -> u64 {
+        let (total, now) = (self.waited_micros.load(Ordering::Relaxed), Instant::now());
+        let waited = Duration::from_micros(
+            total.wrapping_sub(std::mem::replace(&mut seen.waited_micros, total)),
+        );
+        let allowed = seen.at.replace(now).map_or(waited, |last| (now - last) / share);
         seen.excess = (seen.excess + waited).saturating_sub(allowed).min(2 * BURST);
         seen.hold_ups += u64::from(seen.excess > BURST);
         seen.hold_ups

@@ -3,6 +3,7 @@
 //! It needs the metadata service only for ring versions that it has not seen yet, so reads, writes
 //! and flushes continue while the service is unavailable. It holds no locks while it waits.
 
+mod coded;
 mod latency;
 mod place;
 mod read;
@@ -28,6 +29,7 @@ use torus_blockstore::{
 use torus_metadata::{PeerMap, RingVersion, View};
 
 use self::latency::Latencies;
+use crate::hedge::Miss;
 use crate::protocol::LIST_MAX;
 use crate::rings::Rings;
 use crate::write::{Event, ReplicatedWrite};
@@ -99,17 +101,11 @@ impl Distributor {
         request: Request,
         accept: fn(Response) -> Option<T>,
     ) -> PoolFuture<T> {
-        let answer = self.shared.peers.request(peer, request);
-        let refused =
-            move |refusal: Refusal| PoolError::Refused { peer, reason: refusal.to_string() };
-        async move {
-            match answer.await {
-                Ok(response) => accept(response).ok_or_else(|| refused(Refusal::Invalid)),
-                Err(PeerError::Refused(refusal)) => Err(refused(refusal)),
-                Err(_) => Err(PoolError::NoReply { peer }),
-            }
-        }
-        .boxed()
+        self.shared
+            .peers
+            .request(peer, request)
+            .map(move |answer| accepted(peer, answer, accept))
+            .boxed()
     }
 
     /// Sends requests to one peer one after another, the first immediately. Stops at the first
@@ -160,6 +156,20 @@ impl Distributor {
         let shared = Arc::clone(&self.shared);
         async move { shared.collect(ReplicatedWrite::new(peers), answers, wait_for, sync).await }
             .boxed()
+    }
+}
+
+/// The part of a peer's reply that `accept` takes.
+fn accepted<T>(
+    peer: PeerId,
+    answer: Result<Response, PeerError>,
+    accept: fn(Response) -> Option<T>,
+) -> Result<T, PoolError> {
+    let refused = |refusal: Refusal| PoolError::Refused { peer, reason: refusal.to_string() };
+    match answer {
+        Ok(response) => accept(response).ok_or_else(|| refused(Refusal::Invalid)),
+        Err(PeerError::Refused(refusal)) => Err(refused(refusal)),
+        Err(_) => Err(PoolError::NoReply { peer }),
     }
 }
 
@@ -339,9 +349,23 @@ impl BlockPool for Distributor {
     }
 
     fn fetch(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<(BlockState, Bytes)>> {
-        self.request_one(peer, Request::Fetch { block }, |response| match response {
-            Response::Fetched(copy) => Some(copy),
-            _ => None,
+        let (shared, answer) =
+            (Arc::clone(&self.shared), self.shared.peers.request(peer, Request::Fetch { block }));
+        Box::pin(async move {
+            match answer.await {
+                // The log of restored metadata can contain blocks that have become cold since, or were deleted.
+                Err(PeerError::Refused(Refusal::InPieces)) => {
+                    match shared.fetch_from_parts(block).await {
+                        Ok(data) => Ok(Some((BlockState::Sealed(Seal::of(&data)), data))),
+                        Err(Miss { silent: Some(peer) }) => Err(PoolError::NoReply { peer }),
+                        Err(Miss { silent: None }) => Ok(None),
+                    }
+                }
+                answer => accepted(peer, answer, |response| match response {
+                    Response::Fetched(copy) => Some(copy),
+                    _ => None,
+                }),
+            }
         })
     }
 

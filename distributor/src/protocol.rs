@@ -20,3 +20,5 @@ pub(crate) const BODY_EXTRA: u32 = 64 * 1024;
 
 /// The largest number of blocks or ranges in one request.
 pub(crate) const LIST_MAX: usize = 1024;
+/// The largest number of blocks whose parts one request asks for. All their parts fit into [`BODY_EXTRA`].
+pub(crate) const PARTS_MAX: usize = 128;

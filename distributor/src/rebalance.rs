@@ -2,8 +2,9 @@
 //!
 //! Every daemon is responsible for the blocks in its own store. `driver` starts a pass when
 //! something has changed. `pass` asks the other peers for the states of their copies. `plan`
-//! decides what to do with each block.
+//! decides what to do with each block. `coding` does both for blocks in pieces.
 
+mod coding;
 mod context;
 mod driver;
 mod drop;

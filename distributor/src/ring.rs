@@ -19,6 +19,8 @@
 //! different parts of them: a zone is a path like `room-1/rack-7/10.0.0.1`. A member without a zone counts as
 //! one of its own. The other kinds ignore zones.
 //!
+//! Each piece of a coded block has the order of its own name, and [`Candidates`] keeps the pieces apart.
+//!
 //! Invariants: the order contains every member that is there once (except for single rings). It depends only on
 //! the ring and the reference. The golden placements in the tests never change.
 
@@ -26,11 +28,12 @@ mod ketama;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use torus_blockstore::{BlockRef, Layout, PeerId};
-use torus_metadata::{Domains, Ring, RingKind, RingMember, RingVersion};
+use torus_metadata::{Candidates, Coding, Domains, Ring, RingKind, RingMember, RingVersion};
 
 /// Determines the peers of blocks in a ring.
 #[derive(Debug)]
@@ -38,6 +41,7 @@ pub struct Placer {
     ring: Ring,
     domains: Domains,
     points: Arc<ketama::Points>,
+    candidates: Mutex<BTreeMap<Coding, Arc<Candidates>>>,
 }
 
 impl Placer {
@@ -62,7 +66,12 @@ impl Placer {
     }
 
     fn with_points(ring: &Ring, points: Arc<ketama::Points>) -> Self {
-        Self { ring: ring.clone(), domains: Domains::of(ring), points }
+        Self {
+            ring: ring.clone(),
+            domains: Domains::of(ring),
+            points,
+            candidates: Mutex::default(),
+        }
     }
 
     /// The failure domains of the ring.
@@ -83,6 +92,11 @@ impl Placer {
     /// Whether the ring keeps the place of this peer until it returns.
     pub(crate) fn is_away(&self, peer: PeerId) -> bool {
         self.ring.members.iter().any(|member| member.peer == peer && member.is_away)
+    }
+
+    /// Whether that holds for any member.
+    pub(crate) fn has_absentees(&self) -> bool {
+        self.ring.members.iter().any(|member| member.is_away)
     }
 
     /// The number of copies of a block: the ring's replication, but not more than it has members
@@ -134,6 +148,25 @@ impl Placer {
         self.order(block, is_wanted, copies).take(copies).collect()
     }
 
+    /// The peer of each piece of `block`. `None` for pieces for which the ring has too few peers or hosts.
+    pub fn piece_places(&self, block: &BlockRef, coding: &Coding) -> Vec<Option<PeerId>> {
+        let new = |coding: &Coding| Arc::new(Candidates::new(&self.ring, coding));
+        let candidates =
+            Arc::clone(self.candidates.lock().entry(coding.clone()).or_insert_with_key(new));
+        candidates.places(|piece| self.walk(piece.of(*block)))
+    }
+
+    /// The positions of all members, in the order of the table above.
+    fn walk(&self, name: BlockRef) -> Box<dyn Iterator<Item = usize> + '_> {
+        let members = self.ring.members.len();
+        match self.ring.kind {
+            RingKind::Empty => Box::new(std::iter::empty()),
+            RingKind::Single => Box::new(0..members.min(1)),
+            RingKind::Mod => Box::new(rotation(&name, members)),
+            RingKind::Ketama => Box::new(self.points.walk(&name, members)),
+        }
+    }
+
     /// Applies the exclusion before the zones, so that the replacement for an excluded peer is in a
     /// zone that has no copy yet. Looks at few members if the first ones are in different zones.
     fn order<'a>(
@@ -143,14 +176,8 @@ impl Placer {
         copies: usize,
     ) -> impl Iterator<Item = PeerId> + 'a {
         let members = &self.ring.members;
-        let walk: Box<dyn Iterator<Item = usize> + 'a> = match self.ring.kind {
-            RingKind::Empty => Box::new(std::iter::empty()),
-            RingKind::Single => Box::new(0..members.len().min(1)),
-            RingKind::Mod => Box::new(rotation(block, members.len())),
-            RingKind::Ketama => Box::new(self.points.walk(block, members.len())),
-        };
         let is_used = move |&at: &usize| !members[at].is_away && is_wanted(&members[at]);
-        let mut walk = walk.filter(is_used);
+        let mut walk = self.walk(*block).filter(is_used);
         let first = match self.ring.kind {
             RingKind::Ketama => spread(&mut walk, copies, |at| &members[at].zone),
             RingKind::Empty | RingKind::Single | RingKind::Mod => Vec::new(),
@@ -159,7 +186,7 @@ impl Placer {
     }
 }
 
-fn rotation(block: &BlockRef, members: usize) -> impl Iterator<Item = usize> {
+fn rotation(block: &BlockRef, members: usize) -> impl Iterator<Item = usize> + use<> {
     let hash = u64::from(crc32fast::hash(&block.encode()));
     let start = hash.checked_rem(members as u64).and_then(|start| usize::try_from(start).ok());
     let start = start.unwrap_or_default();

@@ -176,7 +176,7 @@ impl PeerServer {
     fn execute(&self, request: Request, mut responder: Responder) {
         let is_write = match &request {
             Request::Append(append) => append.data.length() > 0,
-            other => matches!(other, Request::Put { .. }),
+            other => matches!(other, Request::Put { .. } | Request::PutPiece { .. }),
         };
         let stopwatch = is_write.then(Stopwatch::start).flatten();
         let is_of_client =

@@ -78,6 +78,11 @@ impl Usage {
         reserve_blocks(self.geometry).saturating_mul(self.geometry.block_size.into())
     }
 
+    /// Whether even pieces that free more space elsewhere are refused.
+    pub(crate) fn is_half_of_reserve_used(&self) -> bool {
+        self.free_blocks() <= reserve_blocks(self.geometry) / 2
+    }
+
     /// Whether only the part of the reserve is free that is kept for checkpoints.
     pub(crate) fn is_for_checkpoints(&self) -> bool {
         self.free_blocks() <= reserve_blocks(self.geometry) / CHECKPOINTS_DIVISOR

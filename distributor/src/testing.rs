@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -41,6 +42,11 @@ pub(crate) fn block(index: u64) -> BlockRef {
         inode: INodeIndex(1),
         index: BlockIndex(index),
     }
+}
+
+/// Bytes without a pattern, which are always the same.
+pub(crate) fn noise(length: usize) -> Vec<u8> {
+    (0_u32..).flat_map(|word| Md5::digest(word.to_le_bytes())).take(length).collect()
 }
 
 /// A store in memory with simulated disk faults.
@@ -140,6 +146,16 @@ impl BlockStore for FaultyStore {
         self.unsettled.lock().remove(&block);
         self.corrupt.lock().remove(&block);
         Ok(())
+    }
+
+    fn put_piece(&self, name: BlockRef, seal: Seal, data: &[u8]) -> Result<(), Error> {
+        self.temp.put_piece(name, seal, data)?;
+        self.corrupt.lock().remove(&name);
+        Ok(())
+    }
+
+    fn content_seal(&self, name: BlockRef) -> Option<Seal> {
+        self.temp.content_seal(name).filter(|_| !self.is_unsettled(name))
     }
 
     fn state(&self, block: BlockRef) -> Option<BlockState> {

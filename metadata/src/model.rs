@@ -2,6 +2,7 @@
 
 mod activity;
 mod classes;
+mod coding;
 mod command;
 mod compaction;
 mod domains;
@@ -29,6 +30,7 @@ pub use self::activity::{
     Stopwatch, VolumeActivity,
 };
 pub use self::classes::{Classes, Cooling, Mark, layouts};
+pub use self::coding::{Candidates, Coding};
 pub use self::command::Command;
 pub use self::compaction::{Compaction, ContentVersion, Forwarding, LastKnown, VolumeFormat};
 pub use self::domains::{Domains, machines, majority, spare_domains};

@@ -28,6 +28,10 @@ pub enum InjectedBug {
     LayoutWithoutRing = 9,
     /// A peer drops the copy of a block that looks young, although it is a cold place of it.
     ColdPlaceDrops = 10,
+    /// Pieces are placed without regard to hosts.
+    PiecesIgnoreHosts = 11,
+    /// The pieces of a block that looks young are turned into copies.
+    YoungPiecesDropped = 12,
 }
 
 #[cfg(feature = "planted")]

@@ -31,7 +31,7 @@ fn cluster(classes: &[(&str, &'static str)]) -> Cluster {
     cluster
 }
 
-fn import(cluster: &Cluster, name: &str, length: usize) -> Vec<u8> {
+pub(crate) fn import(cluster: &Cluster, name: &str, length: usize) -> Vec<u8> {
     let (mut random, image) = (Random::seeded(49), cluster.folder().join("image"));
     let content: Vec<u8> =
         (0..length).map(|_| b'a' + u8::try_from(random.within(0..26)).unwrap()).collect();
@@ -41,7 +41,7 @@ fn import(cluster: &Cluster, name: &str, length: usize) -> Vec<u8> {
 }
 
 #[track_caller]
-fn assert_has(cluster: &Cluster, source: &str, content: &[u8]) {
+pub(crate) fn assert_has(cluster: &Cluster, source: &str, content: &[u8]) {
     let found = cluster.ctl(&["volume", "export", source, "-"]).success().stdout;
     assert!(found.as_bytes() == content, "{source} has other content");
 }
@@ -63,7 +63,7 @@ fn wait_until_without_data(cluster: &Cluster, daemons: [usize; 2]) {
 }
 
 #[track_caller]
-fn wait_for_problem(cluster: &Cluster, code: &str, text: &str) {
+pub(crate) fn wait_for_problem(cluster: &Cluster, code: &str, text: &str) {
     wait_until(&format!("status reports {code}"), BOUND, || {
         let problems = cluster.ctl_json(&["status"])["problems"].take();
         let is_it = |it: &Value| {

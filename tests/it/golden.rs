@@ -13,8 +13,8 @@ const BOUND: Duration = Duration::from_secs(40);
 /// The address of the daemons in the archives, which they must have again. No other test uses it.
 const ADDRESS: &str = "127.0.0.77:11999";
 
-fn archives() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+fn archives(folder: &str) -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut archives: Vec<_> =
         files.filter(|path| path.to_string_lossy().ends_with(".gz")).collect();
@@ -89,7 +89,7 @@ fn check_level_9(list: &str) {
 
 #[test]
 fn data_of_earlier_versions_can_be_opened_and_served() {
-    let archives = archives();
+    let archives = archives("golden");
     assert!(!archives.is_empty(), "no archive of any version");
     for archive in archives {
         let folder = tempfile::tempdir().unwrap();
@@ -149,5 +149,50 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
         }
         ctl(&["volume", "create-block", "new", "1MiB"]).success();
         assert_eq!(daemon.stop(BOUND), 0, "{from}: {}", daemon.log());
+    }
+}
+
+#[test]
+fn pieces_of_earlier_versions_can_be_read_and_decoded() {
+    let address = |number: u8| format!("127.0.0.8{number}:11999");
+    let ctl = |line: &str| {
+        run(&binary("torusctl"), format!("--insecure -C {} {line}", address(1)).split(' '), BOUND)
+    };
+    let archives = archives("golden/coded");
+    assert!(!archives.is_empty(), "no archive with pieces");
+    for archive in archives {
+        let folder = tempfile::tempdir().unwrap();
+        run(
+            &tool("tar"),
+            ["-xzf", archive.to_str().unwrap(), "-C", folder.path().to_str().unwrap()],
+            BOUND,
+        )
+        .success();
+        // Without the sixth daemon, parity is needed.
+        let _daemons = [1, 2, 3, 4, 5].map(|number| {
+            let mut command = Command::new(binary("torusd"));
+            command.arg("--data-dir").arg(folder.path().join(number.to_string()));
+            command.args([
+                "--insecure",
+                "--no-http",
+                "--size",
+                "32MiB",
+                "--peer-address",
+                &address(number),
+            ]);
+            Process::start("torusd", &mut command, &folder.path().join(format!("{number}.log")))
+        });
+        for name in ["code-2-1", "code-2-2", "code-4-2"] {
+            wait_until("the pieces are found", BOUND, || {
+                let places = ctl(&format!("ring explain {name} 0"));
+                if places.stdout.contains(&format!(" of {}", name[5..].replace('-', "+"))) {
+                    Ok(())
+                } else {
+                    Err(places)
+                }
+            });
+            let found = ctl(&format!("volume export {name} -")).success().stdout;
+            assert!(found.as_bytes() == content(&format!("{name}\n")), "{name} has something else");
+        }
     }
 }

@@ -18,6 +18,7 @@ mod client_crash;
 mod clients;
 mod clocks;
 mod clones;
+mod codes;
 mod compression;
 mod configuration;
 mod copies;

@@ -32,6 +32,8 @@ pub struct VolumeUsage {
     /// The part of `stored` that is not mapped: overwritten pages, record headers and the unused ends
     /// of blocks.
     pub garbage: u64,
+    /// The part of `stored` that is old enough for the cold class and the code.
+    pub cold: u64,
     /// Pages of a clone that are still in its parents' blocks.
     pub in_parents: u64,
     /// INodes: the map and the block table.
@@ -100,9 +102,17 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
     }
     let totals = compacted_totals(services, volume, head, totals).await?;
     let stored = data_blocks(volume, head, &totals, block_size) * block_size;
+    let mut cold = 0;
+    if volume.classes.has_cold_data() {
+        let count = |block| cold += u64::from(volume.is_cold(&block)) * block_size;
+        INodeStore { pool: Arc::clone(&services.pool) }
+            .blocks(head.inode_ref(), volume.id, |_| true, count)
+            .await?;
+    }
     Ok(VolumeUsage {
         mapped: (totals.own_pages + totals.foreign_pages) * page,
         saved: totals.own_saved,
+        cold: cold.min(stored),
         stored,
         garbage: stored.saturating_sub(totals.live_bytes()),
         in_parents: totals.foreign_pages * page,

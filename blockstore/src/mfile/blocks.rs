@@ -71,6 +71,7 @@ const _: () = assert!(size_of::<Idle>() == 16);
 
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
+    block_size: u32,
     /// By the first name that a group can have. Each group is in order.
     idle: BTreeMap<BlockRef, Vec<Idle>>,
     idle_count: u64,
@@ -86,10 +87,10 @@ fn group_of(block: BlockRef) -> (BlockRef, u32) {
 }
 
 impl Idle {
-    /// `None` if the block is in use, or in a slot beyond 2^32.
-    fn of(low: u32, entry: &Entry) -> Option<Self> {
+    /// `None` if the block is in use, or its slot has no short number.
+    fn of(low: u32, entry: &Entry, block_size: u32) -> Option<Self> {
         let BlockState::Sealed(seal) = entry.state else { return None };
-        let slot = u32::try_from(entry.slot.0).ok()?;
+        let slot = entry.slot.shorten(block_size)?;
         let index_and_stamp = low | entry.stamp << INDEX_BITS;
         entry.is_idle().then_some(Self { index_and_stamp, slot, seal })
     }
@@ -98,13 +99,21 @@ impl Idle {
         self.index_and_stamp & ((1 << INDEX_BITS) - 1)
     }
 
-    fn entry(&self) -> Entry {
+    fn entry(&self, block_size: u32) -> Entry {
         let stamp = self.index_and_stamp >> INDEX_BITS;
-        Entry::new(SlotIndex(self.slot.into()), BlockState::Sealed(self.seal), stamp)
+        Entry::new(
+            SlotIndex::from_short(self.slot, block_size),
+            BlockState::Sealed(self.seal),
+            stamp,
+        )
     }
 }
 
 impl Blocks {
+    pub(super) fn new(block_size: u32) -> Self {
+        Self { block_size, ..Self::default() }
+    }
+
     pub(super) fn len(&self) -> u64 {
         self.idle_count + self.active.len() as u64
     }
@@ -116,12 +125,16 @@ impl Blocks {
         let (first, low) = group_of(block);
         let group = self.idle.get(&first)?;
         let at = group.binary_search_by_key(&low, Idle::low).ok()?;
-        Some(group[at].entry())
+        Some(group[at].entry(self.block_size))
     }
 
     /// In no order.
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.idle.values().flatten().map(Idle::entry).chain(self.active.values().copied())
+        self.idle
+            .values()
+            .flatten()
+            .map(|idle| idle.entry(self.block_size))
+            .chain(self.active.values().copied())
     }
 
     /// The entry of a block, to change it. [`settle`](Self::settle) must follow.
@@ -145,7 +158,7 @@ impl Blocks {
     /// Stores a block in little memory if it is idle now.
     pub(super) fn settle(&mut self, block: BlockRef) {
         let (first, low) = group_of(block);
-        let idle = self.active.get(&block).and_then(|entry| Idle::of(low, entry));
+        let idle = self.active.get(&block).and_then(|entry| Idle::of(low, entry, self.block_size));
         let Some(idle) = idle else { return };
         self.active.remove(&block);
         let group = self.idle.entry(first).or_default();
@@ -167,7 +180,7 @@ impl Blocks {
             self.idle.remove(&first);
         }
         self.idle_count -= 1;
-        Some(idle.entry())
+        Some(idle.entry(self.block_size))
     }
 
     /// The first `limit` blocks after `after` that may be listed, in order.

@@ -1,4 +1,4 @@
-//! Slots that short blocks share. Pure.
+//! Slots that short blocks or pieces share. Pure.
 //!
 //! A *shared slot* is divided into up to 64 *cells* of one size: a power of two from a page to an eighth of the slot.
 //! Each cell but the first can hold a sealed block. The first page is the *directory*, with 64 bytes for each cell:
@@ -12,6 +12,8 @@
 //! The number of a cell has the slot in bits 0 to 47, its position in bits 48 to 55, and the binary logarithm of its size in
 //! the rest. So the index, syncs and recovery treat a cell like any slot.
 //!
+//! Pieces have cells of a half or a quarter slot, including the first. Their directory is in a [table](super::piece_table).
+//!
 //! Both tables [mark](mark) a shared slot. Either mark is enough, so that one damaged entry does not hide 63 blocks.
 //! A shared slot is freed with its last block. So blocks never take more slots than they would without cells.
 
@@ -24,8 +26,17 @@ use crate::BlockRef;
 /// Bytes of the directory for each cell.
 pub(super) const ENTRY_LEN: usize = 64;
 const MAX_CELLS: u32 = 64;
+/// The most pieces in a slot.
+pub(super) const MAX_PIECES: u32 = 4;
+/// Bits for the slot in the [short form](SlotIndex::shorten) of a number.
+const SHORT_BITS: u32 = 29;
 
-/// The sizes of cells, smallest first.
+/// The sizes of the cells of pieces.
+pub(super) fn piece_sizes(block_size: u32) -> [u32; 2] {
+    [block_size / MAX_PIECES, block_size / 2]
+}
+
+/// The sizes of the cells of short blocks, smallest first.
 pub(super) fn sizes(block_size: u32) -> impl Iterator<Item = u32> {
     let all = [MAX_CELLS, 32, 16, 8].into_iter().map(move |count| block_size / count);
     all.filter(|size| *size >= PAGE)
@@ -49,8 +60,39 @@ pub(super) fn mark(size: u32) -> ([u8; BlockRef::LEN], [u8; SEAL_LEN]) {
 impl SlotIndex {
     /// The cells of this slot that can hold blocks.
     pub(super) fn cells(self, size: u32, block_size: u32) -> impl Iterator<Item = Self> {
-        let first = self.0 | u64::from(size.ilog2()) << 56;
-        (1..block_size / size).map(move |position| Self(first | u64::from(position) << 48))
+        let first = u32::from(!piece_sizes(block_size).contains(&size));
+        (first..block_size / size).map(move |position| self.cell(size, position))
+    }
+
+    fn cell(self, size: u32, position: u32) -> Self {
+        Self(self.0 | u64::from(position) << 48 | u64::from(size.ilog2()) << 56)
+    }
+
+    pub(super) fn is_for_piece(self, block_size: u32) -> bool {
+        piece_sizes(block_size).contains(&self.cell_size())
+    }
+
+    /// The position of the cell of a piece among those of all slots.
+    pub(super) fn piece_number(self) -> u64 {
+        self.whole().0 * u64::from(MAX_PIECES) + u64::from(self.position())
+    }
+
+    /// The number in 32 bits, for the index. The first three are 0 for a slot, from 2 for halves, and from 4 for quarters. `None`
+    /// for other cells and very large stores.
+    pub(super) fn shorten(self, block_size: u32) -> Option<u32> {
+        let slot = u32::try_from(self.whole().0).ok().filter(|slot| slot >> SHORT_BITS == 0)?;
+        if self.is_for_piece(block_size) {
+            return Some(
+                (block_size / self.cell_size() + u32::from(self.position())) << SHORT_BITS | slot,
+            );
+        }
+        (!self.is_cell()).then_some(slot)
+    }
+
+    /// Undoes [`shorten`](Self::shorten).
+    pub(super) fn from_short(short: u32, block_size: u32) -> Self {
+        let (tag, slot) = (short >> SHORT_BITS, Self((short % (1 << SHORT_BITS)).into()));
+        tag.checked_ilog2().map_or(slot, |log| slot.cell(block_size >> log, tag - (1 << log)))
     }
 
     pub(super) fn is_cell(self) -> bool {
@@ -66,7 +108,7 @@ impl SlotIndex {
         self.0.to_le_bytes()[6]
     }
 
-    fn cell_size(self) -> u32 {
+    pub(super) fn cell_size(self) -> u32 {
         1 << (self.0 >> 56)
     }
 
@@ -102,8 +144,28 @@ impl Cells {
     }
 
     pub(super) fn first_free(&self, size: u32) -> Option<SlotIndex> {
-        let first = self.free.range((size, SlotIndex(0), SlotIndex(0))..).next();
-        first.filter(|(found, ..)| *found == size).map(|(.., cell)| *cell)
+        self.free_of(size).next()
+    }
+
+    fn free_of(&self, size: u32) -> impl DoubleEndedIterator<Item = SlotIndex> {
+        let first = |size| (size, SlotIndex(0), SlotIndex(0));
+        self.free.range(first(size)..first(size + 1)).map(|(.., cell)| *cell)
+    }
+
+    /// The used cells of the last slots with gaps, as far as they fit into the gaps of the others.
+    pub(super) fn loose(&self, size: u32, block_size: u32) -> impl Iterator<Item = SlotIndex> {
+        let mut last = None;
+        let slots = self
+            .free_of(size)
+            .rev()
+            .map(SlotIndex::whole)
+            .filter(move |slot| last.replace(*slot) != Some(*slot));
+        // As many gaps as a slot has cells let one slot be freed.
+        let count = (block_size / size) as usize;
+        let freed = slots.zip(self.free_of(size).skip(count - 1).step_by(count));
+        freed
+            .flat_map(move |(slot, _)| slot.cells(size, block_size))
+            .filter(|cell| !self.free.contains(&key(*cell)))
     }
 
     /// Marks a cell as used. Returns its slot.

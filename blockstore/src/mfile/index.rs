@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocks::{Blocks, Entry};
 use super::cells::{self, Cells};
+use super::piece_table::PieceEntry;
 use super::recover::Recovered;
 use super::slot::{SealEntry, SlotIndex};
 use crate::{BlockRef, BlockState, Geometry, Seal};
@@ -28,6 +29,8 @@ pub(super) struct FreeSlot {
 pub(super) struct Changes {
     /// Whether the data file was written.
     pub(super) data: bool,
+    /// Whether a directory in the table of pieces was cleared.
+    pub(super) directories: bool,
     pub(super) map: BTreeMap<SlotIndex, [u8; BlockRef::LEN]>,
     pub(super) seals: BTreeMap<SlotIndex, SealEntry>,
     /// Slots with old copies of replaced blocks, whose seal entries are cleared last.
@@ -40,6 +43,8 @@ pub(super) struct Index {
     block_size: u32,
     blocks: Blocks,
     cells: Cells,
+    /// The checksums of the pieces, by the [numbers](SlotIndex::piece_number) of their cells.
+    piece_crcs: Vec<u32>,
     /// Number of blocks in cells.
     packed: u64,
     /// Sealed blocks that have a slot and would fit into a cell.
@@ -59,6 +64,7 @@ impl Index {
         Self {
             capacity: geometry.capacity_blocks,
             block_size: geometry.block_size,
+            blocks: Blocks::new(geometry.block_size),
             ..Self::default()
         }
     }
@@ -143,9 +149,51 @@ impl Index {
         self.cells.first_free(size).inspect(|cell| self.reserve(*cell))
     }
 
+    /// Takes a free cell of the same size in an earlier slot.
+    pub(super) fn take_cell_before(&mut self, other: SlotIndex) -> Option<SlotIndex> {
+        let cell =
+            self.cells.first_free(other.cell_size()).filter(|cell| cell.whole() < other.whole());
+        cell.inspect(|cell| self.reserve(*cell))
+    }
+
+    /// The cells of up to `limit` pieces whose moves would free slots.
+    pub(super) fn loose_pieces(&self, limit: usize) -> Vec<SlotIndex> {
+        let sizes = cells::piece_sizes(self.block_size).into_iter();
+        sizes.flat_map(|size| self.cells.loose(size, self.block_size)).take(limit).collect()
+    }
+
+    /// The cell and the entry of a piece.
+    pub(super) fn piece_entry(&self, name: BlockRef) -> Option<(SlotIndex, PieceEntry)> {
+        let Entry { slot, state, .. } = self.get(name)?;
+        Some((
+            slot,
+            PieceEntry { name, seal: state.seal()?, crc: self.content_seal(slot, state)?.crc },
+        ))
+    }
+
+    /// The length and the checksum of what a slot or a cell in this state holds.
+    pub(super) fn content_seal(&self, slot: SlotIndex, state: BlockState) -> Option<Seal> {
+        if !slot.is_for_piece(self.block_size) {
+            return state.seal();
+        }
+        let crc = *self.piece_crcs.get(usize::try_from(slot.piece_number()).ok()?)?;
+        Some(Seal { length: slot.cell_size(), crc })
+    }
+
+    pub(super) fn set_piece_crc(&mut self, cell: SlotIndex, crc: u32) {
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the index has an entry in memory for each piece"
+        )]
+        let at = cell.piece_number() as usize;
+        self.piece_crcs.resize(self.piece_crcs.len().max(at + 1), 0);
+        self.piece_crcs[at] = crc;
+    }
+
     /// Divides a slot whose empty directory was written, and takes its first cell.
     pub(super) fn share(&mut self, slot: SlotIndex, size: u32) -> Option<SlotIndex> {
         self.changes.data = true;
+        self.changes.directories |= cells::piece_sizes(self.block_size).contains(&size);
         self.changes.map.insert(slot, cells::mark(size).0);
         self.changes.seals.insert(slot, SealEntry::Shared(size));
         slot.cells(size, self.block_size).next().inspect(|cell| self.reserve(*cell))
@@ -188,6 +236,14 @@ impl Index {
         entry.locked = true;
     }
 
+    /// Locks a block that is about to be written to `slot`. Creates it if necessary.
+    pub(super) fn lock_for_put(&mut self, block: BlockRef, slot: FreeSlot) {
+        match self.get(block) {
+            Some(_) => self.lock(block),
+            None => _ = self.create(block, slot),
+        }
+    }
+
     /// Unlocks a block without a change. A block whose first append failed is removed.
     pub(super) fn unlock(&mut self, block: BlockRef) {
         let entry = self.entry_mut(block);
@@ -195,6 +251,7 @@ impl Index {
         if entry.hidden {
             let slot = entry.slot;
             self.blocks.remove(block);
+            self.uncount(block, slot);
             self.free_slot(slot);
         }
         self.blocks.settle(block);
@@ -253,6 +310,13 @@ impl Index {
             self.changes.replaced.insert(old);
             self.being_freed += 1;
         }
+    }
+
+    /// The same for a piece.
+    pub(super) fn replaced_piece(&mut self, cell: SlotIndex, entry: PieceEntry) {
+        self.replaced(entry.name, cell, entry.seal);
+        self.set_piece_crc(cell, entry.crc);
+        self.changes.seals.insert(cell, SealEntry::Piece(entry));
     }
 
     /// Unlocks a block whose replacement could not be written to `slot`.

@@ -28,7 +28,8 @@ impl Mfile {
             });
             return Ok(true);
         }
-        let cell = match self.take_cell(seal.length) {
+        let size = cells::size_for(seal.length, self.geometry.block_size);
+        let cell = match size.map_or(Ok(None), |size| self.take_cell(size)) {
             Ok(Some(cell)) => cell,
             other => {
                 self.finish(|index| index.unlock(block));
@@ -39,17 +40,20 @@ impl Mfile {
     }
 
     /// Takes a free cell, or divides another slot.
-    fn take_cell(&self, length: u32) -> Result<Option<SlotIndex>, Error> {
-        let Some(size) = cells::size_for(length, self.geometry.block_size) else { return Ok(None) };
+    pub(super) fn take_cell(&self, size: u32) -> Result<Option<SlotIndex>, Error> {
         if let Some(cell) = self.lock().index.take_cell(size) {
             return Ok(Some(cell));
         }
         let Some(slot) = self.lock().index.take_slot() else { return Ok(None) };
         // The empty directory is durable before the mark, as the content of a block is before its seal.
-        if let Err(error) = self.data.write_at(self.position(slot.index, 0), &[0; PAGE as usize]) {
-            self.lock().index.free_slot(slot.index);
-            return Err(Error::io("write", &self.data_path)(error));
-        }
+        let cleared = match cells::piece_sizes(self.geometry.block_size).contains(&size) {
+            true => self.pieces.clear(slot.index),
+            false => self
+                .data
+                .write_at(self.position(slot.index, 0), &[0; PAGE as usize])
+                .map_err(Error::io("write", &self.data_path)),
+        };
+        cleared.inspect_err(|_| self.lock().index.free_slot(slot.index))?;
         Ok(self.lock().index.share(slot.index, size))
     }
 

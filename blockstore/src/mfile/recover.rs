@@ -16,7 +16,8 @@ use tracing::warn;
 
 use super::files::Files;
 use super::index::Index;
-use super::slot::{Found, SEAL_LEN, SealEntry, SlotIndex, classify};
+use super::piece_table::{PieceTable, ReadAhead};
+use super::slot::{Found, SealEntry, SlotIndex, classify};
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;
@@ -48,7 +49,7 @@ enum Rank {
 
 /// Reads the tables straight into the index, so a start takes no more memory than a running store. Frees the slots of
 /// redundant copies.
-pub(super) fn recover(files: &Files) -> Result<Content, Error> {
+pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Error> {
     let Geometry { block_size, capacity_blocks } = files.geometry;
     let mut index = Index::new(files.geometry);
     let (mut nameless, mut freed, mut shared) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -66,30 +67,49 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
                 warn!(slot = slot.0, %block, "the seal entry of a block is damaged");
                 (block, BlockState::Unsettled, true)
             }
+            Found::Piece(entry) => {
+                index.set_piece_crc(slot, entry.crc);
+                (entry.name, BlockState::Sealed(entry.seal), false)
+            }
             Found::Open(block) => (block, BlockState::Unsettled, false),
             Found::Sealed(block, seal) => (block, BlockState::Sealed(seal), false),
         };
         let mut best = Recovered { block, slot, state, is_doubtful };
         if let Some(mut other) = index.take_restored(block) {
-            if (rank(files, &other), other.slot) < (rank(files, &best), best.slot) {
+            if (rank(files, &index, &other), other.slot) < (rank(files, &index, &best), best.slot) {
                 std::mem::swap(&mut best, &mut other);
             }
             freed.push(other.slot);
         }
         index.restore(&best);
     };
+    let (mut ahead, mut failure) = (ReadAhead::default(), None);
     files.tables.for_each(capacity_blocks, |slot, name, entry| {
         let found = classify(slot, name, entry, block_size);
         let is_unknown = matches!(found, Found::InvalidRef | Found::Unverified(_));
-        match is_unknown.then(|| read_cells(files, slot, name, entry)).flatten() {
+        let is_marked = |size: &u32| {
+            is_unknown && (cells::mark(*size).0 == *name || cells::mark(*size).1 == *entry)
+        };
+        let cells = match cells::piece_sizes(block_size).into_iter().find(is_marked) {
+            Some(size) => read_pieces(pieces, slot.cells(size, block_size), &mut ahead)
+                .map_err(|error| failure = Some(error))
+                .ok(),
+            None => cells::sizes(block_size)
+                .find(is_marked)
+                .and_then(|size| read_cells(files, slot, size)),
+        };
+        match cells {
             Some(cells) => {
                 shared.insert(slot);
                 cells.into_iter().for_each(|(cell, found)| add(cell, found));
             }
+            None if failure.is_some() => {}
             None => add(slot, found),
         }
     })?;
-    let mut may_hide_blocks = !nameless.is_empty();
+    failure.map_or(Ok(()), Err)?;
+    // No recovery depends on a piece.
+    let mut may_hide_blocks = nameless.iter().any(|slot| !slot.is_for_piece(block_size));
     let unsettled = index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole()));
     for entry in unsettled {
         may_hide_blocks |= entry.is_doubtful;
@@ -98,20 +118,27 @@ pub(super) fn recover(files: &Files) -> Result<Content, Error> {
         evicted.map_err(Error::io("read", &files.data_path))?;
     }
     let cleared = freed.into_iter().chain(shared).map(|slot| (slot, SealEntry::Clear));
-    files.tables.store_seals((&*files.data, &files.data_path, block_size), cleared)?;
+    files.tables.store_seals((&*files.data, &files.data_path, block_size), pieces, cleared)?;
     Ok(Content { index, may_hide_blocks })
 }
 
-/// What the cells of a slot hold. `None` if it is not shared, or its directory cannot be read.
-fn read_cells(
-    files: &Files,
-    slot: SlotIndex,
-    name: &[u8; BlockRef::LEN],
-    entry: &[u8; SEAL_LEN],
-) -> Option<Vec<(SlotIndex, Found)>> {
+/// What the cells of pieces hold. Fails if their table is missing.
+fn read_pieces(
+    pieces: &PieceTable,
+    cells: impl Iterator<Item = SlotIndex>,
+    ahead: &mut ReadAhead,
+) -> Result<Vec<(SlotIndex, Found)>, Error> {
+    let found = |cell| match pieces.read_next(cell, ahead) {
+        Ok(entry) => Ok((cell, entry.map_or(Found::Free, Found::Piece))),
+        Err(Error::Io { .. }) => Ok((cell, Found::InvalidRef)),
+        Err(error) => Err(error),
+    };
+    cells.map(found).collect()
+}
+
+/// What the cells of short blocks in a slot hold. `None` if its directory cannot be read.
+fn read_cells(files: &Files, slot: SlotIndex, size: u32) -> Option<Vec<(SlotIndex, Found)>> {
     let block_size = files.geometry.block_size;
-    let is_marked = |size: &u32| cells::mark(*size).0 == *name || cells::mark(*size).1 == *entry;
-    let size = cells::sizes(block_size).find(is_marked)?;
     let (start, mut directory) = (slot.start(block_size), [0; PAGE as usize]);
     // As for the tables: a cached page may differ from the disk.
     let evicted = files.data.evict(start..start + u64::from(block_size));
@@ -130,17 +157,15 @@ fn read_cells(
     Some(found.collect())
 }
 
-fn rank(files: &Files, copy: &Recovered) -> Rank {
-    match copy.state {
+fn rank(files: &Files, index: &Index, copy: &Recovered) -> Rank {
+    match index.content_seal(copy.slot, copy.state) {
         _ if copy.is_doubtful => Rank::Unverified,
         // A read error counts as a wrong checksum.
-        BlockState::Sealed(seal) => {
-            match checksum(&*files.data, files.geometry, copy.slot, seal.length) {
-                Ok(crc) if crc == seal.crc => Rank::SealedValid,
-                _ => Rank::SealedCorrupt,
-            }
-        }
-        _ => Rank::Unsettled,
+        Some(seal) => match checksum(&*files.data, files.geometry, copy.slot, seal.length) {
+            Ok(crc) if crc == seal.crc => Rank::SealedValid,
+            _ => Rank::SealedCorrupt,
+        },
+        None => Rank::Unsettled,
     }
 }
 

@@ -34,6 +34,7 @@
 //!
 //! [`BlockStore::may_hide_blocks`]: crate::BlockStore::may_hide_blocks
 
+use super::piece_table::PieceEntry;
 use crate::field::{array, u32_at};
 use crate::{BlockRef, Seal};
 
@@ -53,6 +54,7 @@ impl SlotIndex {
 pub(super) enum SealEntry {
     Open(BlockRef),
     Sealed(BlockRef, Seal),
+    Piece(PieceEntry),
     /// With the size of its cells.
     Shared(u32),
     Clear,
@@ -98,6 +100,7 @@ pub(super) enum Found {
     Free,
     Open(BlockRef),
     Sealed(BlockRef, Seal),
+    Piece(PieceEntry),
     Unverified(BlockRef),
     InvalidRef,
 }
@@ -112,7 +115,7 @@ pub(super) fn classify(
     if *entry == FREE {
         return Found::Free;
     }
-    let Ok(block) = BlockRef::decode(name) else {
+    let Some(block) = BlockRef::decode(name).ok().filter(|block| block.piece().is_none()) else {
         return Found::InvalidRef;
     };
     if u32::from_le_bytes(array(entry, BIND)) != bind(slot, name, entry) {
@@ -190,6 +193,7 @@ mod tests {
                     Found::Free => "free",
                     Found::Open(_) => "open",
                     Found::Sealed(_, _) => "sealed",
+                    Found::Piece(_) => "piece",
                     Found::Unverified(_) => "unverified",
                     Found::InvalidRef => "invalid reference",
                 };

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::cells;
+use super::piece_table::PieceTable;
 use super::slot::{self, FREE, SEAL_LEN, SealEntry, SlotIndex};
 use crate::disk::DiskFile;
 use crate::{BlockRef, Error};
@@ -53,15 +54,25 @@ impl<const LEN: usize> Table<LEN> {
 }
 
 impl Tables {
-    /// Writes and syncs seal entries. Those of cells are in the data file.
+    /// Writes and syncs seal entries. Those of cells are in the data file, or in the table of pieces.
     pub(super) fn store_seals(
         &self,
         (data, path, block_size): (&dyn DiskFile, &Path, u32),
+        pieces: &PieceTable,
         entries: impl Iterator<Item = (SlotIndex, SealEntry)>,
     ) -> Result<(), Error> {
-        let (mut has_slots, mut has_cells) = (false, false);
+        let (mut has_slots, mut has_cells, mut has_pieces) = (false, false, false);
         for (slot, entry) in entries {
+            has_pieces |= slot.is_for_piece(block_size);
             let (name, seal) = match entry {
+                SealEntry::Piece(piece) => {
+                    pieces.write(slot, Some(piece))?;
+                    continue;
+                }
+                SealEntry::Clear if slot.is_for_piece(block_size) => {
+                    pieces.write(slot, None)?;
+                    continue;
+                }
                 SealEntry::Open(block) => (block.encode(), slot::encode(slot, block, None)),
                 SealEntry::Sealed(block, seal) => {
                     (block.encode(), slot::encode(slot, block, Some(seal)))
@@ -78,6 +89,9 @@ impl Tables {
                 has_slots = true;
                 self.seals.write(slot, &seal)?;
             }
+        }
+        if has_pieces {
+            pieces.sync()?;
         }
         if has_cells {
             data.sync().map_err(Error::io("sync", path))?;

@@ -4,6 +4,7 @@ mod cells;
 mod copies;
 mod crash;
 mod open;
+mod pieces;
 
 use std::path::Path;
 use std::sync::Arc;

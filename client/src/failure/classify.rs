@@ -47,7 +47,9 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
         AlreadyInitialised | VolumeExists { .. } | SnapshotExists { .. } => Code::AlreadyExists,
         InUse { .. } | SnapshotInUse { .. } | OldClient { .. } => Code::InUse,
         HasClones { .. } | HasSnapshots { .. } => Code::HasDependents,
-        PeerInRing | PeerInWindow | ClassTooSmall { .. } => Code::Unsafe,
+        PeerInRing | PeerInWindow | ClassTooSmall { .. } | Refusal::CodeTooWide { .. } => {
+            Code::Unsafe
+        }
         NoWriter { .. } | SeveralWriters | NoCheckpoint | NotFilled { .. } | Standby { .. } => {
             Code::WrongState
         }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use torus_backup::{Job, Work};
 use torus_blockstore::{BlockRef, PeerId};
-use torus_distributor::{Peers as _, Request, Response, StateQuery, Status, TcpPeers};
+use torus_distributor::{Parts, Peers as _, Request, Response, StateQuery, Status, TcpPeers};
 use torus_metadata::{Peer, Snapshot, Volume};
 use torus_volume::{Services, log_needs, needed_blocks};
 
@@ -124,13 +124,14 @@ async fn unfilled(
     }
 }
 
-/// The blocks of which none of the peers shows a copy.
+/// The blocks of which the peers show neither a copy nor enough pieces.
 pub(crate) async fn missing(
     path: &TcpPeers,
     peers: &[Peer],
     blocks: BTreeSet<BlockRef>,
 ) -> BTreeSet<BlockRef> {
     let blocks: Vec<BlockRef> = blocks.into_iter().collect();
+    let ids: Vec<PeerId> = peers.iter().map(|peer| peer.id).collect();
     let mut missing = BTreeSet::new();
     for batch in blocks.chunks(BATCH) {
         let ask = |peer: &Peer| {
@@ -143,7 +144,12 @@ pub(crate) async fn missing(
                 has_copy.iter_mut().zip(states).for_each(|(has, state)| *has |= state.is_some());
             }
         }
-        missing.extend(batch.iter().zip(has_copy).filter(|(_, has)| !has).map(|(block, _)| *block));
+        let others: Vec<_> =
+            batch.iter().zip(has_copy).filter(|(_, has)| !has).map(|(block, _)| *block).collect();
+        let parts = Parts::ask(path, &ids, &others).await;
+        missing.extend(
+            parts.into_iter().filter(|(_, parts)| !parts.is_readable()).map(|(block, _)| block),
+        );
     }
     missing
 }

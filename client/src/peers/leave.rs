@@ -195,12 +195,13 @@ async fn check_copies(
     if found.is_empty() {
         return Ok(());
     }
+    let lack = match metadata.codings().is_empty() {
+        true => "no peer that is up has a copy",
+        false => "the peers that are up have neither a copy nor enough pieces",
+    };
     Err(Failure::new(
         Code::Unsafe,
-        format!(
-            "no peer that is up has a copy of some blocks of volume {}",
-            last_copies::names(&found)
-        ),
+        format!("{lack} of some blocks of volume {}", last_copies::names(&found)),
     )
     .with_hint("start a peer that has them, or add --lose-data to give them up"))
 }

@@ -55,10 +55,16 @@ pub fn check(
             Code::Unavailable,
             format!("peer {daemon} does not answer, so its blocks cannot be moved"),
         )
-        .with_hint(format!(
-            "start it, or if it is gone for good, run 'torusctl peer remove {} --force'",
-            daemon.handle()
-        )));
+        .with_hint(match joining.is_empty() {
+            true => format!(
+                "start it, or if it is gone for good, run 'torusctl peer remove {} --force'",
+                daemon.handle()
+            ),
+            false => {
+                "start it, or if it is gone for good, run 'torusctl peer replace' with --force"
+                    .to_owned()
+            }
+        }));
     }
     let before = (metadata.copies_max() as usize).min(metadata.ring.members.len());
     let left = remaining(metadata, leaving, joining);
@@ -78,6 +84,15 @@ pub fn check(
         after.check_class(layout).map_err(|refusal| {
             Failure::new(Code::Unsafe, format!("afterwards {refusal}"))
                 .with_hint("add a disk of that class first, or give its volumes another with 'torusctl volume set'")
+        })?;
+    }
+    for coding in
+        metadata.codings().iter().filter(|coding| leaving().any(|member| coding.admits(member)))
+    {
+        after.check_code(coding).map_err(|refusal| {
+            Failure::new(Code::Unsafe, format!("afterwards {refusal}")).with_hint(
+                "add a disk first, or change the code with 'torusctl volume set --cold-code'",
+            )
         })?;
     }
     for pool in metadata.pools() {

@@ -34,8 +34,9 @@ pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Fai
     let ids: Vec<PeerId> = stopping.iter().filter_map(Daemon::peer).collect();
     let found = only_on(cluster, &store.metadata, &ids).await?;
     if !found.is_empty() {
+        let pieces = if store.metadata.codings().is_empty() { "" } else { " or a needed piece" };
         reasons.push(format!(
-            "only these peers have a copy of blocks of volume {}",
+            "only these peers have a copy{pieces} of blocks of volume {}",
             last_copies::names(&found)
         ));
     }

@@ -59,6 +59,7 @@ pub enum PeerResult<'a> {
         places: Vec<Uuid>,
         class: Option<String>,
         cold: bool,
+        code: Option<String>,
     },
     Unplaced {
         block: (),

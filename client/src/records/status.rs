@@ -14,6 +14,7 @@ use crate::status::hosts::Hosts;
 use crate::status::overview::{Overview, Store};
 use crate::status::problems::{Problem, Severity};
 use crate::status::redundancy::Safety;
+use crate::status::survival::{Protected, protected};
 
 /// What `torusctl status` prints.
 #[derive(Debug, Serialize)]
@@ -47,6 +48,7 @@ record! {
         peers: PeersRecord = peers(store),
         hosts: HostsRecord = hosts(&Hosts::of(&store.metadata), &overview.group, store),
         classes: Vec<Class> = store.peers.classes.clone(),
+        protection: Vec<Protected> = protected(store),
         ring: PlacementRecord = placement(store),
         redundancy: RedundancyRecord = redundancy(&store.peers.safety),
         volumes: VolumesRecord = volumes(store),
@@ -90,6 +92,8 @@ record! {
         blocks: BTreeMap<&'static str, u64> =
             ["1", "2", "3", "4_or_more"].into_iter().zip(safety.redundancy.blocks).collect(),
         incomplete_blocks: u64 = safety.redundancy.incomplete,
+        coded_blocks: u64 = safety.redundancy.coded,
+        unreadable_blocks: u64 = safety.redundancy.unreadable,
         blocks_on_one_host: u64 = safety.on_one_host,
         missing_bytes: u64 = safety.redundancy.missing_bytes,
         bytes_per_second: u64 = safety.bytes_per_second,

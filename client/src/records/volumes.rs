@@ -160,6 +160,7 @@ record! {
     pub fn space(volume: &Volume, usage: &VolumeUsage, snapshots: &SnapshotUsage) -> SpaceRecord {
         mapped: u64 = usage.mapped,
         stored: u64 = usage.stored,
+        cold: u64 = usage.cold,
         garbage: u64 = usage.garbage,
         in_parents: u64 = usage.in_parents,
         inodes: u64 = usage.inodes,

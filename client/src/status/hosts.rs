@@ -11,6 +11,7 @@ use super::classes::Class;
 use super::exposure::exposed;
 use super::group::Group;
 use super::overview::{Overview, Store};
+use super::survival::Survival;
 use crate::metadata::Metadata;
 use crate::status::state::State;
 use crate::text::may_fail;
@@ -133,7 +134,25 @@ impl<'a> Hosts<'a> {
             spare_domains(self.votes(group, State::is_running).into_values().collect(), majority);
         let (layouts, for_writes) = (self.metadata.layouts(), self.metadata.write_layouts());
         let spare = |layout| self.spare_hosts(store, layout, for_writes.contains(layout));
-        layouts.iter().map(spare).fold(votes, usize::min)
+        let running = store.peers.reliable();
+        let of_codes = self
+            .metadata
+            .codings()
+            .into_iter()
+            .map(|coding| Survival::of_coding(self.metadata, &coding, &running).hosts);
+        layouts.iter().map(spare).chain(of_codes).fold(votes, usize::min)
+    }
+
+    /// The fewest hosts on whose `running` peers a block with this layout has a copy, once it is in place.
+    pub(super) fn with_a_copy(&self, layout: &Layout, running: &[PeerId]) -> usize {
+        let storing = self.storing_in(layout);
+        let impaired = storing
+            .values()
+            .filter(|members| members.iter().any(|member| !running.contains(&member.peer)));
+        match self.sharing_in(layout) {
+            Some(Sharing::NotApart(_)) => 1,
+            _ => storing.len().min(layout.copies as usize).saturating_sub(impaired.count()),
+        }
     }
 
     /// How many hosts the blocks with one layout can spare: to be read, and perhaps to be written.
@@ -147,16 +166,10 @@ impl<'a> Hosts<'a> {
         for members in storing.values() {
             up.push(members.iter().map(|it| it.peer).filter(|it| running.contains(it)).collect());
         }
-        let impaired = storing.values().zip(&up).filter(|(all, up)| all.len() != up.len()).count();
 
-        let copies = layout.copies as usize;
-        let apart = storing.len().min(copies).saturating_sub(impaired);
-        let apart = match self.sharing_in(layout) {
-            Some(Sharing::NotApart(_)) => 1,
-            // Of blocks that are on their way, the peers say only whether they are on more than one host.
-            _ if store.peers.blocks_to_move > 0 => apart.min(2),
-            _ => apart,
-        };
+        let (copies, apart) = (layout.copies as usize, self.with_a_copy(layout, &running));
+        // Of blocks that are on their way, the peers say only whether they are on more than one host.
+        let apart = if store.peers.blocks_to_move > 0 { apart.min(2) } else { apart };
         let readable = store.peers.safety.fewest_hosts().min(apart).saturating_sub(1);
 
         up.sort_by_key(Vec::len);

@@ -10,6 +10,7 @@
 mod absent;
 mod backups;
 mod classes;
+mod codes;
 mod group;
 mod hosts;
 mod logs;
@@ -40,7 +41,7 @@ pub enum ProblemCode {
     MetadataSilent,
     /// No peer stores blocks.
     NoStorage,
-    /// So few peers or hosts that store blocks are up that volumes cannot be written.
+    /// So few peers or hosts that store blocks are up that volumes cannot be written, or coded data cannot be read.
     PeersLost,
     /// A peer or a whole host is down, or answers too slowly.
     PeerDown,
@@ -52,6 +53,10 @@ pub enum ProblemCode {
     TooFewPeers,
     /// A class has too few peers or hosts for the copies of its volumes.
     ClassTooSmall,
+    /// There are too few peers or hosts for the pieces of a code.
+    CodeTooWide,
+    /// All peers are up, and some blocks have too few pieces to be read.
+    PiecesMissing,
     /// Some blocks have all their copies on one host.
     BlocksOnOneHost,
     /// The ring puts two copies of a block on one host or machine, though there are several.
@@ -116,6 +121,12 @@ pub enum ProblemCode {
     Overprovisioned,
     /// There are fast and slow disks, and some volumes use both for new data.
     MixedClasses,
+    /// A zone has more pieces of a block than may be lost.
+    PiecesShareZone,
+    /// Blocks are not coded or converted, as a peer is nearly full.
+    CodingPaused,
+    /// The default classes or code need more peers than there are, so new volumes are refused.
+    DefaultsUnusable,
     /// An import that was killed left a volume.
     ImportLeft,
     /// A mirror has no complete copy yet.
@@ -192,6 +203,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(store::of_store(group, store));
             problems.extend(hosts::of_hosts(group, store));
             problems.extend(classes::of_classes(store));
+            problems.extend(codes::of_codes(store));
         }
         None => problems.extend(absent::of_members(group)),
     }

@@ -39,8 +39,13 @@ impl Safety {
 
     /// The most hosts that the least safe block can be on.
     pub(crate) fn fewest_hosts(&self) -> usize {
-        let fewest = self.redundancy.blocks[..3].iter().position(|blocks| *blocks > 0);
-        if self.on_one_host > 0 { 1 } else { fewest.map_or(usize::MAX, |column| column + 1) }
+        if self.on_one_host > 0 { 1 } else { self.fewest_copies() }
+    }
+
+    /// How many copies the least safe block has, or is worth.
+    pub(crate) fn fewest_copies(&self) -> usize {
+        let Redundancy { blocks: [one, two, three, _], unreadable, .. } = self.redundancy;
+        [unreadable, one, two, three].iter().position(|blocks| *blocks > 0).unwrap_or(usize::MAX)
     }
 
     /// Time until all copies are made at the present speed; `None` if none are being made.
@@ -50,8 +55,9 @@ impl Safety {
 
     /// One line of a status.
     pub fn line(&self) -> String {
-        let Redundancy { blocks, incomplete, missing_bytes } = self.redundancy;
-        let all = blocks.iter().sum::<u64>();
+        let Redundancy { blocks, incomplete, missing_bytes, coded, unreadable, .. } =
+            self.redundancy;
+        let all = blocks.iter().sum::<u64>() + unreadable;
         let mut line = match incomplete {
             0 if self.is_partial => "not known while peers are down".to_owned(),
             0 if self.used_blocks == 0 => "no blocks are stored".to_owned(),
@@ -59,7 +65,9 @@ impl Safety {
             0 if self.on_one_host > 0 => count(all, "block"),
             0 => format!("{} with all copies", count(all, "block")),
             _ => {
-                let columns = (1_u64..).zip(blocks).filter(|(_, blocks)| *blocks > 0);
+                let columns = (0_u64..)
+                    .zip([unreadable].into_iter().chain(blocks))
+                    .filter(|(_, blocks)| *blocks > 0);
                 let columns = columns.map(|(copies, blocks)| {
                     let more = if copies == 4 { " or more" } else { "" };
                     format!("{blocks} with {copies}{more}")
@@ -68,8 +76,12 @@ impl Safety {
                 format!("{incomplete} of {} lack copies: {columns}", count(all, "block"))
             }
         };
+        if coded > 0 {
+            line.push_str(&format!("; {coded} erasure-coded"));
+        }
         if self.on_one_host > 0 {
-            line.push_str(&format!("; {} on one host only", self.on_one_host));
+            let risk = if coded > 0 { "would be lost with one host" } else { "on one host only" };
+            line.push_str(&format!("; {} {risk}", self.on_one_host));
         }
         if missing_bytes > 0 {
             line.push_str(&format!("; {} to copy", Bytes(missing_bytes)));
@@ -90,7 +102,8 @@ mod tests {
 
     #[track_caller]
     fn check(blocks: [u64; 4], incomplete: u64, mib: u64, mib_per_second: u64, expected: Expect) {
-        let redundancy = Redundancy { blocks, incomplete, missing_bytes: mib << 20 };
+        let redundancy =
+            Redundancy { blocks, incomplete, missing_bytes: mib << 20, ..Redundancy::default() };
         let used_blocks = blocks.iter().sum();
         let safety = Safety {
             redundancy,

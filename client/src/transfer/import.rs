@@ -34,7 +34,7 @@ use crate::stream::{Chunk, Moment, StreamError};
 use crate::volumes::content::{IN_FLIGHT, Tally};
 use crate::volumes::layers::Layers;
 use crate::volumes::opening::interrupted;
-use crate::volumes::settings::Compression;
+use crate::volumes::settings::{Compression, Tiers};
 
 /// The first size of a volume if that of the image is not known.
 const FIRST_SIZE: Bytes = Bytes(1 << 30);
@@ -57,6 +57,8 @@ pub struct Import {
     pub layers: Layers,
     #[command(flatten)]
     pub compression: Compression,
+    #[command(flatten)]
+    pub tiers: Tiers,
     /// For a stream of changes: first reset the volume to the snapshot that they are based on.
     #[arg(long)]
     pub force: bool,
@@ -149,7 +151,7 @@ impl<'a> Job<'a> {
     }
 
     async fn stream(&self, stream: Incoming) -> Result<Imported, Failure> {
-        let Import { name, size, layers, compression, force, .. } = self.arguments;
+        let Import { name, size, layers, compression, tiers, force, .. } = self.arguments;
         if size.is_some() {
             return Err(Failure::usage("the stream sets the size of the volume; leave out --size"));
         }
@@ -161,13 +163,16 @@ impl<'a> Job<'a> {
         let snapshot = (!to.name.is_empty()).then_some(&to);
         let tally = if header.from.is_none() {
             self.create(size).await?.fill(snapshot, self.stop, work).await?
-        } else if *layers == Layers::default() && compression.wanted().is_none() {
+        } else if *layers == Layers::default()
+            && compression.wanted().is_none()
+            && tiers.all().is_empty()
+        {
             let old = Old::find(self.cluster, name, &header).await?;
             old.change(&to, *force, self.stop, work).await?
         } else {
             return Err(Failure::usage(
                 "a stream of changes updates an existing volume; leave out --block-spec, \
-                 --replication, --encrypt and --compress",
+                 --replication, --encrypt, --compress, --class and the options for cold data",
             ));
         };
         Ok(Imported { size, tally, snapshot: snapshot.map(|to| to.name.clone()) })

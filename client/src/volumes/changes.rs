@@ -39,8 +39,10 @@ pub(super) async fn needed(
     cluster: &Cluster,
     mut settings: Vec<VolumeSetting>,
 ) -> Result<Vec<VolumeSetting>, Failure> {
-    use VolumeSetting::{Class, ColdClass, Compress};
-    let is_off = |it: &VolumeSetting| matches!(it, Compress(false) | Class(None) | ColdClass(None));
+    use VolumeSetting::{Class, ColdClass, ColdCode, Compress};
+    let is_off = |it: &VolumeSetting| {
+        matches!(it, Compress(false) | Class(None) | ColdClass(None) | ColdCode(None))
+    };
     if settings.iter().any(is_off) && cluster.query(Queries::level).await? < FeatureLevel::CLASSES {
         settings.retain(|it| !is_off(it));
     }

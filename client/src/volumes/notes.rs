@@ -1,6 +1,6 @@
 //! What users should know about the settings of a volume: where they do not apply yet, or not to all data. Pure.
 
-use torus_metadata::{Classes, Volume, VolumeFormat};
+use torus_metadata::{Candidates, Classes, Volume, VolumeFormat};
 
 use crate::metadata::Metadata;
 use crate::peers::probe::Statuses;
@@ -8,6 +8,7 @@ use crate::peers::space::free;
 use crate::size::Bytes;
 use crate::status::classes::fewer_zones;
 use crate::status::hosts::Hosts;
+use crate::status::survival::Survival;
 use crate::text::{count, of_class};
 
 /// Why a volume does not compress although it should.
@@ -29,14 +30,9 @@ pub fn compression_delay(volume: &Volume, all: &[Volume]) -> Option<String> {
 }
 
 /// A warning if a clone shares data that has fewer copies than its own.
-pub fn fewer_shared_copies(
-    volume: &Volume,
-    Metadata { ring, volumes, .. }: &Metadata,
-) -> Option<String> {
-    let parent = |clone: &&Volume| {
-        volumes.iter().find(|it| clone.parent.is_some_and(|parent| parent.volume == it.id))
-    };
-    let owner = std::iter::successors(parent(&volume), parent).min_by_key(|it| it.copies(ring))?;
+pub fn fewer_shared_copies(volume: &Volume, metadata: &Metadata) -> Option<String> {
+    let ring = &metadata.ring;
+    let owner = metadata.ancestors(volume).min_by_key(|it| it.copies(ring))?;
     (owner.copies(ring) < volume.copies(ring)).then(|| format!(
         "The data that it shares with {} has only {}: raise the replication of that volume, or flatten this one.",
         owner.name,
@@ -56,16 +52,20 @@ pub fn after_change(
     let new: Vec<_> = after.layouts(ring).filter(|layout| !known.contains(layout)).collect();
     let (used, mut notes) = (metadata.used(after), Vec::new());
     let Classes { cold_class, cold_after_ms, .. } = &after.classes;
-    if after.classes.cold().is_none()
+    if !after.classes.has_cold_data()
         && (cold_class.is_some() || *cold_after_ms != before.classes.cold_after_ms)
     {
         notes.push(
-            "No data moves by age until it has a --cold-class that differs from its class."
+            "No data moves by age until it has a --cold-code, or a --cold-class that differs from its class."
                 .to_owned(),
         );
     }
     notes.extend(fewer_shared_copies(after, metadata));
-    if new.is_empty() {
+    let is_recoded = before.classes.coding() != after.classes.coding();
+    if is_recoded {
+        notes.extend(of_code(after, metadata, statuses));
+    }
+    if new.is_empty() && !is_recoded {
         return notes;
     }
     if after.cooling.staying.is_some() {
@@ -116,6 +116,41 @@ pub fn after_change(
     notes
 }
 
+/// What follows from the new code of a volume, or from having none any more.
+fn of_code(volume: &Volume, metadata: &Metadata, statuses: &Statuses) -> Vec<String> {
+    let (ring, used) = (&metadata.ring, metadata.used(volume));
+    let copies = volume.copies(ring);
+    let Some(coding) = volume.classes.coding() else {
+        let mut notes = vec![format!(
+            "Its coded data gets {} again in the background; 'torusctl wait --healthy' waits for that.",
+            count(copies, "copy")
+        )];
+        if volume
+            .classes
+            .layouts(copies)
+            .last()
+            .is_some_and(|layout| free(metadata, statuses, &layout) < used)
+        {
+            notes.push(
+                "The peers may have no room for that. What does not fit stays coded.".to_owned(),
+            );
+        }
+        return notes;
+    };
+    let survival = Survival::of_coding(metadata, &coding, &ring.present());
+    let mut notes = vec![format!("Once it has this code, cold data survives {survival}.")];
+    if copies as usize <= coding.code.parity() {
+        notes.push(format!(
+            "The volume survives less, as its new data and its checkpoints have only {}.",
+            count(copies, "copy")
+        ));
+    }
+    if !Candidates::new(ring, &coding).survive_zone() && ring.check_code(&coding).is_ok() {
+        notes.push("It does not survive the loss of a zone.".to_owned());
+    }
+    notes
+}
+
 /// The clones of a volume, and theirs. A clone has a higher ID than its parent, and `all` are in that order.
 fn descendants<'a>(volume: &Volume, all: &'a [Volume]) -> impl Iterator<Item = &'a Volume> {
     let mut family = std::collections::BTreeSet::from([volume.id]);
@@ -149,7 +184,7 @@ mod tests {
         (after.classes.class, after.classes.cold_after_ms) = ("ssd".parse().ok(), Some(60_000));
         metadata.volumes = vec![parent, after.clone()];
         expect![[r#"
-            No data moves by age until it has a --cold-class that differs from its class.
+            No data moves by age until it has a --cold-code, or a --cold-class that differs from its class.
             The data that it shares with base has only 1 copy: raise the replication of that volume, or flatten this one.
             The data that it shares with base follows the settings of that volume."#]]
         .assert_eq(&after_change(&before, &after, &metadata, &up(&[1, 2, 3, 4])).join("\n"));

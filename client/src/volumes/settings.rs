@@ -2,7 +2,9 @@
 //! text and as JSON. `torus_metadata::VolumeSetting` says what they mean.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::num::NonZero;
+use std::str::FromStr;
 
 use clap::Args;
 use torus_blockstore::DiskClass;
@@ -29,13 +31,23 @@ pub struct Settings {
     label: Vec<VolumeSetting>,
     #[command(flatten)]
     compression: Compression,
+    #[command(flatten)]
+    tiers: Tiers,
+}
+
+/// Where new and old data is stored, and how.
+#[derive(Debug, Args)]
+pub struct Tiers {
     /// Store new data on peers of this class, like ssd, or on 'any'.
     #[arg(long, value_name = "CLASS", value_parser = class)]
     class: Option<VolumeSetting>,
     /// Move old data to peers of this class, like hdd; 'off' moves it back.
     #[arg(long, value_name = "CLASS", value_parser = cold_class)]
     cold_class: Option<VolumeSetting>,
-    /// How long after it was written data moves to the cold class [default: 7d]
+    /// Store old data with the erasure code 2+1, 2+2 or 4+2; 'off' makes copies again.
+    #[arg(long, value_name = "CODE", value_parser = cold_code)]
+    cold_code: Option<VolumeSetting>,
+    /// How long after it was written data is old [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = cold_after)]
     cold_after: Option<VolumeSetting>,
 }
@@ -59,7 +71,7 @@ impl Compression {
 }
 
 impl Settings {
-    pub const OPTIONS: [&str; 9] = [
+    pub const OPTIONS: [&str; 10] = [
         "iops",
         "bandwidth",
         "burst",
@@ -68,19 +80,27 @@ impl Settings {
         "no_compress",
         "class",
         "cold_class",
+        "cold_code",
         "cold_after",
     ];
 
     pub fn all(&self) -> Vec<VolumeSetting> {
-        let Self { iops, bandwidth, burst, label, compression, class, cold_class, cold_after } =
-            self;
+        let Self { iops, bandwidth, burst, label, compression, tiers } = self;
         let compress = &compression.wanted().map(VolumeSetting::Compress);
-        [iops, bandwidth, burst, compress, class, cold_class, cold_after]
+        [iops, bandwidth, burst, compress]
             .into_iter()
             .flatten()
-            .chain(label)
             .cloned()
+            .chain(tiers.all())
+            .chain(label.clone())
             .collect()
+    }
+}
+
+impl Tiers {
+    pub fn all(&self) -> Vec<VolumeSetting> {
+        let Self { class, cold_class, cold_code, cold_after } = self;
+        [class, cold_class, cold_code, cold_after].into_iter().flatten().cloned().collect()
     }
 }
 
@@ -88,13 +108,14 @@ impl Settings {
 pub type Parser = fn(&str) -> Result<VolumeSetting, String>;
 
 /// The settings that a storage class can have.
-pub const PARAMETERS: [(&str, Parser); 7] = [
+pub const PARAMETERS: [(&str, Parser); 8] = [
     ("iops", iops),
     ("bandwidth", bandwidth),
     ("burst", burst),
     ("compress", compress),
     ("class", class),
     ("coldClass", cold_class),
+    ("coldCode", cold_code),
     ("coldAfter", cold_after),
 ];
 
@@ -109,14 +130,17 @@ pub fn as_parameter(setting: &VolumeSetting) -> Option<String> {
         VolumeSetting::ColdClass(class) => {
             Some(format!("coldClass={}", or_word(class.as_ref(), "off")))
         }
+        VolumeSetting::ColdCode(code) => {
+            Some(format!("coldCode={}", or_word(code.as_ref(), "off")))
+        }
         VolumeSetting::ColdAfterMs(ms) => Some(format!("coldAfter={ms}")),
         VolumeSetting::Label(..) | VolumeSetting::Copies(_) => None,
     }
 }
 
 /// The name and the value of each kind of setting. The value is `None` if nothing is set.
-pub fn describe(volume: &Volume) -> [(&'static str, Option<String>); 5] {
-    let Classes { class, cold_class, .. } = &volume.classes;
+pub fn describe(volume: &Volume) -> [(&'static str, Option<String>); 6] {
+    let Classes { class, cold_class, cold_code, .. } = &volume.classes;
     let after = span(volume.classes.period_ms());
     let labels = volume.labels.iter().map(|(key, value)| format!("{key}={value}"));
     [
@@ -125,12 +149,13 @@ pub fn describe(volume: &Volume) -> [(&'static str, Option<String>); 5] {
         ("Compression", volume.is_compressed.then(|| "zstd".to_owned())),
         ("Class", class.as_ref().map(ToString::to_string)),
         ("Cold class", cold_class.as_ref().map(|class| format!("{class}, after {after}"))),
+        ("Cold code", cold_code.map(|code| format!("{code}, after {after}"))),
     ]
 }
 
-/// A class, or the word that stands for none.
-pub fn or_word(class: Option<&DiskClass>, word: &str) -> String {
-    class.map_or_else(|| word.to_owned(), ToString::to_string)
+/// A class or a code, or the word that stands for none.
+pub fn or_word(value: Option<&impl Display>, word: &str) -> String {
+    value.map_or_else(|| word.to_owned(), ToString::to_string)
 }
 
 record! {
@@ -147,6 +172,7 @@ record! {
     pub fn classes(classes: &Classes) -> ClassesRecord {
         class: Option<String> = classes.class.as_ref().map(ToString::to_string),
         cold_class: Option<String> = classes.cold_class.as_ref().map(ToString::to_string),
+        cold_code: Option<String> = classes.cold_code.as_ref().map(ToString::to_string),
         cold_after_ms: u64 = classes.period_ms(),
     }
 }
@@ -188,20 +214,24 @@ fn compress(text: &str) -> Result<VolumeSetting, String> {
     text.parse().map(VolumeSetting::Compress).map_err(|_| r#"write "true" or "false""#.into())
 }
 
-/// Parses a class, or a word that stands for none.
-pub fn optional_class(text: &str) -> Result<Option<DiskClass>, String> {
+/// Parses a class or a code, or a word that stands for none.
+pub fn optional<T: FromStr<Err: Display>>(text: &str) -> Result<Option<T>, String> {
     match DiskClass::NONE.iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
         true => Ok(None),
-        false => text.parse::<DiskClass>().map(Some).map_err(|error| error.to_string()),
+        false => text.parse::<T>().map(Some).map_err(|error| error.to_string()),
     }
 }
 
 fn class(text: &str) -> Result<VolumeSetting, String> {
-    optional_class(text).map(VolumeSetting::Class)
+    optional(text).map(VolumeSetting::Class)
 }
 
 fn cold_class(text: &str) -> Result<VolumeSetting, String> {
-    optional_class(text).map(VolumeSetting::ColdClass)
+    optional(text).map(VolumeSetting::ColdClass)
+}
+
+fn cold_code(text: &str) -> Result<VolumeSetting, String> {
+    optional(text).map(VolumeSetting::ColdCode)
 }
 
 fn cold_after(text: &str) -> Result<VolumeSetting, String> {

@@ -1,13 +1,11 @@
 //! Reads blocks for requests.
 
 use bytes::Bytes;
-use torus_blockstore::{
-    BlockIndex, BlockKind, BlockRef, BlockState, BlockStore, ByteRange, INodeIndex, Seal, VolumeId,
-};
+use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, Seal};
 
 use super::to_refusal;
 use crate::Refusal;
-use crate::protocol::{BODY_EXTRA, LIST_MAX};
+use crate::protocol::BODY_EXTRA;
 
 /// Reads `ranges` of an open or sealed copy and concatenates them. `None` if only the page cache may
 /// be used and something is not in it.
@@ -49,10 +47,15 @@ pub(super) fn read_many<'a>(
 
 pub(super) fn check_readable(store: &dyn BlockStore, block: BlockRef) -> Result<(), Refusal> {
     match store.state(block) {
+        None if has_piece(store, block) => Err(Refusal::InPieces),
         None => Err(Refusal::NoSuchBlock),
         Some(BlockState::Unsettled) => Err(Refusal::Unsettled),
         Some(BlockState::Open { .. } | BlockState::Sealed(_)) => Ok(()),
     }
+}
+
+fn has_piece(store: &dyn BlockStore, block: BlockRef) -> bool {
+    block.parts().skip(1).any(|name| store.state(name).is_some())
 }
 
 /// The total length of the ranges.
@@ -62,14 +65,22 @@ pub(crate) fn total_length<'a>(ranges: impl IntoIterator<Item = &'a ByteRange>) 
 
 /// Reads a whole copy for recovery and repair. It may be corrupt. If the block is missing but may
 /// have been stored here, the copy is unsettled and empty. Calls `unreadable` if the disk fails to read it.
+///
+/// A piece is verified, as only this store knows its checksum.
 pub(super) fn fetch(
     store: &dyn BlockStore,
     block: BlockRef,
     unreadable: impl FnOnce(),
 ) -> Result<Option<(BlockState, Bytes)>, Refusal> {
     let Some(state) = store.state(block) else {
+        if has_piece(store, block) {
+            return Err(Refusal::InPieces);
+        }
         return Ok(store.may_hide_blocks().then(|| (BlockState::Unsettled, Bytes::new())));
     };
+    if let Some(seal) = block.piece().and_then(|_| store.content_seal(block)) {
+        return Ok(Some((state, verify(store, block, seal).inspect_err(|_| unreadable())?)));
+    }
     let length = match state {
         BlockState::Open { length } => length,
         BlockState::Unsettled => store.geometry().block_size,
@@ -109,41 +120,20 @@ fn around_lost_sectors(store: &dyn BlockStore, block: BlockRef, length: u32) -> 
 }
 
 /// Reads a sealed block from the disk. Fails if its checksum is wrong.
-pub(super) fn verify(store: &dyn BlockStore, block: BlockRef, seal: Seal) -> Result<(), Refusal> {
+pub(super) fn verify(
+    store: &dyn BlockStore,
+    block: BlockRef,
+    seal: Seal,
+) -> Result<Bytes, Refusal> {
     let mut data = vec![0; seal.length as usize];
     store.read_from_disk(block, &mut data).map_err(to_refusal)?;
-    if crc32fast::hash(&data) == seal.crc { Ok(()) } else { Err(Refusal::Corrupt) }
+    if crc32fast::hash(&data) == seal.crc { Ok(data.into()) } else { Err(Refusal::Corrupt) }
 }
 
 fn read_start(store: &dyn BlockStore, block: BlockRef, length: u32) -> Result<Bytes, Refusal> {
     let mut data = vec![0; length as usize];
     store.read(block, 0, &mut data).map_err(to_refusal)?;
     Ok(data.into())
-}
-
-/// Lists up to [`LIST_MAX`] blocks after `after`, of one volume or of all.
-pub(super) fn list(
-    store: &dyn BlockStore,
-    volume: Option<VolumeId>,
-    after: Option<BlockRef>,
-) -> Vec<(BlockRef, BlockState)> {
-    let Some(volume) = volume else {
-        return store.list(after, LIST_MAX);
-    };
-    // References are ordered by volume first, so the blocks of a volume are contiguous.
-    let mut blocks = store.list(after.max(last_before(volume)), LIST_MAX);
-    blocks.retain(|(block, _)| block.volume == volume);
-    blocks
-}
-
-/// The largest possible reference before those of `volume`.
-fn last_before(volume: VolumeId) -> Option<BlockRef> {
-    Some(BlockRef {
-        volume: VolumeId::new(volume.get() - 1)?,
-        kind: BlockKind::INode,
-        inode: INodeIndex(u64::MAX),
-        index: BlockIndex(u64::MAX),
-    })
 }
 
 #[cfg(test)]

@@ -30,6 +30,13 @@ impl Keeper {
         }
     }
 
+    /// The same, unless its repair has failed before. Peers whose repairs fetch each other's damaged parts would never rest.
+    pub(super) fn suspect_once(&self, block: BlockRef) {
+        if !self.damaged.lock().contains_key(&block) {
+            self.suspect(block);
+        }
+    }
+
     /// Schedules the repair of a block with a sector that the disk has lost. Its readers use other copies.
     pub(super) fn suspect_unreadable(&self, block: BlockRef, refusal: &Refusal) {
         if *refusal == Refusal::Disk {

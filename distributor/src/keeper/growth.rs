@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use torus_blockstore::BlockRef;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The shortest time that a rate is computed for, and the shortest between two samples.
@@ -18,6 +19,8 @@ pub(super) struct Growth {
     samples: VecDeque<(Instant, i64)>,
     /// Blocks that rebalancing has brought, less those that it has taken.
     pub(super) moved: i64,
+    /// The same for the parts of coded blocks, in quarters of a block.
+    moved_quarters: i64,
 }
 
 impl Growth {
@@ -38,7 +41,13 @@ impl Growth {
     }
 
     fn own(&self, used_blocks: u64) -> i64 {
-        used_blocks.cast_signed() - self.moved
+        used_blocks.cast_signed() - self.moved - self.moved_quarters / 4
+    }
+
+    /// Notes that `count` parts like this one have come, or have gone if it is negative.
+    pub(super) fn move_parts(&mut self, name: BlockRef, count: i64) {
+        self.moved_quarters +=
+            count * name.piece().map_or(4, |piece| piece.code().piece_size(4).into());
     }
 }
 

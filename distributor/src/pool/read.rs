@@ -2,11 +2,10 @@
 //!
 //! Peers are tried one after another. The next one is tried when a peer fails or does not reply
 //! within a second. The first successful reply is returned. A read fails only after all peers that
-//! may have the block were tried.
+//! may have the block were tried. If a peer has a piece instead of a copy, the block is read [from its pieces](super::coded).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -17,12 +16,10 @@ use torus_blockstore::{BlockRef, ByteRange, Layout, PeerId, PoolError, PoolFutur
 use torus_metadata::Volume;
 
 use super::Shared;
+use crate::hedge::{HEDGE_DELAY, Miss};
 use crate::keeper::total_length;
 use crate::protocol::LIST_MAX;
 use crate::{Health, PeerError, Peers, Refusal, Request, Response};
-
-/// The time without a reply after which another peer is tried too.
-pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 type Answer = BoxFuture<'static, (PeerId, Result<Bytes, PeerError>)>;
 
@@ -43,6 +40,8 @@ struct BlockRead {
     silent: Vec<PeerId>,
     /// Peers whose copy cannot be read, or which the caller avoids.
     damaged: Vec<PeerId>,
+    /// Whether the pieces of the block were searched for.
+    has_searched: bool,
 }
 
 /// Reads `ranges` of `block`. Sends the first request immediately if the peers are known.
@@ -53,13 +52,27 @@ pub(super) fn read(
     avoid: Vec<PeerId>,
 ) -> PoolFuture<(PeerId, Bytes)> {
     let shared = Arc::clone(shared);
+    if let Some(stripe) = shared.expected_stripe(block) {
+        return async move {
+            let peer = stripe.healthy_peers().next().filter(|_| avoid.is_empty());
+            if let Some(peer) = peer
+                && let Some(data) = stripe.read(&shared, &ranges).await
+            {
+                return Ok((peer, data));
+            }
+            BlockRead::start(shared, block, ranges, avoid, stripe.healthy_peers().collect())
+                .run()
+                .await
+        }
+        .boxed();
+    }
     if shared.view.read().peers.is_some() {
-        let read = BlockRead::start(shared, block, ranges, avoid);
+        let read = BlockRead::start(shared, block, ranges, avoid, Vec::new());
         return async move { read.run().await }.boxed();
     }
     async move {
         drop(shared.registered().await);
-        BlockRead::start(shared, block, ranges, avoid).run().await
+        BlockRead::start(shared, block, ranges, avoid, Vec::new()).run().await
     }
     .boxed()
 }
@@ -70,14 +83,27 @@ impl BlockRead {
         block: BlockRef,
         ranges: Vec<ByteRange>,
         avoid: Vec<PeerId>,
+        mut piece_places: Vec<PeerId>,
     ) -> Self {
         let mut places = shared.good_places(&block);
+        piece_places.retain(|peer| !places.contains(peer));
+        places.extend(piece_places);
         places.retain(|peer| !avoid.contains(peer));
         let untried = places.iter().rev().copied().collect();
         let (replies, silent, damaged) = (FuturesUnordered::new(), Vec::new(), Vec::new());
         let places = Some(places);
-        let mut read =
-            Self { shared, block, ranges, untried, avoid, places, replies, silent, damaged };
+        let mut read = Self {
+            shared,
+            block,
+            ranges,
+            untried,
+            avoid,
+            places,
+            replies,
+            silent,
+            damaged,
+            has_searched: false,
+        };
         read.try_next();
         read
     }
@@ -99,6 +125,20 @@ impl BlockRead {
         }
     }
 
+    /// Reads from all parts of the block. The result counts as that of `peer`, which has a piece.
+    fn search(&mut self, peer: PeerId) {
+        self.has_searched = true;
+        let (shared, block, ranges) = (Arc::clone(&self.shared), self.block, self.ranges.clone());
+        let verify = !self.avoid.is_empty();
+        self.replies.push(Box::pin(async move {
+            match shared.read_from_parts(block, &ranges, verify).await {
+                Ok(data) => (peer, Ok(data)),
+                Err(Miss { silent: Some(silent) }) => (silent, Err(PeerError::NoReply)),
+                Err(Miss { silent: None }) => (peer, Err(Refusal::Corrupt.into())),
+            }
+        }));
+    }
+
     fn has_more(&self) -> bool {
         !self.untried.is_empty() || self.places.is_some()
     }
@@ -114,6 +154,7 @@ impl BlockRead {
                 biased;
                 Some((peer, answer)) = self.replies.next() => match answer {
                     Ok(data) => return Ok((peer, data)),
+                    Err(PeerError::Refused(Refusal::InPieces)) if !self.has_searched => self.search(peer),
                     Err(error) => {
                         self.record_failure(peer, &error);
                         self.try_next();
@@ -133,13 +174,12 @@ impl BlockRead {
     fn record_failure(&mut self, peer: PeerId, error: &PeerError) {
         let failed = match error {
             PeerError::Refused(Refusal::NoSuchBlock) => return,
-            PeerError::NoReply
-            | PeerError::TooSlow
-            | PeerError::StoreDown
-            | PeerError::Refused(Refusal::ShuttingDown) => &mut self.silent,
-            PeerError::Refused(_) => &mut self.damaged,
+            _ if error.is_silence() => &mut self.silent,
+            _ => &mut self.damaged,
         };
-        failed.push(peer);
+        if !failed.contains(&peer) {
+            failed.push(peer);
+        }
         tracing::debug!(%peer, block = %self.block, %error, "cannot read from a peer");
     }
 }
@@ -179,7 +219,7 @@ impl Shared {
 
     /// All peers that may have the block, in the order in which to try them: healthy ones first, and among those the
     /// members of the ring.
-    fn candidates(&self, block: &BlockRef) -> Vec<PeerId> {
+    pub(super) fn candidates(&self, block: &BlockRef) -> Vec<PeerId> {
         let members = self.rings.current().map_or_else(Vec::new, |ring| ring.permutation(block));
         let others = self.view.read().peers.clone().unwrap_or_default();
         let (mut seen, rank) = (BTreeSet::new(), self.ranking());
@@ -193,7 +233,7 @@ impl Shared {
     }
 
     /// How good peers are now; 0 is best.
-    fn ranking(&self) -> impl Fn(PeerId) -> u8 {
+    pub(super) fn ranking(&self) -> impl Fn(PeerId) -> u8 {
         let health = self.peers.health().borrow().clone();
         let now = Instant::now();
         move |peer| match health.get(&peer) {
@@ -210,7 +250,7 @@ impl Shared {
 }
 
 /// Reads all ranges from one peer. Splits them into several requests if necessary.
-fn send_requests(
+pub(super) fn send_requests(
     peers: &dyn Peers,
     peer: PeerId,
     block: BlockRef,

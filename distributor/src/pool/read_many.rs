@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use torus_blockstore::{BlockRef, ByteRange, PeerId};
 
 use super::Shared;
-use super::read::HEDGE_DELAY;
+use crate::hedge::HEDGE_DELAY;
 use crate::{PeerError, Refusal, Request, Response};
 
 /// A peer reads the ranges of a request one after another, so longer ones would leave its disk idle.
@@ -35,10 +35,17 @@ pub(super) fn read_many(
     let is_current =
         |peer: &PeerId| shared.outdated.lock().get(peer).is_none_or(|until| *until < now);
     for (position, &(block, range)) in ranges.iter().enumerate() {
-        let peer = nearest
-            .entry(block)
-            .or_insert_with(|| shared.good_places(&block).first().copied().filter(is_current));
-        let Some(peer) = *peer else { continue };
+        let (stripe, peer) = nearest.entry(block).or_insert_with(|| {
+            (
+                shared.expected_stripe(block),
+                shared.good_places(&block).first().copied().filter(is_current),
+            )
+        });
+        let located = match stripe {
+            Some(stripe) => stripe.locate(range, shared.block_size),
+            None => peer.map(|peer| (peer, block, range)),
+        };
+        let Some((peer, block, range)) = located else { continue };
         let batch = open.entry(peer).or_default();
         if batch.ranges.len() == RANGES_MAX || batch.bytes + range.length > shared.block_size {
             full.push((peer, std::mem::take(batch)));

@@ -18,6 +18,9 @@
 //! | 11 | status  |                        |                                                          |
 //! | 12 | full status |                    |                                                          |
 //! | 13 | read many |                      | block, `u32` offset and `u32` length of each range       |
+//! | 14 | parts   |                        | blocks                                                   |
+//! | 15 | put piece | 1: may use the reserve | piece, `u32` length and `u32` CRC of its block, then the bytes |
+//! | 16 | release |                        | `u64` ring version, then blocks and pieces               |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`Keeper`](crate::Keeper) for their
 //! rules.
@@ -27,8 +30,8 @@ use torus_blockstore::field::{Field, encode};
 use torus_blockstore::{Append, BlockRef, ByteRange, Epoch, Payload, Seal, VolumeId, joined_crc};
 use torus_metadata::RingVersion;
 
-use super::LIST_MAX;
 use super::frame::{Body, Frame};
+use super::{LIST_MAX, PARTS_MAX};
 use crate::keeper::total_length;
 
 /// Asks for the states of blocks.
@@ -85,6 +88,20 @@ pub enum Request {
     FullStatus,
     /// Fails as a whole if any range cannot be read. Like the one above, it needs feature level 9.
     ReadMany(Vec<(BlockRef, ByteRange)>),
+    /// Asks which copies and pieces of these blocks the peer has. This and the next ones need feature level 9 too.
+    Parts(Vec<BlockRef>),
+    /// Stores a piece durably, by the rules for repairs. `seal` is that of its block.
+    PutPiece {
+        name: BlockRef,
+        seal: Seal,
+        may_use_reserve: bool,
+        data: Bytes,
+    },
+    /// Drops copies and pieces that the sender has found unnecessary under this version of the ring. Fails under any other.
+    Release {
+        ring: RingVersion,
+        names: Vec<BlockRef>,
+    },
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -100,6 +117,9 @@ pub(super) const SUSPECT: u8 = 10;
 pub(super) const STATUS: u8 = 11;
 pub(super) const FULL_STATUS: u8 = 12;
 pub(super) const READ_MANY: u8 = 13;
+pub(super) const PARTS: u8 = 14;
+const PUT_PIECE: u8 = 15;
+const RELEASE: u8 = 16;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -154,16 +174,23 @@ impl Request {
             Request::Status => (STATUS, 0, Vec::new()),
             Request::FullStatus => (FULL_STATUS, 0, Vec::new()),
             Request::ReadMany(ranges) => (READ_MANY, 0, encode(&ranges)),
+            Request::Parts(blocks) => (PARTS, 0, encode(&blocks)),
+            Request::PutPiece { name, seal, may_use_reserve, data } => {
+                payload.push(data);
+                (PUT_PIECE, u8::from(may_use_reserve), encode(&(name, seal)))
+            }
+            Request::Release { ring, names } => (RELEASE, 0, encode(&(ring.0, names))),
         };
         (op, flags, Body { fields, payload })
     }
 
     /// Decodes a received request. Does not copy the data. `None` if the request is invalid.
+    #[expect(clippy::too_many_lines, reason = "an arm for each request")]
     pub(crate) fn decode(frame: Frame) -> Option<Self> {
         let Frame { head, mut body, crc } = frame;
         let known = match head.op {
             APPEND => FLAG | PAST_CACHE,
-            STATE | LIST => FLAG,
+            STATE | LIST | PUT_PIECE => FLAG,
             _ => 0,
         };
         if head.flags & !known != 0 || head.status != 0 {
@@ -217,17 +244,35 @@ impl Request {
             STATUS => Request::Status,
             FULL_STATUS => Request::FullStatus,
             READ_MANY => Request::ReadMany(Field::take(fields)?),
+            PARTS => Request::Parts(Field::take(fields)?),
+            PUT_PIECE => {
+                let (name, seal) = Field::take(fields)?;
+                Request::PutPiece {
+                    name,
+                    seal,
+                    may_use_reserve: flag,
+                    data: std::mem::take(fields),
+                }
+            }
+            RELEASE => {
+                let (ring, names) = Field::take(fields)?;
+                Request::Release { ring: RingVersion(ring), names }
+            }
             _ => return None,
         };
-        let count = match &request {
-            Request::Read { ranges, .. } => ranges.len(),
-            Request::ReadMany(ranges) => ranges.len(),
-            Request::State(StateQuery { blocks, .. }) | Request::Delete { blocks, .. } => {
-                blocks.len()
-            }
-            _ => 0,
-        };
-        (body.is_empty() && count <= LIST_MAX).then_some(request)
+        (body.is_empty() && request.is_within_limits()).then_some(request)
+    }
+
+    fn is_within_limits(&self) -> bool {
+        match self {
+            Request::Read { ranges, .. } => ranges.len() <= LIST_MAX,
+            Request::ReadMany(ranges) => ranges.len() <= LIST_MAX,
+            Request::State(StateQuery { blocks, .. })
+            | Request::Delete { blocks, .. }
+            | Request::Release { names: blocks, .. } => blocks.len() <= LIST_MAX,
+            Request::Parts(blocks) => blocks.len() <= PARTS_MAX,
+            _ => true,
+        }
     }
 }
 
@@ -303,6 +348,20 @@ mod tests {
         check(Request::FullStatus, 12, 0, &[]);
         let ranges = vec![(block, ByteRange { offset: 1, length: 2 })];
         check(Request::ReadMany(ranges), 13, 0, &[BLOCK, &bytes]);
+        check(Request::Parts(vec![block]), 14, 0, &[BLOCK]);
+        let put = Request::PutPiece {
+            name: block,
+            seal,
+            may_use_reserve: true,
+            data: Bytes::from_static(b"x"),
+        };
+        check(put, 15, 1, &[BLOCK, &bytes, b"x"]);
+        check(
+            Request::Release { ring: RingVersion(3), names: vec![block] },
+            16,
+            0,
+            &[THREE, BLOCK],
+        );
     }
 
     proptest::proptest! {

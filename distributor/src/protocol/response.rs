@@ -9,8 +9,9 @@
 //! | fence               | `u64` highest epoch seen                                             |
 //! | state               | the state of each block, in the order of the request                 |
 //! | list                | block and state of each block                                        |
+//! | parts               | name and state of each copy and piece; "missing" for a deleted block |
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
-//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum; more is ignored |
+//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0; more is ignored |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -23,16 +24,17 @@
 //! |      6 | unsettled         |                       | |     13 | other ring    | `u64` version   |
 //! |      7 | corrupt           |                       | |     14 | invalid       |                 |
 //! |     16 | forbidden         |                       | |     15 | deleted       |                 |
+//! |     17 | in pieces         |                       | |        |               |                 |
 //!
 //! An unknown error code counts as `invalid`.
 
 use bytes::{Buf, BufMut, Bytes};
 use torus_blockstore::field::{Field, encode};
-use torus_blockstore::{BlockRef, BlockState, Epoch, Payload};
+use torus_blockstore::{BlockRef, BlockState, Epoch, Payload, VolumeId};
 use torus_metadata::{Revision, RingVersion};
 
 use super::frame::{Body, Frame};
-use super::request::{FENCE, FETCH, FULL_STATUS, LIST, READ, READ_MANY, STATE, STATUS};
+use super::request::{FENCE, FETCH, FULL_STATUS, LIST, PARTS, READ, READ_MANY, STATE, STATUS};
 use crate::{FrameError, Redundancy, Refusal};
 
 /// The status of a peer: its space usage and the progress of rebalancing.
@@ -80,6 +82,8 @@ pub enum Response {
     Blocks(Vec<(BlockRef, BlockState)>),
     Status(Status),
     FullStatus(Status),
+    /// Without a state: the peer remembers that this block was deleted.
+    Parts(Vec<(BlockRef, Option<BlockState>)>),
 }
 
 /// Encodes a reply as status and body.
@@ -123,6 +127,7 @@ impl Response {
             }
             Response::Newest(epoch) => encode(&epoch),
             Response::States(states) => encode(&states),
+            Response::Parts(parts) => encode(&parts),
             Response::Blocks(blocks) => {
                 let blocks = blocks.into_iter().map(|(block, state)| (block, Some(state)));
                 encode(&blocks.collect::<Vec<_>>())
@@ -131,7 +136,12 @@ impl Response {
             Response::FullStatus(status) => {
                 let revision = status.counted_revision.unwrap_or_default().0;
                 let growth = status.growth_per_day.unwrap_or(i64::MIN).cast_unsigned();
-                encode(&(status, [revision, status.blocks_on_one_host, growth]))
+                let Redundancy { coded, unreadable, unreadable_volume, .. } = status.redundancy;
+                let volume = unreadable_volume.map_or(0, VolumeId::get);
+                encode(&(
+                    status,
+                    [revision, status.blocks_on_one_host, growth, coded, unreadable, volume],
+                ))
             }
         };
         Body { fields, payload }
@@ -146,6 +156,7 @@ impl Response {
             }
             FENCE => Response::Newest(Field::take(body)?),
             STATE => Response::States(Field::take(body)?),
+            PARTS => Response::Parts(Field::take(body)?),
             LIST => {
                 let blocks: Vec<(BlockRef, Option<BlockState>)> = Field::take(body)?;
                 let blocks = blocks.into_iter().map(|(block, state)| Some((block, state?)));
@@ -153,10 +164,18 @@ impl Response {
             }
             STATUS => Response::Status(Field::take(body)?),
             FULL_STATUS => {
-                let (status, [revision, blocks_on_one_host, growth]): (Status, [u64; 3]) =
-                    Field::take(body)?;
+                let (status, [revision, blocks_on_one_host, growth, coded, unreadable, volume]): (
+                    Status,
+                    [u64; 6],
+                ) = Field::take(body)?;
                 body.clear();
                 Response::FullStatus(Status {
+                    redundancy: Redundancy {
+                        coded,
+                        unreadable,
+                        unreadable_volume: VolumeId::new(volume),
+                        ..status.redundancy
+                    },
                     counted_revision: Some(Revision(revision)),
                     blocks_on_one_host,
                     growth_per_day: Some(growth.cast_signed()).filter(|growth| *growth != i64::MIN),
@@ -196,7 +215,7 @@ impl Field for Status {
             bytes_per_second,
             damaged_blocks,
             damaged_volume,
-            redundancy: Redundancy { blocks, incomplete, missing_bytes },
+            redundancy: Redundancy { blocks, incomplete, missing_bytes, ..Redundancy::default() },
             sync_micros,
             ..Self::default()
         })
@@ -222,6 +241,7 @@ pub(super) fn refusal_code(refusal: &Refusal) -> u8 {
         Refusal::Invalid => 14,
         Refusal::Deleted => 15,
         Refusal::Forbidden => 16,
+        Refusal::InPieces => 17,
     }
 }
 
@@ -243,6 +263,7 @@ pub(super) fn refusal_from_code(code: u8, detail: u64) -> Refusal {
         13 => Refusal::OtherRing { current: RingVersion(detail) },
         15 => Refusal::Deleted,
         16 => Refusal::Forbidden,
+        17 => Refusal::InPieces,
         _ => Refusal::Invalid,
     }
 }
@@ -289,13 +310,26 @@ mod tests {
         };
         let bytes = [&block.encode()[..], &bytes[..12]].concat();
         check(LIST, Ok(Response::Blocks(vec![(block, sealed)])), 0, &bytes);
+        check(PARTS, Ok(Response::Parts(vec![(block, Some(sealed))])), 0, &bytes);
         let bytes: Vec<u8> = (1_u64..18).flat_map(u64::to_le_bytes).collect();
         let status = Status::take(&mut &bytes[..]).unwrap();
         assert_eq!((status.used_blocks, status.redundancy.missing_bytes), (1, 16));
         check(STATUS, Ok(Response::Status(status)), 0, &bytes);
-        let bytes = [bytes, [18, 19, -20].map(i64::to_le_bytes).concat()].concat();
+        let bytes = [bytes, [18, 19, -20, 21, 22, 23].map(i64::to_le_bytes).concat()].concat();
         let (counted_revision, growth_per_day) = (Some(Revision(18)), Some(-20));
-        let status = Status { counted_revision, blocks_on_one_host: 19, growth_per_day, ..status };
+        let redundancy = Redundancy {
+            coded: 21,
+            unreadable: 22,
+            unreadable_volume: VolumeId::new(23),
+            ..status.redundancy
+        };
+        let status = Status {
+            counted_revision,
+            redundancy,
+            blocks_on_one_host: 19,
+            growth_per_day,
+            ..status
+        };
         check(FULL_STATUS, Ok(Response::FullStatus(status)), 0, &bytes);
         let later = frame(FULL_STATUS, 0, &[&bytes[..], &[7; 8]].concat());
         assert_eq!(decode_reply(FULL_STATUS, later), Ok(Ok(Response::FullStatus(status))));
@@ -303,7 +337,7 @@ mod tests {
 
     #[test]
     fn every_error_round_trips() {
-        for code in 1..=15 {
+        for code in 1..=17 {
             let detail = if matches!(code, 3 | 13) { 9 } else { 0 };
             let bytes = u64::to_le_bytes(detail);
             let bytes = if detail == 0 { &[][..] } else { &bytes };

@@ -8,14 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use torus_base::{Pacer, RateLimit};
-use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
+use torus_blockstore::{BlockRef, PeerId, Seal};
 use torus_metadata::{MetadataService, Ring, View};
 
 use super::plan::RemoteCopy;
 use crate::keeper::Keeper;
 use crate::rings::Rings;
-use crate::{Peers, Request, Response, StateQuery};
+use crate::{Part, Peers, Request, Response, StateQuery};
 
 /// Where disk I/O is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +39,11 @@ pub(super) struct Context {
     pub(super) rings: Arc<Rings>,
     pub(super) work: StoreWork,
     pub(super) pacer: Arc<Pacer>,
+    pub(super) cooling_pacer: Arc<Pacer>,
     /// The limit that the user has set.
     pub(super) rate: Arc<RateLimit>,
+    /// Peers that count as having no room for pieces until the given time.
+    pub(super) refusing: Arc<Mutex<BTreeMap<PeerId, Instant>>>,
 }
 
 impl Context {
@@ -100,13 +105,6 @@ impl Context {
 
     /// Reads a peer's copy. Returns `None` if it is not valid or not sealed with `seal`.
     pub(super) async fn fetch(&self, peer: PeerId, block: BlockRef, seal: Seal) -> Option<Bytes> {
-        match self.peers.request(peer, Request::Fetch { block }).await {
-            Ok(Response::Fetched(Some((BlockState::Sealed(found), data))))
-                if found == seal && Seal::of(&data) == seal =>
-            {
-                Some(data)
-            }
-            _ => None,
-        }
+        Part { name: block, peer, seal: Some(seal) }.fetch(&*self.peers).await.ok()
     }
 }

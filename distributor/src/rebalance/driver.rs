@@ -46,6 +46,9 @@ const PACE: Pace = Pace {
     rest_max: Duration::from_secs(10),
 };
 
+/// Data that has only become cold takes a small part of the time while clients are active. A log moves from peer to peer,
+/// so they count as active for longer.
+const COOLING_PACE: Pace = Pace { active_for: Duration::from_secs(2), rest_factor: 30, ..PACE };
 /// The delay after a change before a pass starts, because changes often come in groups.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 
@@ -80,9 +83,20 @@ impl Rebalancer {
         seed: u64,
     ) -> Self {
         let rings = Arc::new(Rings::new(view.clone()));
-        let (pacer, rate) = (Arc::new(Pacer::new(PACE)), Arc::default());
-        let context =
-            Context { this_peer, keeper, peers, metadata, view, rings, work, pacer, rate };
+        let [pacer, cooling_pacer] = [PACE, COOLING_PACE].map(|pace| Arc::new(Pacer::new(pace)));
+        let context = Context {
+            this_peer,
+            keeper,
+            peers,
+            metadata,
+            view,
+            rings,
+            work,
+            pacer,
+            cooling_pacer,
+            rate: Arc::default(),
+            refusing: Arc::default(),
+        };
         let trigger = Arc::new(Notify::new());
         let tasks = [
             tokio::spawn(follow_ring(context.clone())),
@@ -144,17 +158,12 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
         let delay = backoff.pause();
         // More than a millisecond for each block was not work, but a wait for a slow peer.
         let work = outcome.counting.min(Duration::from_millis(blocks.0));
-        let recount = match outcome.found_gaps {
-            true => (work * SHARE_WITH_GAPS).clamp(delay, PERIOD),
-            // A store that takes less than a second to count is not worth an outdated number.
-            false if work < Duration::from_secs(1) => (work * SHARE_WITH_GAPS).max(MIN_RECOUNT),
-            false => (work * ROUTINE_SHARE).min(ROUTINE_MAX),
-        };
+        let recount = recount_delay(&outcome, work, delay);
         // Blocks that came or went during the pass count as a change too: it may have missed them.
         let keeper = &context.keeper;
         let next = async move {
             if outcome.is_unfinished() {
-                return sleep(delay).await;
+                return sleep(recount).await;
             }
             let end = Instant::now() + PERIOD;
             while Instant::now() < end {
@@ -188,6 +197,21 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
     }
 }
 
+/// The least time until the next pass, if nothing changes. The last one has counted for `work`, and `backoff` is for retries.
+fn recount_delay(last: &Outcome, work: Duration, backoff: Duration) -> Duration {
+    // A store that takes less than a second to count is not worth an outdated number.
+    let is_small = work < Duration::from_secs(1);
+    if last.is_unfinished() && (is_small || last.made_progress || last.is_interrupted) {
+        backoff
+    } else if last.is_unfinished() || last.found_gaps {
+        (work * SHARE_WITH_GAPS).clamp(backoff, PERIOD)
+    } else if is_small {
+        (work * SHARE_WITH_GAPS).max(MIN_RECOUNT)
+    } else {
+        (work * ROUTINE_SHARE).min(ROUTINE_MAX)
+    }
+}
+
 /// Watches for changes that require a new pass.
 struct Changes {
     view: View,
@@ -204,6 +228,7 @@ struct State {
     marks: Vec<(VolumeId, Mark)>,
     deleted_volumes: Option<u64>,
     volumes: Option<Revision>,
+    revision: Option<Revision>,
 }
 
 /// What decides where copies are, and where they should be.
@@ -237,6 +262,7 @@ impl State {
         Self {
             places: Places::of(known),
             marks: marks(known),
+            revision: known.revision(),
             deleted_volumes: known.all.as_ref().map(|all| all.deleted()),
             volumes: known.all.as_ref().map(|all| all.revision),
         }
@@ -273,7 +299,12 @@ impl Changes {
             if !last.is_interrupted {
                 let mut progress = keeper.progress();
                 progress.ring = self.last_state.places.ring.unwrap_or_default().0;
-                (progress.unchecked_blocks, progress.counted_revision) = (0, known.revision());
+                progress.unchecked_blocks = 0;
+                // Who waits for the blocks to be in place must also wait for the pass that a new mark starts.
+                progress.counted_revision = match marks(known) == self.last_state.marks {
+                    true => known.revision(),
+                    false => progress.counted_revision.max(self.last_state.revision),
+                };
             }
             None
         };

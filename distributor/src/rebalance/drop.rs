@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use torus_blockstore::{BlockRef, BlockState, PeerId};
+use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 use torus_metadata::{Queries, VolumeList};
 
 use super::pass::{Pass, SealedBlock};
@@ -36,41 +36,51 @@ impl Pass<'_> {
         };
         let mut droppable = Vec::new();
         for sealed in sealed {
-            if self.is_in_open_window(&volumes, &sealed.block).await {
+            if self.is_in_open_window(&volumes, &sealed.block, self.context.this_peer).await {
                 self.outcome.blocked += 1;
             } else {
                 droppable.push(sealed);
             }
         }
-        let block_size = u64::from(self.context.keeper.store().geometry().block_size);
-        let at_once = usize::try_from(MAX_VERIFIED_BYTES / block_size).unwrap_or(1).clamp(1, 32);
-        for chunk in droppable.chunks(at_once) {
+        for chunk in droppable.chunks(self.verified_at_once()) {
             let dropped = self.confirm_and_drop(chunk).await;
             self.outcome.made_progress |= dropped > 0;
             self.outcome.to_retry += chunk.len() as u64 - dropped;
         }
     }
 
-    /// Whether an open window places the block on this peer. Returns `true` if that is unknown.
-    async fn is_in_open_window(&self, volumes: &VolumeList, block: &BlockRef) -> bool {
+    /// Whether an open window places the block on a peer. Returns `true` if that is unknown.
+    pub(super) async fn is_in_open_window(
+        &self,
+        volumes: &VolumeList,
+        block: &BlockRef,
+        peer: PeerId,
+    ) -> bool {
         let Some(volume) = volumes.volumes.get(&block.volume) else { return true };
         for window in windows_of(volume, *block) {
             let Ok(ring) = self.context.rings.version(window.ring).await else { return true };
             let layout = volume.window_layout(window, ring.ring());
-            if ring.places_in(block, &window.excluded, &layout).contains(&self.context.this_peer) {
+            if ring.places_in(block, &window.excluded, &layout).contains(&peer) {
                 return true;
             }
         }
         false
     }
 
-    /// Drops the blocks that the other peers confirm. Returns their number.
-    async fn confirm_and_drop(&self, chunk: &[SealedBlock]) -> u64 {
+    /// The number of blocks that are verified together.
+    pub(super) fn verified_at_once(&self) -> usize {
+        let block_size = u64::from(self.context.keeper.store().geometry().block_size);
+        usize::try_from(MAX_VERIFIED_BYTES / block_size).unwrap_or(1).clamp(1, 32)
+    }
+
+    /// The seals of the copies and pieces that these peers verify under the ring of this pass.
+    pub(super) async fn confirm(
+        &self,
+        places: Vec<(BlockRef, PeerId)>,
+    ) -> BTreeMap<(BlockRef, PeerId), Seal> {
         let mut questions: BTreeMap<PeerId, Vec<BlockRef>> = BTreeMap::new();
-        for sealed in chunk {
-            for &peer in &sealed.targets.peers {
-                questions.entry(peer).or_default().push(sealed.block);
-            }
+        for (name, peer) in places {
+            questions.entry(peer).or_default().push(name);
         }
         let version = self.ring.version();
         let answers = join_all(questions.into_iter().map(|(peer, blocks)| {
@@ -87,6 +97,16 @@ impl Pass<'_> {
                 }
             }
         }
+        confirmed
+    }
+
+    /// Drops the blocks that the other peers confirm. Returns their number.
+    async fn confirm_and_drop(&self, chunk: &[SealedBlock]) -> u64 {
+        let places = chunk
+            .iter()
+            .flat_map(|sealed| sealed.targets.peers.iter().map(|peer| (sealed.block, *peer)))
+            .collect();
+        let (confirmed, version) = (self.confirm(places).await, self.ring.version());
         let is_confirmed = |sealed: &&SealedBlock| {
             let by = |&peer: &PeerId| confirmed.get(&(sealed.block, peer)) == Some(&sealed.seal);
             sealed.targets.peers.iter().all(by)

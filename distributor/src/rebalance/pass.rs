@@ -19,7 +19,7 @@ use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
 use super::push::{Urgency, move_one};
 use super::redundancy::{Copies, Redundancy};
 use super::repair::settle;
-use super::targets::{Finder, Targets};
+use super::targets::{Finder, Local, Targets};
 use super::windows::other_placements;
 use crate::Placer;
 
@@ -27,7 +27,7 @@ use crate::Placer;
 const BATCH: usize = 512;
 
 /// The largest number of copies that are sent at the same time.
-const MAX_PUSHES: usize = 4;
+pub(super) const MAX_PUSHES: usize = 4;
 
 /// The most blocks that are remembered as wrong.
 const MAX_WRONG: usize = 1 << 16;
@@ -37,7 +37,7 @@ pub(super) struct Survey {
     /// The blocks that are not sealed on exactly the right peers.
     wrong: Vec<BlockRef>,
     /// The copies of the others.
-    others: Redundancy,
+    pub(super) others: Redundancy,
 }
 
 /// The result of a pass.
@@ -81,13 +81,13 @@ pub(super) struct Pass<'a> {
     pub(super) ring: Arc<Placer>,
     pub(super) outcome: Outcome,
     finder: Finder,
-    round: Round,
+    pub(super) round: Round,
     /// The rounds that must follow the first, and the number of copies to make or drop in them.
-    rounds: BTreeSet<Round>,
-    to_move: u64,
+    pub(super) rounds: BTreeSet<Round>,
+    pub(super) to_move: u64,
     /// `None` if too many blocks are wrong.
-    survey: Option<Survey>,
-    redundancy: Redundancy,
+    pub(super) survey: Option<Survey>,
+    pub(super) redundancy: Redundancy,
     on_one_host: u64,
     /// The peers on other hosts.
     elsewhere: BTreeSet<PeerId>,
@@ -99,7 +99,7 @@ pub(super) struct Pass<'a> {
 
 /// What a pass does in one round over the blocks. In this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Round {
+pub(super) enum Round {
     /// Count copies, and settle unsettled ones.
     Count,
     /// Make the missing copies of blocks with at most this [margin](Copies::margin).
@@ -214,11 +214,16 @@ impl<'a> Pass<'a> {
 
     /// Whether the ring has not changed since the start of the pass. Moves also end when a peer fails: they can take days,
     /// and the copies must be counted again.
-    fn is_current(&self) -> bool {
+    pub(super) fn is_current(&self) -> bool {
         let current = self.context.rings.current().map(|ring| ring.version());
         let is_up = |peer: &PeerId| self.context.peers.is_up(*peer);
         current == Some(self.ring.version())
             && (self.round == Round::Count || self.counted.iter().all(is_up))
+    }
+
+    /// When the pass leaves the remaining cold data to the next one. That can take days, and must not hold up other work.
+    pub(super) fn cooling_ends(&self) -> Instant {
+        self.began + (self.outcome.counting * 20).max(Duration::from_secs(60))
     }
 
     async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
@@ -233,7 +238,8 @@ impl<'a> Pass<'a> {
             self.outcome.is_interrupted = true;
             return;
         };
-        for (block, state, targets) in present {
+        for Local { name: block, state, targets, .. } in self.check_coded(present, &mut wrong).await
+        {
             match state {
                 BlockState::Sealed(seal) => sealed.push(SealedBlock { block, seal, targets }),
                 BlockState::Open { .. } if targets.peers.contains(&self.context.this_peer) => {}
@@ -266,10 +272,7 @@ impl<'a> Pass<'a> {
 
     /// Adds the targets to those of the blocks whose volumes are known. `None` if the view has another ring, or is being
     /// listed again: then its volumes may have settings that do not belong to the ring of this pass.
-    fn with_targets(
-        &mut self,
-        blocks: Vec<(BlockRef, BlockState)>,
-    ) -> Option<Vec<(BlockRef, BlockState, Targets)>> {
+    fn with_targets(&mut self, blocks: Vec<(BlockRef, BlockState)>) -> Option<Vec<Local>> {
         let mut full = self.ring.ring().present();
         full.retain(|peer| self.context.peers.usage(*peer).is_some_and(|it| it.is_nearly_full()));
         let known = self.context.view.read();
@@ -277,12 +280,11 @@ impl<'a> Pass<'a> {
         let all = known.all.as_ref().filter(|_| ring.version == self.ring.version())?;
         let count = blocks.len();
         let has_room = |peer| !full.contains(&peer);
-        let find = |(block, state): (BlockRef, _)| {
-            Some((
-                block,
-                state,
-                self.finder.find(&self.ring, all.volumes.get(&block.volume)?, &block, has_room),
-            ))
+        let block_size = self.context.keeper.store().geometry().block_size;
+        let find = |(name, state): (BlockRef, _)| {
+            let volume = all.volumes.get(&name.volume)?;
+            let targets = self.finder.find(&self.ring, volume, &name.whole(), has_room);
+            Some(Local::new(&self.ring, volume, (name, state), targets, block_size))
         };
         let found: Vec<_> = blocks.into_iter().filter_map(find).collect();
         self.outcome.blocked += (count - found.len()) as u64;
@@ -291,7 +293,9 @@ impl<'a> Pass<'a> {
 
     fn plan(&mut self, sealed: SealedBlock, replies: &BTreeMap<PeerId, RemoteCopy>) -> Planned {
         let (this_peer, SealedBlock { seal, targets, .. }) = (self.context.this_peer, &sealed);
-        let mut plan = plan_block(this_peer, *seal, &targets.peers, replies);
+        // Daemons before level 9 take no turns, and there is no cold data while they run.
+        let turn = targets.cold.as_ref().map_or(0, |_| seal.crc as usize);
+        let mut plan = plan_block(this_peer, *seal, &targets.peers, replies, turn);
         let lacks =
             |peer| matches!(replies.get(peer), Some(RemoteCopy::Missing | RemoteCopy::Unsealed));
         self.outcome.found_gaps |= targets.peers.iter().any(lacks);
@@ -308,7 +312,7 @@ impl<'a> Pass<'a> {
         Planned { sealed, plan, copies, is_cooling }
     }
 
-    async fn drop_deleted(&mut self, blocks: Vec<BlockRef>) {
+    pub(super) async fn drop_deleted(&mut self, blocks: Vec<BlockRef>) {
         if blocks.is_empty() {
             return;
         }
@@ -423,11 +427,16 @@ impl<'a> Pass<'a> {
         self.show_progress();
     }
 
+    /// Counts a block whose missing parts have `length` bytes each. Only the count of the first round is used.
+    pub(super) fn count_block(&mut self, copies: &Copies, length: u32) {
+        self.redundancy.add(copies, length);
+        self.on_one_host += u64::from(copies.is_counted && copies.is_on_one_host);
+    }
+
     /// Counts the copies, and decides which rounds must follow.
     fn count(&mut self, planned: &[Planned]) {
         for Planned { sealed, plan, copies, .. } in planned {
-            self.redundancy.add(copies, sealed.seal.length);
-            self.on_one_host += u64::from(copies.is_counted && copies.is_on_one_host);
+            self.count_block(copies, sealed.seal.length);
             self.to_move += plan.steps.len() as u64;
             if !plan.steps.is_empty() {
                 self.rounds.insert(Round::Copy(copies.margin()));
@@ -448,7 +457,9 @@ impl<'a> Pass<'a> {
 
     /// Pushes and settles copies on other peers, several at a time.
     async fn copy(&mut self, planned: Vec<Planned>, most: usize) {
-        let is_healing = self.ring.ring().members.iter().any(|member| member.is_away);
+        let is_healing = self.ring.has_absentees();
+        let is_tight = self.context.keeper.usage().is_nearly_full();
+        let cooling_ends = self.cooling_ends();
         let mut moves = Vec::new();
         let mut blocks = Vec::new();
         for (at, Planned { sealed, plan, copies, is_cooling }) in planned.into_iter().enumerate() {
@@ -458,14 +469,20 @@ impl<'a> Pass<'a> {
             } else {
                 for step in plan.steps {
                     let urgency = match copies.margin() {
-                        _ if is_cooling => Urgency::CanWait,
+                        _ if is_cooling && is_tight => Urgency::CanWait,
+                        _ if is_cooling => Urgency::Cooling,
                         2.. if is_healing => Urgency::CanWait,
                         ..2 if copies.wanted > 1 => Urgency::LastCopy,
                         _ => Urgency::Normal,
                     };
                     let (context, block, seal) = (self.context.clone(), sealed.block, sealed.seal);
                     let moved = async move {
-                        (at, step, move_one(context, block, seal, step, urgency).await)
+                        (
+                            at,
+                            step,
+                            urgency.is_due(cooling_ends)
+                                && move_one(context, block, seal, step, urgency).await,
+                        )
                     };
                     moves.push(moved.boxed());
                 }
@@ -512,7 +529,7 @@ impl<'a> Pass<'a> {
         self.drop_misplaced(misplaced).await;
     }
 
-    fn show_progress(&self) {
+    pub(super) fn show_progress(&self) {
         let mut progress = self.context.keeper.progress();
         progress.blocks_to_move = self.to_move;
         let moved = progress.bytes_moved - self.bytes_before;

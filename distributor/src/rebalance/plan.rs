@@ -5,9 +5,9 @@
 //!   the same content.
 //! - A missing reply is never interpreted as a missing copy.
 //! - If targets have the block, only the first of them pushes it to the others. If no target has
-//!   it, the peer with the smallest ID does, of those that are known to have it.
+//!   it, one of the peers that are known to have it does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockState, PeerId, Seal};
 
@@ -63,12 +63,14 @@ pub(crate) struct BlockPlan {
 }
 
 /// Plans the actions for a block that `this_peer` has with `seal`. `targets` are in the order of
-/// the ring. `copies` are the replies of the other targets, and perhaps of other peers.
+/// the ring. `copies` are the replies of the other targets, and perhaps of other peers. `turn` selects one of
+/// the other holders, in the order of their IDs.
 pub(crate) fn plan_block(
     this_peer: PeerId,
     seal: Seal,
     targets: &[PeerId],
     copies: &BTreeMap<PeerId, RemoteCopy>,
+    turn: usize,
 ) -> BlockPlan {
     let answer = |peer: &PeerId| {
         if *peer == this_peer {
@@ -77,8 +79,11 @@ pub(crate) fn plan_block(
         copies.get(peer).copied().unwrap_or(RemoteCopy::Unknown)
     };
     let has = |peer: &&PeerId| answer(peer) == RemoteCopy::Sealed(seal);
-    let holders = copies.keys().chain([&this_peer]).filter(has);
-    let pushes = targets.iter().find(has).or_else(|| holders.min()) == Some(&this_peer);
+    let in_turn = || {
+        let holders: BTreeSet<_> = copies.keys().chain([&this_peer]).filter(has).collect();
+        holders.iter().nth(turn % holders.len()).copied()
+    };
+    let pushes = targets.iter().find(has).or_else(in_turn) == Some(&this_peer);
     let mut plan = BlockPlan { steps: Vec::new(), local: LocalCopy::Keep, conflicts: Vec::new() };
     let mut is_complete = true;
     for peer in targets {
@@ -131,7 +136,7 @@ mod tests {
             };
             copies.insert(target, answer);
         }
-        let plan = plan_block(peer(1), seal, &targets, &copies);
+        let plan = plan_block(peer(1), seal, &targets, &copies, 0);
         let mut words: Vec<String> = Vec::new();
         for step in plan.steps {
             words.push(match step {
@@ -174,7 +179,7 @@ mod tests {
         let seal = Seal { length: 5, crc: 7 };
         let steps = |this_peer, other| {
             let copies = [(peer(other), RemoteCopy::Sealed(seal)), (peer(9), RemoteCopy::Missing)];
-            plan_block(peer(this_peer), seal, &[peer(9)], &copies.into()).steps
+            plan_block(peer(this_peer), seal, &[peer(9)], &copies.into(), 0).steps
         };
         assert_eq!([steps(1, 2), steps(2, 1)], [vec![Step::Push(peer(9))], vec![]]);
     }

@@ -2,23 +2,47 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use torus_blockstore::{BlockRef, PeerId, Seal};
 use torus_metadata::Healing;
 
 use super::context::Context;
 use super::plan::Step;
 use crate::keeper::REPAIR_EPOCH;
-use crate::{PeerError, Refusal, Request};
+use crate::{PeerError, Refusal, Request, Usage};
+
+/// How long a peer gets no pieces after its disk has refused one, perhaps because their table cannot grow.
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
 
 /// How much a copy is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
+    /// The block is safe, and has only become cold. Like the next one, but it gives way to clients even more.
+    Cooling,
     /// It leaves the last room of a peer to the writers: the blocks of a dead disk go to the other disks of its host, and
     /// when those are full, so is the cluster. Nor must cold data fill its class.
     CanWait,
     Normal,
+    /// Pieces replace copies on peers that are nearly full, so they may use a part of the reserve.
+    FreesSpace,
     /// One more failure loses the block, so it does not give way to clients.
     LastCopy,
+}
+
+impl Urgency {
+    /// Whether the move is made in a pass that has time for cold data until `cooling_ends`.
+    pub(super) fn is_due(self, cooling_ends: Instant) -> bool {
+        self != Self::Cooling || Instant::now() < cooling_ends
+    }
+
+    /// Whether a peer with this usage gets a part that it does not have.
+    pub(super) fn fits(self, usage: Option<Usage>) -> bool {
+        !usage.is_some_and(|usage| match self {
+            Self::Cooling | Self::CanWait => usage.is_nearly_full(),
+            Self::Normal | Self::LastCopy => usage.is_full(),
+            Self::FreesSpace => usage.is_half_of_reserve_used(),
+        })
+    }
 }
 
 /// Executes a step. Returns whether it succeeded.
@@ -29,45 +53,51 @@ pub(super) async fn move_one(
     step: Step,
     urgency: Urgency,
 ) -> bool {
-    let usage = |peer| context.peers.usage(peer);
+    let send =
+        |peer| paced(&context, seal.length.into(), urgency, send_now(&context, block, seal, peer));
     match step {
-        Step::Push(peer)
-            if urgency == Urgency::CanWait && usage(peer).is_some_and(|it| it.is_nearly_full()) =>
-        {
-            false
-        }
-        Step::Push(peer) if usage(peer).is_some_and(|it| it.is_full()) => {
+        Step::Push(peer) if !urgency.fits(context.peers.usage(peer)) => {
             tracing::debug!(%block, %peer, "cannot push a block to a full peer");
             false
         }
-        Step::Push(peer) => send(&context, block, seal, peer, urgency).await,
+        Step::Push(peer) => send(peer).await,
         Step::Settle(peer) => {
             let seal_request = Request::Seal { block, epoch: REPAIR_EPOCH, seal };
             // The peer already has a copy, so it needs no additional space.
-            context.peers.request(peer, seal_request).await.is_ok()
-                || send(&context, block, seal, peer, urgency).await
+            context.peers.request(peer, seal_request).await.is_ok() || send(peer).await
         }
     }
 }
 
-async fn send(
+/// Sends `bytes` within the limits of the user, and gives way to clients.
+pub(super) async fn paced(
     context: &Context,
-    block: BlockRef,
-    seal: Seal,
-    peer: PeerId,
+    bytes: u64,
     urgency: Urgency,
+    sent: impl Future<Output = bool>,
 ) -> bool {
-    let Healing { rebuild_rate, rebuild_rate_min, .. } = context.view.read().healing;
-    context.rate.set(rebuild_rate.unwrap_or(0));
-    context.rate.admit(seal.length.into(), || true).await;
-    let sent = send_now(context, block, seal, peer);
+    // The limit may be raised while all moves are waiting for it.
+    let is_limited = || {
+        let rate = context.view.read().healing.rebuild_rate;
+        context.rate.set(rate.unwrap_or(0));
+        rate.is_some()
+    };
+    if is_limited() {
+        context.rate.admit(bytes, is_limited).await;
+    }
+    let Healing { rebuild_rate_min, .. } = context.view.read().healing;
     if urgency == Urgency::LastCopy {
         return sent.await;
     }
-    let micros =
-        rebuild_rate_min.and_then(|rate| (u64::from(seal.length) * 1_000_000).checked_div(rate));
+    let micros = rebuild_rate_min.and_then(|rate| (bytes * 1_000_000).checked_div(rate));
     let period = micros.map_or(Duration::MAX, Duration::from_micros);
-    context.pacer.run_within(period, || context.keeper.client_load.hold_ups(), sent).await
+    let load = &context.keeper.client_load;
+    match urgency {
+        Urgency::Cooling => {
+            context.cooling_pacer.run_within(period, || load.activity(), sent).await
+        }
+        _ => context.pacer.run_within(period, || load.hold_ups(), sent).await,
+    }
 }
 
 async fn send_now(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
@@ -76,12 +106,29 @@ async fn send_now(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) 
         drop(context.peers.request(context.this_peer, Request::Suspect { block }).await);
         return false;
     };
-    let put = Request::Put { block, epoch: REPAIR_EPOCH, data };
+    deliver(
+        context,
+        block,
+        peer,
+        seal.length.into(),
+        Request::Put { block, epoch: REPAIR_EPOCH, data },
+    )
+    .await
+}
+
+/// Sends the request that stores a copy or a piece of `bytes`. Returns whether nothing is left to do for it.
+pub(super) async fn deliver(
+    context: &Context,
+    block: BlockRef,
+    peer: PeerId,
+    bytes: u64,
+    put: Request,
+) -> bool {
     match context.peers.request(peer, put).await {
         Ok(_) => {
             let mut progress = context.keeper.progress();
             progress.blocks_moved += 1;
-            progress.bytes_moved += u64::from(seal.length);
+            progress.bytes_moved += bytes;
             true
         }
         Err(PeerError::Refused(Refusal::Deleted)) => {
@@ -97,6 +144,9 @@ async fn send_now(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) 
         }
         Err(error) => {
             tracing::info!(%block, %peer, %error, "cannot push a block");
+            if block.piece().is_some() && error == Refusal::Disk.into() {
+                context.refusing.lock().insert(peer, Instant::now() + REFUSAL_BACKOFF);
+            }
             false
         }
     }

@@ -3,10 +3,12 @@
 //! Each block is counted by one peer: the first in the order of the ring that should store it and
 //! has it, or if there is none, the one with the smallest ID that has it. Blocks that are still
 //! being written are not counted, because their writer takes care of them.
+//!
+//! A block in pieces counts as having as many copies as peers must fail to lose it: three for all pieces of 4+2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{PeerId, Seal};
+use torus_blockstore::{ErasureCode, PeerId, Seal, VolumeId};
 
 use super::plan::RemoteCopy;
 
@@ -19,6 +21,12 @@ pub struct Redundancy {
     pub incomplete: u64,
     /// Bytes of the copies that peers should have and do not have.
     pub missing_bytes: u64,
+    /// Blocks that are stored in pieces.
+    pub coded: u64,
+    /// Those of them with too few pieces on peers that answer. They are not among `blocks`.
+    pub unreadable: u64,
+    /// The volume of one of those.
+    pub unreadable_volume: Option<VolumeId>,
 }
 
 /// The copies of one block.
@@ -34,6 +42,8 @@ pub(crate) struct Copies {
     pub(crate) is_counted: bool,
     /// Whether only the host of this peer has it, though the ring has others and the block should have several copies.
     pub(crate) is_on_one_host: bool,
+    /// Whether it is stored in pieces.
+    pub(crate) is_coded: bool,
 }
 
 impl Copies {
@@ -59,7 +69,14 @@ impl Copies {
             is_on_one_host: targets.len() > 1
                 && !elsewhere.is_empty()
                 && !holders().any(|peer| elsewhere.contains(peer)),
+            is_coded: false,
         }
+    }
+
+    /// A block with all its pieces in place.
+    pub(crate) fn of_complete(code: ErasureCode, is_counted: bool) -> Self {
+        let live = code.parity() + 1;
+        Self { live, wanted: live, missing: 0, is_counted, is_on_one_host: false, is_coded: true }
     }
 
     /// How many failures the block is from its loss. Blocks with the lowest number are copied first.
@@ -72,7 +89,11 @@ impl Redundancy {
     /// Counts a block of `length` bytes.
     pub(crate) fn add(&mut self, copies: &Copies, length: u32) {
         if copies.is_counted {
-            self.blocks[column(copies.live)] += 1;
+            match copies.live {
+                0 => self.unreadable += 1,
+                live => self.blocks[column(live)] += 1,
+            }
+            self.coded += u64::from(copies.is_coded);
             self.incomplete += u64::from(copies.live < copies.wanted);
             self.missing_bytes += copies.missing as u64 * u64::from(length);
         }
@@ -93,11 +114,22 @@ impl Redundancy {
         }
     }
 
+    /// Records that a block has got `count` parts of `length` bytes. The next count says how safe it is with them.
+    pub(crate) fn gain_parts(&mut self, copies: &Copies, count: usize, length: u32) {
+        if copies.is_counted {
+            self.missing_bytes =
+                self.missing_bytes.saturating_sub(count as u64 * u64::from(length));
+        }
+    }
+
     /// The sum of what several peers have counted.
     #[must_use]
     pub fn plus(mut self, other: &Self) -> Self {
         self.blocks.iter_mut().zip(other.blocks).for_each(|(sum, blocks)| *sum += blocks);
         self.incomplete += other.incomplete;
+        self.coded += other.coded;
+        self.unreadable += other.unreadable;
+        self.unreadable_volume = self.unreadable_volume.or(other.unreadable_volume);
         self.missing_bytes += other.missing_bytes;
         self
     }
@@ -130,7 +162,7 @@ mod tests {
         let mut counted = Redundancy::default();
         counted.add(&copies, seal.length);
         let show = |counted: &Redundancy| {
-            let Redundancy { blocks, incomplete, missing_bytes } = counted;
+            let Redundancy { blocks, incomplete, missing_bytes, .. } = counted;
             format!("{blocks:?} {incomplete} incomplete, {missing_bytes} B missing")
         };
         let mut text = vec![show(&counted)];
@@ -198,8 +230,18 @@ mod tests {
 
     #[test]
     fn peers_add_up() {
-        let one = Redundancy { blocks: [1, 0, 2, 0], incomplete: 1, missing_bytes: 7 };
-        let sum = Redundancy { blocks: [2, 0, 4, 0], incomplete: 2, missing_bytes: 14 };
+        let one = Redundancy {
+            blocks: [1, 0, 2, 0],
+            incomplete: 1,
+            missing_bytes: 7,
+            ..Redundancy::default()
+        };
+        let sum = Redundancy {
+            blocks: [2, 0, 4, 0],
+            incomplete: 2,
+            missing_bytes: 14,
+            ..Redundancy::default()
+        };
         assert_eq!(one.plus(&one), sum);
     }
 }

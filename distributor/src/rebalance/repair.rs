@@ -1,15 +1,18 @@
-//! Repairs single local copies that are corrupt or unsettled.
+//! Repairs single local copies and pieces that are corrupt or unsettled.
 
 use std::collections::BTreeMap;
 
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 
+use super::coding::make;
 use super::context::Context;
 use super::plan::RemoteCopy;
-use crate::Request;
+use super::push::Urgency;
 use crate::keeper::{Damage, REPAIR_EPOCH};
+use crate::{Part, Parts, Request};
 
 /// Why a local copy was not replaced.
+#[derive(PartialEq, Eq)]
 enum Unrepaired {
     /// The other peer has no valid copy, or does not answer.
     NoCopy,
@@ -25,7 +28,9 @@ pub(super) async fn repair(context: &Context, block: BlockRef) {
         Some(BlockState::Unsettled) => None,
         _ => return context.keeper.set_damage(block, None),
     };
-    let questions = context.others().into_iter().map(|peer| (peer, vec![block]));
+    // No other peer should have the same piece.
+    let asked = if block.piece().is_some() { Vec::new() } else { context.others() };
+    let questions = asked.into_iter().map(|peer| (peer, vec![block]));
     let copies = context.ask_states(questions.collect()).await.remove(&block).unwrap_or_default();
     let Some(seal) = seal else {
         settle(context, block, &copies).await;
@@ -33,22 +38,46 @@ pub(super) async fn repair(context: &Context, block: BlockRef) {
     };
     tracing::warn!(%block, "the local copy of a block is corrupt");
     context.keeper.count_damage(block);
+    let mut result = Err(Unrepaired::NoCopy);
     for (&source, _) in copies.iter().filter(|(_, copy)| **copy == RemoteCopy::Sealed(seal)) {
-        match replace(context, block, seal, source).await {
-            Ok(()) => {
-                tracing::info!(%block, %source, "repaired the local copy of a block");
-                context.keeper.counters().repaired += 1;
-                return context.keeper.set_damage(block, None);
-            }
-            Err(Unrepaired::NotStored) => {
-                tracing::warn!(%block, "cannot repair a block: the store does not take the valid copy");
-                return context.keeper.set_damage(block, Some(Damage::Here));
-            }
-            Err(Unrepaired::NoCopy) => {}
+        if result == Err(Unrepaired::NoCopy) {
+            result = replace(context, block, seal, source).await;
         }
     }
-    tracing::warn!(%block, "cannot repair a block: no reachable peer has a valid copy");
-    context.keeper.set_damage(block, Some(Damage::Everywhere));
+    if result == Err(Unrepaired::NoCopy) {
+        result = rebuild(context, block, seal).await;
+    }
+    let damage = match result {
+        Ok(()) => {
+            tracing::info!(%block, "repaired the local copy of a block");
+            context.keeper.counters().repaired += 1;
+            None
+        }
+        Err(Unrepaired::NotStored) => {
+            tracing::warn!(%block, "cannot repair a block: the store does not take the valid copy");
+            Some(Damage::Here)
+        }
+        Err(Unrepaired::NoCopy) => {
+            tracing::warn!(%block, "cannot repair a block: no reachable peer has a valid copy");
+            Some(Damage::Everywhere)
+        }
+    };
+    context.keeper.set_damage(block, damage);
+}
+
+/// Replaces a local copy or piece with one that is made from the other parts of its block.
+async fn rebuild(context: &Context, name: BlockRef, seal: Seal) -> Result<(), Unrepaired> {
+    let own = Part { name, peer: context.this_peer, seal: Some(seal) };
+    let asked = [context.others(), vec![own.peer]].concat();
+    let parts = Parts::ask(&*context.peers, &asked, &[name.whole()]).await.into_values();
+    let sources: Vec<Part> =
+        parts.flat_map(|parts| parts.with_seal(seal)).filter(|part| *part != own).collect();
+    let data = make::contents(context, seal, &sources, &[own])
+        .await
+        .and_then(|mut all| all.pop())
+        .ok_or(Unrepaired::NoCopy)?;
+    let stored = context.peers.request(own.peer, make::put(own, seal, data, Urgency::Normal)).await;
+    stored.map(drop).map_err(|_| Unrepaired::NotStored)
 }
 
 /// Settles a local copy with the seal or the content of another peer. Returns whether it succeeded.

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{BlockRef, Layout, PeerId};
+use torus_blockstore::{BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
 use torus_metadata::Volume;
 
-use crate::Placer;
+use crate::{Part, Placer};
 
 /// Where a block belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,8 +14,90 @@ pub(super) struct Targets {
     pub(super) peers: Vec<PeerId>,
     /// Whether this peer keeps its copy even if it is not one of them.
     pub(super) is_kept: bool,
-    /// Set if the block is cold.
+    /// Whether their class has too few peers or hosts.
+    pub(super) is_short: bool,
+    /// Set if the block belongs to the cold class.
     pub(super) cold: Option<Layout>,
+}
+
+/// The parts that a block should have, if it has pieces or should have them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Goal {
+    /// `None`: it goes back to copies.
+    pub(super) code: Option<ErasureCode>,
+    pub(super) places: Vec<(BlockRef, PeerId)>,
+    /// Whether the ring has a place for every part.
+    pub(super) is_whole: bool,
+    /// How many copies the block should have while it has any.
+    pub(super) copies: usize,
+    /// Whether the pieces make copies unnecessary. Otherwise a recovery may still look for them.
+    pub(super) replaces_copies: bool,
+    /// Whether the pieces take less space than the copies, on the same disks.
+    pub(super) frees_space: bool,
+}
+
+/// A copy or a piece on this peer.
+pub(super) struct Local {
+    pub(super) name: BlockRef,
+    pub(super) state: BlockState,
+    /// Those of the copies of its block.
+    pub(super) targets: Targets,
+    pub(super) goal: Option<Goal>,
+}
+
+impl Goal {
+    pub(super) fn parts(&self, seal: Seal) -> impl Iterator<Item = Part> {
+        self.places.iter().map(move |&(name, peer)| Part { name, peer, seal: Some(seal) })
+    }
+}
+
+impl Local {
+    pub(super) fn new(
+        placer: &Placer,
+        volume: &Volume,
+        (name, state): (BlockRef, BlockState),
+        targets: Targets,
+        block_size: u32,
+    ) -> Self {
+        let (block, copies) = (name.whole(), targets.peers.len());
+        let is_long =
+            state.seal().is_none_or(|seal| ErasureCode::applies_to(seal.length, block_size));
+        let in_pieces = volume.coding_of(&name).filter(|_| is_long).map(|coding| {
+            let places = coding.code.pieces().zip(placer.piece_places(&block, &coding));
+            let places: Vec<_> =
+                places.filter_map(|(piece, peer)| Some((piece.of(block), peer?))).collect();
+            let has_same_disks = volume.classes.cold().is_none() || volume.is_loading();
+            Goal {
+                code: Some(coding.code),
+                is_whole: places.len() == coding.code.width(),
+                places,
+                copies,
+                replaces_copies: volume.is_cold(&block),
+                frees_space: has_same_disks && coding.code.width() < copies * coding.code.data(),
+            }
+        });
+        let in_copies = || Goal {
+            code: None,
+            places: targets.peers.iter().map(|peer| (block, *peer)).collect(),
+            is_whole: !targets.is_short && copies > 0,
+            copies,
+            replaces_copies: false,
+            frees_space: false,
+        };
+        // No operator can give a deleted volume another code, and it must not hold up a drain. No peer releases copies for a
+        // goal that is not whole, so it does not matter that some may not know of the deletion.
+        let in_pieces = in_pieces
+            .filter(|goal| goal.is_whole || volume.trashed.is_none() || placer.has_absentees());
+        let goal = in_pieces.or_else(|| name.piece().map(|_| in_copies()));
+        Self { name, state, targets, goal }
+    }
+
+    /// The goal, if it is whole and has this part on this peer.
+    pub(super) fn goal_with_place(&self, this_peer: PeerId) -> Option<&Goal> {
+        self.goal
+            .as_ref()
+            .filter(|goal| goal.is_whole && goal.places.contains(&(self.name, this_peer)))
+    }
 }
 
 /// Finds the targets of blocks for one peer.
@@ -51,7 +133,8 @@ impl Finder {
                 .or_insert_with_key(|it| ring.check_class(it).is_err())
         };
         // A block that cannot move stays young, as it does for a peer with an older mark. So it is still repaired.
-        let cold = volume.is_cold(block).then(|| volume.layout_of(block, ring)).filter(|cold| {
+        let is_cold = volume.classes.cold().is_some() && volume.is_cold(block);
+        let cold = is_cold.then(|| volume.layout_of(block, ring)).filter(|cold| {
             ring.members.iter().any(|it| it.peer == this_peer && it.suits(cold))
                 || (!is_short(cold) && places(cold).into_iter().all(&has_room))
         });
@@ -63,8 +146,9 @@ impl Finder {
         let peers = places(&layout);
         let is_cold_place =
             || volume.kept_layout(block, ring).is_some_and(|it| places(&it).contains(&this_peer));
-        let is_kept = !peers.contains(&this_peer) && (is_short(&layout) || is_cold_place());
-        Targets { peers, is_kept, cold }
+        let is_short = is_short(&layout);
+        let is_kept = !peers.contains(&this_peer) && (is_short || is_cold_place());
+        Targets { peers, is_kept, is_short, cold }
     }
 }
 

@@ -2,6 +2,7 @@
 //! peer or a volume.
 
 mod away;
+mod codes;
 mod counts;
 mod deletions;
 mod work;
@@ -33,8 +34,11 @@ struct Daemon {
 }
 
 fn start_daemon(cluster: &Cluster, node: &Node) -> Daemon {
+    start_with_view(cluster, node, View::new(Arc::clone(&cluster.metadata) as _, Scope::All))
+}
+
+fn start_with_view(cluster: &Cluster, node: &Node, view: View) -> Daemon {
     let metadata = Arc::clone(&cluster.metadata) as Arc<dyn MetadataService>;
-    let view = View::new(Arc::clone(&metadata), Scope::All);
     let server = node.server.clone();
     let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.peers());
     let peers = Arc::new(peers) as Arc<dyn Peers>;

@@ -41,7 +41,11 @@ impl Points {
     }
 
     /// The indexes of all members, in the order in which their points follow that of the block.
-    pub(super) fn walk(&self, block: &BlockRef, members: usize) -> impl Iterator<Item = usize> {
+    pub(super) fn walk(
+        &self,
+        block: &BlockRef,
+        members: usize,
+    ) -> impl Iterator<Item = usize> + use<'_> {
         let key = halves(Md5::digest(block.encode()).into())[0];
         let start = self.0.partition_point(|&(point, _)| point <= key);
         let circle = self.0[start..].iter().chain(&self.0[..start]).map(|&(_, at)| at as usize);

@@ -1,5 +1,7 @@
 //! Tests of placements: golden values, balance, and the number of blocks that a change moves.
 
+mod pieces;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use expect_test::{Expect, expect};

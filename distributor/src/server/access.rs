@@ -30,8 +30,11 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
             may_read(block)
         }
         Request::ReadMany(ranges) => ranges.iter().all(|(block, _)| may_read(block)),
-        Request::State(StateQuery { blocks, .. }) => blocks.iter().all(may_read),
+        Request::State(StateQuery { blocks, .. }) | Request::Parts(blocks) => {
+            blocks.iter().all(may_read)
+        }
         Request::List { volume, .. } => volume.is_some_and(|volume| may(volume, Access::Read)),
+        Request::PutPiece { .. } | Request::Release { .. } => false,
         Request::Status | Request::FullStatus => true,
     }
 }

@@ -21,7 +21,7 @@ use crate::counters::Counted;
 use crate::outbox::Outbox;
 use crate::protocol::frame::{self, Frame, FrameReader, Head, REPLY};
 use crate::protocol::hello::{Hello, Welcome};
-use crate::protocol::{APPEND, LIST_MAX, encode_reply};
+use crate::protocol::{APPEND, BODY_EXTRA, LIST_MAX, encode_reply};
 use crate::{FrameError, Refusal, Request, Response};
 
 /// The timeout for the handshake.
@@ -238,6 +238,7 @@ impl Session<'_> {
         match request {
             Request::Fetch { .. } => self.block_size.into(),
             Request::List { .. } => LIST_MAX as u64 * 36,
+            Request::Parts(_) => BODY_EXTRA.into(),
             other => other.read_bytes().unwrap_or(0),
         }
     }

@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, DiskClass, INodeIndex, Layout, PeerId};
+use torus_blockstore::{
+    BlockIndex, BlockKind, BlockRef, DiskClass, ErasureCode, INodeIndex, Layout, PeerId,
+};
 
-use super::{Domains, Feed, Forwarding, Peer, Refusal, Ring, RingMember, Volume, Window};
+use super::{Coding, Domains, Feed, Forwarding, Peer, Refusal, Ring, RingMember, Volume, Window};
 use crate::planted::{InjectedBug, is_planted};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -28,6 +30,9 @@ pub struct Classes {
     /// `None`: a week.
     #[n(2)]
     pub cold_after_ms: Option<u64>,
+    /// For old data. `None`: it keeps its copies.
+    #[n(3)]
+    pub cold_code: Option<ErasureCode>,
 }
 
 impl Classes {
@@ -38,9 +43,19 @@ impl Classes {
         Self::COLD_AFTER_MS.contains(&self.period_ms()).then_some(()).ok_or(Refusal::COLD_AFTER)
     }
 
-    /// Whether some blocks are kept to one class.
+    /// Whether some blocks are kept to one class, or coded.
     pub fn are_set(&self) -> bool {
-        self.class.is_some() || self.cold_class.is_some()
+        self.class.is_some() || self.cold_class.is_some() || self.cold_code.is_some()
+    }
+
+    /// Whether old data is stored differently from new data.
+    pub fn has_cold_data(&self) -> bool {
+        self.cold().is_some() || self.cold_code.is_some()
+    }
+
+    /// How old data is coded, if it is.
+    pub fn coding(&self) -> Option<Coding> {
+        Some(Coding { code: self.cold_code?, class: self.cold().or(self.class.as_ref()).cloned() })
     }
 
     /// The class that old data moves to, if it moves.
@@ -81,7 +96,7 @@ impl Mark {
     }
 }
 
-/// How far the data of a volume has become cold. Empty unless it has a cold class.
+/// How far the data of a volume has become cold. Empty unless it has a cold class or a code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Cooling {
     /// Data blocks before it are cold.
@@ -145,9 +160,16 @@ impl Volume {
         self.cold_layout(block, ring).filter(|_| !is_planted(InjectedBug::ColdPlaceDrops))
     }
 
-    /// Whether a block belongs to the cold class now.
+    /// How the block of this copy or piece should be coded now, unless it is short. A piece proves that its block is cold,
+    /// whatever mark is known here.
+    pub fn coding_of(&self, name: &BlockRef) -> Option<Coding> {
+        let is_coded = name.piece().is_some() && !is_planted(InjectedBug::YoungPiecesDropped);
+        self.classes.coding().filter(|_| is_coded || self.is_cold(&name.whole()))
+    }
+
+    /// Whether a block is old enough for the cold class and the code.
     pub fn is_cold(&self, block: &BlockRef) -> bool {
-        self.classes.cold().is_some()
+        self.classes.has_cold_data()
             && block.kind == BlockKind::Data
             && (self.is_loading() || self.cooling.cold.is_some_and(|mark| mark.covers(block)))
     }
@@ -210,6 +232,33 @@ impl Ring {
                 member.class = peer.class().cloned();
             }
         }
+    }
+
+    /// Checks that there are enough peers and hosts for a volume with these classes and copies. What it needed `before` is
+    /// not checked: a class that has become too small must not prevent other changes.
+    ///
+    /// # Errors
+    /// [`Refusal::ClassTooSmall`] or [`Refusal::CodeTooWide`].
+    pub fn check_classes(
+        &self,
+        classes: &Classes,
+        copies: u32,
+        before: Option<(&Classes, u32)>,
+    ) -> Result<(), Refusal> {
+        let known: Vec<Layout> =
+            before.iter().flat_map(|(classes, copies)| classes.layouts(*copies)).collect();
+        classes
+            .layouts(copies)
+            .filter(|layout| !known.contains(layout))
+            .try_for_each(|layout| self.check_class(&layout))?;
+        let known = before.and_then(|(classes, _)| classes.coding());
+        let Some(coding) = classes.coding().filter(|coding| Some(coding) != known.as_ref()) else {
+            return Ok(());
+        };
+        // A dead host must not prevent new volumes. Their data keeps its copies until it is back.
+        let mut whole = self.clone();
+        whole.members.iter_mut().for_each(|member| member.is_away = false);
+        whole.check_code(&coding)
     }
 
     /// Checks that the class of a layout has as many peers and hosts for its copies as the whole ring has.

@@ -15,7 +15,7 @@
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
-//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks |
+//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -34,7 +34,7 @@ impl FeatureLevel {
     pub const COMPACTION: Self = Self(9);
     /// From this level on, volumes can be compressed.
     pub const COMPRESSION: Self = Self(9);
-    /// From this level on, peers and volumes have classes, and the copies of a volume can be changed.
+    /// From this level on, peers and volumes have classes, cold data can be coded, and the copies of a volume can be changed.
     pub const CLASSES: Self = Self(9);
     /// From this level on, schedules have defaults and a time of day.
     pub const DEFAULT_SCHEDULES: Self = Self(9);
@@ -182,6 +182,7 @@ fn with_settings(command: FeatureLevel, settings: &[VolumeSetting]) -> FeatureLe
         VolumeSetting::Class(_)
         | VolumeSetting::ColdClass(_)
         | VolumeSetting::ColdAfterMs(_)
+        | VolumeSetting::ColdCode(_)
         | VolumeSetting::Copies(_) => FeatureLevel::CLASSES,
     };
     settings.iter().map(level).fold(command, FeatureLevel::max)

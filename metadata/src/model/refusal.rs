@@ -3,7 +3,7 @@
 mod reasons;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{DiskClass, Epoch, VolumeId};
+use torus_blockstore::{DiskClass, Epoch, ErasureCode, VolumeId};
 
 use crate::model::{FeatureLevel, RingVersion};
 #[cfg(test)]
@@ -224,6 +224,42 @@ pub enum Refusal {
         #[n(0)]
         name: String,
     },
+    /// A peer would have two pieces of a block, or a host more than may be lost.
+    #[error("{}", too_wide(*code, class.as_ref(), *peers, *hosts, possible))]
+    #[n(36)]
+    CodeTooWide {
+        #[n(0)]
+        code: ErasureCode,
+        #[n(1)]
+        class: Option<DiskClass>,
+        #[n(2)]
+        peers: u64,
+        #[n(3)]
+        hosts: u64,
+        /// The codes that these peers can carry.
+        #[n(4)]
+        possible: Vec<ErasureCode>,
+    },
+}
+
+fn too_wide(
+    code: ErasureCode,
+    class: Option<&DiskClass>,
+    peers: u64,
+    hosts: u64,
+    possible: &[ErasureCode],
+) -> String {
+    let owner =
+        class.map_or_else(|| "the cluster".to_owned(), |class| format!("the class {class}"));
+    let possible =
+        possible.iter().map(ToString::to_string).reduce(|all, code| format!("{all} or {code}"));
+    format!(
+        "the code {code} needs {} peers, at most {} of them on one host, and {owner} has {peers} on {hosts} host{}, enough for {}",
+        code.width(),
+        code.parity(),
+        if hosts == 1 { "" } else { "s" },
+        possible.as_deref().unwrap_or("no code")
+    )
 }
 
 fn too_small(class: &DiskClass, peers: u64, hosts: u64, copies: u32) -> String {

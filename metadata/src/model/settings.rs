@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{DiskClass, Size};
+use torus_blockstore::{DiskClass, ErasureCode, Size};
 
 use super::{Classes, Refusal, Volume};
 
@@ -60,6 +60,8 @@ pub enum VolumeSetting {
     /// `None`: as many as the ring says.
     #[n(8)]
     Copies(#[n(0)] Option<u32>),
+    #[n(9)]
+    ColdCode(#[n(0)] Option<ErasureCode>),
 }
 
 impl Volume {
@@ -87,6 +89,7 @@ impl Volume {
                 VolumeSetting::Compress(is_on) => self.is_compressed = is_on,
                 VolumeSetting::Class(class) => self.classes.class = class,
                 VolumeSetting::ColdClass(class) => self.classes.cold_class = class,
+                VolumeSetting::ColdCode(code) => self.classes.cold_code = code,
                 VolumeSetting::ColdAfterMs(ms) => self.classes.cold_after_ms = Some(ms),
                 VolumeSetting::Copies(copies) if copies == self.block_spec.copies() => {}
                 VolumeSetting::Copies(copies) => {
@@ -105,12 +108,13 @@ impl Volume {
 
 impl VolumeDefaults {
     /// The settings that give a volume these.
-    pub(crate) fn settings(&self) -> [VolumeSetting; 4] {
+    pub(crate) fn settings(&self) -> [VolumeSetting; 5] {
         [
             VolumeSetting::Compress(self.is_compressed),
             VolumeSetting::Class(self.classes.class.clone()),
             VolumeSetting::ColdClass(self.classes.cold_class.clone()),
             VolumeSetting::ColdAfterMs(self.classes.period_ms()),
+            VolumeSetting::ColdCode(self.classes.cold_code),
         ]
     }
 }
@@ -148,6 +152,8 @@ impl fmt::Display for VolumeSetting {
             Self::ColdClass(None) => write!(f, "no cold class"),
             Self::ColdClass(Some(class)) => write!(f, "cold class {class}"),
             Self::ColdAfterMs(ms) => write!(f, "cold after {:?}", Duration::from_millis(*ms)),
+            Self::ColdCode(None) => write!(f, "no cold code"),
+            Self::ColdCode(Some(code)) => write!(f, "cold code {code}"),
             Self::Copies(None) => write!(f, "the cluster's replication"),
             Self::Copies(Some(copies)) => write!(f, "replication {copies}"),
         }

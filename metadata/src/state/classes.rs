@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use torus_blockstore::Layout;
-
 use super::{Change, State};
 use crate::model::{Command, Cooling, Event, Refusal, Ring, RingVersion, Volume, VolumeFormat};
 use crate::planted::{InjectedBug, is_planted};
@@ -22,7 +20,7 @@ impl State {
     pub(super) fn place_new(&self, volume: &mut Volume) -> Result<(), Refusal> {
         if volume.has_own_layout() {
             let ring = self.ring_with_classes()?;
-            volume.layouts(&ring).try_for_each(|layout| ring.check_class(&layout))?;
+            ring.check_classes(&volume.classes, volume.copies(&ring), None)?;
             (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
         }
         Ok(())
@@ -31,9 +29,7 @@ impl State {
     /// For a restored volume. A class that has lost a host must not prevent the restore, so then it gets none.
     pub(super) fn give_default_classes(&self, volume: &mut Volume) {
         let classes = &self.defaults.classes;
-        let fit = |ring: Ring| {
-            classes.layouts(volume.copies(&ring)).all(|it| ring.check_class(&it).is_ok())
-        };
+        let fit = |ring: Ring| ring.check_classes(classes, volume.copies(&ring), None).is_ok();
         if self.ring_with_classes().is_ok_and(fit) {
             volume.classes = classes.clone();
         }
@@ -48,13 +44,17 @@ impl State {
         if copies > before.copies(&ring) && copies as usize > ring.members.len() {
             return Err(Refusal::COPIES);
         }
-        check_new_layouts(&ring, before.layouts(&ring), volume.classes.layouts(copies))?;
+        ring.check_classes(&volume.classes, copies, Some((&before.classes, before.copies(&ring))))?;
         self.check_no_old_clients(id)?;
-        if volume.classes.cold().is_none() {
+        if !volume.classes.has_cold_data() {
             volume.cooling = Cooling::default();
+        } else if volume.classes.cold().is_none() {
+            volume.cooling.staying = None;
         } else if before.classes.cold().is_none() && before.classes.class != volume.classes.class {
-            volume.cooling.staying =
-                before.present_mark().map(|it| (it, before.classes.class.clone()));
+            volume.cooling.staying = before
+                .present_mark()
+                .filter(|it| Some(*it) > before.cooling.cold)
+                .map(|it| (it, before.classes.class.clone()));
         }
         self.volumes.insert(id, volume.clone());
         let mut events = vec![Event::VolumeChanged(volume)];
@@ -108,35 +108,30 @@ impl State {
     }
 }
 
-/// A class that has become too small must not prevent other changes, so layouts that are `known` are not checked.
-pub(super) fn check_new_layouts(
-    ring: &Ring,
-    known: impl Iterator<Item = Layout>,
-    wanted: impl Iterator<Item = Layout>,
-) -> Result<(), Refusal> {
-    let known: Vec<Layout> = known.collect();
-    wanted.filter(|it| !known.contains(it)).try_for_each(|layout| ring.check_class(&layout))
-}
-
 impl Volume {
     /// Whether its blocks belong on other peers than those of `before`.
     pub(super) fn has_moved_from(&self, before: &Self) -> bool {
         let places = |it: &Self| {
-            (it.block_spec.copies(), it.classes.class.clone(), it.classes.cold_class.clone())
+            (
+                it.block_spec.copies(),
+                it.classes.class.clone(),
+                it.classes.cold_class.clone(),
+                it.classes.cold_code,
+            )
         };
         places(self) != places(before)
     }
 
     /// Its first content is complete, and stays cold.
     pub(super) fn end_loading(&mut self) {
-        if self.is_loading() && self.classes.cold().is_some() {
+        if self.is_loading() && self.classes.has_cold_data() {
             self.cooling = Cooling { cold: self.present_mark(), ..Cooling::default() };
         }
     }
 
     /// Whether it has data that is to become cold.
     fn is_cooling(&self) -> bool {
-        self.classes.cold().is_some()
+        self.classes.has_cold_data()
             && !self.is_loading()
             && self.present_mark() > self.cooling.cold
     }
@@ -161,7 +156,8 @@ impl Volume {
         }
         let due = next.extract_if(.., |(_, age_ms)| may_move && *age_ms >= period_ms).last();
         let Some((mark, _)) = due else { return false };
-        (*cold, *staying) = (Some(mark), None);
+        *cold = Some(mark);
+        staying.take_if(|(end, _)| *end <= mark);
         true
     }
 }

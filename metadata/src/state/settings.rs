@@ -3,7 +3,6 @@
 use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
-use super::classes::check_new_layouts;
 use super::{Change, State};
 use crate::model::{Event, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting};
 
@@ -34,11 +33,7 @@ impl State {
         new.classes.check()?;
         let ring = self.ring_with_classes()?;
         let copies = ring.replication;
-        check_new_layouts(
-            &ring,
-            self.defaults.classes.layouts(copies),
-            new.classes.layouts(copies),
-        )?;
+        ring.check_classes(&new.classes, copies, Some((&self.defaults.classes, copies)))?;
         self.defaults = new;
         Change::done(Vec::new())
     }

@@ -36,7 +36,9 @@ impl Moment {
         let LogPosition { inode, block: index, .. } = self.position;
         match (unmarked(block), block.kind) {
             (Some(_), _) => keeper_of(block).is_some_and(|keeper| keeper <= self.id),
-            (None, BlockKind::Data) => (block.inode, block.index) < (inode, index),
+            (None, BlockKind::Data | BlockKind::Piece(_)) => {
+                (block.inode, block.index) < (inode, index)
+            }
             (None, BlockKind::INode) => block.inode < inode || block.inode <= self.inode,
         }
     }

@@ -11,17 +11,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::{Strategy, prop, prop_oneof, proptest};
 
 use super::*;
-use crate::MfileOptions;
+use crate::{MfileOptions, Piece};
 
 const SMALL: u32 = 1024;
 const EARLIER: u64 = 18;
 const SLOTS: u64 = 27;
+/// Indexes from here on stand for pieces.
+const PIECE: u64 = 1000;
+
+/// Every fourth piece takes half a slot, and the others a quarter.
+fn block(index: u64) -> BlockRef {
+    let piece = if index.is_multiple_of(4) { Piece::all().next() } else { Piece::all().last() };
+    piece
+        .filter(|_| index >= PIECE)
+        .map_or(super::block(index), |piece| piece.of(super::block(index)))
+}
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Append(u64, usize),
     Seal(u64),
     Put(u64, usize),
+    PutPiece(u64),
     Delete(u64),
     Pack,
     Sync,
@@ -111,6 +122,13 @@ impl Model {
                 self.set(index, Content::Sealed(bytes.clone()));
                 store.put(block(index), &bytes).is_ok()
             }
+            Step::PutPiece(index) => {
+                let size =
+                    block(index).piece().unwrap().code().piece_size(store.geometry().block_size);
+                let bytes = content(self.writes, size as usize);
+                self.set(index, Content::Sealed(bytes.clone()));
+                store.put_piece(block(index), Seal::of(&bytes), &bytes).is_ok()
+            }
             Step::Delete(index) => {
                 self.set(index, Content::Absent);
                 store.delete(block(index)).is_ok()
@@ -149,7 +167,9 @@ fn matches_model(store: &Mfile, index: u64, content: &Content) -> bool {
             read(store, block(index), *durable) == bytes[..*durable]
         }
         (Some(BlockState::Sealed(seal)), Content::Sealed(bytes)) => {
-            seal == Seal::of(bytes) && read(store, block(index), bytes.len()) == *bytes
+            seal == Seal::of(bytes)
+                && store.content_seal(block(index)) == Some(seal)
+                && read(store, block(index), bytes.len()) == *bytes
         }
         _ => false,
     }
@@ -177,13 +197,13 @@ pub(super) fn open_with(disk: &SimDisk, block_size: u32) -> Mfile {
 
 /// Its slots are large enough for seven cells.
 fn disk_with_cells() -> SimDisk {
-    let disk = SimDisk::new(1, 1 << 20);
+    let disk = SimDisk::new(1, 2 << 20);
     open_with(&disk, 32 << 10);
     disk
 }
 
 fn disk_with_earlier_blocks() -> SimDisk {
-    let disk = SimDisk::new(1, 1 << 20);
+    let disk = SimDisk::new(1, 2 << 20);
     let store = open_small(&disk);
     for index in 0..EARLIER {
         store.put(block(100 + index), &content(index, 300)).unwrap();
@@ -336,6 +356,32 @@ fn blocks_are_packed_replaced_and_deleted() {
     explore(&disk_with_cells(), &first, &second, 12);
 }
 
+#[test]
+fn pieces_are_stored_moved_together_and_deleted() {
+    use Step::{Delete, Pack, Put, PutPiece, Sync};
+    let mut first: Vec<_> = (PIECE..PIECE + 9).map(PutPiece).collect();
+    first.extend([
+        Sync,
+        PutPiece(PIECE + 1),
+        Delete(PIECE),
+        Delete(PIECE + 2),
+        Delete(PIECE + 3),
+        Sync,
+    ]);
+    // The slots that become free then hold a block, and pieces of the other size.
+    first.extend([Pack, Sync, Sync, Put(1, 1024), PutPiece(PIECE + 9), Sync]);
+    let second = [
+        PutPiece(PIECE + 12),
+        Delete(PIECE + 5),
+        Sync,
+        Pack,
+        Put(2, 1024),
+        PutPiece(PIECE + 2),
+        Sync,
+    ];
+    explore(&disk_with_earlier_blocks(), &first, &second, 8);
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let index = 0..5_u64;
     prop_oneof![
@@ -343,6 +389,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => index.clone().prop_map(Step::Seal),
         2 => (index.clone(), 0..1024_usize).prop_map(|(index, length)| Step::Put(index, length)),
         2 => index.prop_map(Step::Delete),
+        1 => (PIECE..PIECE + 3).prop_map(Step::PutPiece),
+        1 => (PIECE..PIECE + 3).prop_map(Step::Delete),
         2 => prop::strategy::Just(Step::Pack),
         3 => prop::strategy::Just(Step::Sync),
     ]

@@ -1,13 +1,14 @@
 //! The arguments of the commands for the settings of a cluster.
 
+use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use torus_blockstore::DiskClass;
+use torus_blockstore::{DiskClass, ErasureCode};
 use torus_client::clock::duration;
 use torus_client::size::{Bytes, SizeError};
-use torus_client::volumes::settings::optional_class;
+use torus_client::volumes::settings::optional;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -46,15 +47,21 @@ pub(crate) enum Setting {
     Class {
         /// Such as ssd, or 'any'
         #[arg(value_name = "CLASS")]
-        class: OptionalClass,
+        class: Optional<DiskClass>,
     },
     /// The class that the old data of new volumes moves to. Existing ones do not change
     ColdClass {
         /// Such as hdd, or 'off'
         #[arg(value_name = "CLASS")]
-        class: OptionalClass,
+        class: Optional<DiskClass>,
     },
-    /// How long after it was written the data of new volumes moves to their cold class
+    /// The erasure code for the old data of new volumes. Existing ones do not change
+    ColdCode {
+        /// 2+1, 2+2, 4+2 or 'off'
+        #[arg(value_name = "CODE")]
+        code: Optional<ErasureCode>,
+    },
+    /// How long after it was written the data of new volumes is old
     ColdAfter {
         /// Such as 7d
         #[arg(value_name = "TIME", value_parser = duration)]
@@ -76,15 +83,15 @@ pub(crate) struct HealAfter(pub(crate) Option<u64>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RebuildRate(pub(crate) Option<u64>);
 
-/// A class, or `None` for `any` and `off`.
+/// A class or a code, or `None` for `any` and `off`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct OptionalClass(pub(crate) Option<DiskClass>);
+pub(crate) struct Optional<T>(pub(crate) Option<T>);
 
-impl FromStr for OptionalClass {
+impl<T: FromStr<Err: Display>> FromStr for Optional<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        optional_class(text).map(Self)
+        optional(text).map(Self)
     }
 }
 

@@ -30,7 +30,7 @@ fn the_seeds_commands_are_understood() {
     check(
         "volume create-block myVolume 10GiB",
         expect![[
-            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, class: None, cold_class: None, cold_after: None } }))"#
+            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } } }))"#
         ]],
     );
 }
@@ -124,7 +124,7 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume create-block disk 1GiB --replication 3 --block-spec crc",
         expect![[
-            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, class: None, cold_class: None, cold_after: None } }))"#
+            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } } }))"#
         ]],
     );
     check(
@@ -143,26 +143,26 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume clone disk@mon copy",
         expect![[
-            r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, class: None, cold_class: None, cold_after: None } })"#
+            r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } } })"#
         ]],
     );
     check(
         "volume clone disk copy",
         expect![[
-            r#"Volume(Clone { source: Volume("disk"), name: "copy", settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, class: None, cold_class: None, cold_after: None } })"#
+            r#"Volume(Clone { source: Volume("disk"), name: "copy", settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } } })"#
         ]],
     );
     check("volume flatten copy", expect![[r#"Volume(Flatten { names: ["copy"] })"#]]);
     check(
         "volume import disk.img disk --size 1GiB",
         expect![[
-            r#"Volume(Import(Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression { compress: false, no_compress: false }, force: false, fill: Fill { wait: false, rate: None } }))"#
+            r#"Volume(Import(Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: false, fill: Fill { wait: false, rate: None } }))"#
         ]],
     );
     check(
         "volume import - disk --replication 2 --force",
         expect![[
-            r#"Volume(Import(Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression { compress: false, no_compress: false }, force: true, fill: Fill { wait: false, rate: None } }))"#
+            r#"Volume(Import(Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: true, fill: Fill { wait: false, rate: None } }))"#
         ]],
     );
     check(

@@ -30,6 +30,7 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
             Setting::Compress { state } => new_defaults.is_compressed = *state == Switch::On,
             Setting::Class { class } => classes.class.clone_from(&class.0),
             Setting::ColdClass { class } => classes.cold_class.clone_from(&class.0),
+            Setting::ColdCode { code } => classes.cold_code = code.0,
             Setting::ColdAfter { time } => {
                 classes.cold_after_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
             }
@@ -41,6 +42,7 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
             Setting::Compress { .. }
             | Setting::Class { .. }
             | Setting::ColdClass { .. }
+            | Setting::ColdCode { .. }
             | Setting::ColdAfter { .. },
         ) => {
             cluster.execute(Command::SetVolumeDefaults(new_defaults.clone())).await?;
@@ -65,6 +67,7 @@ fn report(healing: Healing, defaults: &VolumeDefaults) -> Report {
         ("compress", switch(defaults.is_compressed)),
         ("class", or_word(defaults.classes.class.as_ref(), "any")),
         ("cold-class", or_word(defaults.classes.cold_class.as_ref(), "off")),
+        ("cold-code", or_word(defaults.classes.cold_code.as_ref(), "off")),
         ("cold-after", span(defaults.classes.period_ms())),
     ];
     let meaning = match healing {
@@ -96,6 +99,7 @@ mod tests {
             compress          off
             class             any
             cold-class        off
+            cold-code         off
             cold-after        7days
 
             Blocks of peers that are absent for longer than heal-after are copied to others.
@@ -107,7 +111,7 @@ mod tests {
             rebuild_rate: Some(50 << 20),
             rebuild_rate_min: None,
         };
-        expect![[r#"{"class":null,"cold_after_ms":604800000,"cold_class":null,"compress":true,"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
+        expect![[r#"{"class":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
             .assert_eq(&report(off, &VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() }).json.to_string());
     }
 

@@ -1,5 +1,6 @@
 //! `torusctl ring`: the ring, which places blocks on peers.
 
+mod explain;
 mod placement;
 
 use torus_client::cluster::Cluster;
@@ -45,9 +46,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
         RingCommand::Plan { add, remove, weight } => {
             placement::plan(cluster, add, remove, weight).await
         }
-        RingCommand::Explain { volume, offset } => {
-            placement::explain(cluster, volume, *offset).await
-        }
+        RingCommand::Explain { volume, offset } => explain::explain(cluster, volume, *offset).await,
     }
 }
 

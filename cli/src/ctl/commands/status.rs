@@ -9,11 +9,12 @@ use torus_client::status::hosts::Hosts;
 use torus_client::status::overview::{Overview, Store};
 use torus_client::status::peers::share;
 use torus_client::status::problems::{ProblemCode, Severity, problems};
-use torus_client::text::count;
+use torus_client::status::survival::{is_exact, protected};
+use torus_client::text::{count, some_names};
 
 use crate::ctl::tables;
 use crate::ctl::tables::peers::Columns;
-use crate::report::Report;
+use crate::report::{Report, cell, table};
 
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     Ok(report(&Overview::read(cluster).await?))
@@ -47,9 +48,10 @@ fn report(overview: &Overview) -> Report {
             text.push_str("(the last state known to one peer; not confirmed by a majority)\n");
         }
         text.push_str(&format!(
-            "{}{quorum}Hosts     {}\n\n{}{}",
+            "{}{quorum}Hosts     {}\n\n{}{}{}",
             capacity(store),
             hosts.line(&overview.group, store),
+            protection(store),
             tables::peers::classes(&store.peers),
             tables::peers::list(&store.peers, Columns::Overview)
         ));
@@ -59,6 +61,27 @@ fn report(overview: &Overview) -> Report {
     }
     text.push_str(&tables::problems(&problems));
     Report::new(text, status(overview, &problems))
+}
+
+/// What each volume survives, once some have a code.
+fn protection(store: &Store) -> String {
+    if store.metadata.codings().is_empty() && store.peers.safety.redundancy.coded == 0 {
+        return String::new();
+    }
+    let rows = protected(store).into_iter().map(|group| {
+        vec![
+            some_names(group.volumes.iter().map(String::as_str)),
+            group.replication.to_string(),
+            cell(group.cold_code, "-"),
+            group.survives.to_string(),
+        ]
+    });
+    let note = if is_exact(&store.peers) {
+        "\n"
+    } else {
+        "(at least: until all blocks are in place, the least safe one counts for every volume)\n\n"
+    };
+    table(&["VOLUMES", ">COPIES", "COLD CODE", "DATA SURVIVES"], rows) + note
 }
 
 fn capacity(store: &Store) -> String {

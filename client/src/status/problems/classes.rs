@@ -10,10 +10,7 @@ use crate::metadata::{Metadata, handles};
 use crate::status::classes::{fewer_zones, lack_of_class};
 use crate::status::hosts::Hosts;
 use crate::status::overview::Store;
-use crate::text::count;
-
-/// A message names at most so many volumes.
-const NAMES_MAX: usize = 5;
+use crate::text::{count, some_names};
 
 pub(super) fn of_classes(store: &Store) -> Vec<Problem> {
     let (metadata, running) = (&store.metadata, store.peers.running());
@@ -29,7 +26,7 @@ pub(super) fn of_classes(store: &Store) -> Vec<Problem> {
     let small = layouts.filter_map(|layout| of_size(metadata, &layout));
     let cold: BTreeSet<&DiskClass> = volumes.iter().filter_map(|it| it.classes.cold()).collect();
     let full = cold.into_iter().filter_map(|class| of_cold_class(store, class));
-    lost.chain(small).chain(full).chain(of_mixture(metadata)).collect()
+    lost.chain(small).chain(full).chain(of_mixture(metadata)).chain(of_defaults(metadata)).collect()
 }
 
 fn of_size(metadata: &Metadata, layout: &Layout) -> Option<Problem> {
@@ -85,13 +82,13 @@ fn of_mixture(Metadata { ring, volumes, .. }: &Metadata) -> Option<Problem> {
     )))
 }
 
-/// `db, web and 7 more`
-fn names<'a>(mut volumes: impl Iterator<Item = &'a Volume>) -> String {
-    let first: Vec<&str> = volumes.by_ref().take(NAMES_MAX).map(|volume| &*volume.name).collect();
-    match volumes.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
+fn of_defaults(Metadata { ring, defaults, .. }: &Metadata) -> Option<Problem> {
+    let refusal = ring.check_classes(&defaults.classes, ring.replication, None).err()?;
+    Some(ProblemCode::DefaultsUnusable.problem(format!("new volumes cannot get the defaults, because {refusal}: add disks, or change them with 'torusctl cluster set'")))
+}
+
+pub(super) fn names<'a>(volumes: impl Iterator<Item = &'a Volume>) -> String {
+    some_names(volumes.map(|volume| &*volume.name))
 }
 
 #[cfg(test)]
@@ -108,6 +105,7 @@ mod tests {
     fn check(peers: &str, [class, cold_class]: [&str; 2], expected: Expect) {
         let Overview { group, store: Some(mut store), .. } = cluster(3, peers) else { panic!() };
         let classes = Classes {
+            cold_code: None,
             class: class.parse().ok(),
             cold_class: cold_class.parse().ok(),
             cold_after_ms: None,

@@ -33,7 +33,11 @@ fn of_blocks(store: &Store) -> Option<Problem> {
     let blocks = store.peers.safety.on_one_host;
     // Otherwise the peers that are down are the problem.
     let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
-    (blocks > 0 && are_all_up).then(|| {
+    // Or the code is.
+    let do_codes_fit = || {
+        store.metadata.codings().iter().all(|coding| store.metadata.ring.check_code(coding).is_ok())
+    };
+    (blocks > 0 && are_all_up && do_codes_fit()).then(|| {
         ProblemCode::BlocksOnOneHost.problem(format!(
             "{} would not survive the loss of one host: the peers copy them to other hosts; if this persists, add a \
              disk to the hosts that are full",

@@ -36,6 +36,10 @@ pub async fn run(
     }
     volume_key::check_unused()?;
     checks::volume_name(name)?;
+    if !arguments.tiers.all().is_empty() {
+        return Err(Failure::usage("a live import gets the default classes and code")
+            .with_hint("change them with 'torusctl volume set' once it has begun"));
+    }
     let (spec, compress) = (block_spec(cluster, layers).await?, arguments.compression.wanted());
     if compress == Some(true) {
         // An older daemon would ignore it.

@@ -39,12 +39,17 @@ impl<'a> New<'a> {
         arguments: &'a Import,
         size: u64,
     ) -> Result<Self, Failure> {
-        let Import { name, layers, compression, .. } = arguments;
+        let Import { name, layers, compression, tiers, .. } = arguments;
         if cluster.query(|meta| meta.volume_by_name(name)).await?.is_some() {
             return Err(refused(&Refusal::VolumeExists { name: name.to_owned() }));
         }
         let temporary = temporary_name(name);
-        let settings = Vec::from_iter(compression.wanted().map(VolumeSetting::Compress));
+        let settings = compression
+            .wanted()
+            .map(VolumeSetting::Compress)
+            .into_iter()
+            .chain(tiers.all())
+            .collect();
         let new = creation::NewVolume { name: temporary.clone(), size, settings };
         let volume = creation::create(cluster, new, layers).await?;
         Ok(Self { cluster, name, temporary, volume: volume.id })

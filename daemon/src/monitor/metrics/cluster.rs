@@ -7,6 +7,7 @@ use torus_client::status::problems::Severity;
 
 use super::{Metrics, Sample, Value};
 
+#[expect(clippy::too_many_lines, reason = "a table of the metrics")]
 pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
     let (store, group) =
         (sample.and_then(Sample::store), sample.and_then(|it| Some(&it.overview.as_ref()?.group)));
@@ -50,6 +51,12 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
             "Blocks that would not survive the loss of a host",
             |it| it.peers.safety.on_one_host,
         )
+        .add("cluster_blocks_coded", "Blocks that are stored in pieces", |it| {
+            it.peers.safety.redundancy.coded
+        })
+        .add("cluster_blocks_unreadable", "Blocks with too few pieces on peers that answer", |it| {
+            it.peers.safety.redundancy.unreadable
+        })
         .add("cluster_provisioned_bytes", "Size of all volumes", |it| it.provisioned())
         .add("cluster_blocks_incomplete", "Blocks that lack copies", |it| {
             it.peers.safety.redundancy.incomplete

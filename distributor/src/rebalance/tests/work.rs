@@ -90,3 +90,26 @@ async fn only_the_block_that_lacks_a_copy_is_looked_at_again() {
     let asked = || peers.asked.load(Ordering::Relaxed);
     eventually("three passes of two rounds, and one that confirms", || asked() == 100 + 6).await;
 }
+
+#[tokio::test]
+async fn moves_that_wait_for_a_low_rate_go_on_when_it_is_raised() {
+    let cluster = Cluster::start(2, 1, 1).await;
+    cluster.create_volume(1, None).await;
+    store_blocks(&cluster, 10).await;
+    let limit = |rebuild_rate| {
+        cluster.metadata.execute(Command::SetHealing(torus_metadata::Healing {
+            rebuild_rate,
+            ..Default::default()
+        }))
+    };
+    limit(Some(1)).await.unwrap();
+    let _daemons = start_daemons(&cluster);
+    set_ring(&cluster.metadata, 3, 1, [2]).await;
+
+    eventually("the moves have begun", || {
+        cluster.nodes[0].server.keeper().progress().blocks_to_move == 20
+    })
+    .await;
+    limit(None).await.unwrap();
+    wait_until_balanced(&cluster, 10).await;
+}

@@ -105,6 +105,7 @@ pub(super) fn classes() -> Classes {
     Classes {
         class: "ssd".parse().ok(),
         cold_class: "hdd".parse().ok(),
+        cold_code: "4+2".parse().ok(),
         cold_after_ms: Some(60_000),
     }
 }

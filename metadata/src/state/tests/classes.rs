@@ -31,6 +31,7 @@ fn command(line: &str) -> Command {
     let setting = |word: &&str| match word.split_once('=').unwrap() {
         ("class", class) => VolumeSetting::Class(class.parse().ok()),
         ("cold", class) => VolumeSetting::ColdClass(class.parse().ok()),
+        ("code", code) => VolumeSetting::ColdCode(code.parse().ok()),
         ("after", seconds) => VolumeSetting::ColdAfterMs(1000 * seconds.parse::<u64>().unwrap()),
         (_, copies) => VolumeSetting::Copies(copies.parse().ok()),
     };
@@ -243,4 +244,31 @@ fn blocks_never_heal_to_another_class() {
     };
     assert_eq!(found("set class=ssd"), None);
     assert_eq!(found("set cold=hdd"), Some(Obstacle::TooFewInClass { left: 1, needed: 2 }));
+}
+
+#[test]
+fn a_code_needs_a_place_for_each_piece_and_renews_the_ring() {
+    check(
+        "set code=4+2
+        set code=2+2 after=10
+        set cold=hdd
+        wait 15
+        set code=2+1
+        set code=off cold=hdd class=ssd",
+        expect![[r#"
+            set code=4+2: the code 4+2 needs 6 peers, at most 2 of them on one host, and the cluster has 4 on 4 hosts, enough for 2+1 or 2+2
+            set code=2+2 after=10: ring 3, 2 copies on any any any any
+            set cold=hdd: the code 2+2 needs 4 peers, at most 2 of them on one host, and the class hdd has 2 on 2 hosts, enough for no code
+            wait 15: ring 3, 2 copies on any any any any
+            set code=2+1: ring 4, 2 copies on any any any any
+            set code=off cold=hdd class=ssd: ring 5, 2 copies on hdd ssd hdd ssd
+        "#]],
+    );
+}
+
+#[test]
+fn a_peer_that_is_away_prevents_no_code() {
+    let mut state = state();
+    state.rings.get_mut(&state.ring).unwrap().members[0].is_away = true;
+    assert_eq!(state.apply(command("set code=2+2")).0.err(), None);
 }

@@ -156,6 +156,7 @@ fn peers(answers: &Answers) {
          cluster set compress on
          cluster set class any
          cluster set cold-class off
+         cluster set cold-code off
          cluster set cold-after 3d
          cluster maintenance on
          cluster get",

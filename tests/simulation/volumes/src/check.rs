@@ -6,17 +6,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use torus_blockstore::{BlockRef, BlockState, BlockStore, Layout, PeerId, Seal, VolumeId};
-use torus_distributor::Placer;
+use torus_blockstore::{
+    BlockRef, BlockState, BlockStore, ErasureCode, Layout, PeerId, Seal, VolumeId,
+};
+use torus_distributor::{Part, Parts, Placer};
 use torus_simulation::Chance;
 use torus_volume::Volume;
 
-use super::chain;
 use super::cluster::{Client, Cluster, Tracked};
+use super::hosts::node_of;
 use super::network::millis;
 use super::node::lock;
 use super::oracle::{Generation, SECTOR, content};
 use super::workload::{Failure, read_whole};
+use super::{BLOCK_SIZE, chain};
 
 /// Time limit for opening a volume without faults; the session of the former client must expire
 /// first.
@@ -113,35 +116,45 @@ pub(super) async fn step(
     }
 }
 
-/// The sealed copies of all blocks, by peer.
-type Copies = BTreeMap<BlockRef, BTreeMap<PeerId, Seal>>;
+/// Copies and pieces with their peers.
+type Holders = BTreeSet<(BlockRef, PeerId)>;
 
-fn copies(cluster: &Cluster) -> Copies {
-    let mut copies = Copies::new();
+/// The sealed copies and the pieces of all blocks.
+fn copies(cluster: &Cluster) -> BTreeMap<BlockRef, Vec<Part>> {
+    let mut copies: BTreeMap<BlockRef, Vec<Part>> = BTreeMap::new();
     for node in &cluster.nodes {
         let Some(incarnation) = node.incarnation() else { continue };
-        for (block, state) in incarnation.store().list(None, usize::MAX) {
+        for (name, state) in incarnation.store().list(None, usize::MAX) {
             if let BlockState::Sealed(seal) = state {
-                copies.entry(block).or_default().insert(node.peer(), seal);
+                copies.entry(name.whole()).or_default().push(Part {
+                    name,
+                    peer: node.peer(),
+                    seal: Some(seal),
+                });
             }
         }
     }
     // A block that only a dead writer had stored on a damaged disk cannot be repaired. The volumes
     // have been read, so nothing refers to it.
-    copies.retain(|block, copies| {
-        copies.iter().any(|(peer, seal)| is_good(cluster, *peer, *block, *seal))
+    copies.retain(|_, parts| {
+        Parts {
+            found: parts.iter().copied().filter(|part| is_good(cluster, part)).collect(),
+            ..Parts::default()
+        }
+        .is_readable()
     });
     copies
 }
 
-fn is_good(cluster: &Cluster, peer: PeerId, block: BlockRef, seal: Seal) -> bool {
-    let Some(incarnation) =
-        cluster.nodes.iter().find(|node| node.peer() == peer).and_then(|it| it.incarnation())
-    else {
-        return false;
-    };
+fn holders(parts: &[Part]) -> Holders {
+    parts.iter().map(|part| (part.name, part.peer)).collect()
+}
+
+fn is_good(cluster: &Cluster, part: &Part) -> bool {
+    let Some(incarnation) = cluster.nodes[node_of(part.peer)].incarnation() else { return false };
+    let Some(seal) = incarnation.store().content_seal(part.name) else { return false };
     let mut bytes = vec![0; seal.length as usize];
-    incarnation.store().read(block, 0, &mut bytes).is_ok() && Seal::of(&bytes) == seal
+    incarnation.store().read(part.name, 0, &mut bytes).is_ok() && Seal::of(&bytes) == seal
 }
 
 /// Waits until every sealed block has equal copies on exactly the peers that the ring wants.
@@ -167,7 +180,7 @@ pub(crate) async fn are_copies_complete(cluster: &Cluster) -> bool {
     let Some(places) = Places::read(cluster).await else { return false };
     copies(cluster)
         .into_iter()
-        .all(|(block, copies)| places.of(&block).0.iter().all(|peer| copies.contains_key(peer)))
+        .all(|(block, copies)| places.of(&block, &copies).0.is_subset(&holders(&copies)))
 }
 
 /// Where the metadata wants blocks.
@@ -182,8 +195,34 @@ impl Places {
         Some(Self { placer: Placer::new(&cluster.present_ring().await?), volumes })
     }
 
-    /// The peers that must have a block, and those that may: it will be cold there, or its class is too small.
-    fn of(&self, block: &BlockRef) -> (BTreeSet<PeerId>, BTreeSet<PeerId>) {
+    /// The parts that a block must have, and those that it may have.
+    fn of(&self, block: &BlockRef, parts: &[Part]) -> (Holders, Holders) {
+        let piece = parts.iter().map(|part| part.name).find(|name| name.piece().is_some());
+        let is_long = parts
+            .iter()
+            .filter_map(|part| part.seal)
+            .all(|seal| ErasureCode::applies_to(seal.length, BLOCK_SIZE));
+        let volume = self.volumes.get(&block.volume).filter(|_| is_long);
+        let coding = volume.and_then(|volume| volume.coding_of(&piece.unwrap_or(*block)));
+        if let Some(coding) = &coding {
+            let places = coding.code.pieces().zip(self.placer.piece_places(block, coding));
+            if let Some(pieces) = places
+                .map(|(piece, peer)| Some((piece.of(*block), peer?)))
+                .collect::<Option<Holders>>()
+            {
+                return (pieces.clone(), pieces);
+            }
+        }
+        let (needed, allowed) = self.of_copies(block);
+        // Pieces stay as they are while the ring is too small for what should replace them.
+        if piece.is_some() && (coding.is_some() || needed.is_empty()) {
+            return (Holders::new(), holders(parts));
+        }
+        [needed, allowed].map(|peers| peers.into_iter().map(|peer| (*block, peer)).collect()).into()
+    }
+
+    /// The peers that must have a copy, and those that may: it will be cold there, or its class is too small.
+    fn of_copies(&self, block: &BlockRef) -> (BTreeSet<PeerId>, BTreeSet<PeerId>) {
         let ring = self.placer.ring();
         let places = |layout: &Layout| self.placer.places_in(block, &BTreeSet::new(), layout);
         let volume = self.volumes.get(&block.volume);
@@ -202,15 +241,18 @@ impl Places {
 /// The first block with different or misplaced copies.
 fn misplaced(cluster: &Cluster, places: &Places) -> Option<String> {
     for (block, copies) in copies(cluster) {
-        let seals: BTreeSet<_> = copies.values().map(|seal| (seal.length, seal.crc)).collect();
+        let seals: BTreeSet<_> = copies
+            .iter()
+            .filter_map(|part| part.seal)
+            .map(|seal| (seal.length, seal.crc))
+            .collect();
         if seals.len() > 1 {
             return Some(format!("{block} is sealed in several ways: {seals:?}"));
         }
-        let (places, allowed) = places.of(&block);
-        let holders: BTreeSet<PeerId> = copies.keys().copied().collect();
+        let ((places, allowed), holders) = (places.of(&block, &copies), holders(&copies));
         if !places.is_subset(&holders) || !holders.is_subset(&allowed) {
-            let name = |peers: &BTreeSet<PeerId>| -> Vec<u128> {
-                peers.iter().map(|peer| peer.0.as_u128()).collect()
+            let name = |parts: &Holders| -> Vec<_> {
+                parts.iter().map(|(name, peer)| (peer.0.as_u128(), name.piece())).collect()
             };
             let generations =
                 cluster.nodes.iter().filter_map(|node| Some((node, node.incarnation()?)));
@@ -248,9 +290,8 @@ fn left_over(
 
 /// Counts corrupt copies that no read has found. They are left to a scrub.
 fn count_corrupt(cluster: &Cluster) {
-    for (block, copies) in copies(cluster) {
-        let rotten = copies.iter().filter(|(peer, seal)| !is_good(cluster, **peer, block, **seal));
-        if rotten.count() > 0 {
+    for parts in copies(cluster).into_values() {
+        if parts.iter().any(|part| !is_good(cluster, part)) {
             cluster.context.trace.sometimes("an unread copy is still corrupt");
         }
     }
@@ -281,8 +322,11 @@ pub(crate) async fn check_space(cluster: &Arc<Cluster>, volume: &Tracked) -> Res
         let mut held = BTreeSet::new();
         for node in &cluster.nodes {
             let Some(incarnation) = node.incarnation() else { continue };
-            let blocks =
-                incarnation.store().list(None, usize::MAX).into_iter().map(|(block, _)| block);
+            let blocks = incarnation
+                .store()
+                .list(None, usize::MAX)
+                .into_iter()
+                .map(|(name, _)| name.whole());
             held.extend(blocks.filter(|block| block.volume == metadata.id));
         }
         if let Some(missing) = needed.difference(&held).next() {

@@ -25,11 +25,12 @@ use torus_volume::{
     open_snapshot, restore,
 };
 
+use super::buggy_pool::BuggyPool;
 use super::classes;
 use super::groups::GroupSnapshot;
 use super::hosts::node_of;
 use super::metadata::{Hub, Opening};
-use super::mutation::{BuggyPool, Mutation};
+use super::mutation::Mutation;
 use super::network::{FIRST_CLIENT, Host, Network, Process};
 use super::node::{Node, lock};
 use super::oracle::{Clock, History};
@@ -170,8 +171,12 @@ impl Cluster {
             let has_classes = Chance::new(self.context.seed, "default classes").percent(70);
             let [class, cold_class] =
                 [false, true].map(|it| has_classes.then(|| DiskClass::of_disk(it)));
-            defaults.classes =
-                Classes { class, cold_class, cold_after_ms: Some(classes::COLD_AFTER_MS) };
+            defaults.classes = Classes {
+                class,
+                cold_class,
+                cold_code: None,
+                cold_after_ms: Some(classes::COLD_AFTER_MS),
+            };
         }
         self.execute(Command::SetVolumeDefaults(defaults)).await?;
         for volume in 0..self.context.swarm.volumes {

@@ -40,9 +40,9 @@ pub(crate) async fn check_count(
     for incarnation in cluster.nodes.iter().filter_map(|node| node.incarnation()) {
         for (block, state) in incarnation.store().list(None, usize::MAX) {
             if let BlockState::Sealed(seal) = state
-                && (block.volume, block.kind) == (volume.id, BlockKind::Data)
+                && (block.volume, block.whole().kind) == (volume.id, BlockKind::Data)
             {
-                lengths.insert(block, u64::from(seal.length));
+                lengths.insert(block.whole(), u64::from(seal.length));
             }
         }
     }

@@ -20,7 +20,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join;
+use futures::future::{join_all, try_join};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use torus_backup::{Order, Secret, StoreSettings};
@@ -30,10 +30,10 @@ pub use self::bugs::FeatureBug;
 use self::outside::Outside;
 use self::site::Site;
 use self::tenant::Tenant;
-use crate::Context;
 use crate::nemesis::Nemesis;
 use crate::run::simulate_as;
 use crate::swarm::Swarm;
+use crate::{Context, codes};
 
 /// This simulation, for batches and the command line.
 pub const FEATURES: Simulation<FeatureBug> = Simulation {
@@ -42,6 +42,7 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
     isolation: Isolation::Thread,
     expected_events: &[
         "a backup was restored",
+        "a block was coded",
         "a cluster was rolled back",
         "a copy was overwritten while it was filled",
         "a damaged backup was found",
@@ -142,7 +143,9 @@ async fn run(context: &Arc<Context>) -> Checked {
 async fn inject_faults(world: &World) -> Checked {
     let [first, second] =
         [0, 1].map(|at| Nemesis::named(&world.sites[at].cluster, &format!("nemesis {at}")).run());
-    let all = async { tokio::join!(first, second, world.outside.inject_faults()) };
+    let sites = world.sites.iter().filter(|_| world.context.swarm.codes);
+    let operators = join_all(sites.map(|site| codes::change(Arc::clone(&site.cluster))));
+    let all = async { tokio::join!(first, second, operators, world.outside.inject_faults()) };
     let _ = timeout(Duration::from_millis(world.context.swarm.unsafe_ms), all).await;
     world.context.end_faults();
     world.outside.heal();

@@ -27,7 +27,8 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
     let nodes: Vec<&Arc<Node>> =
         nodes.into_iter().filter(|it| it.incarnation().is_some()).collect();
     // With a damaged copy or a store that does not start, the loss of a node would be the second one.
-    let is_damaged = swarm.replication >= 3 && (swarm.rot || swarm.damaged_ends);
+    let is_damaged = swarm.replication >= 3
+        && (swarm.rot || swarm.damaged_ends || (swarm.codes && swarm.lost_sectors));
     if swarm.replication < 2
         || is_damaged
         || swarm.loses_writes()
@@ -84,7 +85,9 @@ async fn choose_loss(cluster: &Cluster, node: usize) -> Vec<usize> {
     let zone = swarm.layout.together(node, &left, true);
     let members = cluster.present_ring().await.into_iter().flat_map(|ring| ring.members);
     let others = members.map(|member| node_of(member.peer)).filter(|node| !zone.contains(node));
-    let is_survivable = swarm.layout.count_in_each_class(&others.collect::<Vec<_>>())
-        >= swarm.replication.div_ceil(2) as usize;
+    // The zones may be too few for a code.
+    let is_survivable = !swarm.codes
+        && swarm.layout.count_in_each_class(&others.collect::<Vec<_>>())
+            >= swarm.replication.div_ceil(2) as usize;
     swarm.layout.together(node, &left, is_survivable)
 }

@@ -17,9 +17,11 @@
 #![expect(clippy::expect_used, reason = "a test fails by panicking")]
 #![expect(clippy::print_stdout, reason = "a single run prints its events")]
 
+mod buggy_pool;
 mod check;
 mod classes;
 mod cluster;
+mod codes;
 mod compaction;
 mod compression;
 mod connection;
@@ -82,7 +84,6 @@ struct Context {
     /// Is set by a run of [`features`].
     feature_bug: OnceLock<FeatureBug>,
     trace: Trace,
-    drops: classes::Drops,
     requests: AtomicU64,
     faults_over: AtomicBool,
 }
@@ -124,6 +125,9 @@ fn op_number(request: &Request) -> u64 {
         Request::Status => 11,
         Request::FullStatus => 12,
         Request::ReadMany(_) => 13,
+        Request::Parts(_) => 14,
+        Request::PutPiece { .. } => 15,
+        Request::Release { .. } => 16,
     }
 }
 

@@ -17,6 +17,8 @@ use torus_metadata::{
 };
 use torus_simulation::Chance;
 
+use super::classes::Drops;
+use super::codes::Releases;
 use super::mutation::Mutation;
 use super::network::{META, Network, Process};
 use super::node::lock;
@@ -29,6 +31,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The service and all changes that it has sent to watchers.
 pub(crate) struct Hub {
+    /// These are here as each cluster has one hub, which all its nodes know.
+    pub(crate) releases: Releases,
+    pub(crate) drops: Drops,
     context: Arc<Context>,
     network: Arc<Network>,
     pub(crate) service: Arc<TempService>,
@@ -62,6 +67,8 @@ impl Hub {
             log: Mutex::default(),
             openings: Mutex::default(),
             listener: Mutex::new(None),
+            releases: Releases::default(),
+            drops: Drops::default(),
         });
         hub.listen(Revision(0));
         hub

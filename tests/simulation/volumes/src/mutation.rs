@@ -8,18 +8,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use torus_blockstore::{
-    Append, BlockPool, BlockRef, BlockState, ByteRange, DirLock, Disk, DiskFile, Epoch, FenceTable,
-    Mapping, PeerId, Placement, PoolError, PoolFuture, Protection, ReplicationError, Seal, Space,
-    VolumeId,
+    Append, BlockRef, BlockState, DirLock, Disk, DiskFile, Epoch, FenceTable, Mapping, VolumeId,
 };
-use torus_distributor::Request;
+use torus_distributor::{Keeper, Request};
 use torus_metadata::Command;
 use torus_simulation::PlantedBug;
 
@@ -93,6 +87,18 @@ pub enum Mutation {
     LayoutWithoutRing,
     /// M40: recovery ignores the layout that a window has recorded.
     WindowLayoutIgnored,
+    /// M41: copies are released although the pieces were not verified on disk.
+    PiecesUnverified,
+    /// M42: the pieces of a block that looks young are turned into copies.
+    YoungPiecesDropped,
+    /// M43: pieces are placed without regard to hosts.
+    PiecesIgnoreHosts,
+    /// M44: readers look for pieces only where the metadata says.
+    PiecesHidden,
+    /// M45: the deletion of a block leaves its pieces.
+    PiecesUndeleted,
+    /// M46: a peer releases parts under another version of the ring than the sender.
+    ReleaseInAnyRing,
 }
 
 impl Mutation {
@@ -100,6 +106,8 @@ impl Mutation {
     #[cfg(feature = "planted")]
     pub(crate) fn in_metadata(self) -> Option<torus_metadata::InjectedBug> {
         match self {
+            Self::YoungPiecesDropped => Some(torus_metadata::InjectedBug::YoungPiecesDropped),
+            Self::PiecesIgnoreHosts => Some(torus_metadata::InjectedBug::PiecesIgnoreHosts),
             Self::MarkAhead => Some(torus_metadata::InjectedBug::MarkAhead),
             Self::ColdPlaceDrops => Some(torus_metadata::InjectedBug::ColdPlaceDrops),
             Self::LayoutWithoutRing => Some(torus_metadata::InjectedBug::LayoutWithoutRing),
@@ -165,6 +173,12 @@ impl PlantedBug for Mutation {
         Self::ColdPlaceDrops,
         Self::LayoutWithoutRing,
         Self::WindowLayoutIgnored,
+        Self::PiecesUnverified,
+        Self::YoungPiecesDropped,
+        Self::PiecesIgnoreHosts,
+        Self::PiecesHidden,
+        Self::PiecesUndeleted,
+        Self::ReleaseInAnyRing,
     ];
 
     fn name(self) -> &'static str {
@@ -201,6 +215,12 @@ impl PlantedBug for Mutation {
             Self::ColdPlaceDrops => "M38",
             Self::LayoutWithoutRing => "M39",
             Self::WindowLayoutIgnored => "M40",
+            Self::PiecesUnverified => "M41",
+            Self::YoungPiecesDropped => "M42",
+            Self::PiecesIgnoreHosts => "M43",
+            Self::PiecesHidden => "M44",
+            Self::PiecesUndeleted => "M45",
+            Self::ReleaseInAnyRing => "M46",
         }
     }
 
@@ -225,6 +245,8 @@ impl PlantedBug for Mutation {
                 | Self::MarkAhead
                 | Self::ColdPlaceDrops
                 | Self::LayoutWithoutRing
+                | Self::YoungPiecesDropped
+                | Self::PiecesIgnoreHosts
         );
         !is_in_product || cfg!(feature = "planted")
     }
@@ -232,13 +254,29 @@ impl PlantedBug for Mutation {
 
 impl Context {
     /// Changes a request to a peer according to the injected bug.
-    pub(crate) fn apply_mutation(&self, fences: &FenceTable, request: Request) -> Request {
+    pub(crate) fn apply_mutation(
+        &self,
+        keeper: &Keeper,
+        fences: &FenceTable,
+        mut request: Request,
+    ) -> Request {
         if self.planted(Mutation::StaleEpoch) {
             return with_newest_epoch(fences, request);
         }
-        if let Request::State(mut query) = request {
-            query.verify &= !self.planted(Mutation::EarlyDrop);
-            return Request::State(query);
+        match (&mut request, self.mutation) {
+            (Request::State(query), Some(Mutation::EarlyDrop)) => query.verify = false,
+            (Request::State(query), Some(Mutation::PiecesUnverified)) => {
+                query.verify &= query.blocks.iter().all(|name| name.piece().is_none())
+            }
+            (Request::Delete { blocks, .. }, Some(Mutation::PiecesUndeleted)) => {
+                blocks.retain(|block| {
+                    block.parts().skip(1).all(|name| keeper.store().state(name).is_none())
+                })
+            }
+            (Request::Release { ring, .. }, Some(Mutation::ReleaseInAnyRing)) => {
+                *ring = keeper.ring()
+            }
+            _ => {}
         }
         request
     }
@@ -389,162 +427,5 @@ impl Mapping for RetryingMapping {
     }
     fn flush(&mut self, range: Range<u64>) -> io::Result<()> {
         self.0.flush(range.clone()).or_else(|_| self.0.flush(range))
-    }
-}
-
-/// A pool with injected bugs.
-pub(crate) struct BuggyPool {
-    pub(crate) inner: Arc<dyn BlockPool>,
-    pub(crate) mutation: Mutation,
-    pub(crate) has_recovered: AtomicBool,
-}
-
-impl BlockPool for BuggyPool {
-    fn block_size(&self) -> u32 {
-        self.inner.block_size()
-    }
-
-    fn ring(&self) -> u64 {
-        self.inner.ring()
-    }
-
-    fn replication(&self, volume: VolumeId) -> u32 {
-        self.inner.replication(volume)
-    }
-
-    fn current_placement(
-        &self,
-        volume: VolumeId,
-    ) -> BoxFuture<'static, Result<Placement, PoolError>> {
-        // The first new window is placed after the log was recovered.
-        self.has_recovered.store(true, Ordering::Relaxed);
-        self.inner.current_placement(volume)
-    }
-
-    fn peers_of(
-        &self,
-        block: BlockRef,
-        mut placement: Placement,
-    ) -> BoxFuture<'static, Result<Vec<PeerId>, PoolError>> {
-        match self.mutation {
-            _ if self.has_recovered.load(Ordering::Relaxed) => {}
-            Mutation::AnyCopy => placement.excluded.clear(),
-            Mutation::WindowLayoutIgnored => placement.layout = None,
-            _ => {}
-        }
-        self.inner.peers_of(block, placement)
-    }
-
-    fn protection(&self, volume: VolumeId, placement: Placement) -> PoolFuture<Protection> {
-        let (mutation, wanted) = (self.mutation, self.replication(volume) as usize);
-        let plant = move |right: Protection| {
-            let by_peers = Protection::of_peers(right.spread.copies, wanted);
-            match mutation {
-                Mutation::PeersAreEnough => Protection { is_enough: by_peers.is_enough, ..right },
-                Mutation::PeersAreComplete => {
-                    Protection { is_complete: by_peers.is_complete, ..right }
-                }
-                _ => right,
-            }
-        };
-        self.inner.protection(volume, placement).map(move |found| found.map(plant)).boxed()
-    }
-
-    fn all_peers(&self) -> BoxFuture<'static, Result<Vec<PeerId>, PoolError>> {
-        self.inner.all_peers()
-    }
-
-    fn append(
-        &self,
-        peers: Vec<PeerId>,
-        append: Append,
-    ) -> BoxFuture<'static, Result<(), ReplicationError>> {
-        if self.mutation != Mutation::OneReplica {
-            return self.inner.append(peers, append);
-        }
-        let answers: Vec<_> =
-            peers.into_iter().map(|peer| self.inner.append(vec![peer], append.clone())).collect();
-        async move {
-            match futures::future::select_ok(answers).await {
-                Ok(((), others)) => {
-                    others.into_iter().for_each(|other| drop(tokio::spawn(other)));
-                    Ok(())
-                }
-                Err(error) => Err(error),
-            }
-        }
-        .boxed()
-    }
-
-    fn seal(
-        &self,
-        peers: Vec<PeerId>,
-        block: BlockRef,
-        epoch: Epoch,
-        seal: Seal,
-    ) -> BoxFuture<'static, Result<(), ReplicationError>> {
-        self.inner.seal(peers, block, epoch, seal)
-    }
-
-    fn read(
-        &self,
-        block: BlockRef,
-        ranges: Vec<ByteRange>,
-        avoid: Vec<PeerId>,
-    ) -> BoxFuture<'static, Result<(PeerId, Bytes), PoolError>> {
-        self.inner.read(block, ranges, avoid)
-    }
-
-    fn fetch(
-        &self,
-        peer: PeerId,
-        block: BlockRef,
-    ) -> BoxFuture<'static, Result<Option<(BlockState, Bytes)>, PoolError>> {
-        self.inner.fetch(peer, block)
-    }
-
-    fn fence(
-        &self,
-        peer: PeerId,
-        volume: VolumeId,
-        epoch: Epoch,
-    ) -> BoxFuture<'static, Result<Epoch, PoolError>> {
-        self.inner.fence(peer, volume, epoch)
-    }
-
-    fn put(
-        &self,
-        peers: Vec<PeerId>,
-        block: BlockRef,
-        epoch: Epoch,
-        data: Bytes,
-    ) -> BoxFuture<'static, Result<(), ReplicationError>> {
-        self.inner.put(peers, block, epoch, data)
-    }
-
-    fn delete(
-        &self,
-        peers: Vec<PeerId>,
-        blocks: Vec<BlockRef>,
-        epoch: Epoch,
-    ) -> BoxFuture<'static, Result<(), ReplicationError>> {
-        self.inner.delete(peers, blocks, epoch)
-    }
-
-    fn list(
-        &self,
-        peer: PeerId,
-        volume: VolumeId,
-        after: Option<BlockRef>,
-    ) -> BoxFuture<'static, Result<Vec<(BlockRef, BlockState)>, PoolError>> {
-        self.inner.list(peer, volume, after)
-    }
-
-    fn space(&self, volume: VolumeId) -> Space {
-        self.inner.space(volume)
-    }
-
-    fn report_corrupt(&self, peer: PeerId, block: BlockRef) {
-        self.inner.report_corrupt(peer, block);
     }
 }

@@ -340,6 +340,8 @@ impl Nemesis {
         let others = self.cluster.nodes.iter().filter(|node| node.peer() != victim.peer());
         let copies = others.filter_map(|node| node.incarnation()?.store().state(block));
         let (length, is_held) = match state {
+            // Only the victim is damaged, and each code can lose a piece.
+            _ if block.piece().is_some() => (block.piece()?.code().piece_size(BLOCK_SIZE), true),
             BlockState::Sealed(seal) => (seal.length, copies.into_iter().any(|copy| copy == state)),
             BlockState::Open { length } => (length, copies.into_iter().next().is_some()),
             BlockState::Unsettled => (BLOCK_SIZE, copies.into_iter().next().is_some()),

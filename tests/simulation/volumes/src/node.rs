@@ -45,7 +45,7 @@ pub(crate) enum End {
 pub(crate) struct Node {
     context: Arc<Context>,
     network: Arc<Network>,
-    metadata: Arc<Hub>,
+    pub(crate) metadata: Arc<Hub>,
     chance: Chance,
     index: u32,
     peer: PeerId,
@@ -438,7 +438,8 @@ impl Node {
         request: Request,
         requester: Requester,
     ) {
-        let request = self.context.apply_mutation(&incarnation.fences, request);
+        let request =
+            self.context.apply_mutation(&incarnation.keeper, &incarnation.fences, request);
         let early = self.context.answers_early(&request);
         if self.context.trace.is_verbose() {
             self.print_request(&request);
@@ -450,7 +451,15 @@ impl Node {
             }
             _ => Vec::new(),
         };
+        let watched =
+            matches!(request, Request::State(_) | Request::Release { .. }).then(|| request.clone());
         let mut result = incarnation.keeper.execute(request);
+        if let (Some(request), Ok((response, _))) = (watched, &result) {
+            self.metadata.releases.executed(&self.context, self.peer, &request, response);
+        }
+        if result == Err(Refusal::InPieces) && self.context.planted(Mutation::PiecesHidden) {
+            result = Err(Refusal::NoSuchBlock);
+        }
         if let Ok((Response::States(states), _)) = &mut result {
             self.former_copies.pretend(&asked, states);
         }
@@ -499,6 +508,10 @@ impl Node {
                 println!("node {node}: epoch {epoch} puts {} bytes as {block}", data.len());
             }
             Request::Fence { epoch, .. } => println!("node {node}: epoch {epoch} fences"),
+            Request::PutPiece { name, .. } => println!("node {node}: put of {name}"),
+            Request::Release { names, .. } => {
+                names.iter().for_each(|name| println!("node {node}: release of {name}"))
+            }
             Request::Fetch { block } => println!("node {node}: fetch of {block}"),
             _ => {}
         }
@@ -510,6 +523,7 @@ impl Node {
             Refusal::Full => "a store was full",
             Refusal::Corrupt => "a peer found its copy corrupt",
             Refusal::Disk => "a disk refused",
+            Refusal::InPieces => "a peer had only a piece",
             Refusal::Unsettled => "an unsettled copy was refused",
             Refusal::OtherRing { .. } => "a peer followed another ring",
             _ => return,

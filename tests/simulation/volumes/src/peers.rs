@@ -113,10 +113,13 @@ impl Peers for SimPeers {
             return std::future::pending().boxed();
         }
         shared.context.count_request();
-        if let Some((own, ..)) =
+        if let Some((own, node, _)) =
             shared.local.as_ref().filter(|_| shared.context.swarm.layout.has_classes())
         {
-            shared.context.drops.sent(&shared.context.trace, *own, peer, &request);
+            // The stewards of coded blocks also verify parts that they keep.
+            if !shared.context.swarm.codes {
+                node.metadata.drops.sent(&shared.context.trace, *own, peer, &request);
+            }
         }
         let durable = process.witness.sent(&request);
         let (reply, answer) = oneshot::channel();

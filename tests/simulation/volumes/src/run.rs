@@ -62,7 +62,6 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
             mutation,
             feature_bug: OnceLock::new(),
             trace: Trace::new(move || started.elapsed(), is_verbose),
-            drops: classes::Drops::default(),
             requests: AtomicU64::new(0),
             faults_over: AtomicBool::new(false),
         })
@@ -111,6 +110,10 @@ async fn run(context: Arc<Context>) -> u64 {
     }
     if swarm.layout.has_classes() {
         tasks.push(AbortOnDropHandle::new(tokio::spawn(classes::change(Arc::clone(&cluster)))));
+    }
+    if swarm.codes {
+        tasks
+            .push(AbortOnDropHandle::new(tokio::spawn(super::codes::change(Arc::clone(&cluster)))));
     }
     let mut left = swarm.unsafe_ms;
     while left > 0 && !context.trace.has_failed() {

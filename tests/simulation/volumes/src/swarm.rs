@@ -11,6 +11,9 @@ use torus_volume::Aging;
 use super::compaction::draw_aging;
 use super::hosts::Layout;
 
+/// Seeds from here on have erasure codes, unless their other settings rule that out.
+const CODED_SEEDS: u64 = 1_000_000_000;
+
 /// The settings of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
@@ -78,6 +81,8 @@ pub(crate) struct Swarm {
     pub(crate) encrypted: bool,
     /// New volumes are compressed, unless they are encrypted.
     pub(crate) compressed: bool,
+    /// An operator gives volumes erasure codes.
+    pub(crate) codes: bool,
     /// Nodes are drained and removed for good.
     pub(crate) removals: bool,
     /// A second program maintains the volumes.
@@ -138,6 +143,7 @@ impl Swarm {
             journals: off,
             encrypted: off,
             compressed: off,
+            codes: off,
             removals: off,
             upkeep: off,
         }
@@ -152,8 +158,10 @@ impl Swarm {
             swarm.layout = Layout::draw(&chance, swarm.replication);
         }
         let chance = Chance::new(seed, "classes");
-        if !swarm.loses_writes() && !swarm.is_crammed && chance.percent(25) {
+        if !swarm.loses_writes() && !swarm.is_crammed && (chance.percent(25) || seed >= CODED_SEEDS)
+        {
             swarm.layout = Layout::draw(&chance, swarm.replication).with_classes(&chance);
+            swarm.codes = swarm.replication > 1 && (chance.percent(70) || seed >= CODED_SEEDS);
         }
         swarm.nodes = swarm.layout.nodes().unwrap_or(swarm.nodes);
         swarm
@@ -229,6 +237,7 @@ impl Swarm {
             journals: on(60),
             encrypted: on(30),
             compressed: false,
+            codes: false,
             removals: on(30),
             upkeep: on(40),
             lost_sectors: on(25),

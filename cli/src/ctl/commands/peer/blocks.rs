@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use torus_base::chain;
-use torus_blockstore::{BlockKind, BlockRef, BlockState, Layout, PeerId};
+use torus_blockstore::{BlockKind, BlockRef, BlockState, ErasureCode, Layout, PeerId};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
@@ -12,7 +12,7 @@ use torus_client::peers::probe::data_path;
 use torus_client::text::count;
 use torus_client::{Code, Failure};
 use torus_distributor::{Peers, Placer, Request, Response};
-use torus_metadata::{Error, Volume};
+use torus_metadata::Error;
 use uuid::Uuid;
 
 use crate::report::{Report, cell, table};
@@ -31,7 +31,7 @@ struct Row {
     index: u64,
     state: &'static str,
     length: Option<u32>,
-    /// The peers that should have the block.
+    /// The peers that should have the block, or a piece of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     places: Option<Vec<Uuid>>,
 }
@@ -88,17 +88,28 @@ async fn list(
             }
         }
     }
-    Ok(report(peer.id, &blocks, placer, &metadata.volumes))
+    Ok(report(peer.id, &blocks, placer, metadata))
 }
 
 fn report(
     peer: PeerId,
     blocks: &[(BlockRef, BlockState)],
     placer: Option<&Placer>,
-    volumes: &[Volume],
+    Metadata { volumes, global, .. }: &Metadata,
 ) -> Report {
-    let places = |placer: &Placer, block: &BlockRef| {
+    let places = |placer: &Placer, block: &BlockRef, length: Option<u32>| {
         let (volume, ring) = (volumes.iter().find(|it| it.id == block.volume), placer.ring());
+        let is_long =
+            length.is_some_and(|length| ErasureCode::applies_to(length, global.block_size));
+        if let Some(coding) = volume.filter(|_| is_long).and_then(|volume| volume.coding_of(block))
+        {
+            return placer
+                .piece_places(block, &coding)
+                .iter()
+                .flatten()
+                .map(|peer| peer.0)
+                .collect();
+        }
         let layout =
             volume.map_or(Layout::anywhere(ring.replication), |it| it.layout_of(block, ring));
         placer.places_in(block, &BTreeSet::new(), &layout).iter().map(|peer| peer.0).collect()
@@ -116,7 +127,7 @@ fn report(
             index: block.index.0,
             state,
             length,
-            places: placer.map(|placer| places(placer, block)),
+            places: placer.map(|placer| places(placer, block, length)),
         }
     };
     let rows: Vec<Row> = blocks.iter().map(row).collect();
@@ -145,7 +156,7 @@ fn report(
 mod tests {
     use expect_test::expect;
     use torus_blockstore::{BlockIndex, INodeIndex, Seal, VolumeId};
-    use torus_client::fixtures::{peer, ring};
+    use torus_client::fixtures::{metadata, peer, ring};
 
     use super::*;
 
@@ -165,7 +176,7 @@ mod tests {
 
     #[test]
     fn blocks_are_listed_with_their_state() {
-        let report = report(peer(1).id, &example(), None, &[]);
+        let report = report(peer(1).id, &example(), None, &metadata(&[]));
         expect![[r#"
             VOLUME  KIND   INODE  INDEX  STATE      LENGTH
                  1  data       3      0  sealed     524288
@@ -180,7 +191,7 @@ mod tests {
     #[test]
     fn places_are_optional() {
         let placer = Placer::new(&ring(&[1]));
-        let report = report(peer(1).id, &example()[1..2], Some(&placer), &[]);
+        let report = report(peer(1).id, &example()[1..2], Some(&placer), &metadata(&[]));
         expect![[r#"
             {
               "blocks": [

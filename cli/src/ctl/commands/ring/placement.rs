@@ -1,23 +1,20 @@
-//! `torusctl ring plan` and `explain`: where blocks are, and where they would be.
+//! `torusctl ring plan`: where blocks would be after a change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use torus_blockstore::PeerId;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::moving;
-use torus_client::peers::probe::{data_path, statuses};
+use torus_client::peers::probe::statuses;
 use torus_client::peers::rings::{change, with_weights};
 use torus_client::peers::shares::{Estimate, estimate};
 use torus_client::peers::space::usable_in;
 use torus_client::records::peers::{PeerResult, Share};
 use torus_client::size::Bytes;
-use torus_client::text::{count, of_class};
 use torus_client::{Code, Failure};
-use torus_distributor::{Peers as _, Placer, Request, Response, StateQuery};
-use torus_metadata::{Peer, Ring, RingKind};
-use torus_volume::{PAGE, stored_pages};
+use torus_metadata::{Peer, Ring};
 
 use crate::ctl::arguments::Weight;
 use crate::report::{Report, cell, table};
@@ -107,73 +104,4 @@ fn report(metadata: &Metadata, after: &Ring, estimate: &Estimate) -> Report {
         text,
         PeerResult::Planned { peers: shares.iter().map(share).collect(), bytes_to_copy: *moved },
     )
-}
-
-pub(super) async fn explain(
-    cluster: &Cluster,
-    name: &str,
-    offset: Bytes,
-) -> Result<Report, Failure> {
-    let volume = cluster.volume(name).await?;
-    if offset.0 >= volume.size {
-        return Err(Failure::new(
-            Code::WrongState,
-            format!("volume {name} has only {}", Bytes(volume.size)),
-        ));
-    }
-    let metadata = Metadata::read(cluster).await?;
-    let connection = cluster.connect_for_blocks().await?;
-    let page = offset.0 / u64::from(PAGE);
-    let found = stored_pages(&connection.services, &volume, page, 1).await?;
-    let Some(block) = found.first().map(|pages| pages.block) else {
-        let text =
-            format!("There is no data at {offset} of volume {name}, as of its last checkpoint.\n");
-        return Ok(Report::new(text, PeerResult::Unplaced { block: () }));
-    };
-    let ring = Placer::new(&metadata.ring);
-    let owner = metadata.volumes.iter().find(|it| it.id == block.volume).unwrap_or(&volume);
-    let layout = owner.layout_of(&block, &metadata.ring);
-    let places = ring.places_in(&block, &BTreeSet::new(), &layout);
-    let path = data_path(&metadata.global, &metadata.peers);
-    let mut rows = Vec::new();
-    for peer in metadata.peers.iter().filter(|peer| peer.stores_blocks()) {
-        let query = StateQuery { blocks: vec![block], verify: false, ring: None };
-        let has_copy = match path.request(peer.id, Request::State(query)).await {
-            Ok(Response::States(states)) if states.first().is_some_and(Option::is_some) => "yes",
-            Ok(_) => "no",
-            Err(_) => "no answer",
-        };
-        let place = places.iter().position(|place| *place == peer.id);
-        let why = match (place, metadata.is_in_ring(peer.id)) {
-            (Some(place), _) => format!("place {}", place + 1),
-            (None, false) => "not in the ring".to_owned(),
-            (None, true) if !layout.admits(peer.class()) => "other class".to_owned(),
-            (None, true) => "no place".to_owned(),
-        };
-        rows.push((
-            place.unwrap_or(usize::MAX),
-            vec![Daemon::from(peer).to_string(), peer.failure_domain(), why, has_copy.to_owned()],
-        ));
-    }
-    rows.sort();
-    let json = PeerResult::Placed {
-        block: block.to_string(),
-        places: places.iter().map(|it| it.0).collect(),
-        class: layout.class.as_ref().map(ToString::to_string),
-        cold: owner.is_cold(&block),
-    };
-    let rule = match metadata.ring.kind {
-        RingKind::Ketama => {
-            "It is placed by a hash of its name and the weights of the peers, with each copy in a different zone if possible."
-        }
-        _ => "It is placed by a hash of its name.",
-    };
-    let text = format!(
-        "{offset} of volume {name} is in block {block}, which {}should have {}{}.\n{rule}\n\n{}",
-        if owner.is_cold(&block) { "is cold and " } else { "" },
-        count(places.len(), "copy"),
-        of_class(" on the class ", &layout),
-        table(&["PEER", "ZONE", "PLACE", "HAS A COPY"], rows.into_iter().map(|(_, row)| row)),
-    );
-    Ok(Report::new(text, json))
 }

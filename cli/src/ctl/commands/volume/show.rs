@@ -86,7 +86,10 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
     }
 
     let has_clones = volumes.iter().any(|volume| volume.parent.is_some());
-    let has_classes = volumes.iter().any(|volume| volume.classes.are_set());
+    let has_classes = volumes
+        .iter()
+        .any(|volume| volume.classes.class.is_some() || volume.classes.cold_class.is_some());
+    let has_codes = volumes.iter().any(|volume| volume.classes.cold_code.is_some());
     let row = |volume: &Volume| {
         let mut cells = vec![
             volume.name.clone(),
@@ -97,12 +100,14 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
         ];
         let classes = [&volume.classes.class, &volume.classes.cold_class];
         cells.extend(classes.into_iter().filter(|_| has_classes).map(|it| cell(it.as_ref(), "-")));
+        cells.extend(has_codes.then(|| cell(volume.classes.cold_code, "-")));
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
         cells.push(cell(volume.user(), "-"));
         cells
     };
     let mut heading = vec!["NAME", ">SIZE", ">USED", ">REPLICATION", ">SNAPSHOTS"];
     heading.extend(["CLASS", "COLD"].into_iter().filter(|_| has_classes));
+    heading.extend(has_codes.then_some("CODE"));
     heading.extend(has_clones.then_some("CLONE OF"));
     heading.push("IN USE BY");
     let leftovers: String = volumes.iter().filter_map(leftover).collect();
@@ -196,7 +201,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
+        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
             Size:         10.0 GiB

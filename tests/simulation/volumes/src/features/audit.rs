@@ -132,5 +132,5 @@ async fn check_all_is_freed(site: &Site) -> Checked {
 
 fn stored(site: &Site) -> BTreeSet<BlockRef> {
     let running = site.cluster.nodes.iter().filter_map(|node| node.incarnation());
-    running.flat_map(|it| it.store().list(None, usize::MAX)).map(|(block, _)| block).collect()
+    running.flat_map(|it| it.store().list(None, usize::MAX)).map(|(name, _)| name.whole()).collect()
 }

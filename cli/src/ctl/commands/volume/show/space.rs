@@ -50,6 +50,9 @@ impl Space {
         let (stored, garbage, inodes) = (Bytes(stored), Bytes(garbage), Bytes(inodes));
         let stored = format!("{stored} per copy, {garbage} of it unused; {inodes} of metadata");
         lines.push(("Stored", stored));
+        if self.volume.cold > 0 {
+            lines.push(("Cold", format!("{} of that", Bytes(self.volume.cold))));
+        }
         if let Some(ratio) = self.volume.compression_ratio() {
             let saved = Bytes(self.volume.saved);
             lines.push(("Compression ratio", format!("{ratio:.2}, which saves {saved} per copy")));
@@ -91,6 +94,7 @@ mod tests {
         let own = [(disk.snapshots[0].id, 5 << 20), (disk.snapshots[1].id, 0)];
         let space = Space {
             volume: VolumeUsage {
+                cold: 0,
                 mapped: 6 << 30,
                 saved: 3 << 30,
                 stored: 4 << 30,
@@ -111,6 +115,6 @@ mod tests {
             Only for snapshots: 7.0 MiB per copy
             Write amplification: 1.23"#]]
         .assert_eq(&lines.collect::<Vec<_>>().join("\n"));
-        expect![[r#"{"amplified":1234,"compression_ratio":2.0,"garbage":1073741824,"in_parents":0,"inodes":12582912,"made_ms":0,"mapped":6442450944,"only_for_snapshots":7340032,"open_log":0,"saved_by_compression":3221225472,"snapshots":[{"name":"mon","own":5242880},{"name":"tue","own":0}],"stored":4294967296,"write_amplification":1.234,"written":1000}"#]].assert_eq(&torus_client::records::to_json(space.record(&disk)).to_string());
+        expect![[r#"{"amplified":1234,"cold":0,"compression_ratio":2.0,"garbage":1073741824,"in_parents":0,"inodes":12582912,"made_ms":0,"mapped":6442450944,"only_for_snapshots":7340032,"open_log":0,"saved_by_compression":3221225472,"snapshots":[{"name":"mon","own":5242880},{"name":"tue","own":0}],"stored":4294967296,"write_amplification":1.234,"written":1000}"#]].assert_eq(&torus_client::records::to_json(space.record(&disk)).to_string());
     }
 }

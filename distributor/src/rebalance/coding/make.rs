@@ -1,0 +1,82 @@
+//! Makes the parts that a block lacks from those that it has, and sends them to their peers.
+
+use bytes::Bytes;
+use futures::future::join_all;
+use torus_blockstore::Seal;
+
+use crate::Request;
+use crate::erasure::cut;
+use crate::keeper::REPAIR_EPOCH;
+use crate::parts::{Part, assemble, fetch_piece};
+use crate::rebalance::context::Context;
+use crate::rebalance::push::{Urgency, deliver};
+
+/// The bytes of each of `wanted`: copies, or pieces of one code. `None` if the intact `sources` are too few.
+pub(in crate::rebalance) async fn contents(
+    context: &Context,
+    seal: Seal,
+    sources: &[Part],
+    wanted: &[Part],
+) -> Option<Vec<Bytes>> {
+    let peers = &*context.peers;
+    let pieces: Vec<_> = wanted.iter().filter_map(|part| part.name.piece()).collect();
+    let Some(code) = pieces.first().map(|piece| piece.code()) else {
+        return Some(vec![assemble(peers, sources, seal).await.ok()?; wanted.len()]);
+    };
+    if wanted.iter().all(|part| sources.iter().any(|source| source.name == part.name)) {
+        let fetched =
+            join_all(pieces.iter().map(|piece| fetch_piece(peers, sources, *piece))).await;
+        if let Ok(moved) = fetched.into_iter().collect() {
+            return Some(moved);
+        }
+    }
+    let content = assemble(peers, sources, seal).await.ok()?;
+    let all = context
+        .run_blocking(move |keeper| cut(code, &content, keeper.store().geometry().block_size))
+        .await?;
+    let Some(all) = all else {
+        tracing::error!(%code, "the parity of a block does not match its data; check the memory of this host");
+        return None;
+    };
+    Some(pieces.iter().map(|piece| all[piece.index()].clone()).collect())
+}
+
+/// The request that stores a part.
+pub(in crate::rebalance) fn put(part: Part, seal: Seal, data: Bytes, urgency: Urgency) -> Request {
+    match part.is_copy() {
+        true => Request::Put { block: part.name, epoch: REPAIR_EPOCH, data },
+        false => Request::PutPiece {
+            name: part.name,
+            seal,
+            may_use_reserve: urgency == Urgency::FreesSpace,
+            data,
+        },
+    }
+}
+
+impl super::plan::Job {
+    /// Returns whether all parts were stored.
+    pub(super) async fn make_parts(&self, context: &Context) -> bool {
+        let Some(contents) = contents(context, self.seal, &self.sources, &self.make).await else {
+            // The repair reports the block if it is damaged everywhere.
+            self.sources
+                .iter()
+                .filter(|part| part.peer == context.this_peer)
+                .for_each(|part| context.keeper.suspect(part.name));
+            return false;
+        };
+        let send = |(part, data): (Part, Bytes)| {
+            deliver(
+                context,
+                part.name,
+                part.peer,
+                data.len() as u64,
+                put(part, self.seal, data, self.urgency),
+            )
+        };
+        join_all(self.make.iter().copied().zip(contents).map(send))
+            .await
+            .into_iter()
+            .all(|is_stored| is_stored)
+    }
+}

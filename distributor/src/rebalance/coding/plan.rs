@@ -1,0 +1,253 @@
+//! Decides what a peer does for a block that is in pieces, or should be. Pure.
+//!
+//! Coding, rebuilding, moving, changing the code and going back to copies are the same job: make the parts that the
+//! [`Goal`] lacks, then release all others. One holder of a part does it, the block's *steward*.
+//!
+//! Invariants:
+//! - Nothing is released before every place of the goal has its part. A block that is lost can only move what is left.
+//! - Parts are made only if they complete the goal, or if the block is degraded and they make it safer.
+//! - A copy that cannot be coded now is treated like any other, so it is still repaired.
+
+use std::collections::BTreeMap;
+
+use torus_blockstore::{BlockRef, PeerId, Seal};
+
+use crate::Usage;
+use crate::parts::{Part, Parts, are_enough, readable_codes};
+use crate::rebalance::push::Urgency;
+use crate::rebalance::redundancy::Copies;
+use crate::rebalance::targets::Goal;
+
+/// No code survives so many failures.
+const MARGIN_MAX: usize = 3;
+
+/// What is known about the registered peers.
+pub(super) type Sites = BTreeMap<PeerId, Site>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Site {
+    pub(super) host: String,
+    pub(super) is_up: bool,
+    pub(super) is_away: bool,
+    pub(super) usage: Option<Usage>,
+}
+
+#[derive(Debug)]
+pub(super) enum Plan {
+    /// The rules for copies apply.
+    AsCopy,
+    /// There is nothing to do now. `is_pending`: the next pass may find that different.
+    Wait {
+        copies: Copies,
+        is_pending: bool,
+    },
+    Work(Copies, Job),
+}
+
+/// What a steward does for a block.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) seal: Seal,
+    pub(super) sources: Vec<Part>,
+    pub(super) make: Vec<Part>,
+    pub(super) urgency: Urgency,
+    /// These must be verified before the next ones are released.
+    pub(super) needed: Vec<Part>,
+    pub(super) release: Vec<Part>,
+}
+
+/// The plan for the part `own`, which must be among `parts`.
+pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Plan {
+    let of_piece = || parts.found.iter().find(|part| !part.is_copy())?.seal;
+    let Some(seal) = own.seal.or_else(of_piece) else { return Plan::AsCopy };
+    let block = Block::new(seal, goal, parts, sites);
+    let mut copies = block.copies();
+    let urgency = block.urgency(&copies);
+    let mut make = block.lacking.clone();
+    make.retain(|part| block.can_store(part, urgency));
+    let can_complete = goal.is_whole && make.len() == block.lacking.len();
+    let is_complete = goal.is_whole && block.lacking.is_empty();
+    if own.is_copy() && !(is_complete || (can_complete && own.seal.is_some())) {
+        return Plan::AsCopy;
+    }
+
+    let is_steward = block.steward() == Some(own);
+    let has_copies = block.sources.iter().any(Part::is_copy);
+    copies.is_counted = match is_complete {
+        true => goal.code.is_some() && block.needed.first() == Some(&own),
+        // Otherwise the holders of the copies count it.
+        false => is_steward && (!has_copies || (can_complete && goal.code.is_some())),
+    };
+    // Nothing is released then, so a second piece on a peer would stay.
+    if !can_complete && copies.live > 1 {
+        make.retain(|new| new.is_copy() || block.sources.iter().all(|part| part.peer != new.peer));
+    }
+    let is_left_to_copies = has_copies && !are_enough(&block.pieces());
+    if !can_complete
+        && (copies.live >= copies.wanted || is_left_to_copies || !block.is_safer_with(&make))
+    {
+        make.clear();
+    }
+    let release = if can_complete { block.surplus() } else { Vec::new() };
+    // The holders of the parts that are in place do not look for others, so none of them is the steward of those.
+    let is_acting = if is_complete { release.contains(&own) } else { is_steward };
+    if is_acting && !(make.is_empty() && release.is_empty()) {
+        let Block { sources, needed, .. } = block;
+        return Plan::Work(copies, Job { seal, sources, make, urgency, needed, release });
+    }
+    // The return of a peer, and a change of the ring, start a pass anyway.
+    let is_pending =
+        !block.needed.contains(&own) || block.lacking.iter().any(|part| block.is_up(part.peer));
+    Plan::Wait { copies, is_pending }
+}
+
+/// A block as it is, and as it should be.
+struct Block<'a> {
+    seal: Seal,
+    goal: &'a Goal,
+    parts: &'a Parts,
+    sites: &'a Sites,
+    /// The parts with this seal.
+    sources: Vec<Part>,
+    /// The parts that it should have, and those of them that do not exist.
+    needed: Vec<Part>,
+    lacking: Vec<Part>,
+}
+
+impl<'a> Block<'a> {
+    fn new(seal: Seal, goal: &'a Goal, parts: &'a Parts, sites: &'a Sites) -> Self {
+        let (sources, mut needed): (_, Vec<_>) =
+            (parts.with_seal(seal), goal.parts(seal).collect());
+        // What is left of a lost block must not hold up a drain.
+        if !are_enough(&sources) && parts.silent.is_empty() && sites.values().all(|site| site.is_up)
+        {
+            let left: Vec<_> =
+                needed.iter().copied().filter(|part| has(&sources, part.name)).collect();
+            needed = if left.is_empty() { needed } else { left };
+        }
+        let lacking = needed.iter().copied().filter(|part| !sources.contains(part)).collect();
+        Self { seal, goal, parts, sites, sources, needed, lacking }
+    }
+
+    fn pieces(&self) -> Vec<Part> {
+        self.sources.iter().copied().filter(|part| !part.is_copy()).collect()
+    }
+
+    /// It counts as having as many copies as peers must fail to lose it.
+    fn copies(&self) -> Copies {
+        let whole = self.sources.iter().filter(|part| part.is_copy()).count();
+        let of_codes = readable_codes(&self.sources).map(|code| code.parity() + 1);
+        let wanted = of_codes.chain((whole > 0).then_some(self.goal.copies)).min().unwrap_or(1);
+        let (hosts, peers) = self.margins(&self.sources);
+        Copies {
+            live: peers.max(whole),
+            wanted,
+            missing: self.lacking.len(),
+            is_counted: false,
+            is_on_one_host: hosts == 1 && wanted > 1,
+            is_coded: whole == 0,
+        }
+    }
+
+    /// How many hosts, and how many peers, must fail to lose a block with these parts.
+    fn margins(&self, parts: &[Part]) -> (usize, usize) {
+        let host = |peer| self.sites.get(&peer).map(|site| &site.host);
+        (margin(parts, &host, MARGIN_MAX), margin(parts, &|peer| peer, MARGIN_MAX))
+    }
+
+    fn is_safer_with(&self, more: &[Part]) -> bool {
+        !more.is_empty()
+            && self.margins(&[&self.sources, more].concat()) > self.margins(&self.sources)
+    }
+
+    fn urgency(&self, copies: &Copies) -> Urgency {
+        let is_tight = |peer| self.usage(peer).is_some_and(|usage| usage.is_nearly_full());
+        let mut tight = self.sources.iter().filter(|part| part.is_copy() && is_tight(part.peer));
+        let is_relief = self.goal.code.is_some() && tight.next().is_some();
+        let has_code = readable_codes(&self.sources).any(|code| Some(code) == self.goal.code);
+        let is_degraded = copies.live < copies.wanted;
+        let is_awaited = |site: &Site| !site.is_up && !site.is_away;
+        match copies.margin() {
+            _ if is_relief && self.goal.frees_space => Urgency::FreesSpace,
+            // A restart must not make a conversion that waits for room fill the cluster.
+            _ if copies.is_coded && !has_code && self.sites.values().any(is_awaited) => {
+                Urgency::CanWait
+            }
+            ..2 if is_degraded => Urgency::LastCopy,
+            _ if has_code && !self.sites.values().any(|site| site.is_away) => Urgency::Normal,
+            _ if is_degraded || is_relief || copies.is_coded => Urgency::CanWait,
+            _ => Urgency::Cooling,
+        }
+    }
+
+    /// Whether a lacking part can be made, and its peer would take it.
+    fn can_store(&self, part: &Part, urgency: Urgency) -> bool {
+        // Such conflicts are not resolved here.
+        let differs = |other: &Part| {
+            other.seal.is_some_and(|seal| seal != self.seal)
+                && (other.name, other.peer) == (part.name, part.peer)
+        };
+        self.is_up(part.peer)
+            && !self.parts.silent.contains(&part.peer)
+            && urgency.fits(self.usage(part.peer))
+            && (are_enough(&self.sources) || has(&self.sources, part.name))
+            && !self.parts.found.iter().any(differs)
+    }
+
+    /// The parts that are unnecessary once all needed ones exist.
+    fn surplus(&self) -> Vec<Part> {
+        let is_replaced = |part: &Part| are_enough(&self.needed) || has(&self.needed, part.name);
+        let is_surplus = |part: &Part| {
+            !self.needed.contains(part)
+                && part.seal.is_none_or(|seal| seal == self.seal)
+                && (self.goal.replaces_copies || !part.is_copy())
+                && is_replaced(part)
+                // A peer that is away has returned just now. It will get its places back.
+                && self.sites.get(&part.peer).is_some_and(|site| !site.is_away)
+        };
+        self.parts.found.iter().copied().filter(is_surplus).collect()
+    }
+
+    /// Holders of pieces come first, as that of a copy may not know yet that the block is cold. A misplaced piece is sent
+    /// by its holder. Apart from that, the peers share the blocks.
+    fn steward(&self) -> Option<Part> {
+        let rank = |part: &Part| (part.is_copy(), self.needed.contains(part));
+        let best = self.sources.iter().map(rank).min()?;
+        let mut equal: Vec<Part> =
+            self.sources.iter().copied().filter(|part| rank(part) == best).collect();
+        equal.sort_by_key(|part| (part.peer, part.name));
+        Some(equal[self.seal.crc as usize % equal.len()])
+    }
+
+    fn is_up(&self, peer: PeerId) -> bool {
+        self.sites.get(&peer).is_some_and(|site| site.is_up)
+    }
+
+    fn usage(&self, peer: PeerId) -> Option<Usage> {
+        self.sites.get(&peer)?.usage
+    }
+}
+
+fn has(parts: &[Part], name: BlockRef) -> bool {
+    parts.iter().any(|part| part.name == name)
+}
+
+/// The fewest domains without which a block cannot be read, but at most `limit`.
+fn margin<D: Eq>(parts: &[Part], domain: &impl Fn(PeerId) -> D, limit: usize) -> usize {
+    if !are_enough(parts) {
+        return 0;
+    }
+    let mut fewest = limit;
+    for lost in parts {
+        if fewest > 1 {
+            let lost = domain(lost.peer);
+            let left: Vec<Part> =
+                parts.iter().copied().filter(|part| domain(part.peer) != lost).collect();
+            fewest = 1 + margin(&left, domain, fewest - 1);
+        }
+    }
+    fewest
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+//! Which members of a ring may have the pieces of a coded block, and what their loss costs. Pure.
+//!
+//! Invariants: each piece has a peer of its own. No host has more pieces than may be lost; otherwise a piece has no place.
+//! The same holds for the largest zones if they allow it. Apart from that, the pieces are on as many hosts as possible.
+//! A member that is marked as away changes only the place of its own piece.
+
+use std::collections::BTreeMap;
+
+use torus_blockstore::{DiskClass, ErasureCode, PeerId, Piece};
+
+use super::{Refusal, Ring, RingMember};
+use crate::planted::{InjectedBug, is_planted};
+
+/// How cold blocks are stored in pieces.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Coding {
+    pub code: ErasureCode,
+    /// `None`: on peers of any class.
+    pub class: Option<DiskClass>,
+}
+
+/// The members of a ring that a [`Coding`] may use.
+#[derive(Debug)]
+pub struct Candidates {
+    code: ErasureCode,
+    /// In the order of the ring. `None` for members of other classes.
+    members: Vec<Option<Candidate>>,
+    /// Whether there are enough zones to lose one.
+    has_spare_zone: bool,
+}
+
+/// A member with the numbers of its domains.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    peer: PeerId,
+    is_away: bool,
+    host: usize,
+    /// The largest zone that contains it, and the smallest.
+    zone: usize,
+    rack: usize,
+}
+
+impl Coding {
+    /// Whether a member has the class for its pieces.
+    pub fn admits(&self, member: &RingMember) -> bool {
+        self.class.is_none() || self.class == member.class
+    }
+}
+
+impl Candidates {
+    /// Hosts and zones count in every kind of ring.
+    pub fn new(ring: &Ring, coding: &Coding) -> Self {
+        let mut numbers = BTreeMap::new();
+        let members = ring.members.iter().enumerate().map(|(index, member)| {
+            let path = &*member.zone;
+            let (rack, host) = path.rsplit_once('/').unwrap_or((path, path));
+            let zone = path.split_once('/').map_or(path, |(zone, _)| zone);
+            // A domain has the number of its first member.
+            let [host, zone, rack] = [(0, host), (1, zone), (2, rack)].map(|name| {
+                if path.is_empty() { index } else { *numbers.entry(name).or_insert(index) }
+            });
+            coding.admits(member).then_some(Candidate {
+                peer: member.peer,
+                is_away: member.is_away,
+                host,
+                zone,
+                rack,
+            })
+        });
+        let mut candidates =
+            Self { code: coding.code, members: members.collect(), has_spare_zone: false };
+        candidates.has_spare_zone = candidates.suffice(|member| Some(member.zone));
+        candidates
+    }
+
+    /// The place of each piece. `order` gives the positions of the members in the ring, in a piece's order of preference.
+    pub fn places<I: Iterator<Item = usize>>(
+        &self,
+        order: impl Fn(Piece) -> I,
+    ) -> Vec<Option<PeerId>> {
+        let mut taken = Vec::with_capacity(self.code.width());
+        for piece in self.code.pieces() {
+            taken.push(self.choose(&taken, order(piece), |_| true));
+        }
+        taken.iter_mut().for_each(|place| _ = place.take_if(|member| member.is_away));
+        for piece in self.code.pieces() {
+            if taken[piece.index()].is_none() {
+                taken[piece.index()] = self.choose(&taken, order(piece), |member| !member.is_away);
+            }
+        }
+        taken.into_iter().map(|place| Some(place?.peer)).collect()
+    }
+
+    /// Whether every piece has a place.
+    pub fn are_enough(&self) -> bool {
+        self.suffice(|member| (!member.is_away).then_some(member.host))
+    }
+
+    /// Whether blocks with all their pieces in place can be read without any one of the largest zones.
+    pub fn survive_zone(&self) -> bool {
+        self.suffice(|member| (!member.is_away).then_some(member.zone))
+    }
+
+    /// How many pieces of a block have a place, and the most of them that one host has.
+    pub fn load(&self) -> (usize, usize) {
+        let places = self.places(|_| 0..self.members.len());
+        let used = self.sizes(|member| places.contains(&Some(member.peer)).then_some(member.host));
+        (used.values().sum(), used.into_values().max().unwrap_or(1))
+    }
+
+    /// The first member in `order` of those that share least with the ones that are taken.
+    fn choose(
+        &self,
+        taken: &[Option<Candidate>],
+        order: impl Iterator<Item = usize>,
+        is_wanted: impl Fn(&Candidate) -> bool,
+    ) -> Option<Candidate> {
+        let rank = |member: &Candidate| self.crowding(taken, member).filter(|_| is_wanted(member));
+        let mut best = None;
+        for rank in self.members.iter().flatten().filter_map(rank) {
+            best = Some(rank.min(best.unwrap_or(rank)));
+            // None is better, so a large ring need not be searched.
+            if rank == [0; 4] {
+                break;
+            }
+        }
+        let best = best?;
+        order.filter_map(|at| self.members[at]).find(|member| rank(member) == Some(best))
+    }
+
+    /// How much a member shares with those that are taken; less is better. `None` if it must not get a piece.
+    fn crowding(&self, taken: &[Option<Candidate>], member: &Candidate) -> Option<[usize; 4]> {
+        let (mut host, mut zone, mut rack) = (0, 0, 0);
+        for other in taken.iter().flatten() {
+            if other.peer == member.peer {
+                return None;
+            }
+            if !is_planted(InjectedBug::PiecesIgnoreHosts) {
+                host += usize::from(other.host == member.host);
+                zone += usize::from(other.zone == member.zone);
+                rack += usize::from(other.rack == member.rack);
+            }
+        }
+        let is_zone_full = self.has_spare_zone && zone >= self.code.parity();
+        (host < self.code.parity()).then_some([is_zone_full.into(), host, zone, rack])
+    }
+
+    /// Whether the domains can take all pieces if none has more than may be lost.
+    fn suffice(&self, domain: impl Fn(&Candidate) -> Option<usize>) -> bool {
+        let pieces = self.sizes(domain).into_values().map(|size| size.min(self.code.parity()));
+        pieces.sum::<usize>() >= self.code.width()
+    }
+
+    /// The number of members in each domain.
+    fn sizes(&self, domain: impl Fn(&Candidate) -> Option<usize>) -> BTreeMap<usize, usize> {
+        let mut sizes = BTreeMap::new();
+        self.members
+            .iter()
+            .flatten()
+            .filter_map(domain)
+            .for_each(|domain| *sizes.entry(domain).or_default() += 1);
+        sizes
+    }
+}
+
+impl Ring {
+    /// Checks that every piece has a place.
+    ///
+    /// # Errors
+    /// [`Refusal::CodeTooWide`].
+    pub fn check_code(&self, coding: &Coding) -> Result<(), Refusal> {
+        let Coding { code, class } = coding.clone();
+        let candidates =
+            |code| Candidates::new(self, &Coding { code, class: coding.class.clone() });
+        let possible: Vec<_> =
+            ErasureCode::ALL.into_iter().filter(|code| candidates(*code).are_enough()).collect();
+        if possible.contains(&code) {
+            return Ok(());
+        }
+        let hosts = candidates(code).sizes(|member| (!member.is_away).then_some(member.host));
+        let peers = hosts.values().sum::<usize>() as u64;
+        Err(Refusal::CodeTooWide { code, class, peers, hosts: hosts.len() as u64, possible })
+    }
+}

@@ -1,0 +1,184 @@
+//! Erasure codes: cold data takes less space, survives failures, heals, and goes back to copies.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use serde_json::json;
+use torus_tests::{Cluster, ClusterOptions, run, tool, wait_until};
+
+use crate::classes::{assert_has, import, wait_for_problem};
+
+const BOUND: Duration = Duration::from_secs(180);
+const MIB: usize = 1 << 20;
+
+/// A daemon on each of these hosts, with three copies.
+fn cluster(hosts: &[u8]) -> Cluster {
+    let mut cluster = Cluster::bare("256MiB");
+    hosts.iter().for_each(|host| _ = cluster.add_daemon_on(*host, &[]));
+    cluster.form(&ClusterOptions { replication: 3, ..Default::default() });
+    cluster
+}
+
+/// Waits until the peers count so many coded blocks, and all parts are in place.
+#[track_caller]
+fn wait_for_coded(cluster: &Cluster, blocks: u64) {
+    wait_until(&format!("{blocks} blocks are coded"), BOUND, || {
+        let status = cluster.ctl_json(&["status"]);
+        let redundancy = &status["redundancy"];
+        let is_done = redundancy["coded_blocks"] == blocks
+            && redundancy["incomplete_blocks"] == 0
+            && status["ring"]["blocks_to_move"] == 0;
+        if is_done { Ok(()) } else { Err(cluster.ctl_line("status")) }
+    });
+}
+
+#[track_caller]
+fn assert_refused(cluster: &Cluster, line: &str, reason: &str) {
+    let outcome = cluster.ctl_line(line);
+    assert!(outcome.code != 0 && outcome.to_string().contains(reason), "{outcome}");
+}
+
+#[test]
+fn six_hosts_serve_fio_without_any_two() {
+    let mut cluster = cluster(&[1, 2, 3, 4, 5, 6]);
+    cluster.ctl_line("volume create disk 32MiB --cold-code 4+2 --cold-after 10s").success();
+    let fio = |uri: &str, options: &str| {
+        let line = format!(
+            "--name=it --ioengine=nbd --uri={uri} --rw=randwrite --bs=32k --iodepth=4 --verify=crc32c \
+             --verify_state_save=0 --end_fsync=1 {options}"
+        );
+        run(&tool("fio"), line.split_whitespace(), BOUND).success();
+    };
+    let server = cluster.serve("disk");
+    fio(&server.uri(), "--size=16m");
+    server.stop();
+    let used = |cluster: &Cluster| (0..6).map(|index| cluster.used(index)).sum::<u64>();
+    let before = used(&cluster);
+    // The peers are killed in turn while they code, each time after some more pieces were stored.
+    cluster.ctl_line("cluster set rebuild-rate 512KiB").success();
+    for victim in 0..6 {
+        let moved = cluster.blocks_moved();
+        wait_until("the coding goes on", BOUND, || {
+            if cluster.blocks_moved() > moved || used(&cluster) < before * 2 / 3 {
+                Ok(())
+            } else {
+                Err(cluster.ctl_line("status"))
+            }
+        });
+        cluster.kill9(victim);
+        cluster.restart(victim);
+        cluster.wait_for_health(0);
+    }
+    cluster.ctl_line("cluster set rebuild-rate auto").success();
+    cluster.ctl_within(BOUND, &["wait", "--healthy"]).success();
+    cluster.wait_for_balance();
+    assert!(used(&cluster) < before * 2 / 3, "{} of {before}", used(&cluster));
+    assert_eq!(
+        cluster.ctl_json(&["status"])["protection"][0]["survives"],
+        json!({ "hosts": 2, "disks": 2 })
+    );
+
+    let server = cluster.serve_all(&["disk", "--cache", "1MiB"]);
+    for pair in (0..6).flat_map(|first| (0..first).map(move |second| [first, second])) {
+        pair.iter().for_each(|index| cluster.kill9(*index));
+        fio(&server.uri(), "--size=16m --verify_only");
+        fio(&server.uri(), "--offset=16m --size=256k");
+        pair.iter().for_each(|index| cluster.restart(*index));
+        cluster.ctl_within(BOUND, &["wait", "--healthy"]).success();
+    }
+}
+
+#[test]
+fn pieces_are_rebuilt_drained_recoded_and_turned_into_copies() {
+    let mut cluster = cluster(&[1, 2, 3, 4]);
+    let content = import(&cluster, "db", 8 * MIB);
+    assert_refused(
+        &cluster,
+        "volume set db --cold-code 4+2",
+        "has 4 on 4 hosts, enough for 2+1 or 2+2",
+    );
+    for line in [
+        "snapshot create db@first",
+        "volume clone db@first copy",
+        "volume set db --cold-code 2+1 --cold-after 10s",
+    ] {
+        cluster.ctl_line(line).success();
+    }
+    let blocks = long_blocks(&cluster);
+    wait_for_coded(&cluster, blocks);
+    assert!(cluster.ctl_line("ring explain copy 0").stdout.contains("piece 3 of 2+1"));
+    let [third, fourth] = [2, 3].map(|index| cluster.address(index));
+    cluster.ctl_line(&format!("peer ok-to-stop {fourth}")).success();
+    assert_refused(&cluster, &format!("peer ok-to-stop {third} {fourth}"), "a needed piece");
+
+    cluster.kill9(3);
+    assert_has(&cluster, "copy", &content);
+    cluster.ctl_within(BOUND, &["peer", "remove", &fourth, "--force"]).success();
+    cluster.wait_for_balance();
+    for host in [5, 6] {
+        let new = cluster.add_daemon_on(host, &[]);
+        cluster.ctl(&["peer", "add", &cluster.address(new)]).success();
+    }
+    cluster.ctl_line("volume set db --cold-code 2+2").success();
+    cluster.ctl_within(BOUND, &["peer", "drain", &third]).success();
+    cluster.wait_for_balance();
+    assert_refused(
+        &cluster,
+        &format!("peer drain {}", cluster.address(1)),
+        "the code 2+2 needs 4 peers",
+    );
+    assert_has(&cluster, "db@first", &content);
+
+    cluster.ctl_line("volume set db --cold-code off").success();
+    assert_has(&cluster, "db", &content);
+    wait_for_coded(&cluster, 0);
+    cluster.wait_for_balance();
+    assert_has(&cluster, "db", &content);
+}
+
+/// The number of data blocks that are long enough to be coded, in a cluster of up to four daemons.
+fn long_blocks(cluster: &Cluster) -> u64 {
+    let lists = [0, 1].map(|index| cluster.ctl_json(&["peer", "blocks", &cluster.address(index)]));
+    let blocks = lists.iter().flat_map(|list| list["blocks"].as_array().unwrap());
+    let long =
+        blocks.filter(|block| block["kind"] == "data" && block["length"].as_u64() > Some(64 << 10));
+    long.map(|block| block["index"].as_u64()).collect::<std::collections::BTreeSet<_>>().len()
+        as u64
+}
+
+#[test]
+fn a_scrub_repairs_pieces_and_lost_ones_are_reported() {
+    let mut cluster = cluster(&[1, 2, 3]);
+    for setting in ["cold-code 2+1", "cold-after 10s"] {
+        cluster.ctl_line(&format!("cluster set {setting}")).success();
+    }
+    let content = import(&cluster, "db", 4 * MIB);
+    wait_for_coded(&cluster, long_blocks(&cluster));
+    // The slots of the former copies still have these bytes too, so all that have them are changed.
+    for index in 0..3 {
+        let path = cluster.data_dir(index).join("block/data-current.blk");
+        let (file, mut start) =
+            (OpenOptions::new().read(true).write(true).open(path).unwrap(), vec![0; 16 * MIB]);
+        file.read_exact_at(&mut start, 0).unwrap();
+        for (at, _) in (0..).zip(start.windows(32)).filter(|(_, bytes)| *bytes == &content[..32]) {
+            file.write_all_at(b"rot", at).unwrap();
+        }
+        file.sync_all().unwrap();
+    }
+    assert_eq!(cluster.ctl_json(&["scrub"])["damaged_copies"], 1);
+    assert_eq!(cluster.ctl_json(&["scrub"])["damaged_copies"], 0);
+    assert_has(&cluster, "db", &content);
+
+    cluster.kill9_all();
+    for index in [1, 2] {
+        let table = cluster.data_dir(index).join("block/piece-current.blk");
+        fs::write(&table, vec![0; fs::read(&table).unwrap().len()]).unwrap();
+    }
+    cluster.restart_all();
+    cluster.wait_for_health(1);
+    wait_for_problem(&cluster, "pieces-missing", "torusctl scrub");
+    assert_refused(&cluster, "scrub", "db");
+    cluster.ctl_line("volume delete db --now").success();
+    cluster.wait_for_health(0);
+}
