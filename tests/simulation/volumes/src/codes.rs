@@ -6,14 +6,15 @@ use std::sync::{Arc, Mutex};
 use tokio::time::sleep;
 use torus_blockstore::{BlockRef, BlockState, ErasureCode, PeerId};
 use torus_distributor::{Request, Response, StateQuery};
-use torus_metadata::{Command, RingVersion, VolumeSetting};
+use torus_metadata::{Command, Healing, Queries, RingVersion, VolumeSetting};
 use torus_simulation::Chance;
 
-use super::Context;
+use super::check::check_volume;
 use super::classes::COLD_AFTER_MS;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Tracked};
 use super::hosts::node_of;
 use super::node::lock;
+use super::{Context, chain};
 
 /// Works until this is dropped. It also makes data cold within a second, as little of it lives for a whole period.
 pub(crate) async fn change(cluster: Arc<Cluster>) {
@@ -39,6 +40,39 @@ pub(crate) async fn change(cluster: Arc<Cluster>) {
             .expect("time can always pass");
         sleep(chance.millis(0..800)).await;
     }
+}
+
+/// Checks that a volume can be used while it has pieces that its settings do not mention, as after a restore of older metadata.
+pub(crate) async fn check_without_code(
+    cluster: &Arc<Cluster>,
+    tracked: &Tracked,
+) -> Result<(), String> {
+    let Some(volume) =
+        cluster.present(tracked).await.filter(|volume| volume.classes.cold_code.is_some())
+    else {
+        return Ok(());
+    };
+    let (_, healing) = cluster
+        .metadata
+        .service
+        .settings()
+        .await
+        .map_err(|error| chain(&error))?
+        .ok_or("no settings")?;
+    let set_code = |code| Command::ChangeVolume {
+        volume: volume.id,
+        settings: vec![VolumeSetting::ColdCode(code)],
+    };
+    // A byte a second keeps the pieces from becoming copies.
+    for command in
+        [Command::SetHealing(Healing { rebuild_rate: Some(1), ..healing }), set_code(None)]
+    {
+        cluster.execute(command).await.map_err(|error| chain(&error))?;
+    }
+    check_volume(cluster, tracked).await?;
+    // The ring may have become too small for it.
+    let _ = cluster.execute(set_code(volume.classes.cold_code)).await;
+    cluster.execute(Command::SetHealing(healing)).await.map(drop).map_err(|error| chain(&error))
 }
 
 /// Copies and pieces with their peers.

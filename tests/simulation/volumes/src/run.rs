@@ -13,6 +13,7 @@ use super::Context;
 use super::check;
 use super::classes;
 use super::cluster::{Cluster, volume_name};
+use super::codes;
 use super::compaction;
 use super::deletions;
 use super::full;
@@ -112,8 +113,7 @@ async fn run(context: Arc<Context>) -> u64 {
         tasks.push(AbortOnDropHandle::new(tokio::spawn(classes::change(Arc::clone(&cluster)))));
     }
     if swarm.codes {
-        tasks
-            .push(AbortOnDropHandle::new(tokio::spawn(super::codes::change(Arc::clone(&cluster)))));
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(codes::change(Arc::clone(&cluster)))));
     }
     let mut left = swarm.unsafe_ms;
     while left > 0 && !context.trace.has_failed() {
@@ -149,6 +149,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
             continue;
         }
         check::check_volume(cluster, &volume).await?;
+        codes::check_without_code(cluster, &volume).await?;
         snapshots::check_all(cluster, &volume).await?;
         restores::restore_again(cluster, &volume).await?;
         idle::check_returns(cluster, &volume).await?;
