@@ -28,6 +28,7 @@ pub struct Metadata {
     /// The registered peers, each with its ID in the Raft group.
     pub peers: Vec<Peer>,
     pub group: Group,
+    /// In the order of their IDs.
     pub volumes: Vec<Volume>,
     pub defaults: VolumeDefaults,
 }
@@ -47,7 +48,7 @@ impl Metadata {
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
         let mut all = Self::without_volumes(cluster).await?;
         all.volumes = cluster.volumes().await?;
-        all.defaults = cluster.query(Queries::volume_defaults).await?;
+
         let windows = all.volumes.iter().flat_map(|volume| &volume.windows);
         let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
         versions.remove(&all.ring.version);
@@ -59,7 +60,8 @@ impl Metadata {
 
     pub async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
         let missing = || refused(&Refusal::NotInitialised);
-        let (global, healing) = cluster.query(Queries::settings).await?.ok_or_else(missing)?;
+        let (global, healing, defaults) =
+            cluster.query(Queries::all_settings).await?.ok_or_else(missing)?;
         let mut peers = cluster.query(Queries::peers).await?;
         let mut group = cluster.query(Queries::group).await?;
         // Version 0.1 listed no members after 'torusctl recover' until the first one joined.
@@ -76,16 +78,7 @@ impl Metadata {
         let (mut ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
         // The ring learns of a new class only when a volume depends on it.
         ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
-        Ok(Self {
-            defaults: VolumeDefaults::default(),
-            global,
-            healing,
-            ring,
-            former_rings,
-            peers,
-            group,
-            volumes,
-        })
+        Ok(Self { defaults, global, healing, ring, former_rings, peers, group, volumes })
     }
 
     /// All daemons by ID, then those without one.
@@ -208,7 +201,8 @@ impl Metadata {
     /// The parent of a clone, the parent of that one, and so on.
     pub fn ancestors<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Volume> {
         let parent = |clone: &&Volume| {
-            clone.parent.and_then(|parent| self.volumes.iter().find(|it| it.id == parent.volume))
+            self.volumes
+                .get(self.volumes.binary_search_by_key(&clone.parent?.volume, |it| it.id).ok()?)
         };
         std::iter::successors(Some(volume), parent).skip(1)
     }

@@ -2,10 +2,11 @@
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use torus_tests::{Cluster, ClusterOptions, run, tool, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Process, run, tool, wait_until};
 
 use crate::classes::{assert_has, import, wait_for_problem};
 
@@ -135,6 +136,60 @@ fn pieces_are_rebuilt_drained_recoded_and_turned_into_copies() {
     wait_for_coded(&cluster, 0);
     cluster.wait_for_balance();
     assert_has(&cluster, "db", &content);
+}
+
+/// Kills a daemon at its next system call of this kind on a file of its store. The tracer ends with it.
+fn kill_at(cluster: &mut Cluster, index: usize, (call, table): (&str, &str)) -> Process {
+    let mut strace = Command::new(tool("strace"));
+    strace.args([
+        "-f",
+        "-p",
+        &cluster.pid(index).to_string(),
+        "-e",
+        call,
+        "-e",
+        &format!("inject={call}:signal=KILL"),
+        "-P",
+    ]);
+    strace.arg(cluster.data_dir(index).join(format!("block/{table}-current.blk")));
+    let tracer = Process::start(
+        "strace",
+        &mut strace,
+        &cluster.folder().join(format!("{call}-{table}.log")),
+    );
+    wait_until("the daemon is traced", BOUND, || {
+        tracer.log().contains("attached").then_some(()).ok_or_else(|| tracer.log())
+    });
+    tracer
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_daemon_may_die_at_each_step_of_coding() {
+    let mut cluster = cluster(&[1, 2, 3, 4]);
+    let content = import(&cluster, "db", 6 * MIB);
+    let blocks = long_blocks(&cluster);
+    // The release of a copy, then the steps that store a piece, then the new copy on the way back.
+    let steps = [
+        ("2+1", ("pwrite64", "seal")),
+        ("2+2", ("pwrite64", "data")),
+        ("2+1", ("fdatasync", "data")),
+        ("2+2", ("pwrite64", "piece")),
+        ("2+1", ("fdatasync", "piece")),
+        ("off", ("fdatasync", "seal")),
+    ];
+    for (victim, (code, step)) in (0..4).cycle().zip(steps) {
+        let mut tracer = kill_at(&mut cluster, victim, step);
+        cluster.ctl_line(&format!("volume set db --cold-code {code} --cold-after 10s")).success();
+        tracer.wait(BOUND);
+        assert!(tracer.log().contains("killed by SIGKILL"), "{}", tracer.log());
+        cluster.kill9(victim);
+        assert_has(&cluster, "db", &content);
+        cluster.restart(victim);
+        cluster.ctl_within(BOUND, &["wait", "--healthy"]).success();
+        wait_for_coded(&cluster, if code == "off" { 0 } else { blocks });
+    }
+    assert_eq!(cluster.ctl_json(&["scrub"])["damaged_copies"], 0);
 }
 
 /// The number of data blocks that are long enough to be coded, in a cluster of up to four daemons.

@@ -92,13 +92,14 @@ pub fn shortage(
 /// a new host are added one by one.
 pub async fn shortage_warning(cluster: &Cluster, before: &Ring) -> Result<Option<String>, Failure> {
     let metadata = Metadata::read(cluster).await?;
-    if let Some(refusal) =
-        metadata.codings().iter().find_map(|coding| metadata.ring.check_code(coding).err())
-    {
-        return Ok(Some(format!("{refusal}: add a disk, so that all pieces can be rebuilt")));
-    }
+    let refusal =
+        metadata.codings().iter().find_map(|coding| metadata.ring.check_code(coding).err());
     let shortage = shortage(&metadata, before, &metadata.ring, &statuses(&metadata).await);
-    Ok(shortage.map(|shortage| format!("{shortage} now, as writes are refused when it is full")))
+    let warnings = [
+        shortage.map(|shortage| format!("{shortage} now, as writes are refused when it is full")),
+        refusal.map(|refusal| format!("{refusal}: add a disk, so that all pieces can be rebuilt")),
+    ];
+    Ok(warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}")))
 }
 
 /// Bytes that can be written with this layout to the peers that answer.

@@ -158,7 +158,7 @@ mod tests {
         let (mut overview, mut volume) = (cluster(copies, peers), with_snapshots(1, "db"));
         volume.classes.cold_code = code.parse().ok();
         let store = overview.store.as_mut().unwrap();
-        store.metadata.volumes = vec![clone_of(&volume, 2, "clone"), volume];
+        store.metadata.volumes = vec![volume.clone(), clone_of(&volume, 2, "clone")];
         let groups = protected(store);
         assert_eq!(groups[0].survives, groups[1].survives);
         assert!(

@@ -35,12 +35,11 @@ pub(super) fn read_many(
     let is_current =
         |peer: &PeerId| shared.outdated.lock().get(peer).is_none_or(|until| *until < now);
     for (position, &(block, range)) in ranges.iter().enumerate() {
-        let (stripe, peer) = nearest.entry(block).or_insert_with(|| {
-            (
-                shared.expected_stripe(block),
-                shared.good_places(&block).first().copied().filter(is_current),
-            )
-        });
+        let (stripe, peer) =
+            nearest.entry(block).or_insert_with(|| match shared.expected_stripe(block) {
+                None => (None, shared.good_places(&block).first().copied().filter(is_current)),
+                stripe => (stripe, None),
+            });
         let located = match stripe {
             Some(stripe) => stripe.locate(range, shared.block_size),
             None => peer.map(|peer| (peer, block, range)),

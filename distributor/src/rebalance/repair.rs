@@ -70,8 +70,10 @@ async fn rebuild(context: &Context, name: BlockRef, seal: Seal) -> Result<(), Un
     let own = Part { name, peer: context.this_peer, seal: Some(seal) };
     let asked = [context.others(), vec![own.peer]].concat();
     let parts = Parts::ask(&*context.peers, &asked, &[name.whole()]).await.into_values();
+    // For a copy, the other copies have been tried.
+    let is_source = |part: &Part| *part != own && !(own.is_copy() && part.is_copy());
     let sources: Vec<Part> =
-        parts.flat_map(|parts| parts.with_seal(seal)).filter(|part| *part != own).collect();
+        parts.flat_map(|parts| parts.with_seal(seal)).filter(is_source).collect();
     let data = make::contents(context, seal, &sources, &[own])
         .await
         .and_then(|mut all| all.pop())

@@ -60,9 +60,8 @@ impl Local {
         block_size: u32,
     ) -> Self {
         let (block, copies) = (name.whole(), targets.peers.len());
-        let is_long =
-            state.seal().is_none_or(|seal| ErasureCode::applies_to(seal.length, block_size));
-        let in_pieces = volume.coding_of(&name).filter(|_| is_long).map(|coding| {
+        let length = state.seal().map(|seal| seal.length);
+        let in_pieces = volume.coding_at_length(&name, length, block_size).map(|coding| {
             let places = coding.code.pieces().zip(placer.piece_places(&block, &coding));
             let places: Vec<_> =
                 places.filter_map(|(piece, peer)| Some((piece.of(block), peer?))).collect();

@@ -167,6 +167,17 @@ impl Volume {
         self.classes.coding().filter(|_| is_coded || self.is_cold(&name.whole()))
     }
 
+    /// The same for a block whose length is known, if it is sealed. Short blocks keep their copies.
+    pub fn coding_at_length(
+        &self,
+        name: &BlockRef,
+        length: Option<u32>,
+        block_size: u32,
+    ) -> Option<Coding> {
+        self.coding_of(name)
+            .filter(|_| length.is_none_or(|length| ErasureCode::applies_to(length, block_size)))
+    }
+
     /// Whether a block is old enough for the cold class and the code.
     pub fn is_cold(&self, block: &BlockRef) -> bool {
         self.classes.has_cold_data()

@@ -66,3 +66,40 @@ fn of_room(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
     (has_codes && !full.is_empty()).then(|| ProblemCode::CodingPaused.problem(format!(
 "blocks that need more room on peer {} are not coded, converted or turned back into copies: add a disk, or delete data", handles(full))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{cluster, volume};
+    use crate::status::problems::problems;
+
+    /// The problems of a cluster whose volume has the code 2+1.
+    fn found(peers: &str, change: impl FnOnce(&mut Store)) -> Vec<ProblemCode> {
+        let (mut overview, mut volume) = (cluster(2, peers), volume(1, "db", None));
+        volume.classes.cold_code = "2+1".parse().ok();
+        let store = overview.store.as_mut().unwrap();
+        store.metadata.volumes.push(volume);
+        change(store);
+        problems(&overview).iter().map(|problem| problem.code).collect()
+    }
+
+    #[test]
+    fn what_hinders_a_code_is_reported() {
+        assert_eq!(found("a* b* c*", |_| ()), []);
+        assert!(found("x/a* x/b* y/c*", |_| ()).contains(&ProblemCode::PiecesShareZone));
+        let fill = |store: &mut Store| store.peers.peers[0].used = Some(20 << 30);
+        assert!(found("a* b* c*", fill).contains(&ProblemCode::CodingPaused));
+        let widen =
+            |store: &mut Store| store.metadata.defaults.classes.cold_code = "4+2".parse().ok();
+        assert_eq!(found("a* b* c*", widen), [ProblemCode::DefaultsUnusable]);
+    }
+
+    #[test]
+    fn a_code_that_is_too_wide_hides_no_unsafe_blocks() {
+        let codes = found("a* b* c*0", |store| store.peers.safety.on_one_host = 1);
+        assert!(
+            codes.contains(&ProblemCode::CodeTooWide)
+                && codes.contains(&ProblemCode::BlocksOnOneHost)
+        );
+    }
+}

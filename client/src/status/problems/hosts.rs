@@ -33,14 +33,16 @@ fn of_blocks(store: &Store) -> Option<Problem> {
     let blocks = store.peers.safety.on_one_host;
     // Otherwise the peers that are down are the problem.
     let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
-    // Or the code is.
-    let do_codes_fit = || {
-        store.metadata.codings().iter().all(|coding| store.metadata.ring.check_code(coding).is_ok())
+    let fits = |coding| store.metadata.ring.check_code(&coding).is_ok();
+    let task = match store.metadata.codings().into_iter().all(fits) {
+        true => {
+            "the peers copy them to other hosts; if this persists, add a disk to the hosts that are full"
+        }
+        false => "add a host, so that all pieces of coded blocks have a place",
     };
-    (blocks > 0 && are_all_up && do_codes_fit()).then(|| {
+    (blocks > 0 && are_all_up).then(|| {
         ProblemCode::BlocksOnOneHost.problem(format!(
-            "{} would not survive the loss of one host: the peers copy them to other hosts; if this persists, add a \
-             disk to the hosts that are full",
+            "{} would not survive the loss of one host: {task}",
             count(blocks, "block")
         ))
     })

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use torus_base::chain;
-use torus_blockstore::{BlockKind, BlockRef, BlockState, ErasureCode, Layout, PeerId};
+use torus_blockstore::{BlockKind, BlockRef, BlockState, Layout, PeerId};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
@@ -99,9 +99,8 @@ fn report(
 ) -> Report {
     let places = |placer: &Placer, block: &BlockRef, length: Option<u32>| {
         let (volume, ring) = (volumes.iter().find(|it| it.id == block.volume), placer.ring());
-        let is_long =
-            length.is_some_and(|length| ErasureCode::applies_to(length, global.block_size));
-        if let Some(coding) = volume.filter(|_| is_long).and_then(|volume| volume.coding_of(block))
+        if let Some(coding) =
+            volume.and_then(|it| it.coding_at_length(block, Some(length?), global.block_size))
         {
             return placer
                 .piece_places(block, &coding)

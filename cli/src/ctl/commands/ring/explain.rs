@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_blockstore::{BlockRef, ErasureCode, PeerId};
+use torus_blockstore::{BlockRef, PeerId};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peers::probe::data_path;
@@ -73,13 +73,10 @@ fn report(
     parts: &Parts,
 ) -> Report {
     let (ring, layout) = (Placer::new(&metadata.ring), owner.layout_of(&block, &metadata.ring));
-    let is_long = parts
-        .found
-        .iter()
-        .filter_map(|part| part.seal)
-        .all(|seal| ErasureCode::applies_to(seal.length, metadata.global.block_size));
+    let length = parts.found.iter().filter_map(|part| Some(part.seal?.length)).min();
     let piece = parts.found.iter().map(|part| part.name).find(|name| name.piece().is_some());
-    let coding = owner.coding_of(&piece.unwrap_or(block)).filter(|_| is_long);
+    let coding =
+        owner.coding_at_length(&piece.unwrap_or(block), length, metadata.global.block_size);
     let places: Vec<Option<PeerId>> = match &coding {
         Some(coding) => ring.piece_places(&block, coding),
         None => ring.places_in(&block, &BTreeSet::new(), &layout).into_iter().map(Some).collect(),
