@@ -1,0 +1,277 @@
+package PVE::Storage::Custom::TorusPlugin;
+
+# The storage type "torus" of Proxmox VE 9. The disk STORAGE:NAME is the volume STORAGE.NAME.
+#
+# The arguments and results of the methods are those that PVE/Storage.pm of pve-storage 9.1 passes and expects. The order of
+# $storage and $config differs between them. Later versions append arguments, so all methods accept more.
+
+use v5.36;
+
+use List::Util qw(any max min);
+
+use PVE::Cluster;
+use PVE::Storage::Custom::Torus::Command qw(torusctl torusctl_within);
+use PVE::Storage::Custom::Torus::Kernel;
+use PVE::Storage::Custom::Torus::Qemu;
+
+use parent qw(PVE::Storage::Plugin);
+
+my $SOCKET = '/run/torus-vm.sock';
+# What linked clones are made of. Users of Proxmox cannot begin the name of a snapshot with an underscore.
+my $TEMPLATE = '_template';
+my $DISK = qr/(?:vm|base)-\d+-[\w.-]+/a;
+my $TPM_BYTES = 4 << 20;    # TPMSTATE_DISK_SIZE in qemu-server's Drive.pm
+
+# ---- Names
+
+# Untaints a name, and refuses what torusctl would take for a pattern or an option.
+my sub checked($name) {
+    return $name =~ /\A(\w[\w.-]*)\z/a ? $1 : die "'$name' is not a valid name in Torus\n";
+}
+
+my sub owner($disk) {
+    return $disk && $disk =~ /(\d+)/ ? $1 : undef;
+}
+
+# Proxmox finds the linked clones of a template by names like TEMPLATE/DISK (volume_is_base_and_used in PVE/Storage.pm).
+my sub split_name($name) {
+    my @parts = $name =~ m{\A (?: ((?=base) $DISK) / )? ($DISK) \z}x or die "'$name' is not a name like vm-100-disk-0\n";
+    return @parts;
+}
+
+my sub join_name($template, $disk) {
+    return $template ? "$template/$disk" : $disk;
+}
+
+my sub volume($storage, $name, $snapshot = undef) {
+    return checked("$storage." . (split_name($name))[1]) . (length($snapshot) ? '@' . checked($snapshot) : '');
+}
+
+my sub template_of($storage, $info) {
+    return ($info->{parent} // '') =~ /\A \Q$storage\E \. ($DISK) \@$TEMPLATE \z/x ? $1 : undef;
+}
+
+sub parse_volname($class, $name, @) {
+    my ($template, $disk) = split_name($name);
+    return ('images', $disk, owner($disk), $template, owner($template), scalar($disk =~ /\Abase/), 'raw');
+}
+
+# ---- The storage
+
+# Proxmox warns about every version but its own, and refuses those that it cannot serve.
+sub api(@) { return max(12, min(15, PVE::Storage::APIVER())) }
+
+sub type(@) { return 'torus' }
+
+sub plugindata(@) {
+    return {
+        content => [map { +{ images => 1, rootdir => 1 } } qw(possible default)],
+        format => [{ raw => 1 }, 'raw'],
+        'sensitive-properties' => {},
+    };
+}
+
+# All plugins share one namespace for these.
+sub properties(@) {
+    return {
+        'torus-class' => { type => 'string', description => 'The class of the peers that store new disks, like ssd.' },
+        'torus-replication' => { type => 'integer', minimum => 1, description => 'The number of copies of new disks.' },
+    };
+}
+
+sub options($class, @) {
+    return { map { $_ => { optional => 1 } } qw(bwlimit content disable nodes shared), keys $class->properties->%* };
+}
+
+# Proxmox knows only of its own types that they are shared. It saves $config after this call (API2/Storage/Config.pm).
+sub on_add_hook($class, $storage, $config, @) {
+    $class->on_update_hook($storage, $config);
+    $config->{shared} = 1;
+    return;
+}
+
+# Without "shared", Proxmox would not lock the storage on all hosts.
+sub on_update_hook($class, $storage, $changes, @) {
+    die "a Torus storage is always shared\n" if exists($changes->{shared}) && !$changes->{shared};
+    return;
+}
+
+sub on_update_hook_full($class, $storage, $config, $changes, $deleted, @) {
+    return $class->on_update_hook($storage, { %$changes, map { $_ => undef } @{ $deleted // [] } });
+}
+
+sub activate_storage(@) {
+    die "$SOCKET is missing; run 'systemctl enable --now torus-vm.socket'\n" if !-S $SOCKET;
+    return 1;
+}
+
+# Each host polls its storages one after the other, so a slow answer delays them all. torusctl waits 2 s for a silent peer.
+sub status($class, $storage, $config, @) {
+    my $status = torusctl_within(2.8, 'status');
+    die "the Torus cluster has no majority; see 'torusctl status'\n" if $status->{is_old};
+    my $wanted = $config->{'torus-class'} // 'any';
+    my ($space) = $wanted eq 'any' ? $status->{peers} : grep { $_->{name} eq $wanted } $status->{classes}->@*;
+    die "no peer has the class '$wanted'\n" if !$space;
+    my $copies = $status->{ring}{replication};
+    my ($total, $free) = map { int($_ * $copies / ($config->{'torus-replication'} // $copies)) } $space->@{qw(usable free)};
+    return ($total, $free, $total - $free, 1);
+}
+
+sub get_identity(@) { return torusctl('status')->{cluster} }
+
+# ---- Disks
+
+sub list_images($class, $storage, $config, $vmid = undef, $wanted = undef, @) {
+    my @images;
+    my $pattern = checked($storage) . ($vmid && !$wanted ? '.*-' . checked($vmid) . '-*' : '.*');
+    for my $info (torusctl(qw(volume list), $pattern)->{volumes}->@*) {
+        my ($disk) = $info->{name} =~ /\A \Q$storage\E \. ($DISK) \z/x or next;
+        my $id = "$storage:" . join_name(template_of($storage, $info), $disk);
+        next if $wanted ? !any { $_ eq $id } @$wanted : $vmid && $vmid != owner($disk);
+        push @images, { volid => $id, vmid => owner($disk), format => 'raw', $info->%{qw(size used)} };
+    }
+    return \@images;
+}
+
+sub volume_size_info($class, $config, $storage, $name, $seconds = undef, @) {
+    my $info = torusctl_within($seconds || 10, qw(volume info), volume($storage, $name));
+    return wantarray ? ($info->{size}, 'raw', $info->{used} // 0, template_of($storage, $info)) : $info->{size};
+}
+
+sub alloc_image($class, $storage, $config, $vmid, $format, $name, $kibibytes, @) {
+    die "Torus stores only raw disks, not $format\n" if $format ne 'raw';
+    $name ||= $class->find_free_diskname($storage, $config, $vmid);
+    die "the name '$name' must begin with vm-$vmid-\n" if index($name, "vm-$vmid-") != 0;
+    my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class replication);
+    torusctl(qw(volume create), volume($storage, $name), checked("${kibibytes}KiB"), @settings);
+    return $name;
+}
+
+my sub snapshots($volume) {
+    return map { $_->{name} } torusctl(qw(snapshot list), $volume)->{snapshots}->@*;
+}
+
+# Proxmox has made sure that a template has no linked clones. Those in the trash still need its data.
+sub free_image($class, $storage, $config, $name, @) {
+    my $volume = volume($storage, $name);
+    my @snapshots = snapshots($volume);
+    $class->unmap_volume($storage, $config, $name, $_) for undef, @snapshots;
+    torusctl(qw(snapshot unprotect), "$volume\@$TEMPLATE") if any { $_ eq $TEMPLATE } @snapshots;
+    torusctl(qw(volume delete --when-unused), $volume);
+    return;
+}
+
+sub rename_volume($class, $config, $storage, $name, $vmid, $new_name = undef, @) {
+    $new_name ||= $class->find_free_diskname($storage, $config, $vmid);
+    $class->unmap_volume($storage, $config, $name);
+    torusctl(qw(volume rename), volume($storage, $name), volume($storage, $new_name));
+    return "$storage:" . join_name((split_name($name))[0], $new_name);
+}
+
+# $pid is that of QEMU if it runs (resize in qemu-server's Blockdev.pm). For containers it is 0, and resize2fs follows at once.
+sub volume_resize($class, $config, $storage, $name, $bytes, $pid = 0, $snapshot = undef, @) {
+    die "a snapshot cannot be resized\n" if $snapshot;
+    my $volume = volume($storage, $name);
+    my @running = $pid ? PVE::Storage::Custom::Torus::Qemu::growable_disk($pid, $volume) : ();
+    torusctl(qw(volume resize), $volume, checked("${bytes}B"));
+    PVE::Storage::Custom::Torus::Qemu::grow(@running, $bytes) if @running;
+    PVE::Storage::Custom::Torus::Kernel::await_size($volume, $bytes);
+    return;
+}
+
+sub volume_has_feature($class, $config, $feature, $storage, $name, $snapshot = undef, @) {
+    my @features =
+        $snapshot ? qw(copy snapshot)
+        : ($class->parse_volname($name))[5] ? qw(copy sparseinit clone)
+        : qw(copy sparseinit snapshot template rename);
+    return any { $_ eq $feature } @features;
+}
+
+# ---- Snapshots and templates
+
+sub volume_qemu_snapshot_method(@) { return 'storage' }
+
+# Proxmox mounts a container's snapshot without replaying its journal (PVE/LXC.pm of pve-container).
+sub volume_snapshot_needs_fsfreeze(@) { return 1 }
+
+sub volume_snapshot($class, $config, $storage, $name, $snapshot, @) {
+    torusctl(qw(snapshot create), volume($storage, $name, $snapshot));
+    return;
+}
+
+# Proxmox asks this for all disks before it stops the guest and changes the first one.
+sub volume_rollback_is_possible($class, $config, $storage, $name, $snapshot, @) {
+    die "$storage:$name has no snapshot '$snapshot'\n" if !any { $_ eq $snapshot } snapshots(volume($storage, $name));
+    return 1;
+}
+
+sub volume_snapshot_rollback($class, $config, $storage, $name, $snapshot, @) {
+    $class->unmap_volume($storage, $config, $name);
+    torusctl(qw(snapshot restore), volume($storage, $name, $snapshot));
+    return;
+}
+
+sub volume_snapshot_delete($class, $config, $storage, $name, $snapshot, @) {
+    $class->unmap_volume($storage, $config, $name, $snapshot);
+    torusctl(qw(snapshot delete --when-unused), volume($storage, $name, $snapshot));
+    return;
+}
+
+# The rename is last, so after a failure the disk is still where Proxmox expects it.
+sub create_base($class, $storage, $config, $name, @) {
+    my ($template, $disk) = split_name($name);
+    $disk =~ s/\Avm/base/ or die "$storage:$name is a template already\n";
+    my $volume = volume($storage, $name);
+    $class->unmap_volume($storage, $config, $name);
+    # The snapshot of an earlier attempt may be outdated.
+    my @cleanup = (any { $_ eq $TEMPLATE } snapshots($volume)) ? qw(unprotect delete) : ();
+    torusctl('snapshot', $_, "$volume\@$TEMPLATE") for @cleanup, qw(create protect);
+    torusctl(qw(volume rename), $volume, volume($storage, $disk));
+    return join_name($template, $disk);
+}
+
+sub clone_image($class, $config, $storage, $name, $vmid, $snapshot = undef, @) {
+    die "only templates can have linked clones\n" if !$class->volume_has_feature($config, 'clone', $storage, $name, $snapshot);
+    my $disk = $class->find_free_diskname($storage, $config, $vmid);
+    torusctl(qw(volume clone), volume($storage, $name, $TEMPLATE), volume($storage, $disk));
+    return join_name((split_name($name))[1], $disk);
+}
+
+# ---- Access
+
+sub path($class, $config, $name, $storage, $snapshot = undef, @) {
+    my $address = 'nbd+unix:///' . volume($storage, $name, $snapshot) . "?socket=$SOCKET";
+    return wantarray ? ($address, ($class->parse_volname($name))[2, 0]) : $address;
+}
+
+sub qemu_blockdev_options($class, $config, $storage, $name, $machine = undef, $options = undef, @) {
+    my $source = volume($storage, $name, $options->{'snapshot-name'});
+    # A backup reads the TPM state through QEMU while swtpm has it attached (VZDump/QemuServer.pm of qemu-server).
+    my $attached = PVE::Storage::Custom::Torus::Kernel::disk($source);
+    return { driver => 'host_device', filename => $attached->{device} } if $attached;
+    return { driver => 'nbd', export => $source, server => { path => $SOCKET, type => 'unix' }, 'reconnect-delay' => 300 };
+}
+
+# The server opens a volume when QEMU connects. This only fails early if there is none.
+sub activate_volume($class, $storage, $config, $name, @) {
+    snapshots(volume($storage, $name));
+    return 1;
+}
+
+sub deactivate_volume($class, @arguments) { return $class->unmap_volume(@arguments) }
+
+# A virtual machine maps only its TPM state, and does so on both hosts of a migration (start_swtpm in qemu-server's
+# QemuServer.pm). The file system of a container must never be shared.
+sub map_volume($class, $storage, $config, $name, $snapshot = undef, @) {
+    my $guest = PVE::Cluster::get_vmlist()->{ids}{ ($class->parse_volname($name))[2] };
+    my $is_tpm = $guest && $guest->{type} eq 'qemu' && !$snapshot
+        && $class->volume_size_info($config, $storage, $name) <= $TPM_BYTES;
+    return PVE::Storage::Custom::Torus::Kernel::attach(volume($storage, $name, $snapshot), $is_tpm);
+}
+
+sub unmap_volume($class, $storage, $config, $name, $snapshot = undef, @) {
+    PVE::Storage::Custom::Torus::Kernel::detach(volume($storage, $name, $snapshot));
+    return 1;
+}
+
+1;
