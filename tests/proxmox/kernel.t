@@ -46,6 +46,24 @@ subtest container => sub {
     refused(qr/journalctl/, map_volume => 'pve', {}, $clone);
 };
 
+subtest snapshots => sub {
+    my $disk = plugin->alloc_image('pve', {}, 202, 'raw', undef, 32 << 10);
+    run(qw(mkfs.ext4 -q), mapped($disk));
+    plugin->volume_snapshot({}, 'pve', $disk, $_) for qw(copied vzdump);
+    mapped($disk, 'copied');
+    run('mount', '-o', 'ro,noload', mapped($disk, 'vzdump'), 'backup');
+    plugin->deactivate_volume('pve', {}, $disk, undef, {});
+    like(run(qw(ls backup)), qr/lost\+found/, 'a backup continues after its container has stopped');
+    run(qw(umount backup));
+
+    # Another host replaces the snapshot.
+    torusctl(qw(snapshot delete --when-unused), "pve.$disk\@copied");
+    run(qw(qemu-io -f raw -c), 'write -P 7 0 4k', "nbd+unix:///pve.$disk?socket=other.sock");
+    torusctl(qw(snapshot create), "pve.$disk\@copied");
+    ok(run(qw(qemu-io -r -f raw -c), 'read -P 7 0 4k', mapped($disk, 'copied')));
+    plugin->free_image('pve', {}, $disk);
+};
+
 subtest tpm => sub {
     my $disk = plugin->alloc_image('pve', {}, 100, 'raw', undef, 4096);
     my $device = mapped($disk);

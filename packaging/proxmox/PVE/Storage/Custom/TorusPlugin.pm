@@ -258,7 +258,12 @@ sub activate_volume($class, $storage, $config, $name, @) {
     return 1;
 }
 
-sub deactivate_volume($class, @arguments) { return $class->unmap_volume(@arguments) }
+# Proxmox leaves a snapshot mapped after it has copied it (copy_volume in pve-container's LXC.pm). Once the container has left this
+# host, the name may pass to a new snapshot, and the device here would still show the old one.
+sub deactivate_volume($class, $storage, $config, $name, $snapshot = undef, @) {
+    PVE::Storage::Custom::Torus::Kernel::detach_idle_snapshots(volume($storage, $name)) if !$snapshot;
+    return $class->unmap_volume($storage, $config, $name, $snapshot);
+}
 
 # A virtual machine maps only its TPM state, and does so on both hosts of a migration (start_swtpm in qemu-server's
 # QemuServer.pm). The file system of a container must never be shared.

@@ -7,14 +7,21 @@ use v5.36;
 
 use PVE::Storage::Custom::Torus::Command qw(read_file retry run);
 
-# The device and its size, if the volume or snapshot is attached. Most calls of the plugin ask this, so it starts no program.
-sub disk($source) {
+# The kernel's names for the attached volumes and snapshots. Most calls of the plugin ask this, so it starts no program.
+sub attached() {
+    my %names;
     for my $name (map { /(nbd\d+)/ } glob('/sys/block/nbd*/backend')) {
         # Another disk may have been detached just now.
-        next if (eval { read_file("/sys/block/$name/backend") } // '') ne "torus/$source\n";
-        return { device => "/dev/$name", size => 512 * read_file("/sys/block/$name/size") };
+        my ($source) = (eval { read_file("/sys/block/$name/backend") } // '') =~ m{\Atorus/(.+)} or next;
+        $names{$source} = $name;
     }
-    return;
+    return \%names;
+}
+
+# The device and its size, if the volume or snapshot is attached.
+sub disk($source) {
+    my $name = attached()->{$source} or return;
+    return { device => "/dev/$name", size => 512 * read_file("/sys/block/$name/size") };
 }
 
 # While the host shuts down, an ordinary job would wait for the guests' service, which waits for this (order.conf).
@@ -34,11 +41,19 @@ sub attach($source, $is_shared) {
     return $disk->{device};
 }
 
-sub detach($source) {
+sub detach($source, $seconds = 10) {
     return if !disk($source);
     # Unlike stopping the service, this leaves a busy disk working. The mounts of a container go a moment after its end.
-    retry(10, sub { run('torusblk', 'detach', $source) });
+    retry($seconds, sub { run('torusblk', 'detach', $source) });
     stop("$_\@$source.service") for qw(torusblk torusblk-shared);
+    return;
+}
+
+# A backup may still have one of them mounted, and detaches it when it deletes it.
+sub detach_idle_snapshots($volume) {
+    for my $source (grep { /\A\Q$volume\E\@/ } keys attached()->%*) {
+        eval { detach($source, 0); 1 } or print {*STDERR} "$source stays attached: $@";
+    }
     return;
 }
 
