@@ -7,6 +7,7 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-upgrade \
+	test-api test-libvirt test-proxmox test-from-ceph \
 	test-csi test-kubernetes test-package bench metadata-load many-blocks aging-model soak-metadata simulate simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
 
@@ -60,6 +61,14 @@ test-monitoring: build
 	@tests/scripts/alerts
 	@tests/scripts/page
 
+test-api test-proxmox: test-%: build
+	@tests/setup $@
+	@tests/$*/run
+
+test-libvirt test-from-ceph: test-%: build
+	@tests/setup $@
+	@tests/scripts/$*
+
 test-stores: build
 	@tests/setup test-stores
 	@tests/scripts/stores
@@ -103,6 +112,7 @@ FOR_DOCS = $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv BENCH_DRO
 
 BENCH_SETUP = bench
 bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
+bench-notify: BENCH_SETUP = test
 bench-growth: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
@@ -181,6 +191,7 @@ test-package: package
 lint:
 	@tests/setup build lint
 	tests/scripts/lint-scripts
+	tests/scripts/lint-languages
 	tests/scripts/same-features
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- --deny warnings

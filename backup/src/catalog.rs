@@ -35,7 +35,7 @@ pub(crate) fn not_freed(why: &str) -> String {
 
 impl Choice {
     /// Fails unless it names single backups.
-    pub(crate) fn check_exact(&self) -> Result<()> {
+    pub fn check_exact(&self) -> Result<()> {
         if self.names.is_empty() || !self.names.iter().all(|name| name.contains('@')) {
             return Err(Error::Invalid {
                 what: "the name",

@@ -43,5 +43,5 @@ pub use records::{
 };
 pub use schedule::{Schedule, ScheduleError};
 pub use store::Backend;
-pub use tables::{Row, Tables};
+pub use tables::{Row, Tables, Value, insert};
 pub use world::{World, simulate};

@@ -39,17 +39,17 @@ pub struct Row<T> {
 }
 
 impl<T: Value> Row<T> {
-    pub(crate) fn save(&self) -> RecordEdit {
+    pub fn save(&self) -> RecordEdit {
         RecordEdit { former: Some(self.revision), ..insert(&self.key, &self.value) }
     }
 
-    pub(crate) fn delete(&self) -> RecordEdit {
+    pub fn delete(&self) -> RecordEdit {
         RecordEdit { value: None, ..self.save() }
     }
 }
 
 /// The edit that adds a record.
-pub(crate) fn insert<T: Value>(key: &str, value: &T) -> RecordEdit {
+pub fn insert<T: Value>(key: &str, value: &T) -> RecordEdit {
     RecordEdit {
         table: T::TABLE,
         key: key.to_owned(),
@@ -95,7 +95,7 @@ impl Tables {
     }
 
     /// Reads a table again if it has changed.
-    pub(crate) async fn refresh<T: Value>(
+    pub async fn refresh<T: Value>(
         &self,
         known: &mut (Revision, BTreeMap<String, Row<T>>),
     ) -> Result<()> {
@@ -108,7 +108,7 @@ impl Tables {
         Ok(())
     }
 
-    pub(crate) async fn commit(&self, records: Vec<RecordEdit>) -> Result<Revision> {
+    pub async fn commit(&self, records: Vec<RecordEdit>) -> Result<Revision> {
         self.commit_with(records, Vec::new()).await
     }
 
@@ -121,7 +121,7 @@ impl Tables {
     }
 
     /// Changes a record, if it exists. One that stays the same is not written.
-    pub(crate) async fn update<T: Value>(&self, key: &str, change: impl Fn(&mut T)) -> Result<()> {
+    pub async fn update<T: Value>(&self, key: &str, change: impl Fn(&mut T)) -> Result<()> {
         retry_on_conflict(async || {
             let Some(mut row) = self.get(key).await? else { return Ok(()) };
             let before = encode(&row.value);

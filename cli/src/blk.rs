@@ -11,7 +11,7 @@ use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
 use torus_frontend::attach::background::{self, Process};
 use torus_frontend::memory::Memory;
-use torus_frontend::serve::Sockets;
+use torus_frontend::serve::{Guests, Sockets};
 use torus_frontend::{attach, serve};
 use torus_host::threads;
 use torus_host::{heap, helpers, logging, open_files};
@@ -120,6 +120,8 @@ enum Command {
             value_parser = clap::value_parser!(u16).range(1..)
         )]
         max_connections: u16,
+        #[command(flatten)]
+        guests: Guests,
     },
     /// Make a volume or a snapshot a disk of this host, /dev/nbdN. Needs root.
     #[command(after_help = ATTACH_EXAMPLES)]
@@ -182,15 +184,17 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     let runtime = threads::runtime("torusblk", arguments.threads.into())?;
     if is_disk || matches!(arguments.command, Command::Nbdserve { .. }) {
         helpers::start(arguments.helpers)?;
+        // Not for the short commands: aws-lc aborts a process that exits during a handshake of another thread.
+        arguments.security.clone().keep_renewing(arguments.cluster.clone())?;
     }
     let memory = arguments.memory;
-    arguments.security.clone().keep_renewing(arguments.cluster.clone())?;
+
     let result = runtime.block_on(async {
         logging::follow_signals()?;
         match arguments.command {
-            Command::Nbdserve { volumes, sockets, max_connections } => {
+            Command::Nbdserve { volumes, sockets, max_connections, guests } => {
                 let names = volumes.iter().map(Source::to_string).collect();
-                serve::run(cluster, names, sockets, memory, max_connections.into()).await
+                serve::run(cluster, names, sockets, memory, max_connections.into(), guests).await
             }
             Command::Attach(options) | Command::Nbd(options) => {
                 attach::run(cluster, options, memory, background).await

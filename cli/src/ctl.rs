@@ -10,6 +10,7 @@ mod commands;
 mod first_admin;
 mod polling;
 mod progress;
+mod repeat;
 mod tables;
 
 pub use arguments::Arguments;

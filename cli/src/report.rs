@@ -52,6 +52,12 @@ impl Report {
         self
     }
 
+    /// Says in the JSON object whether the command has changed anything.
+    pub(crate) fn with_changed(mut self, has_changed: bool) -> Self {
+        self.json["changed"] = has_changed.into();
+        self
+    }
+
     pub(crate) fn with_next_step(mut self, step: impl Into<String>) -> Self {
         self.next_steps.push(step.into());
         self

@@ -60,6 +60,14 @@ pub async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Answer, Fail
     cluster.order(Order::Verify(choice(cluster, backups).await?)).await
 }
 
+/// The backups that [`delete`] would delete.
+pub async fn to_delete(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
+    names::refuse_dates(&backups.chosen.names)?;
+    let choice = choice(cluster, backups).await?;
+    choice.check_exact()?;
+    cluster.order(Order::List(choice)).await
+}
+
 /// Deletes backups, and the data that only they need.
 pub async fn delete(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
     names::refuse_dates(&backups.chosen.names)?;

@@ -46,6 +46,8 @@ pub struct Cluster {
     /// Set once a daemon has accepted a connection.
     reached: OnceCell<()>,
     client: Client,
+    /// `None`: calls are those of this process.
+    user: Option<Dial>,
     /// The feature level of the cluster is at least this.
     level: Arc<AtomicU32>,
     pub admin: AdminClient,
@@ -61,10 +63,35 @@ impl Cluster {
             addresses: addresses.to_vec(),
             reached: OnceCell::new(),
             level: Arc::default(),
+            user: None,
             client: Client::new(list()),
             admin: AdminClient::new(list()),
             is_stale: false,
         }
+    }
+
+    /// For a daemon that works for a user. Calls of the metadata and orders go through `user`, which leads to this daemon
+    /// with that user's rights. Blocks and [`admin`](Self::admin) are reached with the daemon's own.
+    pub fn on_behalf(address: &Address, user: Dial) -> Self {
+        let client = Client::over(user.clone(), [address.to_string()]).relayed();
+        Self {
+            client,
+            user: Some(user),
+            reached: ().into(),
+            ..Self::new(std::slice::from_ref(address))
+        }
+    }
+
+    /// The same cluster with the same rights, reached through these daemons if there is a choice.
+    pub(crate) fn at(&self, addresses: &[Address]) -> Self {
+        match &self.user {
+            Some(user) => Self::on_behalf(&self.addresses[0], user.clone()),
+            None => Self::new(addresses),
+        }
+    }
+
+    pub(crate) fn dial(&self) -> Dial {
+        self.user.clone().unwrap_or_default()
     }
 
     /// Has a daemon sign credentials.
@@ -96,6 +123,7 @@ impl Cluster {
             addresses: self.addresses.clone(),
             reached: self.reached.clone(),
             level: Arc::clone(&self.level),
+            user: self.user.clone(),
             client: self.client.with_deadline(deadline),
             admin: self.admin.clone(),
             is_stale: self.is_stale,
@@ -281,7 +309,8 @@ impl Cluster {
     /// The services that volumes are opened with.
     pub async fn connect_for_blocks(&self) -> Result<Connection, Failure> {
         self.reach().await?;
-        Connection::open(self.addresses.iter().map(Address::to_string).collect()).await
+        let addresses = self.addresses.iter().map(Address::to_string).collect();
+        Connection::open_with(self.at(&self.addresses).client, addresses).await
     }
 
     /// Replaces the ring by the result of `change`, and tries again if another change came first. `None`

@@ -23,7 +23,10 @@ pub struct Connection {
 impl Connection {
     /// Connects to the cluster of the daemons at `addresses`. One that answers is enough.
     pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
-        let client = Client::new(addresses.clone());
+        Self::open_with(Client::new(addresses.clone()), addresses).await
+    }
+
+    pub(crate) async fn open_with(client: Client, addresses: Vec<String>) -> Result<Self, Failure> {
         let global = match client.with_deadline(CONNECT_TIMEOUT).settings().await {
             Ok(Some((global, _))) => global,
             Ok(None) => {

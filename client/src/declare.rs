@@ -8,7 +8,7 @@ macro_rules! record {
             $($(#[$attribute:meta])* $field:ident: $type:ty = $value:expr,)*
         }
     ) => {
-        #[derive(Clone, Debug, serde::Serialize)]
+        #[derive(Clone, Debug, serde::Serialize, schemars::JsonSchema)]
         pub struct $record {
             $($(#[$attribute])* pub $field: $type,)*
         }

@@ -178,7 +178,7 @@ pub fn store(ring: &[u16], answer: &[u16]) -> Store {
     let metadata = Metadata { volumes, ..metadata(ring) };
     let states = [1, 2, 3].map(|number| answer.contains(&number));
     let peers = Peers::new(&metadata, &group(&states), &up(answer));
-    Store { metadata, peers, backups: Default::default() }
+    Store { metadata, peers, backups: Default::default(), receivers: Vec::new() }
 }
 
 /// A cluster with `copies` copies and without volumes. `peers` has a word for each daemon, from the leader on: its zone and
@@ -229,6 +229,6 @@ pub fn cluster(copies: u32, peers: &str) -> Overview {
     metadata.group.members.clone_from(&status.members);
     let group = Group::new(&status, &answers);
     let peers = Peers::new(&metadata, &group, &statuses);
-    let store = Some(Store { metadata, peers, backups: Default::default() });
+    let store = Some(Store { metadata, peers, backups: Default::default(), receivers: Vec::new() });
     Overview { group, store, is_old: false, is_silent: false }
 }

@@ -12,6 +12,7 @@ mod failure;
 pub mod name;
 pub mod observer;
 pub mod peer_name;
+pub mod rate;
 pub mod size;
 pub mod stream;
 pub mod text;
@@ -28,6 +29,7 @@ pub mod volume_key;
 // Operations.
 pub mod authority;
 pub mod backups;
+pub mod notify;
 pub mod orders;
 pub mod peers;
 pub mod records;

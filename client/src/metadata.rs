@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{
@@ -34,7 +35,7 @@ pub struct Metadata {
 }
 
 /// A daemon: a registered peer, a member of the Raft group, or both.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 pub struct Daemon {
     /// Its number in the Raft group. It keeps it after leaving the group.
     pub id: Option<u64>,

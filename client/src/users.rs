@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use torus_dial::{Access, Duty, Name, Quota, Role, User};
-use torus_metadata::{Command, IssuedCredentials, Queries, Refusal, Volume};
+use torus_metadata::{Command, FeatureLevel, IssuedCredentials, Queries, Refusal, Volume};
 use uuid::Uuid;
 
 pub use self::request::{Grant, NewCredentials, RoleName};
@@ -160,6 +160,16 @@ fn rights(all: &[Volume], granted: &[Grant]) -> Result<BTreeMap<u64, Access>, Fa
 pub async fn login(cluster: &Cluster) -> Result<String, Failure> {
     cluster.stale().check_monitoring().await?;
     cluster.obtain(&Request::Login).await
+}
+
+/// A token for the HTTP API, with the rights of this process.
+pub async fn api_token(cluster: &Cluster, valid: Duration) -> Result<String, Failure> {
+    cluster.stale().require(FeatureLevel::API).await?;
+    cluster
+        .obtain(&Request::ApiToken {
+            valid_ms: u64::try_from(valid.as_millis()).unwrap_or(u64::MAX),
+        })
+        .await
 }
 
 /// Revokes the credentials with this ID or user name. Returns their ID, and their user if it is known.

@@ -318,6 +318,11 @@ impl Access {
                 &self.authorities,
                 self.privileged(caller.as_ref(), Privilege::Operator),
             ),
+            (Request::ApiToken { valid_ms }, caller) => login::issue_token(
+                &self.authorities,
+                self.privileged(caller.as_ref(), Privilege::Any),
+                valid_ms,
+            ),
             (Request::Outdated, _) if is_admin => self.authorities.outdated(),
             (Request::Authorities { .. } | Request::Outdated, _) => {
                 Answer::Refused("only an admin can replace the authority".to_owned())

@@ -1,5 +1,6 @@
 //! The HTTP port of a daemon. With a certificate, it takes both TLS and plain text, which Prometheus may still use.
 
+mod guards;
 mod routes;
 
 use std::io;
@@ -12,17 +13,22 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use torus_api::Backend;
 use torus_client::Failure;
+use torus_client::address::Address;
 use torus_dial::{Socket, WebTls};
+use torus_metadata::MetadataService;
 
-use self::routes::Visitor;
+use self::guards::Visitor;
 use crate::access::Access;
 use crate::monitor::Monitor;
 use crate::options::HttpOptions;
-use crate::port;
+use crate::{listen, port};
 
 /// Below the range that the kernel uses for outgoing connections.
 const DEFAULT_PORT: u16 = 4080;
@@ -73,17 +79,30 @@ impl HttpOptions {
     }
 }
 
+/// The routes of the API. It calls the gRPC `services` of this daemon in the name of its users, on the runtime `calls`.
+pub(crate) fn api(
+    address: &Address,
+    metadata: Arc<dyn MetadataService>,
+    services: &Routes,
+    calls: &Handle,
+    stop: &CancellationToken,
+) -> Result<Router, Failure> {
+    let dial = Box::new(listen::in_process(services.clone(), calls, stop.clone()));
+    torus_api::routes(Backend { address: address.clone(), metadata, dial })
+}
+
 /// Serves until `stop`. `access`: `None` in an insecure cluster.
 pub(crate) async fn serve(
     port: Option<Port>,
     monitor: Arc<Monitor>,
+    api: Router,
     access: Option<Arc<Access>>,
     stop: CancellationToken,
 ) {
     let Some(Port { listener, tls, url }) = port else { return };
     tracing::info!(%url, "serving the page, /metrics and /healthz");
     let (routes, places) =
-        (routes::all(monitor, access), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        (routes::all(monitor, api, access), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     let accept = || async { (Arc::clone(&places).acquire_owned().await, listener.accept().await) };
     while let Some((place, accepted)) = stop.run_until_cancelled(accept()).await {
         match accepted {
@@ -106,14 +125,14 @@ pub(crate) async fn serve(
 
 async fn connection(stream: TcpStream, tls: Option<WebTls>, routes: Router) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (is_local, mut first) = (stream.peer_addr()?.ip().to_canonical().is_loopback(), [0]);
+    let (address, mut first) = (stream.peer_addr()?.ip().to_canonical(), [0]);
     timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
     let tls = tls.filter(|_| first == [HANDSHAKE]);
     let stream: Box<dyn Socket> = match &tls {
         Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??,
         None => Box::new(stream),
     };
-    let routes = routes.layer(Extension(Visitor { is_local, has_tls: tls.is_some() }));
+    let routes = routes.layer(Extension(Visitor { address, has_tls: tls.is_some() }));
     // With a timer, hyper closes a connection that sends no request for 30 s (`header_read_timeout`).
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())

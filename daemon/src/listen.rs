@@ -23,7 +23,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use torus_dial::{Caller, Identity, PeekedStream, Protocol, Socket};
+use torus_dial::{Caller, Dial, Identity, PeekedStream, Protocol, Socket};
 
 use self::newcomers::{Newcomer, Newcomers};
 use crate::access::Access;
@@ -118,6 +118,30 @@ where
             }
         }
     })
+}
+
+/// Serves `routes` within this process. Returns how to connect as a caller whose identity is known.
+pub(crate) fn in_process(
+    routes: Routes,
+    runtime: &Handle,
+    stop: CancellationToken,
+) -> impl Fn(Caller) -> Dial + use<> {
+    let (server, connections) = mpsc::channel(64);
+    runtime.spawn(serve(routes, connections, stop));
+    move |caller| {
+        let server = server.clone();
+        Dial::by(move |_| {
+            let ((near, far), server) = (tokio::io::duplex(64 << 10), server.clone());
+            let call = PeekedStream::unread(Box::new(far) as Secured, Some(caller.clone()));
+            Box::pin(async move {
+                server
+                    .send(call)
+                    .await
+                    .map_err(|_| io::Error::other("the daemon is shutting down"))?;
+                Ok(Box::new(near) as Secured)
+            })
+        })
+    }
 }
 
 /// Passes the gRPC connections of members to the server.

@@ -1,10 +1,11 @@
-//! Looks at the cluster as `torusctl status` does, for the page, the metrics and the events.
+//! Looks at the cluster as `torusctl status` does, for the page, the metrics, the events and the notifications.
 //!
 //! A sample asks every peer. So only the leader takes samples by itself, and the others when somebody asks. That happens on a
 //! thread of its own: thousands of volumes must not delay the renewal of a session.
 
 mod findings;
 mod metrics;
+mod notifier;
 mod page;
 mod recorder;
 mod sample;
@@ -24,6 +25,7 @@ use torus_host::logging;
 use torus_metadata::{Member, Observer};
 
 use self::sample::Sample;
+use crate::options::Options;
 use crate::storage::Storage;
 
 /// Requests within this time share a sample.
@@ -47,10 +49,13 @@ pub(crate) struct Monitor {
 impl Monitor {
     pub(crate) fn start(
         address: &Address,
-        storage: Arc<Storage>,
+        storage: &Arc<Storage>,
         member: Option<&Member>,
-        stop: CancellationToken,
+        options: &Options,
+        stop: &CancellationToken,
     ) -> Result<Arc<Self>, Failure> {
+        let (storage, notify_dir, stop) =
+            (Arc::clone(storage), options.notify_dir.clone(), stop.clone());
         let (client, member) = (member.map(Member::client), member.map(Member::observer));
         let (address, newest, wanted) = (address.clone(), watch::Sender::default(), Notify::new());
         let monitor = Arc::new(Self { storage, member, address, newest, wanted });
@@ -61,6 +66,7 @@ impl Monitor {
                 tokio::join!(
                     this.look_when_wanted(),
                     this.follow_log_filters(),
+                    notifier::run(&this, client.clone(), notify_dir),
                     recorder::run(&this, client)
                 )
             };
@@ -73,6 +79,12 @@ impl Monitor {
     pub(crate) async fn page(&self) -> Option<Bytes> {
         let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
         spawn_blocking(move || sample.page.get_or_init(|| page::json(&sample)).clone()).await.ok()
+    }
+
+    /// The figures of the page of a volume, in JSON; `null` if there is no such volume.
+    pub(crate) async fn volume_page(&self, name: String) -> Option<Bytes> {
+        let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
+        spawn_blocking(move || page::volume_json(&sample, &name)).await.ok()
     }
 
     pub(crate) async fn metrics(self: Arc<Self>) -> Result<String, Failure> {

@@ -81,6 +81,9 @@ pub struct Options {
     /// warns if copies share one [default: the running kernel]
     #[arg(long, value_name = "NAME", env = "TORUS_MACHINE", value_parser = machine)]
     pub machine: Option<String>,
+    /// Directory with the programs that 'torusctl notify add --command' can name.
+    #[arg(long, value_name = "DIR", env = "TORUS_NOTIFY_DIR", default_value = "/etc/torus/notify")]
+    pub notify_dir: PathBuf,
     /// Try Torus without a cluster: serve a volume from memory over NBD. All data is lost when torusd
     /// stops. --size limits the memory for blocks, to 2GiB by default.
     #[arg(long, display_order = 100, conflicts_with_all = ["data_dir", "join", "auto_join", "zone", "class"])]
@@ -90,10 +93,10 @@ pub struct Options {
 /// Where the web page and the metrics are served.
 #[derive(Debug, Args)]
 pub struct HttpOptions {
-    /// Serve the web page, metrics and health checks on this address [default: 127.0.0.1:4080, or a free port]
+    /// Serve the console, the API, metrics and health checks on this address [default: 127.0.0.1:4080, or a free port]
     #[arg(long, value_name = "HOST:PORT", env = "TORUS_HTTP_ADDRESS")]
     pub http_address: Option<Address>,
-    /// Let other hosts see the page, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
+    /// Let other hosts use the console and the API, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
     #[arg(long, value_name = "DIR", env = "TORUS_HTTP_TLS")]
     pub http_tls: Option<PathBuf>,
     /// Serve nothing over HTTP.

@@ -100,9 +100,10 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
     let storage = Arc::new(Storage::new(size.is_some(), member.service()));
-    let monitor = Monitor::start(&address, Arc::clone(&storage), Some(&member), stop.clone())?;
-    calls.spawn(http::serve(http, monitor, access.clone(), stop.clone()));
+    let monitor = Monitor::start(&address, &storage, Some(&member), options, &stop)?;
     let routes = backups::start(member.routes(), &address, &storage, Some(&member), &stop)?;
+    let api = http::api(&address, member.service(), &routes, calls, &stop)?;
+    calls.spawn(http::serve(http, monitor, api, access.clone(), stop.clone()));
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
     let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
     let close = CancellationToken::new();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join3;
@@ -21,6 +22,9 @@ const LARGE: usize = 64 << 10;
 
 /// The most bytes that one map describes: a quarter of a million pages. Only a hole can be longer.
 const MAPPED_MAX: u32 = 1 << 30;
+
+/// How often to look whether the writer has learnt of a new size.
+const GROWTH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One user of an open volume or snapshot. Requests can run concurrently, and keep the order in which they are first
 /// polled. They wait for the limits of the volume, are counted, and are repeated if the volume has to be opened again.
@@ -78,6 +82,17 @@ impl Device {
     /// The present size in bytes.
     pub fn size(&self) -> u64 {
         self.volume.size().unwrap_or(self.first_size)
+    }
+
+    /// Waits until it is larger than `size`. Never ends for one that [is lost](Self::is_lost).
+    pub async fn grown_beyond(&self, size: u64) {
+        while self.size() <= size && !self.is_lost() {
+            self.volume.gate.grown_beyond(size).await;
+            tokio::time::sleep(GROWTH_INTERVAL).await;
+        }
+        if self.is_lost() {
+            std::future::pending().await
+        }
     }
 
     /// When the snapshot was taken, in milliseconds since 1970. `None` for a volume, which alone can be written.

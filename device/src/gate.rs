@@ -14,6 +14,7 @@ use crate::allowance::Allowance;
 
 /// A request that waits sees new limits after this time.
 const RECHECK: Duration = Duration::from_millis(100);
+const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 /// How long the last report may delay the end of a process.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -67,6 +68,21 @@ impl Gate {
     /// Whether a restore or an import has not stored all pages yet.
     pub(crate) fn is_filling(&self) -> bool {
         self.view.read().volume(self.volume, |volume| volume.feed.is_some()) == Some(true)
+    }
+
+    /// Waits until the metadata has a larger size. Never ends for a snapshot or a deleted volume.
+    pub(crate) async fn grown_beyond(&self, size: u64) {
+        if self.is_snapshot {
+            return std::future::pending().await;
+        }
+        loop {
+            if let Ok(mut followed) = self.view.follow(self.volume).await
+                && followed.newest.wait_for(|(_, volume)| volume.size > size).await.is_ok()
+            {
+                return;
+            }
+            sleep(FOLLOW_RETRY).await;
+        }
     }
 
     fn limits(&self) -> Limits {

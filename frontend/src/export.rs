@@ -10,12 +10,21 @@ use torus_host::heap;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Content, Error};
 
+use crate::growth::Growth;
+
 /// The device of one connection.
 pub(crate) struct VolumeExport {
     pub device: Device,
     pub info: ExportInfo,
     /// The snapshots of the metadata contexts that the client uses, by the name of the context.
     pub(crate) bases: BTreeMap<String, Device>,
+    pub(crate) growth: Option<Growth>,
+}
+
+pub(crate) async fn release(device: &Device) {
+    if let Err(error) = device.release().await {
+        tracing::error!(volume = device.name(), error = chain(&error), "cannot close");
+    }
 }
 
 fn refuse(error: Error) -> ExportError {
@@ -94,11 +103,16 @@ impl Export for VolumeExport {
         self.device.is_shared()
     }
 
+    async fn outdated(&self) {
+        match &self.growth {
+            Some(growth) => growth.outgrown(&self.device, self.info.size).await,
+            None => std::future::pending().await,
+        }
+    }
+
     async fn close(&self) {
         for device in std::iter::once(&self.device).chain(self.bases.values()) {
-            if let Err(error) = device.release().await {
-                tracing::error!(volume = device.name(), error = chain(&error), "cannot close");
-            }
+            release(device).await;
         }
         // The allocator would keep the memory of large replies for ever, up to 1 GiB.
         heap::trim();

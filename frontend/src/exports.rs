@@ -18,6 +18,7 @@ use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
 use crate::export::VolumeExport;
+use crate::growth::Growth;
 
 /// The metadata contexts of QEMU that say what has changed since an older snapshot of the volume.
 const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
@@ -32,12 +33,13 @@ pub struct VolumeExports {
     named: Option<BTreeSet<String>>,
     /// What clients are told in place of the size. The volume checks their requests against its own.
     pub(crate) announced_size: Option<u64>,
+    pub(crate) growth: Option<Growth>,
 }
 
 impl VolumeExports {
     pub fn new(services: Services, named: &[String], options: Options) -> Self {
         let named = (!named.is_empty()).then(|| named.iter().cloned().collect());
-        Self { devices: Devices::new(services, options), named, announced_size: None }
+        Self { devices: Devices::new(services, options), named, announced_size: None, growth: None }
     }
 
     /// Opens an export for a client that uses these metadata contexts. Their snapshots stay open as long.
@@ -46,7 +48,8 @@ impl VolumeExports {
         // A client keeps the size that it was told when it connected.
         let mut info = info_of(&device);
         info.size = self.announced_size.unwrap_or(info.size);
-        let mut export = VolumeExport { device, info, bases: BTreeMap::new() };
+        let mut export =
+            VolumeExport { device, info, bases: BTreeMap::new(), growth: self.growth.clone() };
         let volume = name.split('@').next().unwrap_or(name);
         for context in contexts {
             let Some(snapshot) = context.strip_prefix(DIRTY_BITMAP) else { continue };
@@ -60,6 +63,7 @@ impl VolumeExports {
         }
         export.device.count_as_connection();
         export.device.report_lost_writes();
+        self.growth.iter().for_each(|growth| growth.note_opened(name));
         Ok(export)
     }
 

@@ -5,6 +5,8 @@ pub mod attach;
 pub mod backup;
 mod export;
 pub mod exports;
+mod freeze;
+mod growth;
 mod journal;
 pub mod memory;
 pub mod nbd_address;

@@ -1,13 +1,16 @@
 //! `torusblk nbdserve`: serves volumes to NBD clients over TCP or a unix socket, or to the one client that
 //! started it.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::Args;
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
+use torus_client::clock::duration;
 use torus_client::connection::Connection;
 use torus_device::{Device, Devices};
 use torus_host::interrupt;
@@ -15,12 +18,38 @@ use torus_nbd::ServerOptions;
 use torus_volume::{Error, OpenError};
 
 use crate::exports::VolumeExports;
+use crate::freeze::Freezer;
+use crate::growth::Growth;
 use crate::memory::{self, Memory};
 pub use crate::sockets::Sockets;
 use crate::threads;
 
 /// How many volumes are opened at the same time. Each waits for several commits of the metadata.
 const OPENING: usize = 32;
+
+/// What a server does for virtual machines.
+#[derive(Clone, Debug, Args)]
+pub struct Guests {
+    /// End the connections of a volume that has grown, so that QEMU connects again and sees the new size. Clients
+    /// that do not reconnect get errors.
+    #[arg(long)]
+    reconnect_on_grow: bool,
+    /// Run 'PROGRAM freeze VOLUME...' and 'PROGRAM thaw VOLUME...' around scheduled snapshots and backups of volumes with the
+    /// label freeze=required or freeze=try.
+    #[arg(long, value_name = "PROGRAM", env = "TORUS_FREEZE_HOOK")]
+    freeze_hook: Option<PathBuf>,
+    /// How long freezing and the snapshot may take together.
+    #[arg(long, value_name = "TIME", env = "TORUS_FREEZE_TIMEOUT", default_value = "10s", value_parser = freeze_timeout)]
+    freeze_timeout: Duration,
+}
+
+/// The other volumes of a group wait for 30 s.
+fn freeze_timeout(text: &str) -> Result<Duration, &'static str> {
+    duration(text)
+        .ok()
+        .filter(|time| (1..=25).contains(&time.as_secs()))
+        .ok_or("write a time from 1s to 25s")
+}
 
 /// Serves until the process is stopped. Volumes that are named stay open, and so locked, all the time.
 pub fn run(
@@ -29,9 +58,10 @@ pub fn run(
     sockets: Sockets,
     memory: Memory,
     connections_per_address: usize,
+    guests: Guests,
 ) -> LocalBoxFuture<'static, Result<(), Failure>> {
     // An `async fn` would be compiled in the crate of its caller, which is optimised less, and the data path with it.
-    Box::pin(serve(addresses, volumes, sockets, memory, connections_per_address))
+    Box::pin(serve(addresses, volumes, sockets, memory, connections_per_address, guests))
 }
 
 async fn serve(
@@ -40,6 +70,7 @@ async fn serve(
     sockets: Sockets,
     memory: Memory,
     connections_per_address: usize,
+    guests: Guests,
 ) -> Result<(), Failure> {
     let limits = ServerOptions {
         max_connections: 8 * connections_per_address,
@@ -53,14 +84,22 @@ async fn serve(
     let announced_size = sockets.announce_size;
     let listeners = sockets.listen().await?;
     let connection = Connection::open(addresses).await?;
-    let options = memory.options(connection.global.cluster)?;
+    let mut options = memory.options(connection.global.cluster)?;
+    let view = connection.services.view.clone();
+    options.snapshot_hook =
+        Some(Arc::new(Freezer::new(guests.freeze_hook, guests.freeze_timeout, view)));
     let mut exports = VolumeExports::new(connection.services.clone(), &volumes, options);
     exports.announced_size = announced_size;
+    let growth = Growth::new(stop.clone());
+    exports.growth = guests.reconnect_on_grow.then(|| growth.clone());
     let exports = Arc::new(exports);
     let held = open_all(&exports.devices, &volumes).await?;
     let clients = listeners.announce(&volumes).await?;
     let closing = async {
         clients.serve(exports, &stop, limits).await;
+        // The only client may have left.
+        stop.cancel();
+        growth.close().await;
         close_all(&held).await.map_err(Failure::from)
     };
     tokio::select! {

@@ -104,6 +104,8 @@ pub fn parse(filter: &str) -> Result<Targets, InvalidFilter> {
 
 /// What a filter of the user means.
 fn effective(filter: Targets) -> Targets {
+    // rustls warns of each failed handshake, which any stranger can cause. The last level of a target counts.
+    let filter = filter.clone().with_target("rustls", LevelFilter::OFF).with_targets(filter);
     without_heartbeats(with_moved_modules(filter))
 }
 

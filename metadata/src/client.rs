@@ -56,6 +56,8 @@ pub struct Client {
     deadline: Duration,
     /// Whether only the member in this process may answer.
     local_only: bool,
+    /// Whether followers always pass calls on to the leader.
+    is_relayed: bool,
     freshness: Freshness,
 }
 
@@ -102,6 +104,12 @@ impl Client {
         Self { deadline, ..self.clone() }
     }
 
+    /// The same client, for a [`Dial`] that leads to one member whatever the address is.
+    #[must_use]
+    pub fn relayed(&self) -> Self {
+        Self { is_relayed: true, ..self.clone() }
+    }
+
     /// The same client, but any member answers its queries from its local state, which may be out
     /// of date. This is for displaying data when there is no majority.
     #[must_use]
@@ -145,7 +153,13 @@ impl Client {
         let (request_ids, renewals) = (RequestIdPool::default(), Renewals::default());
         let shared = Shared { contacts, request_ids, renewals, local };
         let freshness = Freshness::Linearizable;
-        Self { shared: Arc::new(shared), deadline: CALL_TIMEOUT, local_only: false, freshness }
+        Self {
+            shared: Arc::new(shared),
+            deadline: CALL_TIMEOUT,
+            local_only: false,
+            is_relayed: false,
+            freshness,
+        }
     }
 
     fn contacts<T>(&self, action: impl FnOnce(&mut Contacts) -> T) -> T {
@@ -224,8 +238,9 @@ impl Client {
         call: &Call,
         timeout: Duration,
     ) -> Result<Result<Reply, Failure>, AttemptError> {
-        let (channel, relay) =
-            self.contacts(|contacts| (contacts.channel(address), contacts.needs_relay()));
+        let (channel, relay) = self.contacts(|contacts| {
+            (contacts.channel(address), self.is_relayed || contacts.needs_relay())
+        });
         let mut member = metadata_stub(channel?);
         let request = CallRequest { call: call.clone(), relay };
         let answer = tokio::time::timeout(timeout, member.call(request)).await;

@@ -80,7 +80,7 @@ pub use model::{
 pub use planted::{InjectedBug, plant, unplant};
 pub use rpc::admin::{AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored};
 pub use rpc::channel::is_loopback;
-pub use rpc::orders::{ReceivedOrder, receive_orders, send_order};
+pub use rpc::orders::{ReceivedOrder, receive_orders, send_order, send_order_over};
 pub use server::access::{ConnectedUser, Forbidden, Privilege, Users};
 pub use service::error::Error;
 pub use service::follow::follow;

@@ -150,6 +150,12 @@ pub trait Export: Send + Sync + 'static {
         false
     }
 
+    /// Completes when the client should connect again, to get a new [description](Self::info). Its connection then ends as
+    /// in a shutdown.
+    async fn outdated(&self) {
+        std::future::pending().await
+    }
+
     /// Called after the client has disconnected. No other call is running or follows.
     async fn close(&self);
 }

@@ -132,6 +132,7 @@ where
         shutdown.cancelled().await;
         Control::Shutdown
     }));
+    transmission.controls.push(Box::pin(export.outdated().map(|()| Control::Shutdown)));
     if let Some(member) = &transmission.member {
         let replaced = member.ended().map(|()| Control::Replaced);
         transmission.controls.push(Box::pin(replaced));

@@ -70,7 +70,7 @@ fn check_compacted() {
 }
 
 /// Checks those of the volumes in the new format that are in `list`.
-fn check_level_9(list: &str) {
+fn check_level_9(archive: &str, list: &str) {
     if list.contains("\"aged\"") {
         check_compacted();
     }
@@ -79,6 +79,9 @@ fn check_level_9(list: &str) {
         assert!(ctl(&["--json", "cluster", "get"]).stdout.contains("\"compress\": true"));
         let found = ctl(&["volume", "export", "packed", "-"]).success().stdout;
         assert!(found.as_bytes() == [content("second\n"), content("first\n")].concat());
+    }
+    if archive.ends_with("/receivers.tar.gz") {
+        assert!(ctl(&["notify", "test", "pager"]).stderr.contains("/etc/torus/notify/golden"));
     }
     if list.contains("\"tiered\"") {
         let place = ctl(&["ring", "explain", "tiered", "0"]).success().stdout;
@@ -137,7 +140,7 @@ fn data_of_earlier_versions_can_be_opened_and_served() {
                 ctl(&["--json", "snapshot", "list", "sealed"]).stdout.contains("\"backups to ")
             );
         }
-        check_level_9(&list);
+        check_level_9(from, &list);
         if list.contains("deleted-") {
             assert!(
                 ctl(&["volume", "export", "heir", "-"]).stdout.as_bytes() == content("second\n")

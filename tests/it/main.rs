@@ -11,6 +11,7 @@
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
 mod aging;
+mod api;
 mod backup;
 mod bad_input;
 mod classes;
@@ -35,6 +36,7 @@ mod fill;
 mod frozen;
 mod garbage;
 mod golden;
+mod guests;
 mod handover;
 mod harness;
 mod healing;
@@ -55,6 +57,7 @@ mod metadata_damage;
 mod metadata_disk;
 mod monitoring;
 mod moving;
+mod notify;
 mod openers;
 mod peers;
 mod recover;
@@ -64,6 +67,7 @@ mod retired;
 mod returning;
 mod ring_change;
 mod rolling;
+mod scripts;
 mod secrets;
 mod snapshots;
 mod space;

@@ -10,7 +10,7 @@ use crate::refused::{FAILURE, USAGE, assert_refused};
 const BOUND: Duration = Duration::from_secs(60);
 
 /// The port that a daemon has chosen for HTTP.
-fn http_port(cluster: &mut Cluster, index: usize) -> u16 {
+pub(crate) fn http_port(cluster: &mut Cluster, index: usize) -> u16 {
     wait_until("the log names the page", BOUND, || {
         let log = cluster.said(index);
         let port = log

@@ -52,9 +52,11 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-volume",
         ],
     ),
+    ("torus-api", &["torus-backup", "torus-client", "torus-dial", "torus-metadata"]),
     (
         "torus-daemon",
         &[
+            "torus-api",
             "torus-backup",
             "torus-blockstore",
             "torus-client",

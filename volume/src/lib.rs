@@ -61,7 +61,7 @@ pub use groups::Groups;
 pub use journal::{HolderId, JournalDirectory};
 pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, protect, unprotect};
 pub use open::{open, open_again, restore};
-pub use options::{Aging, Options};
+pub use options::{Aging, Options, Prepared, SnapshotHook};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
 pub use read::Content;

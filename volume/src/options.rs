@@ -1,5 +1,6 @@
 //! Options for opening and serving a volume.
 
+use std::fmt::Debug;
 use std::future::ready;
 use std::io;
 use std::sync::Arc;
@@ -8,9 +9,22 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use torus_blockstore::Epoch;
-use torus_metadata::{Meter, ProtectedKey};
+use torus_metadata::{Meter, ProtectedKey, Volume, WriterRequest};
 
 use crate::{HolderId, JournalDirectory, PageCache, VolumeKey};
+
+/// Prepares the users of a volume for a snapshot that another client has requested. Their writes go on meanwhile.
+pub trait SnapshotHook: Debug + Send + Sync {
+    /// Returns `None` if the request needs no preparation. The future gives `None` if the hook has rejected the request.
+    fn prepare(
+        self: Arc<Self>,
+        volume: &Volume,
+        request: &WriterRequest,
+    ) -> Option<BoxFuture<'static, Option<Prepared>>>;
+}
+
+/// The writer drops this when the request has ended.
+pub type Prepared = Box<dyn Send + Sync>;
 
 /// Options for opening and serving a volume.
 #[derive(Clone, Debug)]
@@ -38,6 +52,7 @@ pub struct Options {
     pub wall_clock: fn() -> u64,
     /// Decrypts the key of the encrypted volume with this name.
     pub unlock: fn(String, ProtectedKey) -> BoxFuture<'static, io::Result<VolumeKey>>,
+    pub snapshot_hook: Option<Arc<dyn SnapshotHook>>,
     /// Accepted data that peers have not acknowledged, in bytes. Writes wait when it is exceeded.
     pub buffer_bytes: usize,
     /// Where acknowledged writes survive the process until peers have them. The next process with this
@@ -116,6 +131,7 @@ impl Options {
             aging: Aging::default(),
             wall_clock,
             unlock: |_, _| ready(Err(io::Error::other("this program has no keys"))).boxed(),
+            snapshot_hook: None,
             buffer_bytes: 16 << 20,
             journal: None,
             holder: HolderId::random(),

@@ -6,6 +6,7 @@ mod disks;
 mod help;
 mod metadata;
 mod monitoring;
+mod notify;
 mod peers;
 mod tokens;
 mod users;
@@ -24,6 +25,7 @@ pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
+pub(crate) use notify::NotifyCommand;
 pub(crate) use peers::{MemberCommand, PeerCommand};
 pub(crate) use tokens::TokenCommand;
 use torus_blockstore::BlockSpec;
@@ -35,7 +37,7 @@ use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
 pub(crate) use users::{AuditArguments, AuthorityCommand, CredentialsCommand};
 pub(crate) use volumes::{
-    CreateVolume, SnapshotCommand, SnapshotOrder, VolumeCommand, VolumeFilter, VolumeOrder,
+    CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand, VolumeFilter, VolumeOrder,
 };
 
 /// Manage a Torus cluster.
@@ -107,6 +109,7 @@ impl Command {
                 )
             }
             Self::Kubernetes(_) => false,
+            Self::Notify(command) => matches!(command, NotifyCommand::List),
             Self::Mirror(command) => matches!(command, MirrorCommand::List { .. }),
             Self::Token(command) => matches!(command, TokenCommand::List),
             Self::Client(command) | Self::Credentials(command) => {
@@ -123,7 +126,7 @@ impl Command {
             | Self::Watch(_)
             | Self::Top(_)
             | Self::Iostat(_)
-            | Self::Login => false,
+            | Self::Login { .. } => false,
         }
     }
 }
@@ -147,8 +150,15 @@ pub(crate) enum Command {
     Iostat(IostatArguments),
     /// Show what has happened to the cluster, and who changed what
     Events(EventsArguments),
-    /// Print a password for the web page of the daemons, for browsers on other hosts
-    Login,
+    /// Get mail, or have a webhook or a program called, when a problem begins or ends
+    #[command(subcommand)]
+    Notify(NotifyCommand),
+    /// Print a password for the console, or a token for the HTTP API
+    Login {
+        /// Print a token that is valid for this long, like 90days; clients can get one too [default: 12h]
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        ttl: Option<Duration>,
+    },
     /// Wait until the cluster is healthy and every block has all its copies
     Wait(WaitArguments),
     /// Add, drain, remove and list peers, the daemons of the cluster

@@ -11,6 +11,7 @@ mod iostat;
 mod member;
 mod metadata;
 mod mirror;
+mod notify;
 mod peer;
 mod recover;
 mod ring;
@@ -132,7 +133,8 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
             return iostat::run(cluster, options, arguments.json).await.map(|()| None);
         }
         Command::Events(options) => return events::run(cluster, options, arguments.json).await,
-        Command::Login => users::login(cluster).await,
+        Command::Notify(command) => notify::run(cluster, command).await,
+        Command::Login { ttl } => users::login(cluster, *ttl).await,
         Command::Scrub { status: true, .. } => scrub::status(cluster).await,
         Command::Scrub { peers, volume, .. } => scrub::run(cluster, peers, volume.as_deref()).await,
         Command::Wait(options) => wait::run(cluster, options).await,

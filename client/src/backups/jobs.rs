@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_backup::{Error, Job, Order, Row, Series, Work};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Queries, Volume};
 
-use crate::Failure;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
 use crate::volumes::selection;
+use crate::{Code, Failure};
 
 /// How to back volumes up.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +25,7 @@ pub struct Creation<'a> {
 }
 
 /// A backup that was started.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Created {
     /// `VOLUME@BACKUP`
     pub name: String,
@@ -104,6 +105,31 @@ pub async fn wait(
         }
     }
     Ok(jobs.len())
+}
+
+/// Waits until a volume that may be restored or imported can be opened, or until it is `filled`.
+pub async fn await_fill(
+    cluster: &Cluster,
+    name: &str,
+    filled: bool,
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let volume = cluster.volume(name).await?;
+    if volume.feed.is_some() {
+        let jobs = cluster.tables().await?.all::<Job>().await?.into_iter();
+        let own = jobs.filter(|it| {
+            matches!(it.value.work, Work::Fill { .. }) && it.value.volumes.contains(&volume.id)
+        });
+        cluster.await_fills(&Vec::from_iter(own.map(|it| it.key)), filled, observer).await?;
+    }
+    if cluster.volume(name).await?.is_incomplete {
+        return Err(Failure::new(
+            Code::Damaged,
+            format!("volume {name} exists, but its restore or import was cancelled"),
+        )
+        .with_hint("delete it first"));
+    }
+    Ok(())
 }
 
 /// One of these volumes for each job. It skips those without a job, as their backups may have ended already.

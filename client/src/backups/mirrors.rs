@@ -15,16 +15,17 @@ use crate::{Code, Failure};
 pub async fn add(
     cluster: &Cluster,
     names: &[String],
+    volumes: &[Volume],
     store: Option<&String>,
     every: Duration,
     name: Option<&String>,
 ) -> Result<String, Failure> {
     let pattern = names.first().ok_or_else(|| Failure::usage("name a volume"))?;
     let store = cluster.store_name(store).await?;
-    let volumes = selection::volumes(cluster, names).await?;
     let first = volumes.iter().filter(|it| selection::means(pattern, it)).map(|it| &it.name).min();
-    let name = name.or(first).unwrap_or(pattern).clone();
-    let volumes = volumes.iter().rev().map(|it| it.id).collect();
+    let name = name.or(first).or(volumes.last().map(|it| &it.name)).unwrap_or(pattern).clone();
+    let volumes: Vec<_> = volumes.iter().rev().map(|it| it.id).collect();
+    check_new(cluster, &name, |it| it.store == store && it.volumes == volumes).await?;
     let every_ms = every.as_millis().try_into().unwrap_or(u64::MAX);
     cluster.order(Order::AddMirror { name: name.clone(), store, volumes, every_ms }).await?;
     Ok(name)
@@ -37,7 +38,22 @@ pub async fn follow(
     store: Option<&String>,
 ) -> Result<Vec<String>, Failure> {
     let store = cluster.store_name(store).await?;
+    check_new(cluster, name, |it| it.store == store).await?;
     Ok(cluster.order(Order::FollowMirror { name: name.to_owned(), store }).await?.warnings)
+}
+
+/// Tells a repeated command from one that clashes with another mirror, which the daemon refuses.
+async fn check_new(
+    cluster: &Cluster,
+    name: &str,
+    is_same: impl Fn(&Mirror) -> bool,
+) -> Result<(), Failure> {
+    match cluster.tables().await?.get(name).await? {
+        Some(row) if is_same(&row.value) => {
+            Err(Failure::new(Code::AlreadyExists, format!("mirror {name}: it exists already")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The names of the volumes of a mirror that have no schedule in this cluster.

@@ -36,6 +36,11 @@ impl FromStr for NewSchedule {
 }
 
 impl NewSchedule {
+    /// As a part of a [`Proposal`].
+    pub fn proposed(&self) -> Option<Schedule> {
+        (*self != Self::Default).then(|| self.own().cloned().unwrap_or_default())
+    }
+
     pub fn own(&self) -> Option<&Schedule> {
         if let Self::Own(schedule) = self { Some(schedule) } else { None }
     }
@@ -90,6 +95,26 @@ pub async fn propose(
     Ok(())
 }
 
+/// How many schedules and exemptions were set for this volume itself.
+pub async fn count_own(cluster: &Cluster, volume: VolumeId) -> Result<usize, Failure> {
+    Ok(cluster
+        .tables()
+        .await?
+        .all::<Plan>()
+        .await?
+        .iter()
+        .filter(|it| decided_by(&it.value).contains(&volume))
+        .count())
+}
+
+fn decided_by(plan: &Plan) -> &[VolumeId] {
+    match &plan.kind {
+        PlanKind::Own => &plan.volumes,
+        PlanKind::Exemption(volume) => std::slice::from_ref(volume),
+        PlanKind::Inherited | PlanKind::Default(_) => &[],
+    }
+}
+
 /// Sets the default of a label or of the cluster, for a store or for snapshots. Without a schedule, it removes it.
 pub async fn set_default(
     cluster: &Cluster,
@@ -116,6 +141,8 @@ pub fn defaults(plans: impl IntoIterator<Item = Plan>) -> Vec<(Option<String>, P
 pub struct Groups {
     store: Option<String>,
     former: Vec<Vec<VolumeId>>,
+    /// The plans and exemptions that were set for the volumes themselves.
+    own: BTreeMap<VolumeId, Plan>,
     new: Vec<Vec<VolumeId>>,
     /// The times of day that they had.
     starts: BTreeMap<VolumeId, DayStart>,
@@ -132,12 +159,13 @@ impl Groups {
         store: Option<String>,
         together: bool,
     ) -> Result<Self, Failure> {
-        let (mut former, mut starts) = (Vec::new(), BTreeMap::new());
+        let (mut former, mut own, mut starts) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for Row { value: plan, .. } in cluster.tables().await?.all::<Plan>().await? {
             if plan.store == store {
                 starts.extend(
                     plan.volumes.iter().filter_map(|id| Some((*id, plan.day_start.clone()?))),
                 );
+                own.extend(decided_by(&plan).iter().map(|id| (*id, plan.clone())));
                 former.push(plan.volumes);
             }
         }
@@ -151,7 +179,7 @@ impl Groups {
             true => vec![chosen],
             false => former.iter().filter(is_chosen).cloned().collect(),
         };
-        Ok(Self { store, former, new, starts, done: RefCell::default(), names })
+        Ok(Self { store, former, own, new, starts, done: RefCell::default(), names })
     }
 
     /// Sets the schedule of a volume. A group gets it with the first of its volumes that is asked for. Returns when its days begin.
@@ -162,8 +190,7 @@ impl Groups {
         new: &NewSchedule,
         start: Option<&DayStart>,
     ) -> Result<Option<DayStart>, Failure> {
-        let volumes =
-            self.new.iter().find(|it| it.contains(&volume)).cloned().unwrap_or(vec![volume]);
+        let volumes = self.group_of(volume);
         let start = start.or_else(|| volumes.iter().find_map(|id| self.starts.get(id))).cloned();
         if self.done.borrow().contains(&volumes) {
             return Ok(start);
@@ -183,6 +210,29 @@ impl Groups {
         cluster.order(order).await?;
         self.done.borrow_mut().insert(volumes);
         Ok(start)
+    }
+
+    /// Whether [`set`](Self::set) gives the volume something that it did not have.
+    pub fn would_change(
+        &self,
+        volume: VolumeId,
+        new: &NewSchedule,
+        start: Option<&DayStart>,
+    ) -> bool {
+        match (self.own.get(&volume), new) {
+            (own, NewSchedule::Default) => own.is_some(),
+            (None, _) => true,
+            (Some(plan), NewSchedule::Off) => plan.kind == PlanKind::Own,
+            (Some(plan), NewSchedule::Own(schedule)) => {
+                plan.schedule != *schedule
+                    || plan.volumes != self.group_of(volume)
+                    || start.is_some_and(|start| plan.day_start.as_ref() != Some(start))
+            }
+        }
+    }
+
+    fn group_of(&self, volume: VolumeId) -> Vec<VolumeId> {
+        self.new.iter().find(|it| it.contains(&volume)).cloned().unwrap_or(vec![volume])
     }
 
     /// The names of the volumes that are taken together with this one from now on, and of those that no longer are.

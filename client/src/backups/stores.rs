@@ -164,7 +164,7 @@ pub async fn change(
     Ok((name, warnings))
 }
 
-async fn settings(cluster: &Cluster, name: &str) -> Result<StoreSettings, Failure> {
+pub async fn settings(cluster: &Cluster, name: &str) -> Result<StoreSettings, Failure> {
     let found = cluster.tables().await?.get(name).await?;
     Ok(found.ok_or_else(|| torus_backup::Error::NoSuchStore { name: name.to_owned() })?.value)
 }
@@ -203,6 +203,11 @@ pub async fn add(cluster: &Cluster, new: &NewStore) -> Result<(String, Answer), 
         .name
         .clone()
         .unwrap_or_else(|| settings.url.rsplit('/').next().unwrap_or("").to_owned());
+    let differs = |known: StoreSettings| {
+        (&known.url, &known.endpoint) != (&settings.url, &settings.endpoint)
+            || known.is_encrypted != passphrase.is_some()
+    };
+    let is_clash = self::settings(cluster, &name).await.is_ok_and(differs);
     settings.is_read_only |= new.read_only;
     settings.verify_every_ms = Some(VERIFY_EVERY_MS);
     new.options.apply(&mut settings)?;
@@ -211,7 +216,12 @@ pub async fn add(cluster: &Cluster, new: &NewStore) -> Result<(String, Answer), 
     }
     let is_written_folder = settings.is_folder() && !new.read_only;
     let answer =
-        cluster.order(Order::AddStore { name: name.clone(), settings, secret, passphrase }).await?;
+        cluster.order(Order::AddStore { name: name.clone(), settings, secret, passphrase }).await;
+    let answer = answer.map_err(|failure| match failure.code() {
+        Code::AlreadyExists if is_clash => Failure::new(Code::WrongState, failure.line())
+            .with_hint("that store has another address, or differs in its encryption"),
+        _ => failure,
+    })?;
     if is_written_folder {
         check_shared(cluster, &name, answer.is_new_store).await?;
     }

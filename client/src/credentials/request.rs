@@ -33,6 +33,8 @@ pub enum Request {
     Outdated,
     /// A password for the web page, for an operator or an admin.
     Login,
+    /// A token for the HTTP API, with the rights of the caller.
+    ApiToken { valid_ms: u64 },
     /// Credentials for one volume, for a node of a CSI driver that shows its ticket. They get the ID `id`.
     Redeem { volume: u64, ticket: Uuid, id: Uuid },
 }

@@ -1,4 +1,4 @@
-//! The kinds of failures, and what each means for gRPC. `docs/reference/errors.md` is generated
+//! The kinds of failures, and what each means for HTTP and gRPC. `docs/reference/errors.md` is generated
 //! from this file.
 
 use serde::Serialize;
@@ -57,6 +57,29 @@ pub enum Code {
 }
 
 impl Code {
+    /// The status of an HTTP request that fails in this way.
+    pub fn http(self) -> u16 {
+        match self {
+            Self::Usage | Self::Ambiguous => 400,
+            Self::Forbidden | Self::BadKey | Self::QuotaExceeded => 403,
+            Self::NotFound => 404,
+            Self::AlreadyExists
+            | Self::InUse
+            | Self::Protected
+            | Self::HasDependents
+            | Self::Unsafe
+            | Self::WrongState
+            | Self::UpgradeNeeded
+            | Self::Conflict => 409,
+            // Mostly refusals by the writer of a volume, or by a backup store.
+            Self::Failed => 422,
+            Self::Damaged | Self::Interrupted => 500,
+            Self::Unavailable | Self::NotInitialised => 503,
+            Self::TimedOut => 504,
+            Self::NoSpace => 507,
+        }
+    }
+
     /// The status of a gRPC call that fails in this way.
     ///
     /// After `Unavailable`, `Aborted` and `DeadlineExceeded`, Kubernetes assumes that the call may have had an effect,
@@ -110,11 +133,11 @@ A command that fails prints one line to standard error. With `--json`, the line 
 | `hint` | The part of the message that says what to do, if the message has a separate one. |
 | `exit_code` | The exit code of the program: 2 if the arguments are invalid or break a rule of the cluster, such as a quota, and otherwise 1. |
 
-The CSI driver reports the same failures with the gRPC status in the table. `torusctl health` has
+The CSI driver reports the same failures with the gRPC status in the table, and the [API](../api.md) with the HTTP status. `torusctl health` has
 [exit codes and problem codes](../troubleshooting.md) of its own.
 
-| code | gRPC status | meaning |
-|---|---|---|
+| code | gRPC status | HTTP status | meaning |
+|---|---|---|---|
 "#;
 
     #[test]
@@ -122,7 +145,7 @@ The CSI driver reports the same failures with the gRPC status in the table. `tor
         let row = |code: Code| {
             let meaning =
                 code.get_documentation().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-            format!("| `{code}` | {:?} | {meaning} |\n", code.grpc())
+            format!("| `{code}` | {:?} | {} | {meaning} |\n", code.grpc(), code.http())
         };
         let page = INTRODUCTION.to_owned() + &Code::iter().map(row).collect::<String>();
         expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md")]

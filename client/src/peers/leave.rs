@@ -138,7 +138,7 @@ async fn exchange(
     }
     let statuses = statuses(metadata).await;
     // From here on, the peers that leave are not asked any more.
-    let others = Cluster::new(&staying);
+    let others = cluster.at(&staying);
     let is_down = |id: &PeerId| matches!(statuses.get(id), Some(Err(_)));
     let down: Vec<PeerId> = ids(&leaving).into_iter().filter(is_down).collect();
     match force {

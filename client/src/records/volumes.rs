@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_metadata::Volume;
 use torus_volume::{SnapshotUsage, VolumeUsage};
@@ -131,14 +132,14 @@ pub struct ListedSnapshot<'a> {
     pub frees: Option<u64>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct SnapshotSpace {
     pub name: String,
     pub own: Option<u64>,
 }
 
 /// How long a deleted volume is kept. `left_ms` is `None` while it is kept for its clones.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Deletion {
     pub deleted_ms: u64,
     pub left_ms: Option<u64>,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{DiskClass, Layout, PeerId};
 use torus_metadata::{Domains, Ring};
@@ -13,7 +14,7 @@ use crate::peers::space::{free, usable_in};
 use crate::text::count;
 
 /// The members of the ring that have one class.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Class {
     pub name: String,
     pub peers: usize,

@@ -1,12 +1,16 @@
 //! Events: the incidents that daemons have recorded, and the changes in the audit trail, in the order of time.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_metadata::{AuditEntry, Error, Incident, MetadataService, Queries};
 
-#[derive(Debug, Serialize)]
+use super::problems::Severity;
+
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Event {
     pub at_ms: u64,
     pub kind: String,
+    pub severity: Severity,
     /// For a change: the user.
     subject: String,
     pub message: String,
@@ -26,19 +30,44 @@ impl Events {
             (meta.incidents(self.incident).await?, meta.audit(self.change).await?);
         self.incident = incidents.last().map_or(self.incident, |(number, _)| *number);
         self.change = Some(before + changes.len() as u64);
-        let incident = |(_, Incident { at_ms, kind, subject, message })| Event {
+        let incident = |(_, Incident { at_ms, kind, subject, message }): (u64, Incident)| Event {
             at_ms,
+            severity: severity(&kind),
             kind,
             subject,
             message,
         };
         let change = |AuditEntry { at_ms, user, host, change }| {
             let message = format!("{change}, by {user} at {host}");
-            Event { at_ms, kind: "change".to_owned(), subject: user, message }
+            Event {
+                at_ms,
+                kind: "change".to_owned(),
+                severity: Severity::Notice,
+                subject: user,
+                message,
+            }
         };
         let mut events: Vec<_> =
             incidents.into_iter().map(incident).chain(changes.into_iter().map(change)).collect();
         events.sort_by_key(|event| event.at_ms);
         Ok(events)
+    }
+}
+
+/// Incidents are stored with their kind alone, also by older versions.
+fn severity(kind: &str) -> Severity {
+    match kind {
+        "data-lost" | "full" => Severity::Critical,
+        "peer-lost"
+        | "copies-missing"
+        | "damage-found"
+        | "nearly-full"
+        | "backup-damaged"
+        | "backup-restarted"
+        | "backup-overdue"
+        | "mirror-superseded"
+        | "credentials-expired" => Severity::Warning,
+        _ if kind.ends_with("-failed") => Severity::Warning,
+        _ => Severity::Notice,
     }
 }

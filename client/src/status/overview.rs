@@ -4,15 +4,17 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use torus_backup::Row;
 
 use super::backups::BackupStatus;
 use super::group::Group;
 use super::peers::Peers;
-use crate::Failure;
 use crate::cluster::{Cluster, STATUS_TIMEOUT};
 use crate::metadata::Metadata;
+use crate::notify::{self, Receiver};
 use crate::peers::probe::{Statuses, statuses};
 use crate::peers::space::usable;
+use crate::{Code, Failure};
 
 /// How long to wait for a group without a leader: long enough for an election.
 const ELECTION: Duration = Duration::from_secs(4);
@@ -32,9 +34,19 @@ pub struct Store {
     pub metadata: Metadata,
     pub peers: Peers,
     pub backups: BackupStatus,
+    pub receivers: Vec<Row<Receiver>>,
 }
 
 impl Overview {
+    /// The store, for those who cannot do without it.
+    pub fn known(&self) -> Result<&Store, Failure> {
+        let silent = || {
+            Failure::new(Code::Unavailable, "the metadata does not answer")
+                .with_hint("see 'torusctl status'")
+        };
+        self.store.as_ref().ok_or_else(silent)
+    }
+
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
         cluster.reach().await?;
         let patient = cluster.with_deadline(ELECTION);
@@ -53,26 +65,31 @@ impl Overview {
         // The daemon that was asked may have been removed from the group, and lead nowhere.
         let leader = group.leader.as_ref().filter(|_| read.is_none() && group.has_quorum());
         if let Some(leader) = leader.and_then(|leader| leader.parse().ok()) {
-            read = self::read(&Cluster::new(&[leader]).with_deadline(STATUS_TIMEOUT)).await.ok();
+            read = self::read(&cluster.at(&[leader]).with_deadline(STATUS_TIMEOUT)).await.ok();
         }
         let is_silent = read.is_none();
         if is_silent && !cluster.is_stale {
             read = self::read(&cluster.stale()).await.ok();
         }
         let is_old = cluster.is_stale || is_silent;
-        let store = read.map(|(metadata, statuses, backups)| {
+        let store = read.map(|(metadata, statuses, backups, receivers)| {
             let peers = Peers::new(&metadata, &group, &statuses);
-            Store { metadata, peers, backups }
+            Store { metadata, peers, backups, receivers }
         });
         Ok(Self { group, store, is_old, is_silent })
     }
 }
 
-async fn read(cluster: &Cluster) -> Result<(Metadata, Statuses, BackupStatus), Failure> {
+async fn read(
+    cluster: &Cluster,
+) -> Result<(Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>), Failure> {
     let metadata = Metadata::read(cluster).await?;
-    let (statuses, backups) =
-        tokio::join!(statuses(&metadata), BackupStatus::read(cluster, &metadata.volumes));
-    Ok((metadata, statuses, backups?))
+    let (statuses, backups, receivers) = tokio::join!(
+        statuses(&metadata),
+        BackupStatus::read(cluster, &metadata.volumes),
+        notify::visible(cluster)
+    );
+    Ok((metadata, statuses, backups?, receivers?))
 }
 
 impl Store {

@@ -1,5 +1,6 @@
 //! The peers, according to the metadata, the Raft group and themselves.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{PeerError, Refusal, Status, reserve_blocks};
@@ -37,7 +38,8 @@ pub struct Peers {
 }
 
 /// One peer.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Peer")]
 pub struct Row {
     #[serde(flatten)]
     pub daemon: Daemon,
@@ -50,6 +52,7 @@ pub struct Row {
     pub class: Option<String>,
     /// Whether it is in the ring.
     pub member: bool,
+    #[schemars(with = "String")]
     pub state: State,
     /// Whether it has a session: `present`, `absent`, or `unknown` if it never had one.
     presence: String,
@@ -66,7 +69,7 @@ pub struct Row {
 }
 
 /// What a peer reports about its blocks.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Work {
     /// The version of the ring that it uses.
     ring: u64,

@@ -19,15 +19,19 @@ mod store;
 pub use backups::of_backups;
 pub use group::no_spare_voter;
 pub use hosts::of_placement;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub use store::of_fill;
+use torus_backup::Row;
 
 use super::group::Group;
 use super::overview::{Overview, Store};
+use crate::notify::Receiver;
 
 /// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
 /// never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 #[cfg_attr(test, derive(strum::EnumIter))]
 #[serde(rename_all = "kebab-case")]
 pub enum ProblemCode {
@@ -135,9 +139,25 @@ pub enum ProblemCode {
     BackupUnverified,
     /// Older backups of a volume are damaged, though the last one is good.
     OldBackupDamaged,
+    /// A notification cannot be delivered.
+    NotifyFailing,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    JsonSchema,
+    Deserialize,
+    clap::ValueEnum,
+    strum::Display,
+)]
+#[strum(serialize_all = "kebab-case")]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     Notice,
@@ -145,12 +165,16 @@ pub enum Severity {
     Critical,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Problem {
+    #[schemars(with = "String")]
     pub code: ProblemCode,
     pub severity: Severity,
     /// What is wrong and what to do, in one line.
     pub message: String,
+    /// Tells apart problems with the same code. Unlike the message, it stays while the problem lasts.
+    #[serde(skip)]
+    pub subject: String,
 }
 
 impl ProblemCode {
@@ -165,7 +189,13 @@ impl ProblemCode {
             code if code <= Self::VotersChanging => Severity::Warning,
             _ => Severity::Notice,
         };
-        Problem { code: self, severity, message: message.into() }
+        Problem { code: self, severity, message: message.into(), subject: String::new() }
+    }
+}
+
+impl Problem {
+    fn about(self, subject: impl Into<String>) -> Self {
+        Self { subject: subject.into(), ..self }
     }
 }
 
@@ -204,12 +234,21 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(hosts::of_hosts(group, store));
             problems.extend(classes::of_classes(store));
             problems.extend(codes::of_codes(store));
+            problems.extend(store.receivers.iter().filter_map(of_receiver));
         }
         None => problems.extend(absent::of_members(group)),
     }
     problems.extend(store.iter().flat_map(|store| of_backups(&store.backups)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     problems
+}
+
+fn of_receiver(Row { key: name, value, .. }: &Row<Receiver>) -> Option<Problem> {
+    let message = format!(
+        "notifications do not reach {name}: {}: correct that, and run 'torusctl notify test {name}'",
+        value.failure.as_ref()?
+    );
+    Some(ProblemCode::NotifyFailing.problem(message).about(name))
 }
 
 #[cfg(test)]

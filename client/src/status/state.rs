@@ -1,5 +1,6 @@
 //! The state of a daemon and its role in the Raft group. Programs use their names, so these never change.
 
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use strum::Display;
 use torus_distributor::Refusal;
@@ -56,7 +57,7 @@ impl Serialize for State {
 }
 
 /// The role of a member of the Raft group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Display, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display, Serialize, JsonSchema)]
 #[strum(serialize_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum Role {

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{Candidates, Coding, Volume};
@@ -15,14 +16,14 @@ use crate::metadata::Metadata;
 use crate::text::count;
 
 /// No data is lost with so many hosts, whichever they are, or with so many disks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 pub struct Survival {
     pub hosts: usize,
     pub disks: usize,
 }
 
 /// Volumes that are stored alike.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Protected {
     pub replication: u32,
     pub cold_code: Option<String>,

@@ -16,7 +16,7 @@ use super::changes::{change_settings, needed};
 use super::layers::{Layers, block_spec};
 use super::snapshots;
 use crate::advice::refused;
-use crate::clock::now_ms;
+
 use crate::cluster::Cluster;
 use crate::name::{SnapshotName, Source};
 use crate::observer::Observer;
@@ -121,7 +121,7 @@ async fn clone_volume(
         return Err(refused(&Refusal::VolumeExists { name: new.name }));
     }
     let volume = cluster.volume(volume).await?.name;
-    let created_ms = now_ms();
+    let created_ms = snapshots::unique_ms();
     let snapshot = format!("{}{created_ms}-{}", Snapshot::FOR_CLONE, std::process::id());
     snapshots::take(
         cluster,

@@ -12,6 +12,7 @@ use torus_metadata::{Classes, Limits, Volume, VolumeSetting};
 
 use crate::clock::{duration, span};
 use crate::declare::record;
+use crate::records::to_json;
 use crate::size::Bytes;
 
 /// What `volume create`, `clone` and `set` can all set.
@@ -151,6 +152,11 @@ pub fn describe(volume: &Volume) -> [(&'static str, Option<String>); 6] {
         ("Cold class", cold_class.as_ref().map(|class| format!("{class}, after {after}"))),
         ("Cold code", cold_code.map(|code| format!("{code}, after {after}"))),
     ]
+}
+
+/// Whether any setting differs.
+pub fn differ(one: &Volume, other: &Volume) -> bool {
+    one.block_spec != other.block_spec || to_json(record(one)) != to_json(record(other))
 }
 
 /// A class or a code, or the word that stands for none.

@@ -1,6 +1,7 @@
 //! Finds, takes, protects, restores and deletes snapshots.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotOwner, Task, Volume};
@@ -52,7 +53,17 @@ pub async fn create(
         }
     }
     let volumes: Vec<String> = names.iter().map(|name| name.volume.clone()).collect();
-    take(cluster, &volumes, snapshot, now_ms(), limit, observer).await
+    take(cluster, &volumes, snapshot, unique_ms(), limit, observer).await
+}
+
+/// The time, but never the same twice in this process. A command that fails knows its own snapshots by it, and deletes them.
+pub(super) fn unique_ms() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let now = now_ms();
+    // Far ahead, it is from a clock that has been corrected.
+    let choose = |next| if (now..now + 1000).contains(&next) { next } else { now };
+    NEXT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(choose(next) + 1))
+        .map_or(now, choose)
 }
 
 /// Like [`create`], for a name that a program has chosen.

@@ -79,11 +79,7 @@ impl Parameters {
 }
 
 fn schedule(key: &str, value: &str) -> Result<Option<Schedule>, Status> {
-    Ok(match explained(key, value, value.parse())? {
-        NewSchedule::Own(schedule) => Some(schedule),
-        NewSchedule::Off => Some(Schedule::default()),
-        NewSchedule::Default => None,
-    })
+    Ok(explained(key, value, value.parse::<NewSchedule>())?.proposed())
 }
 
 fn setting(key: &str, value: &str) -> Result<VolumeSetting, Status> {

@@ -1,88 +1,68 @@
-//! What is served over HTTP, and to whom. No route changes anything.
+//! What is served over HTTP. Only the API changes anything.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use axum::extract::{Request, State};
+use axum::Router;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, WWW_AUTHENTICATE,
-};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::http::header::CONTENT_TYPE;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Extension, Router};
-use torus_client::address::Address;
-use torus_client::clock::now_ms;
+use bytes::Bytes;
 use torus_metadata::Observer;
 
+use super::guards;
 use crate::access::Access;
-use crate::login::credentials_of;
 use crate::monitor::Monitor;
 use crate::storage::StoreState;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const DATA: &str = "/page.json";
-const NEEDS_TLS: &str = "Other hosts need TLS and a login for this page: start torusd with --http-tls DIR, open \
-    https:// in place of http://, and paste what 'torusctl login' prints.\n";
-const NO_LOGINS: &str = "An insecure cluster has no logins, so only its own hosts see this page: use a tunnel, \
-    like 'ssh -L 4080:127.0.0.1:4080 HOST'.\n";
 
-/// The other end of a connection.
-#[derive(Clone, Copy)]
-pub(super) struct Visitor {
-    pub(super) is_local: bool,
-    pub(super) has_tls: bool,
-}
-
-pub(super) fn all(monitor: Arc<Monitor>, access: Option<Arc<Access>>) -> Router {
+pub(super) fn all(monitor: Arc<Monitor>, api: Router, access: Option<Arc<Access>>) -> Router {
     let file = |kind: &'static str, text: &'static str| get(([(CONTENT_TYPE, kind)], text));
+    let script = |text| file("text/javascript", text);
+    let api = api
+        .layer(from_fn_with_state(access.clone(), guards::of_api))
+        .route("/openapi.json", get(description));
     Router::new()
-        .route("/", file("text/html; charset=utf-8", include_str!("page.html")))
-        .route("/page.css", file("text/css", include_str!("page.css")))
-        .route("/page.js", file("text/javascript", include_str!("page.js")))
-        .route(DATA, get(page))
-        .route_layer(from_fn_with_state(access, guard))
+        .route("/", file("text/html; charset=utf-8", include_str!("../../console/page.html")))
+        .route("/page.css", file("text/css", include_str!("../../console/page.css")))
+        .route("/page.js", script(include_str!("../../console/page.js")))
+        .route("/actions.js", script(include_str!("../../console/actions.js")))
+        .route("/api.js", script(include_str!("../../console/api.js")))
+        .route("/dialog.js", script(include_str!("../../console/dialog.js")))
+        .route("/dom.js", script(include_str!("../../console/dom.js")))
+        .route("/format.js", script(include_str!("../../console/format.js")))
+        .route("/overview.js", script(include_str!("../../console/overview.js")))
+        .route("/table.js", script(include_str!("../../console/table.js")))
+        .route("/volume.js", script(include_str!("../../console/volume.js")))
+        .route("/page.json", get(page))
+        .route("/volumes/{name}/page.json", get(volume_page))
+        .route_layer(from_fn_with_state(access, guards::of_page))
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/livez", get(livez))
         .with_state(monitor)
+        .nest(torus_api::PREFIX, api)
 }
 
-async fn guard(
-    State(access): State<Option<Arc<Access>>>,
-    Extension(visitor): Extension<Visitor>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let headers = request.headers();
-    let header = |name| headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    // Another site can point its own name at 127.0.0.1, but a browser then sends that name (DNS rebinding).
-    let is_local =
-        visitor.is_local && header(HOST).parse().is_ok_and(|host: Address| host.is_loopback());
-    let is_logged_in = |access: &Access| {
-        let password = header(AUTHORIZATION).trim_start_matches("Bearer ");
-        let id =
-            access.authorities.all().iter().find_map(|it| credentials_of(it, password, now_ms()));
-        id.is_some_and(|id| access.users.are_valid(id))
-    };
-    match access {
-        _ if is_local => {}
-        None => return (StatusCode::FORBIDDEN, NO_LOGINS).into_response(),
-        Some(_) if !visitor.has_tls => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
-        Some(access) if request.uri().path() == DATA && !is_logged_in(&access) => {
-            let text = "Log in with the password that 'torusctl login' prints.\n";
-            return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], text)
-                .into_response();
-        }
-        Some(_) => {}
-    }
-    let policy = "default-src 'self'; img-src data:; frame-ancestors 'none'";
-    ([(CONTENT_SECURITY_POLICY, policy), (CACHE_CONTROL, "no-store")], next.run(request).await)
-        .into_response()
+async fn description() -> Response {
+    static TEXT: LazyLock<Bytes> =
+        LazyLock::new(|| format!("{:#}\n", torus_api::description()).into());
+    json(Some(TEXT.clone()))
 }
 
 async fn page(State(monitor): State<Arc<Monitor>>) -> Response {
-    match monitor.page().await {
+    json(monitor.page().await)
+}
+
+async fn volume_page(State(monitor): State<Arc<Monitor>>, Path(name): Path<String>) -> Response {
+    json(monitor.volume_page(name).await)
+}
+
+fn json(figures: Option<Bytes>) -> Response {
+    match figures {
         Some(json) => ([(CONTENT_TYPE, "application/json")], json).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer in time\n")
             .into_response(),

@@ -1,10 +1,14 @@
-//! The figures that `page.js` draws. They are no interface for other programs, which use `torusctl --json`.
+//! The figures that the console draws. They are no interface for other programs, which use the API.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::Serialize;
+use torus_blockstore::VolumeId;
+use torus_client::records::backups::{MirrorRecord, mirror};
+use torus_client::records::status::{self, HostsRecord, JobRecord, PeersRecord, TargetRecord};
 use torus_client::records::to_json;
+use torus_client::records::volumes::{ListedRecord, listed};
 use torus_client::status::events::Event;
 use torus_client::status::group::Group;
 use torus_client::status::load::Load;
@@ -34,9 +38,30 @@ struct Storage<'a> {
     peers: &'a [Row],
     space: String,
     copies: String,
+    summary: StoreSummary,
+    /// Bytes that all volumes have read and written in each minute of the last hour.
+    load: Vec<[u64; 2]>,
     /// For each peer, when its last scrub ended and how long the next one will take.
     scrubs: BTreeMap<Uuid, [Option<u64>; 2]>,
     volumes: Vec<VolumeRow<'a>>,
+}
+
+#[derive(Serialize)]
+struct StoreSummary {
+    #[serde(flatten)]
+    peers: PeersRecord,
+    hosts: Option<HostsRecord>,
+    receivers: usize,
+}
+
+#[derive(Serialize)]
+struct VolumePage<'a> {
+    row: VolumeRow<'a>,
+    info: ListedRecord,
+    load: Vec<[u64; 2]>,
+    schedules: Vec<TargetRecord>,
+    jobs: Vec<JobRecord>,
+    mirror: Option<MirrorRecord>,
 }
 
 #[derive(Serialize)]
@@ -73,6 +98,39 @@ pub(super) fn json(sample: &Sample) -> Bytes {
     to_json(page).to_string().into()
 }
 
+pub(super) fn volume_json(sample: &Sample, name: &str) -> Bytes {
+    let activity = sample.activity.clone().unwrap_or_default();
+    let page = sample.store().and_then(|store @ Store { metadata, backups, .. }| {
+        let found = metadata.volumes.iter().find(|it| it.name == name)?;
+        let jobs = backups.jobs.iter().filter(|it| it.value.volumes.contains(&found.id));
+        Some(VolumePage {
+            row: volume(found, store, &activity),
+            info: listed(found, metadata),
+            load: load(&activity, [found.id]),
+            schedules: backups
+                .targets
+                .iter()
+                .filter(|it| it.volume == name)
+                .map(status::target)
+                .collect(),
+            jobs: jobs.map(|it| status::job(&it.value, backups)).collect(),
+            mirror: backups
+                .mirrors
+                .iter()
+                .find(|it| it.value.volumes.contains(&found.id))
+                .map(|it| mirror(it, backups)),
+        })
+    });
+    to_json(page).to_string().into()
+}
+
+fn load(activity: &Activity, volumes: impl IntoIterator<Item = VolumeId>) -> Vec<[u64; 2]> {
+    let hours = volumes.into_iter().map(|id| activity.last_hour(id).collect::<Vec<_>>());
+    let sums = hours
+        .reduce(|sums, hour| sums.into_iter().zip(hour).map(|(sum, it)| sum.plus(it)).collect());
+    sums.into_iter().flatten().map(|it| [it.read_bytes, it.written_bytes]).collect()
+}
+
 fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storage<'a> {
     let hosts = sample.hosts(|hosts, group| hosts.line(group, store)).unwrap_or_default();
     let peers = &store.peers;
@@ -80,6 +138,12 @@ fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storag
         peers: &peers.peers,
         space: format!("{}. Free: {}. Hosts: {hosts}.", peers.summary(), peers.free.line()),
         copies: peers.safety.line(),
+        summary: StoreSummary {
+            peers: status::peers(store),
+            hosts: sample.hosts(|hosts, group| status::hosts(hosts, group, store)),
+            receivers: store.receivers.len(),
+        },
+        load: load(activity, activity.volumes.keys().copied()),
         scrubs: activity
             .scrubs
             .iter()

@@ -15,7 +15,7 @@
 //! |     6 | limits and labels of volumes, quotas of clients, events                |
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
-//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes |
+//! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -23,7 +23,7 @@ use std::fmt;
 
 use crate::model::command::Command;
 use crate::model::healing::Healing;
-use crate::model::{Classes, FeatureLevel, VolumeEdit, VolumeSetting};
+use crate::model::{Classes, FeatureLevel, Table, VolumeEdit, VolumeSetting};
 
 impl FeatureLevel {
     /// The level of this version.
@@ -38,6 +38,10 @@ impl FeatureLevel {
     pub const CLASSES: Self = Self(9);
     /// From this level on, schedules have defaults and a time of day.
     pub const DEFAULT_SCHEDULES: Self = Self(9);
+    /// From this level on, there are receivers of notifications.
+    pub const NOTIFICATIONS: Self = Self(9);
+    /// From this level on, the HTTP API can make changes.
+    pub const API: Self = Self(9);
     /// From this level on, the CSI driver works, and clients can share a volume.
     pub const CSI: Self = Self(8);
     /// From this level on, there are schedules, backups and mirrors.
@@ -125,6 +129,7 @@ impl Command {
                 .volumes
                 .iter()
                 .map(|(_, edit)| edit.level())
+                .chain(transaction.records.iter().map(|edit| edit.table.level()))
                 .fold(FeatureLevel(7), FeatureLevel::max),
             Self::WantPage { .. } | Self::LockFedVolume { .. } => FeatureLevel(7),
             Self::ChangeVolume { settings, .. } => with_settings(FeatureLevel(6), settings),
@@ -151,6 +156,21 @@ impl Command {
             | Self::RecoverForwardings { .. }
             | Self::MarkSwept { .. }
             | Self::RecordSpace { .. } => FeatureLevel(9),
+        }
+    }
+}
+
+impl Table {
+    fn level(self) -> FeatureLevel {
+        match self {
+            Self::Stores
+            | Self::Secrets
+            | Self::Plans
+            | Self::Series
+            | Self::Jobs
+            | Self::Mirrors => FeatureLevel::BACKUPS,
+            Self::Receivers => FeatureLevel::NOTIFICATIONS,
+            Self::Requests => FeatureLevel::API,
         }
     }
 }

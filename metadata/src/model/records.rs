@@ -1,4 +1,4 @@
-//! Records: what daemons keep about schedules, backups and mirrors. The state machine does not read their values. It
+//! Records: what daemons keep about schedules, backups, mirrors, notifications and the API. The state machine does not read their values. It
 //! changes them by compare-and-swap, together with the volumes that they are about.
 
 use minicbor::bytes::ByteVec;
@@ -7,7 +7,7 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::{ProtectedKey, Revision, SnapshotId, SnapshotOwner, Volume};
 
-/// A kind of records. `backup/src/records.rs` has their values.
+/// A kind of records. `backup/src/records.rs` has the values of most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Table {
@@ -25,6 +25,17 @@ pub enum Table {
     Jobs,
     #[n(5)]
     Mirrors,
+    /// Of notifications. Admins write these, and their secrets, themselves.
+    #[n(6)]
+    Receivers,
+    /// Changes by the HTTP API, with their results. No user can query these, and a new generation starts without them.
+    #[n(7)]
+    Requests,
+}
+
+impl Table {
+    /// The key of a receiver's secret is this and its name. No store has a slash in its name.
+    pub const RECEIVER_SECRET: &str = "receiver/";
 }
 
 /// A value, and the revision that has written it.
@@ -37,6 +48,19 @@ pub struct Transaction {
     pub records: Vec<RecordEdit>,
     #[n(1)]
     pub volumes: Vec<(VolumeId, VolumeEdit)>,
+}
+
+impl Transaction {
+    /// The edit of a receiver, if nothing else is changed but its secret.
+    pub(crate) fn of_receiver(&self) -> Option<&RecordEdit> {
+        let (first, others) = self.records.split_first()?;
+        let is_secret = |it: &RecordEdit| {
+            it.table == Table::Secrets
+                && it.key.strip_prefix(Table::RECEIVER_SECRET) == Some(&first.key)
+        };
+        (first.table == Table::Receivers && others.iter().all(is_secret) && self.volumes.is_empty())
+            .then_some(first)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -29,8 +29,13 @@ pub fn receive_orders(routes: Routes) -> (Routes, mpsc::Receiver<ReceivedOrder>)
 
 /// Sends an order once, and waits for as long as the daemon lives.
 pub async fn send_order(address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
+    send_order_over(&Dial::default(), address, body).await
+}
+
+/// The same over connections that `dial` makes.
+pub async fn send_order_over(dial: &Dial, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
     let failed = |source| Error::Unavailable { tried: address.to_owned(), source };
-    let channel = channel(&Dial::default(), address).ok_or_else(|| failed(None))?;
+    let channel = channel(dial, address).ok_or_else(|| failed(None))?;
     let mut client = OrdersClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
     let answer = client.run(ByteVec::from(body)).await;
     Ok(answer.map_err(|status| failed(Some(call_failed(status))))?.into_inner().into())

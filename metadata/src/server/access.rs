@@ -45,11 +45,15 @@ impl Users {
 
     /// Whether credentials are known, and neither revoked nor expired.
     pub fn are_valid(&self, id: Uuid) -> bool {
-        self.0
-            .read()
-            .state
-            .find_credentials(id)
-            .is_some_and(|it| !it.is_revoked && it.expires_ms > now_ms())
+        self.owner(id).is_some()
+    }
+
+    /// The user of [valid](Self::are_valid) credentials.
+    pub fn owner(&self, id: Uuid) -> Option<User> {
+        let state = &self.0.read().state;
+        let valid =
+            state.find_credentials(id).filter(|it| !it.is_revoked && it.expires_ms > now_ms());
+        valid.map(|it| it.user.clone())
     }
 
     /// Fails if the user with these credentials lacks a privilege. All services of a daemon ask here.
@@ -334,6 +338,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CreateToken(_)
         | Command::RevokeToken(_)
         | Command::AddCredentials(_) => Sender::Admin,
+        Command::Transact(transaction) if transaction.of_receiver().is_some() => Sender::Admin,
         Command::Init { .. }
         | Command::AllocateNode { .. }
         | Command::RegisterPeer(_)
@@ -373,7 +378,8 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::Ring(_)
             | Query::Peers
             | Query::Group => true,
-            Query::Record(Table::Secrets, _) | Query::Records(Table::Secrets, _) => false,
+            Query::Record(Table::Secrets | Table::Requests, _)
+            | Query::Records(Table::Secrets | Table::Requests, _) => false,
             Query::Record(..)
             | Query::Records(..)
             | Query::Sessions

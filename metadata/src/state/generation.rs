@@ -89,6 +89,7 @@ impl State {
             peer.node = None;
         }
         self.tables.remove(&Table::Series);
+        self.tables.remove(&Table::Requests);
         self.generation = self.generation.max(1) + 1;
     }
 

@@ -27,6 +27,13 @@ impl State {
         let events = self.edit_volumes(transaction.volumes)?;
         let revision = self.next_revision();
         for RecordEdit { table, key, value, .. } in transaction.records {
+            // The admin who removes a receiver cannot read its secret, and so does not know the revision of that.
+            if table == Table::Receivers
+                && value.is_none()
+                && let Some(secrets) = self.tables.get_mut(&Table::Secrets)
+            {
+                secrets.records.remove(&format!("{}{key}", Table::RECEIVER_SECRET));
+            }
             let rows = self.tables.entry(table).or_default();
             rows.changed = revision;
             match value {

@@ -9,11 +9,10 @@ use torus_blockstore::VolumeId;
 use torus_blockstore::{
     BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, Protection, ReplicationError,
 };
-use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequestId};
+use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequest, WriterRequestId};
 
 use super::Writer;
 use super::copies::{Frames, Original};
-use crate::Error;
 use crate::adoption::NextRuns;
 use crate::checkpoint::LoadError;
 use crate::forwarding::Moves;
@@ -22,6 +21,7 @@ use crate::map::ObjectName;
 use crate::record::Header;
 use crate::request::{Reply, Request, Requester};
 use crate::sweep::Swept;
+use crate::{Error, Prepared};
 
 /// The first three come from outside. Each other one ends an operation that the writer has started.
 #[derive(strum::IntoStaticStr)]
@@ -53,6 +53,7 @@ pub(super) enum Event {
     EncodingDue,
     /// With the results of its snapshots.
     CheckpointStored(Result<Vec<Result<SnapshotId, Error>>, Error>),
+    Prepared(Box<WriterRequest>, Option<Prepared>),
     GroupArrived(WriterRequestId, Step, Result<(), Error>),
     Resized(Requester<()>, Result<(u64, Revision), Error>),
     Flattened(Vec<Requester<()>>, Result<(), Error>),
@@ -136,6 +137,7 @@ impl Writer {
             Event::INodesReserved(Ok(inodes)) => self.checkpoints.inodes_reserved(inodes),
             Event::EncodingDue => self.encode_checkpoint(),
             Event::CheckpointStored(Ok(taken)) => self.checkpoint_stored(taken),
+            Event::Prepared(request, prepared) => self.request_prepared(*request, prepared),
             Event::GroupArrived(request, step, result) => self.group_arrived(request, step, result),
             Event::Resized(requester, result) => self.end_resize(requester, result),
             Event::Flattened(waiting, result) => {

@@ -1,6 +1,6 @@
 //! Requests from other clients, which the writer finds in the metadata.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_metadata::{
     Command, Revision, Task, Volume, VolumeFormat, WriterRequest, WriterRequestId,
@@ -9,15 +9,16 @@ use torus_metadata::{
 use super::group::Group;
 use super::resize::Resizing;
 use super::{Event, Writer};
-use crate::Error;
 use crate::format::Present;
 use crate::request::{NewSnapshot, Request, Requester};
+use crate::{Error, Prepared};
 
 /// What other clients can request, with the requests that are not finished yet.
 #[derive(Default)]
 pub(super) struct Tasks {
     /// Requests in the metadata that were started.
     started: BTreeSet<WriterRequestId>,
+    prepared: BTreeMap<WriterRequestId, Prepared>,
     pub(super) group: Group,
     /// Who waits until the volume is flat.
     pub(super) flattening: Vec<Requester<()>>,
@@ -33,6 +34,7 @@ impl Tasks {
     /// Drops everything that is not being committed.
     pub(super) fn stop(&mut self) {
         self.group.retain(&BTreeSet::new());
+        self.prepared.clear();
         self.flattening.clear();
         self.resizing.shrinking = None;
     }
@@ -53,6 +55,7 @@ impl Writer {
         self.follow_size(revision, volume.size);
         let open: BTreeSet<_> = volume.requests.iter().map(|request| request.id).collect();
         self.tasks.started.retain(|request| open.contains(request));
+        self.tasks.prepared.retain(|request, _| open.contains(request));
         self.tasks.group.retain(&open);
         self.reclaimer.metadata_changed(&volume);
         self.collector.metadata_changed(&volume);
@@ -66,10 +69,28 @@ impl Writer {
         if volume.format == VolumeFormat::New {
             self.map.allow_patches(self.options.patch_budget());
         }
-        for request in volume.requests {
+        for request in &volume.requests {
             if self.stopped.is_none() && self.tasks.started.insert(request.id) {
-                self.begin(request.clone());
+                self.prepare_request(&volume, request.clone());
             }
+            self.tasks.group.follow(request);
+        }
+    }
+
+    fn prepare_request(&mut self, volume: &Volume, request: WriterRequest) {
+        match self.options.snapshot_hook.clone().and_then(|hook| hook.prepare(volume, &request)) {
+            Some(preparing) => self.start(preparing, |it| Event::Prepared(Box::new(request), it)),
+            None => self.begin(request),
+        }
+    }
+
+    pub(super) fn request_prepared(&mut self, request: WriterRequest, prepared: Option<Prepared>) {
+        if let Some(prepared) = prepared
+            && self.stopped.is_none()
+            && self.tasks.started.contains(&request.id)
+        {
+            self.tasks.prepared.insert(request.id, prepared);
+            self.begin(request.clone());
             self.tasks.group.follow(&request);
         }
     }

@@ -1,8 +1,12 @@
 //! The arguments of the commands for schedules, backups and mirrors.
 
+use crate::ctl::batch::Batch;
+use crate::ctl::repeat::{IfExists, IfNotExists};
+
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand};
 use torus_backup::Schedule;
 use torus_client::Failure;
@@ -46,7 +50,11 @@ pub(crate) enum BackupCommand {
     /// Back up volumes now, even while they are in use.
     Create {
         /// Names, or patterns like 'db-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
         #[command(flatten)]
         target: Destination,
@@ -56,6 +64,8 @@ pub(crate) enum BackupCommand {
         /// Return as soon as the snapshots are taken.
         #[arg(long)]
         no_wait: bool,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Set or show the schedules for volumes that have none of their own, also for future ones.
     Default {
@@ -90,9 +100,19 @@ pub(crate) enum BackupCommand {
         to: Option<String>,
         #[command(flatten)]
         fill: Fill,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// Delete backups. All others stay complete. This cannot be undone.
-    Delete(Backups),
+    Delete {
+        #[command(flatten)]
+        backups: Backups,
+        /// Only list what the names select, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        missing: IfExists,
+    },
     /// Free the space that no backup needs, and delete old backups of this cluster with --keep.
     Prune {
         #[command(flatten)]
@@ -109,11 +129,17 @@ pub(crate) enum BackupCommand {
     /// Stop the running backups of volumes, or else their restores or imports.
     Cancel {
         /// Names, or patterns like 'db-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
         /// Give up the data that a restore or an import has not copied yet. Reading it will fail.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Use a store without a cluster, on any machine: list it, or get an image or single files.
     #[command(subcommand)]
@@ -205,7 +231,12 @@ fn label(text: &str) -> Result<String, &'static str> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
     /// Add a new store, or one that has backups. All peers must mount a directory.
-    Add(NewStore),
+    Add {
+        #[command(flatten)]
+        existing: IfNotExists,
+        #[command(flatten)]
+        new: NewStore,
+    },
     /// Change the address, the keys, the passphrase or the options of a store.
     Set {
         /// Its name or its URL.
@@ -221,6 +252,8 @@ pub(crate) enum StoreCommand {
         /// Its name or its URL.
         #[arg(value_name = "STORE")]
         name: String,
+        #[command(flatten)]
+        missing: IfExists,
     },
 }
 
@@ -240,7 +273,11 @@ pub(crate) enum MirrorCommand {
     /// Send the changes of volumes to a second cluster. Their copies show the same moment.
     Add {
         /// Names, or patterns like 'db-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
         /// The store that the second cluster reads [default: the only one]
         #[arg(long, alias = "store", value_name = "STORE")]
@@ -251,6 +288,10 @@ pub(crate) enum MirrorCommand {
         /// The name of the mirror [default: that of the first volume]
         #[arg(long)]
         name: Option<String>,
+        #[command(flatten)]
+        batch: Batch,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// On the second cluster: create the volumes of a mirror, and keep them current.
     Follow {
@@ -258,6 +299,8 @@ pub(crate) enum MirrorCommand {
         /// The store that the first cluster writes [default: the only one]
         #[arg(long, alias = "store", value_name = "STORE")]
         from: Option<String>,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// List the mirrors with their roles and the age of their copies.
     List {
@@ -284,5 +327,7 @@ pub(crate) enum MirrorCommand {
         /// The name of the mirror, or all its volumes as for 'mirror add'.
         #[arg(value_name = "MIRROR|VOLUME", required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        missing: IfExists,
     },
 }

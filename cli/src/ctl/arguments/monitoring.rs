@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use torus_client::Failure;
 use torus_client::clock::duration;
+use torus_client::status::problems::Severity;
 use torus_client::volumes::settings::{Settings, copies};
 use torus_metadata::{Volume, VolumeSetting};
 
 use super::backups::{Destination, Schedules};
+use crate::ctl::batch::Batch;
 
 /// The options of `volume set`, of which it needs at least one.
 fn changes() -> ArgGroup {
@@ -30,6 +33,19 @@ pub(crate) struct VolumeSettings {
     pub(crate) schedules: Schedules,
     #[command(flatten)]
     pub(crate) target: Destination,
+    /// Only volumes with this label. With several, a volume needs all.
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    with_label: Vec<String>,
+    /// Only list what the names select, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl VolumeSettings {
+    /// Its `--label` sets one, so it cannot have the usual options.
+    pub(crate) fn batch(&self) -> Batch {
+        Batch { labels: LabelFilter { label: self.with_label.clone() }, dry_run: self.dry_run }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -60,12 +76,25 @@ pub(crate) struct EventsArguments {
     /// Only events within this period, like 2h
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) since: Option<Duration>,
+    /// Only events that are at least this severe
+    #[arg(long)]
+    pub(crate) severity: Option<Severity>,
     /// Print one line for each event, and wait for more
     #[arg(short, long)]
     pub(crate) follow: bool,
 }
 
 impl LabelFilter {
+    /// In a list, `KEY=` selects the volumes without the label. An unset variable of a script must not have those deleted.
+    pub(crate) fn check_complete(&self) -> Result<(), Failure> {
+        match self.label.iter().any(|label| label.split('=').any(|part| part.trim().is_empty())) {
+            true => {
+                Err(Failure::usage("a label has an empty key or value; write KEY or KEY=VALUE"))
+            }
+            false => Ok(()),
+        }
+    }
+
     pub(crate) fn matches(&self, volume: &Volume) -> bool {
         self.label.iter().all(|label| volume.has_label(label))
     }

@@ -3,6 +3,8 @@
 use clap::Subcommand;
 use torus_client::peer_name::PeerName;
 
+use crate::ctl::repeat::IfExists;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum PeerCommand {
     /// List the peers: state, vote, used space, disk
@@ -48,6 +50,8 @@ pub(crate) enum PeerCommand {
         /// Proceed even if these peers held the only copy of some data; that data is lost
         #[arg(long, requires = "force")]
         lose_data: bool,
+        #[command(flatten)]
+        missing: IfExists,
     },
     /// Replace a peer by another: add the new one, remove the old one
     Replace {

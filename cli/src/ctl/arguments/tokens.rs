@@ -7,6 +7,8 @@ use torus_client::clock::duration;
 use torus_client::credentials::token::{JoinToken, id_of};
 use uuid::Uuid;
 
+use crate::ctl::repeat::IfExists;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Print a new token, for 'torusd --join HOST:PORT --token TOKEN'
@@ -25,6 +27,8 @@ pub(crate) enum TokenCommand {
         /// The token, or its ID as 'torusctl token list' shows it
         #[arg(value_name = "TOKEN|ID", value_parser = token_id)]
         id: Uuid,
+        #[command(flatten)]
+        missing: IfExists,
     },
 }
 

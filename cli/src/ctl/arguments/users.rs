@@ -7,6 +7,8 @@ use clap::{Args, Subcommand};
 use torus_client::clock::duration;
 use torus_client::users::NewCredentials;
 
+use crate::ctl::repeat::{IfExists, IfNotExists};
+
 #[derive(Debug, Args)]
 pub(crate) struct AuditArguments {
     /// All changes within this period, like 30days
@@ -25,7 +27,12 @@ pub(crate) enum CredentialsCommand {
     /// Create credentials for a program or a person, and write them to a file
     ///
     /// Programs use the file with --credentials FILE, or TORUS_CREDENTIALS.
-    Create(NewCredentials),
+    Create {
+        #[command(flatten)]
+        new: NewCredentials,
+        #[command(flatten)]
+        existing: IfNotExists,
+    },
     /// List the credentials that are valid
     List {
         /// Only those of this user, or with this ID
@@ -37,6 +44,8 @@ pub(crate) enum CredentialsCommand {
         /// The user or the ID, as 'torusctl credentials list' shows them
         #[arg(value_name = "NAME|ID")]
         name: String,
+        #[command(flatten)]
+        missing: IfExists,
     },
     /// Issue new admin credentials when all are lost or expired; run it on the host of a peer
     ///

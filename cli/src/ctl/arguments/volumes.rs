@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand, ValueEnum};
 use torus_client::clock::duration;
 use torus_client::name::{SnapshotName, Source};
@@ -12,7 +13,10 @@ use torus_client::transfer::import::Import;
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::settings::Settings;
 
+use super::backups::Schedules;
 use super::monitoring::{LabelFilter, VolumeSettings};
+use crate::ctl::batch::Batch;
+use crate::ctl::repeat::{IfExists, IfNotExists};
 
 const VOLUME_EXAMPLES: &str = "\
 Examples:
@@ -69,7 +73,11 @@ pub(crate) enum VolumeCommand {
     /// Delete volumes. They can be brought back for a week, unless their space is needed.
     Delete {
         /// Names, or patterns like 'test-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
         /// Delete their snapshots too, even if they are being read. Fails if one has clones or is protected.
         #[arg(long)]
@@ -81,6 +89,10 @@ pub(crate) enum VolumeCommand {
         /// they are gone.
         #[arg(long, conflicts_with_all = ["force", "now"])]
         when_unused: bool,
+        #[command(flatten)]
+        batch: Batch,
+        #[command(flatten)]
+        missing: IfExists,
     },
     /// Disconnect the program that has a volume open. It gets errors, and loses what it has not flushed.
     Evict {
@@ -90,7 +102,11 @@ pub(crate) enum VolumeCommand {
     /// Bring back deleted volumes with their snapshots.
     Undelete {
         /// Names, or patterns like 'test-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
         /// Give it another name.
         #[arg(long = "as", value_name = "NEW_NAME")]
@@ -98,12 +114,22 @@ pub(crate) enum VolumeCommand {
         /// Choose among several volumes with this name: see 'volume list --deleted' [default: the last one deleted]
         #[arg(long)]
         id: Option<u64>,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Delete the data of deleted volumes for good.
     Purge {
         /// Names, or patterns like 'test-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
+        #[command(flatten)]
+        batch: Batch,
+        #[command(flatten)]
+        missing: IfExists,
     },
     /// Set limits, labels, compression, classes, copies and schedules of volumes, even while they are in use.
     Set(VolumeSettings),
@@ -126,6 +152,8 @@ pub(crate) enum VolumeCommand {
         discard: bool,
         #[command(flatten)]
         limit: RequestLimit,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Protect an encrypted volume with another key. Copies of the metadata still accept the old one.
     SetKey {
@@ -142,17 +170,28 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "NEW_NAME")]
         name: String,
         #[command(flatten)]
-        settings: Settings,
+        start: Start,
     },
     /// Copy the data that a clone shares with its parent, so that the parent can be deleted.
     Flatten {
         /// Names, or patterns like 'test-*'.
-        #[arg(value_name = "VOLUME", required = true)]
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
         names: Vec<String>,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Create a volume from a disk image.
     #[command(after_help = IMPORT_EXAMPLES)]
-    Import(Import),
+    Import {
+        #[command(flatten)]
+        existing: IfNotExists,
+        #[command(flatten)]
+        import: Import,
+    },
     /// Write a volume or a snapshot to a file.
     #[command(after_help = EXPORT_EXAMPLES)]
     Export(Export),
@@ -168,6 +207,8 @@ pub(crate) enum SnapshotCommand {
         names: Vec<SnapshotName>,
         #[command(flatten)]
         limit: RequestLimit,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// List snapshots. For all volumes or a pattern, also show the space per copy that deleting each would free.
     List {
@@ -185,12 +226,16 @@ pub(crate) enum SnapshotCommand {
         /// Names, or patterns like 'disk@night-*'.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
         names: Vec<SnapshotName>,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Remove the protection against deletion.
     Unprotect {
         /// Names, or patterns like 'disk@night-*'.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
         names: Vec<SnapshotName>,
+        #[command(flatten)]
+        batch: Batch,
     },
     /// Delete snapshots. This cannot be undone.
     Delete {
@@ -203,12 +248,18 @@ pub(crate) enum SnapshotCommand {
         /// Delete them even if they have clones or readers. They stay under another name until these are gone.
         #[arg(long, conflicts_with = "force")]
         when_unused: bool,
+        #[command(flatten)]
+        batch: Batch,
+        #[command(flatten)]
+        missing: IfExists,
     },
     /// Reset volumes to snapshots. Everything written since then is lost.
     Restore {
         /// Names, or patterns like 'db-*@monday'; one snapshot for each volume.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
         names: Vec<SnapshotName>,
+        #[command(flatten)]
+        batch: Batch,
     },
 }
 
@@ -263,7 +314,21 @@ pub(crate) struct CreateVolume {
     #[command(flatten)]
     pub(crate) layers: Layers,
     #[command(flatten)]
+    pub(crate) start: Start,
+}
+
+/// What a new volume or clone begins with.
+#[derive(Debug, Args)]
+pub(crate) struct Start {
+    #[command(flatten)]
     pub(crate) settings: Settings,
+    #[command(flatten)]
+    pub(crate) schedules: Schedules,
+    /// The backup store [default: the only one]
+    #[arg(long, requires = "backups")]
+    pub(crate) store: Option<String>,
+    #[command(flatten)]
+    pub(crate) existing: IfNotExists,
 }
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use torus_backup::{Answer, Job, Manifest};
 use torus_client::backups::jobs::{self, Created, Creation};
-use torus_client::backups::{self, Backups, Fill};
+use torus_client::backups::{self, Backups, Fill, Names};
 use torus_client::cluster::Cluster;
 use torus_client::records::backups::{BackupResult, backup};
 use torus_client::size::Bytes;
@@ -20,16 +20,17 @@ use torus_client::{Code, Failure, records};
 use torus_metadata::Volume;
 
 use crate::ctl::arguments::{BackupCommand, Destination, Pruning};
-use crate::ctl::batch::each;
+use crate::ctl::batch::{Batch, Item, trial};
 use crate::ctl::progress::Progress;
+use crate::ctl::repeat::IfExists;
 use crate::ctl::tables;
 use crate::report::{Report, lines, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Report, Failure> {
     match command {
         BackupCommand::Store(command) => store::run(cluster, command).await,
-        BackupCommand::Create { names, target, full, no_wait } => {
-            create(cluster, names, target, *full, *no_wait).await
+        BackupCommand::Create { names, target, full, no_wait, batch } => {
+            create(cluster, names, batch, target, *full, *no_wait).await
         }
         BackupCommand::Status { names } => status(cluster, names).await,
         BackupCommand::List(backups) => Ok(list(&backups::list(cluster, backups).await?)),
@@ -39,11 +40,30 @@ pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Re
                 "name a volume or a backup, or add --all; 'torusctl backup list' shows the backups",
             ))
         }
-        BackupCommand::Restore { backups, to, fill, .. } => {
-            restore(cluster, backups, to.as_ref(), fill).await
+        BackupCommand::Restore { backups, to, fill, existing, .. } => {
+            if existing.if_not_exists
+                && !matches!(&backups.chosen.names[..], [one] if !selection::is_pattern(one))
+            {
+                return Err(Failure::usage(
+                    "--if-not-exists needs one name; --all skips existing volumes by itself",
+                ));
+            }
+            let volume = to
+                .iter()
+                .chain(&backups.chosen.names)
+                .find_map(|it| it.split('@').next())
+                .unwrap_or_default();
+            existing
+                .accept_filled(
+                    cluster,
+                    volume,
+                    fill,
+                    restore(cluster, backups, to.as_ref(), fill).await,
+                )
+                .await
         }
-        BackupCommand::Delete(backups) => {
-            Ok(deleted(&backups::delete(cluster, backups).await?, false))
+        BackupCommand::Delete { backups, dry_run, missing } => {
+            delete(cluster, backups, *dry_run, *missing).await
         }
         BackupCommand::Prune { backups, pruning: Pruning { keep, dry_run } } => {
             Ok(deleted(&backups::prune(cluster, backups, keep.clone(), *dry_run).await?, *dry_run))
@@ -53,7 +73,9 @@ pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Re
         }
         BackupCommand::Offline(_) => unreachable!("it runs without a cluster"),
         BackupCommand::Wait { names } => wait(cluster, names).await,
-        BackupCommand::Cancel { names, force } => cancel(cluster, names, *force).await,
+        BackupCommand::Cancel { names, force, batch } => {
+            cancel(cluster, names, batch, *force).await
+        }
     }
 }
 
@@ -68,14 +90,16 @@ fn report(text: String, answer: &Answer) -> Report {
 async fn create(
     cluster: &Cluster,
     names: &[String],
+    batch: &Batch,
     target: &Destination,
     is_full: bool,
     no_wait: bool,
 ) -> Result<Report, Failure> {
-    let (store, volumes) = (
-        cluster.store_name(target.store.as_ref()).await?,
-        selection::volumes(cluster, names).await?,
-    );
+    let (store, volumes) =
+        (cluster.store_name(target.store.as_ref()).await?, batch.volumes(cluster, names).await?);
+    if batch.dry_run {
+        return Ok(trial("back up", volumes.iter().map(Item::name)));
+    }
     let options = Creation { store: &store, together: target.together, is_full, waits: !no_wait };
     let backups = jobs::create(cluster, &volumes, options, &Progress::idle()).await?;
     let line = |Created { name, volume, sent }: &Created| match sent {
@@ -197,6 +221,32 @@ async fn restore(
     Ok(report(text, &answer))
 }
 
+async fn delete(
+    cluster: &Cluster,
+    given: &Backups,
+    dry_run: bool,
+    missing: IfExists,
+) -> Result<Report, Failure> {
+    let named = |names: &[String]| Backups {
+        chosen: Names { names: names.to_vec(), ..given.chosen.clone() },
+        ..given.clone()
+    };
+    if missing.if_exists {
+        // A missing store is still an error.
+        backups::list(cluster, &named(&[])).await?;
+    }
+    let find = async |names: &[String]| backups::to_delete(cluster, &named(names)).await;
+    let names = missing.narrow(&given.chosen.names, find).await?;
+    missing.accept(match dry_run {
+        true => find(&names)
+            .await
+            .map(|found| trial("delete backup", found.backups.iter().map(Manifest::name))),
+        false => {
+            backups::delete(cluster, &named(&names)).await.map(|answer| deleted(&answer, false))
+        }
+    })
+}
+
 fn deleted(answer: &Answer, is_trial: bool) -> Report {
     let verb = if is_trial { "Would delete" } else { "Deleted" };
     let text: String =
@@ -212,8 +262,13 @@ async fn wait(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
     Ok(Report::new(format!("Waited for {}.\n", count(jobs, "job")), BackupResult::Waited { jobs }))
 }
 
-async fn cancel(cluster: &Cluster, names: &[String], force: bool) -> Result<Report, Failure> {
-    let volumes = jobs::cancellable(cluster, selection::volumes(cluster, names).await?).await?;
+async fn cancel(
+    cluster: &Cluster,
+    names: &[String],
+    batch: &Batch,
+    force: bool,
+) -> Result<Report, Failure> {
+    let volumes = jobs::cancellable(cluster, batch.volumes(cluster, names).await?).await?;
     let job = async |Volume { id, name, .. }: &Volume| {
         let warnings = lines(&jobs::cancel(cluster, *id, force).await?);
         Ok(Report::new(
@@ -221,5 +276,5 @@ async fn cancel(cluster: &Cluster, names: &[String], force: bool) -> Result<Repo
             BackupResult::Cancelled { cancelled: name },
         ))
     };
-    each(names, &volumes, job).await
+    batch.each("cancel the job of", names, &volumes, job).await
 }

@@ -18,7 +18,7 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
     else {
         return Err(refused(&Refusal::NotInitialised));
     };
-    let (mut new, mut new_defaults) = (healing, defaults);
+    let (mut new, mut new_defaults) = (healing, defaults.clone());
     let classes = &mut new_defaults.classes;
     match command {
         ClusterCommand::Get => {}
@@ -37,7 +37,7 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
         },
     }
     match command {
-        ClusterCommand::Get => {}
+        ClusterCommand::Get => return Ok(report(healing, &defaults)),
         ClusterCommand::Set(
             Setting::Compress { .. }
             | Setting::Class { .. }
@@ -52,7 +52,12 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
             cluster.execute(Command::SetHealing(Healing { rebuild_rate_min, ..new })).await?;
         }
     }
-    Ok(report(new, &new_defaults))
+    let mut after = report(new, &new_defaults);
+    let has_changed = after.json != report(healing, &defaults).json;
+    if !has_changed {
+        after.text += "Nothing was changed.\n";
+    }
+    Ok(after.with_changed(has_changed))
 }
 
 fn report(healing: Healing, defaults: &VolumeDefaults) -> Report {

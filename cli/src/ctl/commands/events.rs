@@ -24,10 +24,14 @@ pub(super) async fn run(
     let (mut events, meta) = (Events::default(), cluster.meta());
     let mut next = async || {
         let mut found = events.next(&*meta).await?;
-        found.retain(|event| u128::from(event.at_ms) >= since_ms);
+        found.retain(|event| {
+            u128::from(event.at_ms) >= since_ms && Some(event.severity) >= options.severity
+        });
         Ok::<_, Error>(found)
     };
-    let cells = |it: &Event| vec![utc(it.at_ms), it.kind.clone(), it.message.clone()];
+    let cells = |it: &Event| {
+        vec![utc(it.at_ms), it.kind.clone(), it.severity.to_string(), it.message.clone()]
+    };
     if options.follow {
         let line = |it: &Event| {
             if json { format!("{}\n", to_json(it)) } else { cells(it).join("  ") + "\n" }
@@ -36,6 +40,6 @@ pub(super) async fn run(
         return polling::print(lines).await.map(|()| None);
     }
     let events = next().await.map_err(|error| failed(&error))?;
-    let text = table(&["TIME", "KIND", "WHAT"], events.iter().map(cells));
+    let text = table(&["TIME", "KIND", "SEVERITY", "WHAT"], events.iter().map(cells));
     Ok(Some(Report::new(text, UserResult::Events { events })))
 }

@@ -8,22 +8,48 @@ use torus_client::records::backups::{BackupResult, MirrorRecord, mirror};
 use torus_client::status::backups::BackupStatus;
 
 use crate::ctl::arguments::MirrorCommand;
+use crate::ctl::batch::{Item, trial};
 use crate::ctl::progress::Progress;
 use crate::ctl::tables;
 use crate::report::{Report, cell, lines, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, Failure> {
+    let result = execute(cluster, command).await;
+    match command {
+        MirrorCommand::Add { existing, .. } | MirrorCommand::Follow { existing, .. } => {
+            existing.accept(result)
+        }
+        // Names that are only a part of a mirror are not found either.
+        MirrorCommand::Remove { names, missing }
+            if missing.if_exists
+                && (result.is_ok()
+                    || mirrors::list(cluster, names, &cluster.volumes().await?)
+                        .await?
+                        .is_empty()) =>
+        {
+            missing.accept(result)
+        }
+        _ => result,
+    }
+}
+
+async fn execute(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, Failure> {
     let report = |name: &str, text: String| Report::new(text, BackupResult::Changed { name });
     Ok(match command {
         MirrorCommand::List { names } => list(cluster, names).await?,
-        MirrorCommand::Add { names, to, every, name } => {
-            let name = mirrors::add(cluster, names, to.as_ref(), *every, name.as_ref()).await?;
+        MirrorCommand::Add { names, to, every, name, batch, .. } => {
+            let volumes = batch.volumes(cluster, names).await?;
+            if batch.dry_run {
+                return Ok(trial("mirror", volumes.iter().map(Item::name)));
+            }
+            let name =
+                mirrors::add(cluster, names, &volumes, to.as_ref(), *every, name.as_ref()).await?;
             let text = format!(
                 "Added mirror {name}. On the second cluster, add the same store and run 'torusctl mirror follow {name}'.\n"
             );
             report(&name, text)
         }
-        MirrorCommand::Follow { mirror, from } => {
+        MirrorCommand::Follow { mirror, from, .. } => {
             let warnings = mirrors::follow(cluster, mirror, from.as_ref()).await?;
             report(mirror, standby(mirror) + &lines(&warnings))
                 .with_next_step("'torusctl mirror list' shows how old its copy is.")
@@ -56,7 +82,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MirrorCommand) -> Result<Re
             }
             report(mirror, text)
         }
-        MirrorCommand::Remove { names } => {
+        MirrorCommand::Remove { names, .. } => {
             let (mirror, warnings) = mirrors::remove(cluster, names).await?;
             let usable = if warnings.is_empty() { " Its volumes can be written." } else { "" };
             let text = format!(

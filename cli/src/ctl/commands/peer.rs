@@ -3,6 +3,7 @@
 mod blocks;
 mod results;
 
+use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Metadata, names};
 use torus_client::peer_name::PeerName;
@@ -10,7 +11,6 @@ use torus_client::peers::leave::{self, Force};
 use torus_client::peers::{add, stop};
 use torus_client::records::peers::PeerResult;
 use torus_client::status::overview::Overview;
-use torus_client::{Code, Failure};
 use torus_host::logging;
 use torus_metadata::AdminClient;
 
@@ -23,16 +23,14 @@ use crate::report::Report;
 pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Report, Failure> {
     match command {
         PeerCommand::List => {
-            let Some(store) = Overview::read(cluster).await?.store else {
-                return Err(Failure::new(Code::Unavailable, "the metadata does not answer")
-                    .with_hint("see 'torusctl status'"));
-            };
+            let overview = Overview::read(cluster).await?;
+            let store = overview.known()?;
             let text = format!(
                 "{}\n{}\n",
                 tables::peers::list(&store.peers, Columns::WithDisks),
                 store.peers.summary()
             );
-            Ok(Report::new(text, store.peers))
+            Ok(Report::new(text, &store.peers))
         }
         PeerCommand::Add { all_peers: true, .. } => add::all(cluster).await.map(results::added),
         PeerCommand::Add { peers, .. } => add::named(cluster, peers).await.map(results::added),
@@ -40,10 +38,14 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             let drained = leave::drain(cluster, peers, !no_wait, &Progress::idle()).await?;
             Ok(results::drained(drained, !no_wait))
         }
-        PeerCommand::Remove { peers, force, lose_data } => {
-            leave::remove(cluster, peers, Force::of(*force, *lose_data), &Progress::idle())
-                .await
-                .map(results::removed)
+        PeerCommand::Remove { peers, force, lose_data, missing } => {
+            let peers = missing
+                .narrow(peers, async |it| Metadata::without_volumes(cluster).await?.find_all(it))
+                .await?;
+            let removed =
+                leave::remove(cluster, &peers, Force::of(*force, *lose_data), &Progress::idle())
+                    .await;
+            missing.accept(removed.map(results::removed))
         }
         PeerCommand::Replace { old, new, force, lose_data } => {
             leave::replace(cluster, old, new, Force::of(*force, *lose_data), &Progress::idle())

@@ -7,37 +7,68 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
-use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection;
 use torus_client::volumes::snapshots::{self, Retired, Space, reclaim};
+use torus_client::{Code, Failure};
 use torus_metadata::{Snapshot, Volume};
 
 use crate::ctl::arguments::SnapshotCommand;
-use crate::ctl::batch::each;
+use crate::ctl::batch::Batch;
 use crate::ctl::progress::Progress;
+use crate::ctl::repeat::IfNotExists;
 use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
-        SnapshotCommand::Create { names, limit } => create(cluster, names, limit.timeout).await,
+        SnapshotCommand::Create { names, limit, existing } => {
+            accept_all(cluster, names, *existing, create(cluster, names, limit.timeout).await).await
+        }
         SnapshotCommand::List { patterns, sort, labels } => {
             list::run(cluster, patterns, *sort, labels).await
         }
-        SnapshotCommand::Protect { names } => protect(cluster, names, true).await,
-        SnapshotCommand::Unprotect { names } => protect(cluster, names, false).await,
-        SnapshotCommand::Delete { names, when_unused: true, .. } => retire(cluster, names).await,
-        SnapshotCommand::Delete { names, force, .. } => delete_all(cluster, names, *force).await,
-        SnapshotCommand::Restore { names } => restore_all(cluster, names).await,
+        SnapshotCommand::Protect { names, batch } => protect(cluster, names, batch, true).await,
+        SnapshotCommand::Unprotect { names, batch } => protect(cluster, names, batch, false).await,
+        SnapshotCommand::Delete { names, force, when_unused, batch, missing } => {
+            let all = &cluster.volumes().await?;
+            let found = missing.narrow(names, async |it| selection::snapshots(all, it)).await?;
+            missing.accept(
+                match selection::snapshots(all, &found).and_then(|it| batch.labelled(it)) {
+                    Ok(chosen) if *when_unused => retire(cluster, names, batch, &chosen).await,
+                    Ok(chosen) => delete_all(cluster, names, batch, &chosen, *force).await,
+                    Err(failure) => Err(failure),
+                },
+            )
+        }
+        SnapshotCommand::Restore { names, batch } => restore_all(cluster, names, batch).await,
     }
 }
 
-async fn restore_all(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Failure> {
+/// If only some snapshots of a group exist, the others could not show the same moment.
+async fn accept_all(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    existing: IfNotExists,
+    created: Result<Report, Failure>,
+) -> Result<Report, Failure> {
+    let is_repeated = existing.if_not_exists
+        && created.as_ref().is_err_and(|it| it.code() == Code::AlreadyExists);
+    if is_repeated && selection::snapshots(&cluster.volumes().await?, names).is_err() {
+        return created.map_err(|it| it.context("only some of these snapshots exist"));
+    }
+    existing.accept(created)
+}
+
+async fn restore_all(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    batch: &Batch,
+) -> Result<Report, Failure> {
     let all = cluster.volumes().await?;
-    let chosen = selection::snapshots(&all, names)?;
+    let chosen = batch.labelled(selection::snapshots(&all, names)?)?;
     if let Some(pair) = chosen.windows(2).find(|pair| pair[0].0.id == pair[1].0.id) {
         let volume = &pair[0].0.name;
         return Err(Failure::usage(format!(
@@ -55,16 +86,17 @@ async fn restore_all(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report
             VolumeResult::Restored { restored: name.to_string(), size: snapshot.size },
         ))
     };
-    each(names, &chosen, job).await
+    batch.each("restore", names, &chosen, job).await
 }
 
 async fn delete_all(
     cluster: &Cluster,
     names: &[SnapshotName],
+    batch: &Batch,
+    chosen: &[(&Volume, &Snapshot)],
     force: bool,
 ) -> Result<Report, Failure> {
-    let (all, trash) = (cluster.volumes().await?, cluster.trash().await?);
-    let chosen = selection::snapshots(&all, names)?;
+    let trash = cluster.trash().await?;
     let last: BTreeMap<_, _> = chosen.iter().map(|(volume, it)| (volume.id, it.id)).collect();
     let unreclaimed = Cell::new(None);
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
@@ -81,7 +113,7 @@ async fn delete_all(
         }
         Ok(Report::new(text + "\n", VolumeResult::Deleted { deleted: &name }))
     };
-    let mut report = each(names, &chosen, job).await?;
+    let mut report = batch.each("delete", names, chosen, job).await?;
     // The command stopped halfway through a volume. The report has the failure that matters.
     if let Some(volume) = unreclaimed.take()
         && let Ok(space) = reclaim(cluster, &volume).await
@@ -91,7 +123,12 @@ async fn delete_all(
     Ok(report)
 }
 
-async fn retire(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Failure> {
+async fn retire(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    batch: &Batch,
+    chosen: &[(&Volume, &Snapshot)],
+) -> Result<Report, Failure> {
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
         let name = format!("{}@{}", volume.name, snapshot.name);
         let (sentence, kept) = match snapshots::retire(cluster, volume, snapshot).await? {
@@ -103,12 +140,13 @@ async fn retire(cluster: &Cluster, names: &[SnapshotName]) -> Result<Report, Fai
         let json = VolumeResult::Retired { deleted: &name, kept_as: kept };
         Ok(Report::new(format!("Deleted snapshot {name}. {sentence}\n"), json))
     };
-    each(names, &selection::snapshots(&cluster.volumes().await?, names)?, job).await
+    batch.each("delete", names, chosen, job).await
 }
 
 async fn protect(
     cluster: &Cluster,
     names: &[SnapshotName],
+    batch: &Batch,
     is_protected: bool,
 ) -> Result<Report, Failure> {
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
@@ -118,9 +156,12 @@ async fn protect(
             "Snapshot {name} {}.\n",
             if is_protected { "is protected" } else { "can be deleted" }
         );
-        Ok(Report::new(text, VolumeResult::Protected { name: &name, protected: is_protected }))
+        Ok(Report::new(text, VolumeResult::Protected { name: &name, protected: is_protected })
+            .with_changed(is_protected != snapshot.is_protected))
     };
-    each(names, &selection::snapshots(&cluster.volumes().await?, names)?, job).await
+    let (all, verb) =
+        (cluster.volumes().await?, if is_protected { "protect" } else { "unprotect" });
+    batch.each(verb, names, &batch.labelled(selection::snapshots(&all, names)?)?, job).await
 }
 
 async fn create(

@@ -17,9 +17,13 @@ pub(super) async fn run(cluster: &Cluster, command: &TokenCommand) -> Result<Rep
             create(cluster, ttl_ms, *uses).await
         }
         TokenCommand::List => list(cluster).await,
-        TokenCommand::Revoke { id } => {
-            cluster.execute(Command::RevokeToken(TokenId(*id))).await?;
-            Ok(Report::new("The token is no longer valid.\n", UserResult::TokenRevoked { id: *id }))
+        TokenCommand::Revoke { id, missing } => {
+            let report = Report::new(
+                "The token is no longer valid.\n",
+                UserResult::TokenRevoked { id: *id },
+            );
+            missing
+                .accept(cluster.execute(Command::RevokeToken(TokenId(*id))).await.map(|_| report))
         }
     }
 }

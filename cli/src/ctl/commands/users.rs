@@ -2,18 +2,31 @@
 
 mod recover;
 
+use std::time::Duration;
+
 use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
 use torus_client::records::users::{UserResult, credentials};
+use torus_client::users::NewCredentials;
 use torus_client::{Failure, users};
 
 use crate::ctl::arguments::CredentialsCommand;
+use crate::ctl::repeat::unchanged;
 use crate::report::{Report, table};
 
-pub(super) async fn login(cluster: &Cluster) -> Result<Report, Failure> {
-    let password = users::login(cluster).await?;
+pub(super) async fn login(cluster: &Cluster, ttl: Option<Duration>) -> Result<Report, Failure> {
+    let (password, next_step) = match ttl {
+        None => (
+            users::login(cluster).await?,
+            "paste it into the console of any daemon. It is valid for 12 hours.",
+        ),
+        Some(ttl) => (
+            users::api_token(cluster, ttl).await?,
+            "send it to the API as 'Authorization: Bearer TOKEN'.",
+        ),
+    };
     Ok(Report::new(format!("{password}\n"), UserResult::LoggedIn { password })
-        .with_next_step("paste it into the page of any daemon. It is valid for 12 hours."))
+        .with_next_step(next_step))
 }
 
 pub(super) async fn manage(
@@ -21,23 +34,36 @@ pub(super) async fn manage(
     command: &CredentialsCommand,
 ) -> Result<Report, Failure> {
     match command {
-        CredentialsCommand::Create(new) => {
-            let issued = users::create(cluster, new).await?;
-            let (user, file) = (&issued.user, &issued.file);
-            Ok(Report::new(format!("The credentials of {user} are in {file}.\n"), &issued)
-                .with_next_step(format!(
-                    "copy the file to its host, and use it with --credentials {file}."
-                )))
+        CredentialsCommand::Create { new, existing } => {
+            if existing.if_not_exists
+                && let Some(known) = users::list(cluster, Some(&new.name)).await?.first()
+            {
+                return Ok(unchanged(&format!("There are credentials of {} already", known.user)));
+            }
+            // A file that is in the way stays an error.
+            existing.accept(Ok(create(cluster, new).await?))
         }
         CredentialsCommand::List { name } => list(cluster, name.as_deref()).await,
         CredentialsCommand::Recover { data_dir } => recover::run(cluster, data_dir).await,
-        CredentialsCommand::Revoke { name } => {
-            let (id, user) = users::revoke(cluster, name).await?;
-            let owner = user.map_or_else(|| id.to_string(), |user| user.to_string());
-            let text = format!("The credentials of {owner} are no longer valid.\n");
-            Ok(Report::new(text, UserResult::Revoked { id }))
-        }
+        CredentialsCommand::Revoke { name, missing } => missing.accept(revoke(cluster, name).await),
     }
+}
+
+async fn create(cluster: &Cluster, new: &NewCredentials) -> Result<Report, Failure> {
+    let issued = users::create(cluster, new).await?;
+    let (user, file) = (&issued.user, &issued.file);
+    Ok(Report::new(format!("The credentials of {user} are in {file}.\n"), &issued).with_next_step(
+        format!("copy the file to its host, and use it with --credentials {file}."),
+    ))
+}
+
+async fn revoke(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
+    let (id, user) = users::revoke(cluster, name).await?;
+    let owner = user.map_or_else(|| id.to_string(), |user| user.to_string());
+    Ok(Report::new(
+        format!("The credentials of {owner} are no longer valid.\n"),
+        UserResult::Revoked { id },
+    ))
 }
 
 async fn list(cluster: &Cluster, name: Option<&str>) -> Result<Report, Failure> {

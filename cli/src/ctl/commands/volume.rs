@@ -1,6 +1,7 @@
 //! `torusctl volume`.
 
 mod convert;
+mod create;
 mod set;
 mod show;
 mod transfer;
@@ -10,42 +11,47 @@ use std::path::Path;
 use std::time::Duration;
 
 use torus_client::cluster::Cluster;
-use torus_client::name::Source;
+
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
 use torus_client::volumes::changes::{self, Evicted};
-use torus_client::volumes::creation::{self, NewVolume};
+
 use torus_client::volumes::lineage::sharing_snapshots;
 use torus_client::volumes::selection;
-use torus_client::volumes::settings::Settings;
-use torus_client::{Failure, checks, records};
+
+use torus_client::{Failure, checks};
 use torus_metadata::Volume;
 
-use crate::ctl::arguments::{CreateVolume, VolumeCommand};
-use crate::ctl::batch::each;
+use crate::ctl::arguments::VolumeCommand;
+
 use crate::ctl::progress::Progress;
 use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Report, Failure> {
     match command {
-        VolumeCommand::Create(volume) => create(cluster, volume).await,
+        VolumeCommand::Create(volume) => create::empty(cluster, volume).await,
         VolumeCommand::List(filter) => show::list(cluster, filter).await,
         VolumeCommand::Info { name } => show::info(cluster, name).await,
         VolumeCommand::Evict { name } => evict(cluster, name).await,
-        VolumeCommand::Delete { names, when_unused: true, .. } => {
-            let volumes = selection::volumes(cluster, names).await?;
-            each(names, &volumes, async |volume| trash::retire(cluster, volume).await).await
+        VolumeCommand::Delete { names, force, now, when_unused, batch, missing } => {
+            let found =
+                missing.narrow(names, async |it| selection::volumes(cluster, it).await).await?;
+            let job = async |volume: &Volume| match when_unused {
+                true => trash::retire(cluster, volume).await,
+                false => trash::delete(cluster, volume, *force, *now).await,
+            };
+            let all = async {
+                batch.each("delete", names, &batch.volumes(cluster, &found).await?, job).await
+            };
+            missing.accept(all.await)
         }
-        VolumeCommand::Delete { names, force, now, .. } => {
-            let volumes = selection::volumes(cluster, names).await?;
-            each(names, &volumes, async |volume| trash::delete(cluster, volume, *force, *now).await)
-                .await
-        }
-        VolumeCommand::Undelete { names, to, id } => {
-            trash::undelete(cluster, names, to.as_deref(), *id).await
+        VolumeCommand::Undelete { names, to, id, batch } => {
+            trash::undelete(cluster, names, to.as_deref(), *id, batch).await
         }
         VolumeCommand::Set(settings) => set::run(cluster, settings).await,
-        VolumeCommand::Purge { names } => trash::purge(cluster, names).await,
+        VolumeCommand::Purge { names, batch, missing } => {
+            missing.accept(trash::purge(cluster, names, batch, *missing).await)
+        }
         VolumeCommand::Rename { name, to } => {
             let name = changes::rename(cluster, name, to).await?;
             let text = format!(
@@ -53,41 +59,31 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             );
             Ok(Report::new(text, VolumeResult::Renamed { renamed: &name, name: to }))
         }
-        VolumeCommand::Resize { words, discard, limit } => {
+        VolumeCommand::Resize { words, discard, limit, batch } => {
             let (names, size) = names_and_size(words)?;
             let job = async |volume: &Volume| {
                 resize(cluster, volume, size, *discard, limit.timeout).await
             };
-            each(names, &selection::volumes(cluster, names).await?, job).await
+            batch.each("resize", names, &batch.volumes(cluster, names).await?, job).await
         }
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
-        VolumeCommand::Clone { source, name, settings } => {
-            clone(cluster, source, name, settings).await
+        VolumeCommand::Clone { source, name, start } => {
+            create::clone(cluster, source, name, start).await
         }
-        VolumeCommand::Flatten { names } => {
-            let volumes = selection::volumes(cluster, names).await?;
-            each(names, &volumes, async |volume| flatten(cluster, volume).await).await
+        VolumeCommand::Flatten { names, batch } => {
+            let volumes = batch.volumes(cluster, names).await?;
+            batch
+                .each("flatten", names, &volumes, async |volume| flatten(cluster, volume).await)
+                .await
         }
-        VolumeCommand::Import(arguments) => transfer::import(cluster, arguments).await,
+        VolumeCommand::Import { import, existing } => {
+            let imported = transfer::import(cluster, import).await;
+            existing.accept_filled(cluster, &import.name, &import.fill, imported).await
+        }
         VolumeCommand::Export(arguments) => transfer::export(cluster, arguments).await,
     }
-}
-
-async fn create(cluster: &Cluster, arguments: &CreateVolume) -> Result<Report, Failure> {
-    let CreateVolume { name, size, layers, settings } = arguments;
-    let new = NewVolume {
-        name: name.clone(),
-        size: checks::volume(name, *size)?,
-        settings: settings.all(),
-    };
-    let volume = creation::create(cluster, new, layers).await?;
-    let text = format!("Created volume {name} of {}.\n", Bytes(volume.size));
-    Ok(Report::new(text, records::volume(&volume, &[])).with_next_step(format!(
-        "'torusblk nbdserve {name}' serves it to NBD clients, 'sudo torusblk attach {name}' makes it a \
-         disk of this host."
-    )))
 }
 
 async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<Report, Failure> {
@@ -99,24 +95,6 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
          Its clones and older backups of the metadata still have the old one.\n"
     );
     Ok(Report::new(text, VolumeResult::KeyChanged { name }))
-}
-
-async fn clone(
-    cluster: &Cluster,
-    source: &Source,
-    name: &str,
-    settings: &Settings,
-) -> Result<Report, Failure> {
-    let new = NewVolume { name: name.to_owned(), size: 0, settings: settings.all() };
-    let clone = creation::clone(cluster, new, source, &Progress::idle()).await?;
-    let what = if matches!(source, Source::Volume(_)) { "volume" } else { "snapshot" };
-    let text = format!(
-        "Created volume {name} of {} as a clone of {source}.\n\
-         It shares data with that {what}; 'torusctl volume flatten {name}' copies the data, so \
-         that the {what} can be deleted.\n",
-        Bytes(clone.size),
-    );
-    Ok(Report::new(text, records::volume(&clone, &cluster.volumes().await?)))
 }
 
 async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
@@ -142,7 +120,8 @@ async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> 
     if !changes::flatten(cluster, volume, &progress).await? {
         let text = sharing_text(volume)
             .unwrap_or_else(|| format!("Volume {name} shares no data with another volume.\n"));
-        return Ok(Report::new(text, VolumeResult::WasFlat { flattened: name, seconds: 0 }));
+        return Ok(Report::new(text, VolumeResult::WasFlat { flattened: name, seconds: 0 })
+            .with_changed(false));
     }
     let seconds = progress.end().as_secs_f64();
     let mut text =
@@ -151,7 +130,7 @@ async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> 
     let snapshots_share = sharing.is_some();
     text += &sharing.unwrap_or_default();
     let json = VolumeResult::Flattened { flattened: name, seconds, snapshots_share };
-    Ok(Report::new(text, json))
+    Ok(Report::new(text, json).with_changed(true))
 }
 
 /// Names the snapshots of a flattened volume that still share data with its parent.
@@ -187,5 +166,6 @@ async fn resize(
         Bytes(former),
         Bytes(size),
     );
-    Ok(Report::new(text, VolumeResult::Resized { name, size, former_size: former }))
+    Ok(Report::new(text, VolumeResult::Resized { name, size, former_size: former })
+        .with_changed(size != former))
 }

@@ -87,7 +87,11 @@ fn of_all(
         };
         problems.extend(problem.map(|mut problem| {
             problem.message.extend(store.and_then(|store| outlook(&store.metadata, &seen.daemon)));
-            problem
+            problem.about(if is_host {
+                handles(together.iter().map(|it| &it.daemon))
+            } else {
+                handle
+            })
         }));
     }
     problems

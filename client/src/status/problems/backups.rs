@@ -23,6 +23,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         problems.extend(job.failure.iter().map(|(_, error)| {
             ProblemCode::JobFailing
                 .problem(format!("{what} is failing and will be retried: {error}{advice}"))
+                .about(&what)
         }));
     }
     for Row { key: name, value: store, .. } in &backups.stores {
@@ -30,6 +31,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         problems.extend(store.failures().next().map(|first| {
             ProblemCode::StoreUnreachable
                 .problem(format!("{peers} cannot open backup store {name}; {first}"))
+                .about(name)
         }));
     }
     let unverified = backups.targets.iter().filter(|it| it.is_unverified).count();
@@ -50,13 +52,15 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
                 target.volume
             )));
         }
-        problems.extend(problem.map(|it| ProblemCode::BackupFailed.problem(it)));
         problems.extend(
-            target.is_overdue.then(|| ProblemCode::BackupOverdue.problem(target.overdue_text())),
+            problem.map(|it| ProblemCode::BackupFailed.problem(it).about(target.subject())),
         );
+        problems.extend(target.is_overdue.then(|| {
+            ProblemCode::BackupOverdue.problem(target.overdue_text()).about(target.subject())
+        }));
     }
     for Row { key: name, value: mirror, .. } in &backups.mirrors {
-        problems.extend(match (&mirror.role, &mirror.common) {
+        let problem = match (&mirror.role, &mirror.common) {
             (Role::Superseded, _) => Some(ProblemCode::MirrorSuperseded.problem(format!(
                 "the other side of mirror {name} was promoted by force: 'torusctl mirror demote {name} --discard' follows it \
                  and drops the newer writes of this side, 'torusctl mirror remove {name}' keeps them"
@@ -71,7 +75,8 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
                 let age = span(backups.age_ms(point.at_ms));
                 ProblemCode::MirrorBehind.problem(format!("the copy of mirror {name} is {age} old: see 'torusctl mirror list' on both clusters"))
             }),
-        });
+        };
+        problems.extend(problem.map(|it| it.about(name)));
     }
     problems
 }

@@ -51,9 +51,19 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     if let Some(message) = no_spare_voter(members) {
         add(ProblemCode::NoSpareVoter, message);
     }
+    problems.extend(of_members(group));
+    problems.extend(of_clocks(group));
+    problems
+}
+
+fn of_members(group: &Group) -> Vec<Problem> {
+    let mut problems = Vec::new();
     let newest = group.members.iter().filter_map(|member| member.feature_level).max();
     for member in &group.members {
         let name = format!("peer {}", daemon(member));
+        let mut add = |code: ProblemCode, message| {
+            problems.push(code.problem(message).about(member.id.to_string()))
+        };
         if member.is_full {
             let task = "free some space there";
             add(
@@ -81,7 +91,6 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
             );
         }
     }
-    problems.extend(of_clocks(group));
     problems
 }
 

@@ -24,7 +24,12 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     let mut problems: Vec<Problem> = of_ring(store).into_iter().collect();
     problems.extend(absent::of_peers(group, store, of_writes(store).is_some()));
     problems.extend(
-        store.peers.peers.iter().filter(|row| row.is_up()).filter_map(|row| of_peer(store, row)),
+        store
+            .peers
+            .peers
+            .iter()
+            .filter(|row| row.is_up())
+            .filter_map(|row| Some(of_peer(store, row)?.about(row.daemon.handle()))),
     );
     if store.metadata.healing.is_in_maintenance {
         problems.push(ProblemCode::Maintenance.problem(
@@ -53,7 +58,7 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
         ProblemCode::DataDamaged.problem(format!(
             "volume {name} comes from a restore or import that was cancelled, so parts of it cannot be read: delete it, \
              or overwrite the parts that 'torusctl scrub --volume {name}' lists, delete its older snapshots and scrub again"
-        ))
+        )).about(name)
     }));
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
     problems.extend(leftovers.map(|volume| {
@@ -123,9 +128,7 @@ fn of_writes(store: &Store) -> Option<Problem> {
         format!(
             "the peers that are up are on {}, and {subject} need {}: start another host",
             count(domains.hosts(&running), "host"),
-            needed.hosts
-        )
-    }))
+            needed.hosts ) }).about(subject))
 }
 
 /// The problem of a peer that is up.
@@ -169,7 +172,7 @@ fn of_slow_disks(peers: &[&Row]) -> Vec<Problem> {
             row.daemon,
             time(row) / 1000,
             usual.div_ceil(1000)
-        ))
+        )).about(row.daemon.handle())
     };
     let slow = peers.iter().copied().filter(|_| times.len() > 1).filter(is_slow);
     slow.map(problem).collect()
@@ -211,6 +214,6 @@ fn of_damage(store: &Store) -> impl Iterator<Item = Problem> {
              that are down, or restore the data from a backup{}",
             count(damaged, "block"),
             which.unwrap_or_default()
-        ))
+        )).about(name)
     })
 }

@@ -97,6 +97,15 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             let changed = changed.map(|it| it.to_string()).reduce(|all, next| format!("{all}, {next}"))?;
             format!("set the default of new volumes to {changed}")
         }
+        Command::Transact(transaction) => {
+            let edit = transaction.of_receiver()?;
+            let verb = match (edit.former, &edit.value) {
+                (_, None) => "remove",
+                (None, _) => "add",
+                _ => "test",
+            };
+            format!("{verb} receiver {} of notifications", edit.key)
+        }
         Command::ForgetLostVolumes => "forget lost volumes".to_owned(),
         Command::CreateToken(token) => format!("create token {}", token.id.0),
         Command::RevokeToken(token) => format!("revoke token {}", token.0),
@@ -132,7 +141,6 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
         | Command::RecordIncident(_)
-        | Command::Transact(_)
         | Command::WantPage { .. }
         | Command::WantLock(_)
         | Command::ShareVolume { .. }

@@ -8,6 +8,7 @@ use torus_tests::{Cluster, Outcome, PAGE, binary, free_port, run, tool, wait_unt
 
 use super::{Answers, commands};
 use crate::frozen::BOUND;
+use crate::notify::Webhook;
 
 /// Each has clusters of its own, so they can run at the same time.
 pub(super) const ALL: [fn(&Answers); 6] =
@@ -55,6 +56,8 @@ fn volumes(answers: &Answers) {
          snapshot delete disk@one --when-unused
          snapshot create disk@three",
     );
+    site.record_as("With --dry-run", "volume delete disk --dry-run");
+    site.record_as("With nothing to do", "volume delete absent --if-exists");
     let mut several = site.json("volume set disk child --label tier=gold");
     // Each result has the fields of its command.
     for result in several["results"].as_array_mut().unwrap() {
@@ -118,6 +121,9 @@ fn backups(answers: &Answers) {
     site.record_when("backup status", |status| status["jobs"][0].is_object());
     site.record("backup cancel slow");
     site.record("backup store remove store");
+    let hook = Webhook::start();
+    site.record(&format!("notify add chat --webhook {}", hook.url));
+    site.script("notify test chat\nnotify list\nnotify remove chat");
 }
 
 fn mirrors(answers: &Answers) {

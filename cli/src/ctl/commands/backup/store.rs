@@ -13,7 +13,7 @@ use crate::report::{Report, cell, lines, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &StoreCommand) -> Result<Report, Failure> {
     match command {
-        StoreCommand::Add(new) => add(cluster, new).await,
+        StoreCommand::Add { new, existing } => existing.accept(add(cluster, new).await),
         StoreCommand::List => list(cluster).await,
         StoreCommand::Set { name, change } => {
             let (name, warnings) = &stores::change(cluster, name, change).await?;
@@ -27,10 +27,11 @@ pub(super) async fn run(cluster: &Cluster, command: &StoreCommand) -> Result<Rep
                 BackupResult::Changed { name },
             ))
         }
-        StoreCommand::Remove { name } => {
-            let name = &stores::remove(cluster, name).await?;
-            let text = format!("Removed store {name}. Its backups are still in it.\n");
-            Ok(Report::new(text, BackupResult::Changed { name }))
+        StoreCommand::Remove { name, missing } => {
+            missing.accept(stores::remove(cluster, name).await.map(|name| {
+                let text = format!("Removed store {name}. Its backups are still in it.\n");
+                Report::new(text, BackupResult::Changed { name: &name })
+            }))
         }
     }
 }

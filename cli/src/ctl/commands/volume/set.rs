@@ -8,11 +8,11 @@ use torus_client::metadata::Metadata;
 use torus_client::peers::probe::{Statuses, statuses};
 use torus_client::records::volumes::{Schedules, VolumeResult};
 use torus_client::volumes::changes::change_settings;
-use torus_client::volumes::{notes, selection, settings};
+use torus_client::volumes::{notes, settings};
 use torus_metadata::{Volume, VolumeSetting};
 
 use crate::ctl::arguments::VolumeSettings;
-use crate::ctl::batch::each;
+
 use crate::report::{Report, cell};
 
 pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<Report, Failure> {
@@ -24,23 +24,10 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
             "--store needs --backups, and --together needs that or --snapshots",
         ));
     }
-    let volumes = selection::volumes(cluster, names).await?;
-    let (start, mut schedules) = (given.time.start(cluster).await?, Vec::new());
-    if let Some(new) = backups {
-        let store = Some(cluster.store_name(target.store.as_ref()).await?);
-        schedules.push((
-            "Backups",
-            Groups::plan(cluster, &volumes, store, target.together).await?,
-            new,
-        ));
-    }
-    if let Some(new) = snapshots {
-        schedules.push((
-            "Snapshots",
-            Groups::plan(cluster, &volumes, None, target.together).await?,
-            new,
-        ));
-    }
+    let batch = settings.batch();
+    let volumes = batch.volumes(cluster, names).await?;
+    let (start, schedules) =
+        (given.time.start(cluster).await?, plan(cluster, settings, &volumes).await?);
     let changes: Vec<_> =
         settings.settings.all().into_iter().chain(settings.replication.clone()).collect();
     let (known, is_batch) = (read_for_notes(cluster, &changes).await?, volumes.len() > 1);
@@ -49,7 +36,14 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         let volume = volume.map_err(|it| {
             if is_batch { it.context(format!("volume {}", before.name)) } else { it }
         })?;
-        let mut text = format!("Changed volume {}.", volume.name);
+        let has_changed = settings::differ(before, &volume)
+            || schedules
+                .iter()
+                .any(|(_, groups, new)| groups.would_change(volume.id, new, start.as_ref()));
+        let mut text = match has_changed {
+            true => format!("Changed volume {}.", volume.name),
+            false => format!("Volume {} is unchanged.", volume.name),
+        };
         if !changes.is_empty() {
             for (name, value) in settings::describe(&volume) {
                 text += &format!(" {name}: {}.", cell(value, "none"));
@@ -76,9 +70,35 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         Ok(Report::new(
             text + "\n",
             VolumeResult::Changed { name: &volume.name, settings, schedules },
-        ))
+        )
+        .with_changed(has_changed))
     };
-    each(names, &volumes, job).await
+    batch.each("change", names, &volumes, job).await
+}
+
+/// The new schedules, each with its name and its groups.
+async fn plan<'a>(
+    cluster: &Cluster,
+    VolumeSettings { schedules: given, target, .. }: &'a VolumeSettings,
+    volumes: &[Volume],
+) -> Result<Vec<(&'static str, Groups, &'a NewSchedule)>, Failure> {
+    let mut schedules = Vec::new();
+    if let Some(new) = &given.backups {
+        let store = Some(cluster.store_name(target.store.as_ref()).await?);
+        schedules.push((
+            "Backups",
+            Groups::plan(cluster, volumes, store, target.together).await?,
+            new,
+        ));
+    }
+    if let Some(new) = &given.snapshots {
+        schedules.push((
+            "Snapshots",
+            Groups::plan(cluster, volumes, None, target.together).await?,
+            new,
+        ));
+    }
+    Ok(schedules)
 }
 
 fn schedule_text(

@@ -9,7 +9,8 @@ use torus_client::volumes::selection::check_names;
 use torus_client::{Failure, checks};
 use torus_metadata::Volume;
 
-use crate::ctl::batch::each;
+use crate::ctl::batch::Batch;
+use crate::ctl::repeat::IfExists;
 use crate::report::Report;
 
 pub(super) async fn delete(
@@ -56,9 +57,10 @@ pub(super) async fn undelete(
     names: &[String],
     to: Option<&str>,
     id: Option<u64>,
+    batch: &Batch,
 ) -> Result<Report, Failure> {
     to.map_or_else(|| check_names(names), checks::volume_name)?;
-    let chosen = deletion::find_deleted(cluster, names, id).await?;
+    let chosen = batch.labelled(deletion::find_deleted(cluster, names, id).await?)?;
     if to.is_some() && chosen.len() > 1 {
         return Err(Failure::usage(format!("--as needs one volume, not {}", chosen.len())));
     }
@@ -70,15 +72,22 @@ pub(super) async fn undelete(
             VolumeResult::Undeleted { undeleted: &volume.name, name: to },
         ))
     };
-    each(names, &chosen, job).await
+    batch.each("undelete", names, &chosen, job).await
 }
 
-pub(super) async fn purge(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
+pub(super) async fn purge(
+    cluster: &Cluster,
+    names: &[String],
+    batch: &Batch,
+    missing: IfExists,
+) -> Result<Report, Failure> {
     let job = async |volume: &Volume| {
         deletion::purge(cluster, volume).await?;
         let text =
             format!("Purged volume {}. Its space is freed in the background.\n", volume.name);
         Ok(Report::new(text, VolumeResult::Purged { purged: &volume.name }))
     };
-    each(names, &deletion::find_in_trash(cluster, names).await?, job).await
+    let find = async |names: &[String]| deletion::find_in_trash(cluster, names).await;
+    let chosen = batch.labelled(find(&missing.narrow(names, find).await?).await?)?;
+    batch.each("purge", names, &chosen, job).await
 }

@@ -1,0 +1,153 @@
+//! Notifications: who is told when a problem begins or ends. Daemons send them, and [`ledger`] decides what and when.
+
+mod channel;
+pub mod ledger;
+mod message;
+
+use std::time::Duration;
+
+use minicbor::{Decode, Encode};
+use torus_backup::{Row, Value, insert};
+use torus_metadata::{FeatureLevel, Table};
+
+pub use self::channel::{Channel, ChannelOptions};
+use self::ledger::Ledger;
+pub use self::message::Message;
+use crate::cluster::{Cluster, wait_for};
+use crate::declare::record;
+use crate::metadata::Metadata;
+use crate::name::shown;
+use crate::peer_name::PeerName;
+use crate::status::group::Group;
+use crate::{Code, Failure, checks};
+
+const RECEIVERS_MAX: usize = 16;
+/// Another message may be on its way before a test message.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Who gets notifications. Its [`Channel`] is a secret.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub struct Receiver {
+    /// The channel, without what is secret.
+    #[n(0)]
+    pub description: String,
+    /// How long a problem must last, or be over, to count.
+    #[n(1)]
+    pub after_ms: u64,
+    #[n(2)]
+    pub ledger: Ledger,
+    /// Why the last message was not delivered.
+    #[n(3)]
+    pub failure: Option<String>,
+    #[n(4)]
+    pub delivered_ms: Option<u64>,
+    /// The address of the daemon that is to send a test message.
+    #[n(5)]
+    pub tester: Option<String>,
+    /// After a restore of the metadata, as its backups have no secrets.
+    #[n(6)]
+    #[cbor(default)]
+    pub lacks_secret: bool,
+}
+
+impl Value for Receiver {
+    const TABLE: Table = Table::Receivers;
+}
+
+record! {
+pub fn record(row: &Row<Receiver>) -> ReceiverRecord {
+name: String = row.key.clone(),
+channel: String = row.value.description.clone(),
+after_ms: u64 = row.value.after_ms,
+delivered_ms: Option<u64> = row.value.delivered_ms,
+error: Option<String> = row.value.failure.clone(),
+}
+}
+
+pub async fn list(cluster: &Cluster) -> Result<Vec<Row<Receiver>>, Failure> {
+    cluster.require(FeatureLevel::NOTIFICATIONS).await?;
+    Ok(cluster.tables().await?.all().await?)
+}
+
+/// There are none in an old cluster, and clients see none.
+pub(crate) async fn visible(cluster: &Cluster) -> Result<Vec<Row<Receiver>>, Failure> {
+    match list(cluster).await {
+        Err(failure) if matches!(failure.code(), Code::UpgradeNeeded | Code::Forbidden) => {
+            Ok(Vec::new())
+        }
+        listed => listed,
+    }
+}
+
+pub async fn add(
+    cluster: &Cluster,
+    name: &str,
+    channel: &Channel,
+    after: Duration,
+) -> Result<(), Failure> {
+    checks::volume_name(name).map_err(|_| {
+        Failure::usage("the name of a receiver consists of letters, digits, '.', '_' and '-'")
+    })?;
+    if find(cluster, name).await.is_ok_and(|it| it.value.lacks_secret) {
+        remove(cluster, name).await?;
+    }
+    let all = list(cluster).await?;
+    if all.iter().any(|it| it.key == name) {
+        return Err(Failure::new(Code::AlreadyExists, format!("receiver {name} already exists"))
+            .with_hint("to change it, remove it and add it again"));
+    }
+    if all.len() >= RECEIVERS_MAX {
+        return Err(Failure::usage(format!(
+            "a cluster can have {RECEIVERS_MAX} receivers; one can have several addresses for mail"
+        )));
+    }
+    let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
+    let receiver = Receiver { description: channel.to_string(), after_ms, ..Receiver::default() };
+    cluster
+        .tables()
+        .await?
+        .commit(vec![insert(name, &receiver), insert(&Channel::key(name), channel)])
+        .await?;
+    Ok(())
+}
+
+/// Its secret goes with it.
+pub async fn remove(cluster: &Cluster, name: &str) -> Result<(), Failure> {
+    let row = find(cluster, name).await?;
+    cluster.tables().await?.commit(vec![row.delete()]).await?;
+    Ok(())
+}
+
+/// Has a peer send a test message, by default the leader. Returns its address.
+pub async fn test(
+    cluster: &Cluster,
+    name: &str,
+    from: Option<&PeerName>,
+) -> Result<String, Failure> {
+    find(cluster, name).await?;
+    let sender = match from {
+        Some(peer) => Metadata::without_volumes(cluster).await?.find(peer)?.address,
+        None => Group::read(cluster).await?.leader,
+    };
+    let silent =
+        |what: String| Failure::new(Code::Unavailable, what).with_hint("see 'torusctl status'");
+    let sender = sender.ok_or_else(|| silent("no peer can send it now".to_owned()))?;
+    cluster
+        .tables()
+        .await?
+        .update(name, |it: &mut Receiver| it.tester = Some(sender.clone()))
+        .await?;
+    let tested =
+        async || Ok(Some(find(cluster, name).await?.value).filter(|it| it.tester.is_none()));
+    let receiver = wait_for(TEST_TIMEOUT, tested)
+        .await?
+        .ok_or_else(|| silent(format!("the peer at {sender} does not answer")))?;
+    receiver.failure.map_or(Ok(sender), |why| Err(Failure::failed(why)))
+}
+
+async fn find(cluster: &Cluster, name: &str) -> Result<Row<Receiver>, Failure> {
+    list(cluster).await?.into_iter().find(|it| it.key == name).ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("there is no receiver {}", shown(name)))
+            .with_hint("see 'torusctl notify list'")
+    })
+}

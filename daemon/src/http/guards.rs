@@ -1,0 +1,115 @@
+//! Who may use the console and the API.
+//!
+//! A login counts only in the header `Authorization`, and no response allows another origin. So another site cannot make a
+//! browser send one (the Fetch standard, "CORS protocol").
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::http::header::{
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, WWW_AUTHENTICATE,
+};
+use axum::http::{HeaderName, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use torus_api::refusal;
+use torus_client::Code;
+use torus_client::address::Address;
+use torus_client::clock::now_ms;
+use torus_dial::{Caller, User};
+use torus_metadata::Privilege;
+use uuid::Uuid;
+
+use crate::access::Access;
+use crate::login::credentials_of;
+
+const NEEDS_TLS: &str = "Other hosts need TLS and a login for this page: start torusd with --http-tls DIR, open \
+    https:// in place of http://, and paste what 'torusctl login' prints.\n";
+const NO_LOGINS: &str = "An insecure cluster has no logins, so only its own hosts see this page: use a tunnel, \
+    like 'ssh -L 4080:127.0.0.1:4080 HOST'.\n";
+const BEARER: [(HeaderName, &str); 1] = [(WWW_AUTHENTICATE, "Bearer")];
+
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Visitor {
+    pub(super) address: IpAddr,
+    pub(super) has_tls: bool,
+}
+
+impl Visitor {
+    /// Another site can point its own name at 127.0.0.1, but a browser then sends that name (DNS rebinding).
+    fn is_local(self, request: &Request) -> bool {
+        self.address.is_loopback()
+            && header(request, HOST).parse().is_ok_and(|host: Address| host.is_loopback())
+    }
+}
+
+pub(super) async fn of_page(
+    State(access): State<Option<Arc<Access>>>,
+    Extension(visitor): Extension<Visitor>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_operator = |access: &Access, request: &Request| {
+        user_of(access, request)
+            .is_some_and(|(id, user)| access.users.check(id, &user, Privilege::Operator).is_ok())
+    };
+    match access {
+        _ if visitor.is_local(&request) => {}
+        None => return (StatusCode::FORBIDDEN, NO_LOGINS).into_response(),
+        Some(_) if !visitor.has_tls => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
+        Some(access)
+            if request.uri().path().ends_with(".json") && !is_operator(&access, &request) =>
+        {
+            let text = "Log in with the password that 'torusctl login' prints.\n";
+            return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();
+        }
+        Some(_) => {}
+    }
+    let policy = "default-src 'self'; img-src data:; frame-ancestors 'none'";
+    ([(CONTENT_SECURITY_POLICY, policy), (CACHE_CONTROL, "no-store")], next.run(request).await)
+        .into_response()
+}
+
+pub(super) async fn of_api(
+    State(access): State<Option<Arc<Access>>>,
+    Extension(visitor): Extension<Visitor>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (is_local, forbidden) =
+        (visitor.is_local(&request), |why| refusal(StatusCode::FORBIDDEN, Code::Forbidden, why));
+    let user = match access.map(|access| user_of(&access, &request)) {
+        None if is_local && request.method().is_safe() => None,
+        None => {
+            return forbidden(
+                "an insecure cluster has no credentials, so its API only reads, and only on its own hosts",
+            );
+        }
+        Some(_) if !is_local && !visitor.has_tls => {
+            return forbidden(
+                "other hosts need TLS: start torusd with --http-tls DIR, and use https://",
+            );
+        }
+        Some(Some(user)) => Some(Arc::new(user)),
+        Some(None) => {
+            let why = "the token is missing, wrong or expired: send what 'torusctl login' prints as 'Authorization: Bearer TOKEN'";
+            return (BEARER, refusal(StatusCode::UNAUTHORIZED, Code::Forbidden, why))
+                .into_response();
+        }
+    };
+    request.extensions_mut().insert(Caller { user, address: visitor.address });
+    next.run(request).await
+}
+
+fn user_of(access: &Access, request: &Request) -> Option<(Uuid, User)> {
+    let token = header(request, AUTHORIZATION).rsplit(' ').next()?;
+    let id = access.authorities.all().iter().find_map(|it| credentials_of(it, token, now_ms()))?;
+    Some((id, access.users.owner(id)?))
+}
+
+fn header(request: &Request, name: HeaderName) -> &str {
+    request.headers().get(name).and_then(|it| it.to_str().ok()).unwrap_or_default()
+}

@@ -1,0 +1,205 @@
+//! Sends notifications. That is the leader's job. Without a majority, it falls to the daemon with the lowest ID among those that
+//! still reach each other, which keeps in memory what it has sent until the metadata takes it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+use torus_backup::{Row, Tables};
+use torus_client::clock::now_ms;
+use torus_client::cluster::STATUS_TIMEOUT;
+use torus_client::notify::ledger::{Ledger, News, Sightings};
+use torus_client::notify::{Channel, Message, Receiver};
+use torus_client::status::problems::{Problem, ProblemCode, Severity};
+use torus_client::status::state::State;
+use torus_metadata::{Client, FeatureLevel, Observer, Queries};
+
+use super::Monitor;
+use super::sample::Sample;
+
+const TICK: Duration = Duration::from_secs(1);
+/// Ticks between two looks at the cluster.
+const TICKS: u64 = 5;
+/// The pause after a message was not delivered.
+const RETRY: Duration = Duration::from_secs(30);
+
+const NO_SECRET: &str = "backups of the metadata have no secrets, so repeat 'torusctl notify add'";
+
+struct Notifier<'a> {
+    monitor: &'a Monitor,
+    member: &'a Observer,
+    /// What this member knows, with or without a majority.
+    local: Tables,
+    agreed: Tables,
+    programs: PathBuf,
+    started: Instant,
+}
+
+/// What this daemon has in memory about a receiver.
+#[derive(Default)]
+struct Outbox {
+    sightings: Sightings,
+    failed: Option<Instant>,
+    /// The ledger before and after the messages that the metadata does not know of.
+    unsaved: Option<(Ledger, Ledger)>,
+    /// How the last attempt has ended, until the metadata knows.
+    outcome: Option<Result<u64, String>>,
+    has_tested: bool,
+}
+
+pub(super) async fn run(monitor: &Monitor, client: Option<Client>, programs: PathBuf) {
+    let Some((member, client)) = monitor.member.as_ref().zip(client) else { return };
+    let [local, agreed] =
+        [client.stale(), client].map(|it| Tables(Arc::new(it.with_deadline(STATUS_TIMEOUT))));
+    let notifier = Notifier { monitor, member, local, agreed, programs, started: Instant::now() };
+    let (mut receivers, mut outboxes) = (Default::default(), BTreeMap::<String, Outbox>::new());
+    for tick in 0_u64.. {
+        sleep(TICK).await;
+        if member.level() < FeatureLevel::NOTIFICATIONS || member.is_removed() {
+            continue;
+        }
+        if let Err(error) = notifier.local.refresh::<Receiver>(&mut receivers).await {
+            tracing::warn!(%error, "cannot read the receivers of notifications");
+        }
+        let (_, rows) = &receivers;
+        outboxes = rows
+            .keys()
+            .map(|name| (name.clone(), outboxes.remove(name).unwrap_or_default()))
+            .collect();
+        let looks = tick % TICKS == 0 && !rows.is_empty();
+        let sample = if looks { notifier.look_if_on_duty().await } else { None };
+        let serve = async |(row, outbox): (&Row<Receiver>, &mut Outbox)| {
+            notifier.test_if_asked(row, outbox).await;
+            match &sample {
+                Some(sample) => {
+                    notifier.check_secret(row).await;
+                    notifier.tell(row, outbox, sample).await;
+                }
+                None if looks => {
+                    outbox.sightings.note(&[], false, notifier.uptime_ms(), row.value.after_ms)
+                }
+                None => {}
+            }
+            notifier.save(&row.key, outbox).await;
+        };
+        join_all(rows.values().zip(outboxes.values_mut()).map(serve)).await;
+    }
+}
+
+impl Notifier<'_> {
+    fn uptime_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    async fn look_if_on_duty(&self) -> Option<Arc<Sample>> {
+        let has_majority = self.member.has_majority()?;
+        if has_majority && !self.member.is_leader() {
+            return None;
+        }
+        let sample = self.monitor.sample(TICK).await?;
+        let members = sample.overview.iter().flat_map(|it| &it.group.members);
+        let first = members.filter(|it| it.state == State::Up).min_by_key(|it| it.id);
+        // If the others have a majority, their leader reports this daemon.
+        let is_led = sample.overview.as_ref().is_some_and(|it| !it.is_old);
+        (has_majority
+            || (!is_led && first.is_none_or(|it| it.address == self.monitor.address.as_str())))
+        .then_some(sample)
+    }
+
+    async fn tell(&self, row: &Row<Receiver>, outbox: &mut Outbox, sample: &Sample) {
+        let is_complete =
+            sample.overview.as_ref().is_some_and(|it| !it.is_old && it.store.is_some());
+
+        // A receiver would hear of its own failure only when that is over.
+        let is_own = |it: &Problem| it.code == ProblemCode::NotifyFailing && it.subject == row.key;
+        let problems: Vec<_> = sample.problems.iter().filter(|it| !is_own(it)).cloned().collect();
+        outbox.sightings.note(&problems, is_complete, self.uptime_ms(), row.value.after_ms);
+        if outbox.failed.is_some_and(|it| it.elapsed() < RETRY) {
+            return;
+        }
+        let stored = &row.value.ledger;
+        let (before, told) =
+            outbox.unsaved.clone().unwrap_or_else(|| (stored.clone(), stored.clone()));
+        let Some((news, after)) = told.next(&outbox.sightings, now_ms()) else { return };
+        let outcome = self.send(&row.key, Severity::of(&problems), news).await;
+        match outcome {
+            Ok(_) => outbox.unsaved = Some((before, after)),
+            Err(_) => outbox.failed = Some(Instant::now()),
+        }
+        outbox.outcome = Some(outcome);
+    }
+
+    /// Otherwise its loss would show only with the next problem.
+    async fn check_secret(&self, row: &Row<Receiver>) {
+        if !row.value.lacks_secret
+            && matches!(self.local.get::<Channel>(&Channel::key(&row.key)).await, Ok(None))
+        {
+            let value = Receiver {
+                lacks_secret: true,
+                failure: Some(NO_SECRET.to_owned()),
+                ..row.value.clone()
+            };
+            // The next look tries again.
+            drop(self.agreed.commit(vec![Row { value, ..row.clone() }.save()]).await);
+        }
+    }
+
+    async fn test_if_asked(&self, row: &Row<Receiver>, outbox: &mut Outbox) {
+        if row.value.tester.as_deref() == Some(self.monitor.address.as_str())
+            && !outbox.has_tested
+            && let Some(sample) = self.monitor.sample(TICK).await
+        {
+            outbox.outcome =
+                Some(self.send(&row.key, Severity::of(&sample.problems), News::default()).await);
+            outbox.has_tested = true;
+        }
+    }
+
+    /// Returns the time of the delivery.
+    async fn send(&self, name: &str, severity: Severity, news: News) -> Result<u64, String> {
+        let sender = self.monitor.address.as_str();
+        let sending = async {
+            let channel =
+                self.local.get::<Channel>(&Channel::key(name)).await.map_err(|it| it.line())?;
+            let channel = channel.ok_or(NO_SECRET)?;
+            let (global, _) = self
+                .local
+                .0
+                .settings()
+                .await
+                .map_err(|it| it.to_string())?
+                .ok_or("there is no cluster")?;
+            let message = Message::new(global.cluster, sender, now_ms(), severity, news);
+            channel.value.send(&message, &self.programs).await?;
+            tracing::info!(receiver = name, subject = message.subject, "sent a notification");
+            Ok(message.at_ms)
+        };
+        sending.await.map_err(|error: String| {
+            tracing::warn!(receiver = name, error, "cannot send a notification");
+            format!("the peer at {sender} cannot send: {error}")
+        })
+    }
+
+    async fn save(&self, name: &str, outbox: &mut Outbox) {
+        let Some(outcome) =
+            outbox.outcome.as_ref().filter(|_| self.member.has_majority() == Some(true))
+        else {
+            return;
+        };
+        let change = |receiver: &mut Receiver| {
+            if let Some((before, after)) = &outbox.unsaved {
+                receiver.ledger.merge(before, after);
+            }
+            receiver.failure = outcome.clone().err();
+            receiver.delivered_ms = outcome.clone().ok().or(receiver.delivered_ms);
+            receiver.tester.take_if(|it| outbox.has_tested && it == self.monitor.address.as_str());
+        };
+        match self.agreed.update(name, change).await {
+            Ok(()) => (outbox.unsaved, outbox.outcome, outbox.has_tested) = (None, None, false),
+            Err(error) => tracing::debug!(%error, "cannot record a notification yet"),
+        }
+    }
+}

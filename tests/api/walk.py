@@ -1,0 +1,125 @@
+"""walk.py URL TOKEN: calls every operation with the generated client."""
+
+import sys
+import time
+from typing import TypeVar
+
+from torus import AuthenticatedClient, models
+from torus.api.backups import create_backup, delete_backup, list_backups, restore_backup, verify_backup
+from torus.api.events import list_events
+from torus.api.health import get_health
+from torus.api.jobs import get_job
+from torus.api.peers import add_peer, drain_peer, list_peers, ok_to_stop
+from torus.api.status import get_status
+from torus.api.stores import list_stores
+from torus.api.trash import list_trash, purge_volume, undelete_volume
+from torus.api.user import get_user
+from torus.api.volumes import (
+    clone_volume,
+    create_snapshot,
+    create_volume,
+    delete_snapshot,
+    delete_volume,
+    flatten_volume,
+    get_schedules,
+    get_volume,
+    list_snapshots,
+    list_volumes,
+    protect_snapshot,
+    rename_volume,
+    resize_volume,
+    restore_snapshot,
+    set_schedules,
+    set_volume,
+)
+
+T = TypeVar("T")
+MIB = 1 << 20
+client = AuthenticatedClient(sys.argv[1], sys.argv[2], raise_on_unexpected_status=True)
+
+
+def expect(kind: type[T], answer: object) -> T:
+    assert isinstance(answer, kind), answer
+    return answer
+
+
+def done(answer: object) -> None:
+    """Waits until a change has succeeded."""
+    deadline = time.monotonic() + 120
+    while isinstance(answer, models.Job) and answer.state != models.JobState.SUCCEEDED:
+        assert answer.error is None and time.monotonic() < deadline, answer
+        time.sleep(0.2)
+        answer = get_job.sync(answer.id, client=client)
+    assert not isinstance(answer, models.Error), answer
+
+
+def volume(name: str) -> models.ListedRecord:
+    return expect(models.ListedRecord, get_volume.sync(name, client=client))
+
+
+def names(answer: object) -> list[str]:
+    return [it.name for it in expect(models.Volumes, answer).volumes]
+
+
+def volumes_and_snapshots() -> None:
+    new = models.VolumeCreation("old", "8MiB", models.Settings(compress=True))
+    done(create_volume.sync(client=client, body=new))
+    assert expect(models.Error, create_volume.sync(client=client, body=new)).code == "already-exists"
+    done(rename_volume.sync("old", client=client, body=models.Renaming("db")))
+    for changes in True, False:
+        answer = set_volume.sync("db", client=client, body=models.Settings(iops=500))
+        assert expect(models.VolumeChange, answer).changed == changes
+    done(create_snapshot.sync("db", client=client, body=models.SnapshotCreation("first")))
+    done(resize_volume.sync("db", client=client, body=models.Resizing(16 * MIB)))
+    assert volume("db").size == 16 * MIB
+    done(restore_snapshot.sync("db", "first", client=client))
+    assert volume("db").size == 8 * MIB
+    done(clone_volume.sync("db", client=client, body=models.Cloning("copy", snapshot="first")))
+    assert volume("copy").parent == "db@first"
+    done(flatten_volume.sync("copy", client=client))
+    for protected in True, False:
+        done(protect_snapshot.sync("db", "first", client=client, body=models.Protection(protected)))
+        assert isinstance(delete_snapshot.sync("db", "first", client=client), models.Error) == protected
+    assert not expect(models.Snapshots, list_snapshots.sync("db", client=client)).snapshots
+
+
+def trash() -> None:
+    done(delete_volume.sync("copy", client=client))
+    done(undelete_volume.sync("copy", client=client, body=models.Undeletion("back")))
+    assert names(list_volumes.sync(client=client)) == ["db", "back"]
+    done(delete_volume.sync("back", client=client))
+    assert names(list_trash.sync(client=client)) == ["back"]
+    done(purge_volume.sync("back", client=client))
+    assert names(list_trash.sync(client=client)) == []
+
+
+def backups() -> None:
+    assert expect(models.Stores, list_stores.sync(client=client)).stores[0].name == "nas"
+    done(create_backup.sync("db", client=client, body=models.BackupCreation()))
+    [backup] = expect(models.BackupList, list_backups.sync(client=client, volume="db")).backups
+    name = backup.name.split("@")[1]
+    done(verify_backup.sync("db", name, client=client))
+    done(restore_backup.sync("db", name, client=client, body=models.Restoring("restored", wait=True)))
+    assert volume("restored").compress
+    done(delete_backup.sync("db", name, client=client))
+    assert not expect(models.BackupList, list_backups.sync(client=client)).backups
+    done(set_schedules.sync("restored", client=client, body=models.Schedules(snapshots="daily:7")))
+    [target] = expect(models.BackupsRecord, get_schedules.sync("restored", client=client)).volumes
+    assert target.schedule == "daily:7"
+
+
+def cluster() -> None:
+    user = expect(models.User, get_user.sync(client=client)).user
+    assert any(it.subject == user for it in expect(models.EventList, list_events.sync(client=client)).events)
+    done(expect(models.Job, drain_peer.sync(3, client=client, prefer="respond-async")))
+    assert not expect(models.Peers, list_peers.sync(client=client)).peers[2].member
+    assert "peer-unused" in [it.code for it in expect(models.HealthRecord, get_health.sync(client=client)).problems]
+    verdict = expect(models.Verdict, ok_to_stop.sync(3, client=client))
+    assert verdict.ok_to_stop != bool(verdict.reasons)
+    done(add_peer.sync(3, client=client))
+    assert expect(models.Status, get_status.sync(client=client)).ring.peers == 3
+
+
+for part in volumes_and_snapshots, trash, backups, cluster:
+    part()
+    print(f"{part.__name__}: ok")

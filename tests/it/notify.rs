@@ -1,0 +1,159 @@
+//! Notifications reach a real mail server, a webhook and a program, once for each problem and once for its end.
+
+use std::fs::{self, Permissions};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Deserializer, Value};
+use torus_tests::{Cluster, ClusterOptions, Process, free_port, wait_until};
+
+use crate::backup::{back_up, lose_the_metadata, restore};
+use crate::classes::wait_for_problem;
+use crate::refused::{FAILURE, USAGE, assert_refused};
+
+const BOUND: Duration = Duration::from_secs(120);
+
+/// Keeps what is posted to it.
+pub(crate) struct Webhook {
+    pub(crate) url: String,
+    messages: Arc<Mutex<Vec<Value>>>,
+}
+
+impl Webhook {
+    pub(crate) fn start() -> Self {
+        let (listener, messages) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::default());
+        let this = Self {
+            url: format!("http://{}/secret", listener.local_addr().unwrap()),
+            messages: Arc::clone(&messages),
+        };
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut reader = BufReader::new(&stream);
+                (&mut reader).lines().map_while(Result::ok).find(String::is_empty);
+                let message =
+                    Deserializer::from_reader(reader).into_iter().next().unwrap().unwrap();
+                messages.lock().unwrap().push(message);
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+            }
+        });
+        this
+    }
+
+    /// Waits until exactly so many problems with this code have `began` or `ended`.
+    #[track_caller]
+    fn wait_for(&self, list: &str, code: &str, count: usize) {
+        wait_until(&format!("{count} {code} {list}"), BOUND, || {
+            let messages = self.messages.lock().unwrap();
+            let found = messages
+                .iter()
+                .flat_map(|it| it[list].as_array().unwrap())
+                .filter(|it| it["code"] == code)
+                .count();
+            if found == count { Ok(()) } else { Err(format!("{messages:#?}")) }
+        });
+    }
+}
+
+pub(crate) fn write_program(path: &Path, script: &str) {
+    fs::write(path, format!("#!/bin/sh\n{script}\n")).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+}
+
+#[test]
+fn the_loss_of_the_leader_and_of_the_majority_are_told_once() {
+    let (mut cluster, hook) = (
+        Cluster::start(&ClusterOptions { size: "128MiB", ..Default::default() }),
+        Webhook::start(),
+    );
+    let (address, mut python) =
+        (format!("127.0.0.1:{}", free_port()), Command::new("/usr/bin/python3"));
+    let smtp = Process::start(
+        "aiosmtpd",
+        python.args(["-u", "-m", "aiosmtpd", "-n", "-l", &address]),
+        &cluster.folder().join("smtp.log"),
+    );
+    wait_until("the mail server listens", BOUND, || {
+        TcpStream::connect(&address).map_err(|_| smtp.log())
+    });
+    let add = format!("notify add me --mail me@torus.invalid --smtp {address} --after 2s");
+    assert_refused(&cluster.ctl_line(&add), FAILURE, "STARTTLS");
+    cluster.ctl_line(&format!("{add} --smtp-plain")).success();
+    cluster.ctl_line(&format!("notify add chat --webhook {} --after 2s", hook.url)).success();
+    assert!(smtp.log().contains("this is a test message"), "{}", smtp.log());
+    for line in ["notify list", "audit", "metadata dump"] {
+        assert!(!cluster.ctl_line(line).success().stdout.contains("secret"), "{line}");
+    }
+
+    let first = cluster.leader();
+    cluster.kill9(first);
+    hook.wait_for("began", "peer-down", 1);
+    wait_until("the mail arrives", BOUND, || {
+        smtp.log()
+            .replace("=\n", "")
+            .contains("[peer-down]")
+            .then_some(())
+            .ok_or_else(|| smtp.log())
+    });
+    let second = (0..3).find(|index| ![first, cluster.leader()].contains(index)).unwrap();
+    cluster.kill9(second);
+    hook.wait_for("began", "no-quorum", 1);
+    hook.wait_for("began", "peer-down", 2);
+    cluster.restart(first);
+    cluster.restart(second);
+    for list in ["ended", "began"] {
+        hook.wait_for(list, "peer-down", 2);
+        hook.wait_for(list, "no-quorum", 1);
+    }
+    let events = cluster.ctl_line("events --severity warning").stdout;
+    assert!(events.contains("peer-lost") && !events.contains("new-leader"), "{events}");
+}
+
+#[test]
+fn only_admins_add_programs_of_one_directory_and_failures_are_shown() {
+    let mut cluster = Cluster::bare("128MiB");
+    let (folder, program) = (cluster.folder().display().to_string(), cluster.folder().join("page"));
+    cluster.add_daemon_on(1, &["--notify-dir", &folder]);
+    cluster.form(&ClusterOptions { daemons: 1, replication: 1, ..Default::default() });
+    write_program(&program, r#"{ echo "$1"; cat; } >"$0.out""#);
+    cluster.ctl_line(&format!("client create ann --role operator -o {folder}/ann.pem")).success();
+    assert_refused(
+        &cluster.ctl_line(&format!("--credentials {folder}/ann.pem notify add it --command page")),
+        FAILURE,
+        "may not",
+    );
+    assert_refused(&cluster.ctl_line("notify add it --command ../page"), USAGE, "only its name");
+    cluster.ctl_line("notify add it --command page").success();
+    assert_eq!(
+        fs::read_to_string(program.with_extension("out"))
+            .unwrap()
+            .matches("a test message")
+            .count(),
+        2
+    );
+
+    write_program(&program, "echo out of credit; exit 3");
+    assert_refused(&cluster.ctl_line("notify test it"), FAILURE, "out of credit");
+    wait_for_problem(&cluster, "notify-failing", "out of credit");
+    cluster.ctl_line("notify remove it").success();
+    assert!(cluster.ctl_line("audit").stdout.contains("remove receiver it"));
+}
+
+#[test]
+fn a_restore_of_the_metadata_says_that_receivers_must_be_added_again() {
+    let (mut cluster, hook) = (
+        Cluster::start(&ClusterOptions { size: "128MiB", ..Default::default() }),
+        Webhook::start(),
+    );
+    let add = ["notify", "add", "chat", "--webhook", &hook.url, "--if-not-exists"];
+    cluster.ctl(&add).success();
+    let file = back_up(&cluster, "backup");
+    lose_the_metadata(&mut cluster);
+    restore(&mut cluster, &file);
+    wait_for_problem(&cluster, "notify-failing", "no secrets");
+    assert_eq!(cluster.ctl_json(&add)["changed"], true);
+}
