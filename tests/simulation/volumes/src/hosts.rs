@@ -15,7 +15,7 @@ pub(crate) struct Layout {
     /// The host of each node. Empty: each is a host of its own, and rings ignore that.
     hosts: Vec<u64>,
     /// The number of zones, which the hosts are in by turns; 0 for none.
-    zones: u64,
+    pub(crate) zones: u64,
     /// If nodes have classes, those with hard disks.
     hard_disks: BTreeSet<usize>,
 }

@@ -85,8 +85,11 @@ async fn choose_loss(cluster: &Cluster, node: usize) -> Vec<usize> {
     let zone = swarm.layout.together(node, &left, true);
     let members = cluster.present_ring().await.into_iter().flat_map(|ring| ring.members);
     let others = members.map(|member| node_of(member.peer)).filter(|node| !zone.contains(node));
+    // A zone may have all copies but one, which may be unreadable (seed 2470).
+    let may_have_all_good = swarm.lost_sectors && swarm.replication >= 3 && swarm.layout.zones < 3;
     // The zones may be too few for a code.
     let is_survivable = !swarm.codes
+        && !may_have_all_good
         && swarm.layout.count_in_each_class(&others.collect::<Vec<_>>())
             >= swarm.replication.div_ceil(2) as usize;
     swarm.layout.together(node, &left, is_survivable)
