@@ -29,7 +29,9 @@ fn the_seeds_commands_are_understood() {
     check("peer add --all-peers", expect!["Peer(Add { peers: [], all_peers: true })"]);
     check(
         "volume create-block myVolume 10GiB",
-        expect![[r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#]],
+        expect![[
+            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+        ]],
     );
 }
 
@@ -80,7 +82,9 @@ fn every_command_is_understood() {
     );
     check(
         "peer remove 127.0.0.1:40001 --force",
-        expect![[r#"Peer(Remove { peers: [Address(Address("127.0.0.1:40001"))], force: true, lose_data: false, missing: IfExists { if_exists: false } })"#]],
+        expect![[
+            r#"Peer(Remove { peers: [Address(Address("127.0.0.1:40001"))], force: true, lose_data: false, missing: IfExists { if_exists: false } })"#
+        ]],
     );
     check(
         "peer blocks 127.0.0.1:40001 --with-places",
@@ -109,7 +113,9 @@ fn volumes_are_listed_shown_and_deleted() {
     check("volume info disk", expect![[r#"Volume(Info { name: "disk" })"#]]);
     check(
         "volume delete disk",
-        expect![[r#"Volume(Delete { names: ["disk"], force: false, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#]],
+        expect![[
+            r#"Volume(Delete { names: ["disk"], force: false, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#
+        ]],
     );
 }
 
@@ -117,33 +123,52 @@ fn volumes_are_listed_shown_and_deleted() {
 fn commands_on_volumes_are_understood() {
     check(
         "volume create-block disk 1GiB --replication 3 --block-spec crc",
-        expect![[r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#]],
+        expect![[
+            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+        ]],
     );
     check(
         "volume delete disk --force",
-        expect![[r#"Volume(Delete { names: ["disk"], force: true, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#]],
+        expect![[
+            r#"Volume(Delete { names: ["disk"], force: true, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#
+        ]],
     );
     check("volume rename disk old", expect![[r#"Volume(Rename { name: "disk", to: "old" })"#]]);
     check(
         "volume resize disk 20GiB --discard --timeout 5",
-        expect![[r#"Volume(Resize { words: ["disk", "20GiB"], discard: true, limit: RequestLimit { timeout: 5s }, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#]],
+        expect![[
+            r#"Volume(Resize { words: ["disk", "20GiB"], discard: true, limit: RequestLimit { timeout: 5s }, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#
+        ]],
     );
     check(
         "volume clone disk@mon copy",
-        expect![[r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#]],
+        expect![[
+            r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
+        ]],
     );
     check(
         "volume clone disk copy",
-        expect![[r#"Volume(Clone { source: Volume("disk"), name: "copy", start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#]],
+        expect![[
+            r#"Volume(Clone { source: Volume("disk"), name: "copy", start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
+        ]],
     );
-    check("volume flatten copy", expect![[r#"Volume(Flatten { names: ["copy"], batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#]]);
+    check(
+        "volume flatten copy",
+        expect![[
+            r#"Volume(Flatten { names: ["copy"], batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#
+        ]],
+    );
     check(
         "volume import disk.img disk --size 1GiB",
-        expect![[r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: false, fill: Fill { wait: false, rate: None } } })"#]],
+        expect![[
+            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: false, fill: Fill { wait: false, rate: None } } })"#
+        ]],
     );
     check(
         "volume import - disk --replication 2 --force",
-        expect![[r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: true, fill: Fill { wait: false, rate: None } } })"#]],
+        expect![[
+            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: true, fill: Fill { wait: false, rate: None } } })"#
+        ]],
     );
     check(
         "volume export disk@mon disk.img --format raw --force",
@@ -172,7 +197,9 @@ fn commands_on_snapshots_are_understood() {
     }
     check(
         "snapshot create disk@mon log@mon",
-        expect![[r#"Snapshot(Create { names: [SnapshotName { volume: "disk", snapshot: "mon" }, SnapshotName { volume: "log", snapshot: "mon" }], limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#]],
+        expect![[
+            r#"Snapshot(Create { names: [SnapshotName { volume: "disk", snapshot: "mon" }, SnapshotName { volume: "log", snapshot: "mon" }], limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#
+        ]],
     );
 }
 
