@@ -20,7 +20,7 @@ const drawHosts = table('hosts', [
   number('Size', it => it.size || null, bytes),
   number('Fill', it => it.used == null ? null : it.used / it.size, meter),
   number('Sync latency', it => it.sync_micros || null, latency),
-  number('Last scrub', it => it.scrub && (it.scrub[0] ?? 0), (ms, it) => withNote(ms ? time(ms) : 'not yet', it.scrub[1] ? `${span(it.scrub[1])} left` : '')),
+  number('Last scrub', it => it.scrub && (it.scrub[0] ?? 0), (ms, it) => withNote(ms ? time(ms) : 'not yet', it.state === 'up' && it.scrub[1] ? `${span(it.scrub[1])} left` : '')),
   actions(it => it.size && it.state === 'up' ? button(it.member ? 'Drain' : 'Add', `peer ${it.id}`, () => (it.member ? act.drain : act.add)(it)) : []),
 ]);
 const drawVolumes = table('volumes', [
