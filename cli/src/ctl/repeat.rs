@@ -32,6 +32,11 @@ impl IfNotExists {
         }
     }
 
+    /// Whether this is a failure that [`accept`](Self::accept) turns into a success.
+    pub(crate) fn would_excuse(self, result: &Result<Report, Failure>) -> bool {
+        self.if_not_exists && result.as_ref().is_err_and(|it| it.code() == Code::AlreadyExists)
+    }
+
     /// For a restore or an import. An earlier run may have been interrupted, so this waits for it.
     pub(crate) async fn accept_filled(
         self,
@@ -40,7 +45,7 @@ impl IfNotExists {
         fill: &Fill,
         result: Result<Report, Failure>,
     ) -> Result<Report, Failure> {
-        if self.if_not_exists && result.as_ref().is_err_and(|it| it.code() == Code::AlreadyExists) {
+        if self.would_excuse(&result) {
             jobs::await_fill(cluster, volume, fill.wait, &Progress::idle()).await?;
         }
         self.accept(result)

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
+use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::volumes::lineage::clones_of;
 use torus_client::volumes::selection;
 use torus_client::volumes::snapshots::{self, Retired, Space, reclaim};
-use torus_client::{Code, Failure};
 use torus_metadata::{Snapshot, Volume};
 
 use crate::ctl::arguments::SnapshotCommand;
@@ -54,9 +54,9 @@ async fn accept_all(
     existing: IfNotExists,
     created: Result<Report, Failure>,
 ) -> Result<Report, Failure> {
-    let is_repeated = existing.if_not_exists
-        && created.as_ref().is_err_and(|it| it.code() == Code::AlreadyExists);
-    if is_repeated && selection::snapshots(&cluster.volumes().await?, names).is_err() {
+    if existing.would_excuse(&created)
+        && selection::snapshots(&cluster.volumes().await?, names).is_err()
+    {
         return created.map_err(|it| it.context("only some of these snapshots exist"));
     }
     existing.accept(created)
