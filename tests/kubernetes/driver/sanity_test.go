@@ -2,13 +2,29 @@
 package driver
 
 import (
+	"context"
 	"flag"
+	"net"
 	"testing"
+	"time"
 
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
 var accessType = flag.String("access-type", "mount", "of the volumes of csi-sanity: mount or block")
+
+// The suite waits for a change of a new connection's state, and times out if it is ready already (utils.Connect of csi-test 5.4).
+type slowHandshake struct {
+	credentials.TransportCredentials
+}
+
+func (s slowHandshake) ClientHandshake(ctx context.Context, name string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	time.Sleep(time.Second)
+	return s.TransportCredentials.ClientHandshake(ctx, name, conn)
+}
 
 func TestSanity(t *testing.T) {
 	controller, node := start(t, "controller"), start(t, "node")
@@ -17,5 +33,7 @@ func TestSanity(t *testing.T) {
 	config.TargetPath, config.StagingPath = node.dir+"/target", node.dir+"/staging"
 	config.TestVolumeSize, config.TestVolumeExpandSize, config.TestVolumeAccessType = size, 2*size, *accessType
 	config.IdempotentCount = 3
+	slow := grpc.WithTransportCredentials(slowHandshake{insecure.NewCredentials()})
+	config.DialOptions, config.ControllerDialOptions = append(config.DialOptions, slow), append(config.ControllerDialOptions, slow)
 	sanity.Test(t, config)
 }
