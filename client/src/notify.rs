@@ -11,7 +11,7 @@ use torus_backup::{Row, Value, insert};
 use torus_metadata::{FeatureLevel, Table};
 
 pub use self::channel::{Channel, ChannelOptions};
-use self::ledger::Ledger;
+use self::ledger::{Ledger, News};
 pub use self::message::Message;
 use crate::cluster::{Cluster, wait_for};
 use crate::declare::record;
@@ -23,7 +23,7 @@ use crate::{Code, Failure, checks};
 
 const RECEIVERS_MAX: usize = 16;
 /// Another message may be on its way before a test message.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Who gets notifications. Its [`Channel`] is a secret.
 #[derive(Clone, Debug, Default, Encode, Decode)]
@@ -48,6 +48,27 @@ pub struct Receiver {
     #[n(6)]
     #[cbor(default)]
     pub lacks_secret: bool,
+    #[n(7)]
+    pub relay: Option<Relay>,
+}
+
+/// A message that the leader could not deliver, and that another peer tries.
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum Relay {
+    #[n(0)]
+    Asked {
+        #[n(0)]
+        peer: String,
+        #[n(1)]
+        news: News,
+    },
+    #[n(1)]
+    Taken,
+    #[n(2)]
+    Done {
+        #[n(0)]
+        delivered_ms: Option<u64>,
+    },
 }
 
 impl Value for Receiver {

@@ -21,7 +21,7 @@ pub(crate) fn http_port(cluster: &mut Cluster, index: usize) -> u16 {
 }
 
 #[track_caller]
-fn wait_for_event(cluster: &Cluster, part: &str) {
+pub(crate) fn wait_for_event(cluster: &Cluster, part: &str) {
     wait_until(part, BOUND, || match cluster.ctl(&["events"]) {
         events if events.stdout.contains(part) => Ok(()),
         events => Err(events),

@@ -14,6 +14,7 @@ use torus_tests::{Cluster, ClusterOptions, Process, free_port, wait_until};
 
 use crate::backup::{back_up, lose_the_metadata, restore};
 use crate::classes::wait_for_problem;
+use crate::monitoring::{single, wait_for_event};
 use crate::refused::{FAILURE, USAGE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(120);
@@ -81,7 +82,7 @@ fn the_loss_of_the_leader_and_of_the_majority_are_told_once() {
         TcpStream::connect(&address).map_err(|_| smtp.log())
     });
     let add = format!("notify add me --mail me@torus.invalid --smtp {address} --after 2s");
-    assert_refused(&cluster.ctl_line(&add), FAILURE, "STARTTLS");
+    assert_refused(&cluster.ctl_line(&add), FAILURE, "--smtp-plain");
     cluster.ctl_line(&format!("{add} --smtp-plain")).success();
     cluster.ctl_line(&format!("notify add chat --webhook {} --after 2s", hook.url)).success();
     assert!(smtp.log().contains("this is a test message"), "{}", smtp.log());
@@ -99,6 +100,8 @@ fn the_loss_of_the_leader_and_of_the_majority_are_told_once() {
             .then_some(())
             .ok_or_else(|| smtp.log())
     });
+    // The message can come before the session of the peer has expired, and the event needs a majority.
+    wait_for_event(&cluster, "peer-lost");
     let second = (0..3).find(|index| ![first, cluster.leader()].contains(index)).unwrap();
     cluster.kill9(second);
     hook.wait_for("began", "no-quorum", 1);
@@ -109,6 +112,7 @@ fn the_loss_of_the_leader_and_of_the_majority_are_told_once() {
         hook.wait_for(list, "peer-down", 2);
         hook.wait_for(list, "no-quorum", 1);
     }
+    wait_for_event(&cluster, "majority-lost");
     let events = cluster.ctl_line("events --severity warning").stdout;
     assert!(events.contains("peer-lost") && !events.contains("new-leader"), "{events}");
 }
@@ -136,6 +140,8 @@ fn only_admins_add_programs_of_one_directory_and_failures_are_shown() {
         2
     );
 
+    fs::write(&program, "#!/bin/sh\r\ntrue\r\n").unwrap();
+    assert_refused(&cluster.ctl_line("notify test it"), FAILURE, "line endings");
     write_program(&program, "echo out of credit; exit 3");
     assert_refused(&cluster.ctl_line("notify test it"), FAILURE, "out of credit");
     wait_for_problem(&cluster, "notify-failing", "out of credit");
@@ -156,4 +162,57 @@ fn a_restore_of_the_metadata_says_that_receivers_must_be_added_again() {
     restore(&mut cluster, &file);
     wait_for_problem(&cluster, "notify-failing", "no secrets");
     assert_eq!(cluster.ctl_json(&add)["changed"], true);
+}
+
+#[test]
+fn another_peer_sends_what_the_leader_cannot() {
+    let mut cluster = Cluster::bare("128MiB");
+    let folders = ["a", "b", "c"].map(|name| cluster.folder().join(name));
+    for folder in &folders {
+        fs::create_dir(folder).unwrap();
+        cluster.add_daemon_on(1, &["--notify-dir", folder.to_str().unwrap()]);
+    }
+    cluster.form(&ClusterOptions::default());
+    let leader = cluster.leader();
+    let (program, third) = (folders[(leader + 1) % 3].join("page"), (leader + 2) % 3);
+    write_program(&program, r#"sed -n '/^New:/,/^$/p' >>"$0.out""#);
+    cluster.kill9(third);
+    cluster.ctl_line("notify add it --command page --no-test --after 2s").success();
+    wait_until("the delivery is recorded", BOUND, || {
+        let list = cluster.ctl_json(&["notify", "list"]);
+        list["receivers"][0]["delivered_ms"].as_u64().ok_or(list)
+    });
+    let told = fs::read_to_string(program.with_extension("out")).unwrap();
+    assert_eq!(told.matches("[peer-down]").count(), 1, "{told}");
+}
+
+#[test]
+fn a_password_goes_only_to_a_mail_server_with_a_trusted_certificate() {
+    let mut cluster = single();
+    let (folder, port) = (cluster.folder().to_owned(), free_port().to_string());
+    let mut server = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/smtp.py"));
+    let smtp =
+        Process::start("smtp", server.arg(&port).current_dir(&folder), &folder.join("smtp.log"));
+    wait_until("the mail server listens", BOUND, || {
+        TcpStream::connect(format!("127.0.0.1:{port}")).map_err(|_| smtp.log())
+    });
+    let add = |cluster: &Cluster, password: &str| {
+        let file = folder.join("password");
+        fs::write(&file, password).unwrap();
+        cluster.ctl_line(&format!("notify add me --mail me@torus.invalid --smtp 127.0.0.1:{port} --smtp-user me --smtp-password-file {}", file.display()))
+    };
+    assert_refused(&add(&cluster, "open sesame"), FAILURE, "certificate");
+    assert!(!smtp.log().contains("login of"), "{}", smtp.log());
+
+    cluster.stop(0);
+    let mut daemon = cluster.daemon_command(0);
+    let _daemon = Process::start(
+        "torusd",
+        daemon.env("SSL_CERT_FILE", folder.join("smtp.pem")),
+        &folder.join("trusting.log"),
+    );
+    cluster.wait_for_health(0);
+    assert_refused(&add(&cluster, "wrong"), FAILURE, "535");
+    add(&cluster, "\u{feff}open sesame\r\n").success();
+    assert!(smtp.log().contains("this is a test message"), "{}", smtp.log());
 }

@@ -1,7 +1,8 @@
 //! How a message reaches its receiver: by a webhook, by mail or through a program.
 
 use std::fmt;
-use std::io::{Read, Seek, Write};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::extension::ClientId;
-
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use minicbor::{Decode, Encode};
 use reqwest::Url;
@@ -22,7 +22,6 @@ use torus_dial::small_file;
 use torus_metadata::Table;
 
 use super::Message;
-
 use crate::records::to_json;
 use crate::{Failure, checks};
 
@@ -185,7 +184,22 @@ async fn post(url: &str, message: &Message) -> Result<(), Failure> {
     }
 }
 
+/// The kernel would only say that it cannot find the interpreter.
+fn check_line_endings(program: &Path) -> Result<(), Failure> {
+    let mut line = Vec::new();
+    let read = File::open(program)
+        .and_then(|file| BufReader::new(file.take(256)).read_until(b'\n', &mut line));
+    if read.is_ok() && line.starts_with(b"#!") && line.ends_with(b"\r\n") {
+        return Err(Failure::failed(format!(
+            "{} has Windows line endings; convert it with dos2unix",
+            program.display()
+        )));
+    }
+    Ok(())
+}
+
 async fn run(program: &Path, message: &Message) -> Result<(), Failure> {
+    check_line_endings(program)?;
     // Not pipes: the program need not read its input, and may leave others running.
     let (mut input, mut output) = (tempfile::tempfile()?, tempfile::tempfile()?);
     input.write_all(message.text.as_bytes())?;
@@ -234,7 +248,12 @@ impl Mail {
         let server = server.hello_name(ClientId::Domain(host));
         // The text of its errors includes their causes.
         let sent = server.port(self.port).build::<Tokio1Executor>().send(mail).await;
-        sent.map(drop).map_err(|error| Failure::failed(error.to_string()))
+        sent.map(drop).map_err(|error| match Failure::failed(error.to_string()) {
+            failure if error.is_client() && !self.is_plain && self.login.is_none() => {
+                failure.with_hint("a relay without TLS needs --smtp-plain")
+            }
+            failure => failure,
+        })
     }
 }
 

@@ -40,10 +40,13 @@ pub struct Ledger {
 }
 
 /// Critical problems come first.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Encode, Decode, Serialize)]
 pub struct News {
+    #[n(0)]
     pub began: Vec<Entry>,
+    #[n(1)]
     pub ended: Vec<Entry>,
+    #[n(2)]
     pub open: Vec<Entry>,
 }
 

@@ -57,7 +57,7 @@ impl Events {
 /// Incidents are stored with their kind alone, also by older versions.
 fn severity(kind: &str) -> Severity {
     match kind {
-        "data-lost" | "full" => Severity::Critical,
+        "data-lost" | "full" | "majority-lost" => Severity::Critical,
         "peer-lost"
         | "copies-missing"
         | "damage-found"

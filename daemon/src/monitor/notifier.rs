@@ -1,12 +1,17 @@
 //! Sends notifications. That is the leader's job. Without a majority, it falls to the daemon with the lowest ID among those that
 //! still reach each other, which keeps in memory what it has sent until the metadata takes it.
 
+mod relay;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 use torus_backup::{Row, Tables};
 use torus_client::clock::now_ms;
@@ -15,7 +20,7 @@ use torus_client::notify::ledger::{Ledger, News, Sightings};
 use torus_client::notify::{Channel, Message, Receiver};
 use torus_client::status::problems::{Problem, ProblemCode, Severity};
 use torus_client::status::state::State;
-use torus_metadata::{Client, FeatureLevel, Observer, Queries};
+use torus_metadata::{Client, FeatureLevel, Observer, Queries, Revision};
 
 use super::Monitor;
 use super::sample::Sample;
@@ -48,6 +53,23 @@ struct Outbox {
     /// How the last attempt has ended, until the metadata knows.
     outcome: Option<Result<u64, String>>,
     has_tested: bool,
+    /// Decides which peer is asked next.
+    failed_relays: usize,
+}
+
+/// What a tick has shown of the cluster.
+#[derive(Clone)]
+enum Look {
+    Skipped,
+    OffDuty,
+    At(Arc<Sample>),
+}
+
+#[derive(Default)]
+struct Receivers {
+    stored: (Revision, BTreeMap<String, Row<Receiver>>),
+    /// One is locked while its receiver is served.
+    outboxes: BTreeMap<String, Arc<Mutex<Outbox>>>,
 }
 
 pub(super) async fn run(monitor: &Monitor, client: Option<Client>, programs: PathBuf) {
@@ -55,41 +77,74 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>, programs: Pat
     let [local, agreed] =
         [client.stale(), client].map(|it| Tables(Arc::new(it.with_deadline(STATUS_TIMEOUT))));
     let notifier = Notifier { monitor, member, local, agreed, programs, started: Instant::now() };
-    let (mut receivers, mut outboxes) = (Default::default(), BTreeMap::<String, Outbox>::new());
+    // A slow receiver misses some ticks, and delays no other.
+    let (mut receivers, mut busy) = (Receivers::default(), FuturesUnordered::new());
     for tick in 0_u64.. {
-        sleep(TICK).await;
-        if member.level() < FeatureLevel::NOTIFICATIONS || member.is_removed() {
-            continue;
-        }
-        if let Err(error) = notifier.local.refresh::<Receiver>(&mut receivers).await {
-            tracing::warn!(%error, "cannot read the receivers of notifications");
-        }
-        let (_, rows) = &receivers;
-        outboxes = rows
-            .keys()
-            .map(|name| (name.clone(), outboxes.remove(name).unwrap_or_default()))
-            .collect();
-        let looks = tick % TICKS == 0 && !rows.is_empty();
-        let sample = if looks { notifier.look_if_on_duty().await } else { None };
-        let serve = async |(row, outbox): (&Row<Receiver>, &mut Outbox)| {
-            notifier.test_if_asked(row, outbox).await;
-            match &sample {
-                Some(sample) => {
-                    notifier.check_secret(row).await;
-                    notifier.tell(row, outbox, sample).await;
-                }
-                None if looks => {
-                    outbox.sightings.note(&[], false, notifier.uptime_ms(), row.value.after_ms)
-                }
-                None => {}
+        let mut next = pin!(async {
+            sleep(TICK).await;
+            let idle = notifier.idle(&mut receivers).await;
+            let look = match tick % TICKS == 0 && !idle.is_empty() {
+                true => notifier.look_if_on_duty().await.map_or(Look::OffDuty, Look::At),
+                false => Look::Skipped,
+            };
+            (idle, look)
+        });
+        let (idle, look) = loop {
+            tokio::select! {
+                next = &mut next => break next,
+                Some(()) = busy.next() => {}
             }
-            notifier.save(&row.key, outbox).await;
         };
-        join_all(rows.values().zip(outboxes.values_mut()).map(serve)).await;
+        busy.extend(
+            idle.into_iter().map(|(row, outbox)| notifier.serve(row, outbox, look.clone())),
+        );
     }
 }
 
 impl Notifier<'_> {
+    /// The receivers that are not being served.
+    async fn idle(
+        &self,
+        Receivers { stored, outboxes }: &mut Receivers,
+    ) -> Vec<(Row<Receiver>, OwnedMutexGuard<Outbox>)> {
+        if self.member.level() < FeatureLevel::NOTIFICATIONS || self.member.is_removed() {
+            return Vec::new();
+        }
+        // The rows may lack what these save meanwhile.
+        let busy: Vec<_> = outboxes
+            .iter()
+            .filter(|(_, it)| it.try_lock().is_err())
+            .map(|(name, _)| name.clone())
+            .collect();
+        if let Err(error) = self.local.refresh(stored).await {
+            tracing::warn!(%error, "cannot read the receivers of notifications");
+        }
+        let (_, rows) = stored;
+        outboxes.retain(|name, _| rows.contains_key(name));
+        let with_outbox = |row: &Row<Receiver>| {
+            let outbox = Arc::clone(outboxes.entry(row.key.clone()).or_default());
+            Some((row.clone(), outbox.try_lock_owned().ok()?))
+        };
+        rows.values().filter(|row| !busy.contains(&row.key)).filter_map(with_outbox).collect()
+    }
+
+    async fn serve(&self, row: Row<Receiver>, mut outbox: OwnedMutexGuard<Outbox>, look: Look) {
+        self.relay_if_asked(&row).await;
+        self.test_if_asked(&row, &mut outbox).await;
+        // The next message must not replace the outcome of a test.
+        match look {
+            Look::At(sample) if !outbox.has_tested || self.member.has_majority() != Some(true) => {
+                self.check_secret(&row).await;
+                self.tell(&row, &mut outbox, &sample).await;
+            }
+            Look::OffDuty => {
+                outbox.sightings.note(&[], false, self.uptime_ms(), row.value.after_ms)
+            }
+            Look::At(_) | Look::Skipped => {}
+        }
+        self.save(&row.key, &mut outbox).await;
+    }
+
     fn uptime_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -124,7 +179,10 @@ impl Notifier<'_> {
         let (before, told) =
             outbox.unsaved.clone().unwrap_or_else(|| (stored.clone(), stored.clone()));
         let Some((news, after)) = told.next(&outbox.sightings, now_ms()) else { return };
-        let outcome = self.send(&row.key, Severity::of(&problems), news).await;
+        let outcome = match self.send(&row.key, Severity::of(&problems), news.clone()).await {
+            Err(why) => self.relay(&row.key, outbox, sample, news).await.ok_or(why),
+            delivered => delivered,
+        };
         match outcome {
             Ok(_) => outbox.unsaved = Some((before, after)),
             Err(_) => outbox.failed = Some(Instant::now()),
@@ -192,6 +250,9 @@ impl Notifier<'_> {
         let change = |receiver: &mut Receiver| {
             if let Some((before, after)) = &outbox.unsaved {
                 receiver.ledger.merge(before, after);
+            }
+            if !outbox.has_tested {
+                receiver.relay = None;
             }
             receiver.failure = outcome.clone().err();
             receiver.delivered_ms = outcome.clone().ok().or(receiver.delivered_ms);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_client::clock::now_ms;
+use torus_client::clock::{now_ms, utc};
 use torus_client::text::count;
 use torus_metadata::{
     Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, Queries,
@@ -25,17 +25,30 @@ struct Recorder<'a> {
     read: u64,
     /// The damaged and the repaired copies that are recorded.
     damage: [u64; 2],
+    /// Since when this daemon has had no majority, until that is recorded.
+    cut_off_ms: Option<u64>,
 }
 
 pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
     // Not the client of the view: the connections that it made here would end with this thread.
     let metadata = client.as_ref().map_or(&**monitor.storage.view.service(), |it| it);
-    let mut recorder =
-        Recorder { monitor, metadata, known: BTreeMap::new(), read: 0, damage: [0; 2] };
+    let mut recorder = Recorder {
+        monitor,
+        metadata,
+        known: BTreeMap::new(),
+        read: 0,
+        damage: [0; 2],
+        cut_off_ms: None,
+    };
     let (member, mut last) = (monitor.member.as_ref(), None);
     for tick in 0_u64.. {
         sleep(TICK).await;
         if member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
+            continue;
+        }
+        if member.and_then(Observer::has_majority) == Some(false) {
+            recorder.cut_off_ms.get_or_insert_with(now_ms);
+            last = None;
             continue;
         }
         let is_leader = member.is_none_or(Observer::is_leader);
@@ -45,6 +58,7 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
         }
         last = now;
         let step = async {
+            recorder.record_outage(client.as_ref()).await?;
             recorder.record_damage().await?;
             match member.zip(client.as_ref()).filter(|_| !is_leader) {
                 Some((member, client)) => copy_activity(monitor, member, client).await,
@@ -59,11 +73,15 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
 
 /// Only a voter can be the next leader.
 async fn copy_activity(monitor: &Monitor, member: &Observer, client: &Client) -> Result<(), Error> {
-    let group = client.stale().group().await?;
-    if group.members.iter().any(|it| it.votes && it.address == monitor.address.as_str()) {
+    if votes(monitor, client).await? {
         member.remember(client.activity().await?);
     }
     Ok(())
+}
+
+async fn votes(monitor: &Monitor, client: &Client) -> Result<bool, Error> {
+    let group = client.stale().group().await?;
+    Ok(group.members.iter().any(|it| it.votes && it.address == monitor.address.as_str()))
 }
 
 impl Recorder<'_> {
@@ -87,6 +105,21 @@ impl Recorder<'_> {
         for incident in findings.new {
             self.record(incident).await?;
         }
+        Ok(())
+    }
+
+    /// Nothing can be recorded during an outage, and the next leader may have been down. So each voter records its own.
+    async fn record_outage(&mut self, client: Option<&Client>) -> Result<(), Error> {
+        if let Some((at_ms, client)) = self.cut_off_ms.zip(client)
+            && votes(self.monitor, client).await?
+        {
+            let address = &self.monitor.address;
+            let message =
+                format!("the peer at {address} could not reach a majority until {}", utc(now_ms()));
+            let (kind, subject) = ("majority-lost".to_owned(), format!("member at {address}"));
+            self.record(Incident { at_ms, kind, subject, message }).await?;
+        }
+        self.cut_off_ms = None;
         Ok(())
     }
 
