@@ -112,7 +112,7 @@ FOR_DOCS = $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv BENCH_DRO
 
 BENCH_SETUP = bench
 bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
-bench-notify: BENCH_SETUP = test
+bench-api bench-notify: BENCH_SETUP = test
 bench-growth: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@

@@ -216,6 +216,15 @@ mod tests {
     }
 
     #[test]
+    fn the_record_of_level_9_is_read() {
+        let record: Record =
+            minicbor::decode(b"\x86\x62op\x61f\x01\x02\x64half\x82\x18\xc8\x62{}").unwrap();
+        assert_eq!((&*record.fingerprint, record.updated_ms), ("f", 2));
+        let job = serde_json::to_string(&record.job(Uuid::nil()).unwrap()).unwrap();
+        assert!(job.ends_with(r#""op","state":"succeeded","started_ms":1,"progress":"half","result":{},"error":null}"#), "{job}");
+    }
+
+    #[test]
     fn a_job_without_heartbeats_has_failed() {
         let record = Record::new("any", Uuid::nil());
         assert!(record.reply().is_none());

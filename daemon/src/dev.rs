@@ -71,12 +71,14 @@ pub(crate) async fn serve(
         access: None,
     };
     let routes = backups::start(routes, &address, &storage, None, &stop)?;
-    let api = http::api(&address, Arc::clone(&metadata), &routes, calls, &stop)?;
+    let monitor = Monitor::start(&address, &storage, None, options, &stop)?;
+    if let Some(http) = http {
+        let api = http::api(&address, Arc::clone(&metadata), &routes, calls, &stop)?;
+        calls.spawn(http::serve(http, monitor, api, None, stop.clone()));
+    }
     // There is no Raft group, so connections of members are closed.
     let demux = |connections| torus_raft::demux(connections, || None);
     listen::start(vec![port::listen(port)?], routes, demux, backends, stop.clone());
-    let monitor = Monitor::start(&address, &storage, None, options, &stop)?;
-    calls.spawn(http::serve(http, monitor, api, None, stop.clone()));
     let peer_options = PeerOptions {
         moved_from: None,
         address: address.to_string(),

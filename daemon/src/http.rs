@@ -8,8 +8,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::Router;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
@@ -93,13 +94,12 @@ pub(crate) fn api(
 
 /// Serves until `stop`. `access`: `None` in an insecure cluster.
 pub(crate) async fn serve(
-    port: Option<Port>,
+    Port { listener, tls, url }: Port,
     monitor: Arc<Monitor>,
     api: Router,
     access: Option<Arc<Access>>,
     stop: CancellationToken,
 ) {
-    let Some(Port { listener, tls, url }) = port else { return };
     tracing::info!(%url, "serving the page, /metrics and /healthz");
     let (routes, places) =
         (routes::all(monitor, api, access), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
@@ -132,10 +132,15 @@ async fn connection(stream: TcpStream, tls: Option<WebTls>, routes: Router) -> i
         Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??,
         None => Box::new(stream),
     };
-    let routes = routes.layer(Extension(Visitor { address, has_tls: tls.is_some() }));
+    let (routes, visitor) =
+        (TowerToHyperService::new(routes), Visitor { address, has_tls: tls.is_some() });
+    let service = service_fn(move |mut request| {
+        request.extensions_mut().insert(visitor);
+        routes.call(request)
+    });
     // With a timer, hyper closes a connection that sends no request for 30 s (`header_read_timeout`).
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
+        .serve_connection(TokioIo::new(stream), service);
     serving.await.map_err(io::Error::other)
 }

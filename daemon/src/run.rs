@@ -102,8 +102,10 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let storage = Arc::new(Storage::new(size.is_some(), member.service()));
     let monitor = Monitor::start(&address, &storage, Some(&member), options, &stop)?;
     let routes = backups::start(member.routes(), &address, &storage, Some(&member), &stop)?;
-    let api = http::api(&address, member.service(), &routes, calls, &stop)?;
-    calls.spawn(http::serve(http, monitor, api, access.clone(), stop.clone()));
+    if let Some(http) = http {
+        let api = http::api(&address, member.service(), &routes, calls, &stop)?;
+        calls.spawn(http::serve(http, monitor, api, access.clone(), stop.clone()));
+    }
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
     let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
     let close = CancellationToken::new();
