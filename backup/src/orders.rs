@@ -215,6 +215,14 @@ pub enum Order {
         #[n(1)]
         schedules: Proposal,
     },
+    /// Says which backups `Restore` would take.
+    #[n(23)]
+    PlanRestore {
+        #[n(0)]
+        choice: Choice,
+        #[n(1)]
+        name: Option<String>,
+    },
 }
 
 /// The schedules of a storage class. An empty one exempts the volume from the defaults.
@@ -273,6 +281,7 @@ impl Order {
             Self::BackUp { .. }
                 | Self::Cancel { force: false, .. }
                 | Self::List(_)
+                | Self::PlanRestore { .. }
                 | Self::Verify(_)
                 | Self::Promote { force: false, .. }
                 | Self::Demote { discard: false, .. }
@@ -380,6 +389,9 @@ impl Agent {
             }
             Order::Restore { choice, name, rate } => {
                 answer = self.restore(choice, name.as_deref(), *rate).await?
+            }
+            Order::PlanRestore { choice, name } => {
+                (_, answer) = self.plan_restore(choice, name.as_deref()).await?
             }
             Order::Probe(url) => {
                 let image = Image::open(url).await?;

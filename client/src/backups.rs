@@ -10,11 +10,12 @@ pub mod schedules;
 pub mod stores;
 
 use clap::Args;
-use torus_backup::{Answer, Choice, Order, Schedule};
-use torus_metadata::Queries;
+use torus_backup::{Answer, Choice, Error, Manifest, Order, Schedule};
+use torus_metadata::{FeatureLevel, Queries};
 
 use crate::cluster::Cluster;
 use crate::observer::Observer;
+use crate::volumes::selection::check_labels;
 use crate::volumes::settings::bytes_per_second;
 use crate::{Failure, checks};
 
@@ -37,6 +38,9 @@ pub struct Backups {
     /// The backup store [default: the only one]
     #[arg(long)]
     pub store: Option<String>,
+    /// Only volumes that have this label in their newest backup. With several, a volume needs all.
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    pub label: Vec<String>,
 }
 
 /// How peers fill a volume in the background.
@@ -48,6 +52,29 @@ pub struct Fill {
     /// Limit the bytes per second that peers copy to a volume in the background, like 50MiB.
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub rate: Option<u64>,
+}
+
+/// All backups in a store, to look up many names with one listing.
+pub struct Stored(Vec<Manifest>);
+
+impl Stored {
+    /// Uses only the store and the origin of `backups`.
+    pub async fn read(cluster: &Cluster, backups: &Backups) -> Result<Self, Failure> {
+        let store = cluster.store_name(backups.store.as_ref()).await?;
+        let all = Choice { store, names: Vec::new(), origin: backups.chosen.origin.clone() };
+        Ok(Self(cluster.order(Order::List(all)).await?.backups))
+    }
+
+    /// Fails if a name or a pattern like `VOLUME@BACKUP` stands for none of them.
+    pub async fn check(&self, cluster: &Cluster, names: &[String]) -> Result<(), Failure> {
+        names::refuse_dates(names)?;
+        let is_missing =
+            |name: &String| name.contains('@') && !self.0.iter().any(|it| names::means(name, it));
+        match without_ids(cluster, names).await?.into_iter().find(is_missing) {
+            Some(name) => Err(Error::NoSuchBackup { name }.into()),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Reads the manifests of backups.
@@ -93,6 +120,18 @@ pub async fn restore(
     Ok(answer)
 }
 
+/// The backups that [`restore`] would take.
+pub async fn to_restore(
+    cluster: &Cluster,
+    backups: &Backups,
+    name: Option<&String>,
+) -> Result<Answer, Failure> {
+    cluster.require(FeatureLevel::API).await?;
+    cluster
+        .order(Order::PlanRestore { choice: choice(cluster, backups).await?, name: name.cloned() })
+        .await
+}
+
 /// Deletes the backups that a schedule does not keep. A trial only lists them.
 pub async fn prune(
     cluster: &Cluster,
@@ -108,24 +147,33 @@ pub async fn prune(
     cluster.order(order).await
 }
 
-/// Daemons take only exact names, so patterns, dates and IDs are replaced here.
+/// Daemons take only exact names, so patterns, dates, labels and IDs are replaced here.
 async fn choice(
     cluster: &Cluster,
-    Backups { chosen: Names { names, origin }, store }: &Backups,
+    Backups { chosen: Names { names, origin }, store, label }: &Backups,
 ) -> Result<Choice, Failure> {
+    check_labels(label)?;
     let store = cluster.store_name(store.as_ref()).await?;
     let choice = Choice { store, names: Vec::new(), origin: origin.clone() };
-    let mut given = Vec::new();
-    for name in names {
-        let (volume, backup) = name.split_at(name.find('@').unwrap_or(name.len()));
-        given.push(cluster.volume_name(volume).await? + backup);
+    let mut given = without_ids(cluster, names).await?;
+    if given.is_empty() && !label.is_empty() {
+        given.push("*".to_owned());
     }
-    if !names::are_exact(&given) {
+    if !names::are_exact(&given) || !label.is_empty() {
         let stored = cluster.order(Order::List(choice.clone())).await?.backups;
         let live = cluster.volumes().await?.into_iter().map(|it| it.name).collect();
-        given = names::exact(&given, &stored, &live)?;
+        given = names::labelled(names::exact(&given, &stored, &live)?, label, &stored, &live)?;
     }
     Ok(Choice { names: given, ..choice })
+}
+
+async fn without_ids(cluster: &Cluster, names: &[String]) -> Result<Vec<String>, Failure> {
+    let mut plain = Vec::new();
+    for name in names {
+        let (volume, backup) = name.split_at(name.find('@').unwrap_or(name.len()));
+        plain.push(cluster.volume_name(volume).await? + backup);
+    }
+    Ok(plain)
 }
 
 fn rate(text: &str) -> Result<u64, String> {

@@ -80,6 +80,7 @@ fn only_the_first_run_changes_anything() {
         FAILURE,
         "another address",
     );
+    assert_refused(&cluster.ctl(&["volume", "delete", "", "--if-exists"]), USAGE, "empty");
     ctl(&cluster, "mirror add db disk");
     assert_refused(&cluster.ctl_line("mirror remove disk --if-exists"), FAILURE, "mirror");
     assert!(!cluster.volumes().contains(&"new".to_owned()));
@@ -123,4 +124,51 @@ fn labels_narrow_a_pattern_and_a_dry_run_changes_nothing() {
     assert_eq!(ctl(&cluster, "audit"), before);
     ctl(&cluster, "volume delete --label team=web --force");
     assert_eq!(cluster.volumes(), ["b"]);
+}
+
+#[test]
+fn labels_select_the_backups_of_volumes_that_are_gone() {
+    let cluster = single();
+    std::fs::create_dir(cluster.folder().join("store")).unwrap();
+    let script = "backup store add file://$DIR/store
+        volume create a 1MiB
+        volume create b 1MiB --label team=web
+        backup create a b
+        volume set a --label team=web
+        volume set b --label team=db
+        backup create a b
+        volume delete a b --force --now";
+    script.lines().for_each(|line| _ = ctl(&cluster, line));
+    let listed = ctl(&cluster, "backup list a");
+    let [old, new] = [0, 1].map(|at| &listed["backups"][at]["name"]);
+    assert_eq!(ctl(&cluster, "backup list --label team=web"), listed);
+    assert_eq!(
+        ctl(&cluster, "backup delete *@* --label team=web --dry-run")["selected"],
+        json!([old, new])
+    );
+    assert_eq!(
+        ctl(&cluster, "backup restore --label team=web --dry-run")["selected"],
+        json!([new])
+    );
+    assert_eq!(cluster.volumes(), [""; 0]);
+    ctl(&cluster, "backup restore --label team=web --wait");
+    assert_eq!(cluster.volumes(), ["a"]);
+    assert_refused(
+        &cluster.ctl_line("backup prune --label typo --keep daily:1"),
+        FAILURE,
+        "has the labels",
+    );
+    assert_refused(&cluster.ctl_line("backup delete *@* --label team="), USAGE, "empty");
+
+    ctl(&cluster, "volume create b 1MiB --label team=test");
+    ctl(&cluster, "backup create b");
+    assert_refused(
+        &cluster.ctl_line("backup prune --label team=test --keep daily:1"),
+        FAILURE,
+        "only some",
+    );
+    assert_eq!(
+        ctl(&cluster, "backup delete *@* --label team=test")["backups"].as_array().unwrap().len(),
+        1
+    );
 }

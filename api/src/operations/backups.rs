@@ -134,6 +134,7 @@ impl From<OfBackup> for Backups {
                 origin: origin.map(|it| it.0),
             },
             store,
+            label: Vec::new(),
         }
     }
 }
@@ -158,7 +159,7 @@ async fn list(
     _: Empty,
 ) -> Result<BackupList, Failure> {
     let chosen = Names { names: volume.into_iter().map(|it| it.0).collect(), origin: None };
-    Ok(backups::list(&call.cluster, &Backups { chosen, store }).await?.into())
+    Ok(backups::list(&call.cluster, &Backups { label: Vec::new(), chosen, store }).await?.into())
 }
 
 async fn create(call: &Call, path: OfVolume, body: BackupCreation) -> Result<Created, Failure> {

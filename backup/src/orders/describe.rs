@@ -58,13 +58,13 @@ impl Agent {
             Order::Cancel { volume, force } => {
                 format!("cancel the jobs of {}{}", self.names(&[*volume]).await, by_force(force))
             }
-            Order::Propose { volume: Some(volume), .. } => format!(
-                "give volume {} the schedules of its storage class",
-                self.names(&[*volume]).await
-            ),
+            Order::Propose { volume: Some(volume), .. } => {
+                format!("give volume {} its first schedules", self.names(&[*volume]).await)
+            }
             Order::List(_)
             | Order::Propose { volume: None, .. }
             | Order::Verify(_)
+            | Order::PlanRestore { .. }
             | Order::Probe(_)
             | Order::Prune { is_trial: true, .. } => return None,
             Order::Delete(choice) | Order::Prune { choice, .. } => {

@@ -30,13 +30,12 @@ struct Restore<'a> {
 }
 
 impl Agent {
-    /// Without names it restores all volumes that the cluster lacks. So it can be repeated.
-    pub(super) async fn restore(
+    /// Chooses the backups to restore. Without names, these are of all volumes that the cluster lacks, so a restore can be repeated.
+    pub(super) async fn plan_restore(
         &self,
         choice: &Choice,
         name: Option<&str>,
-        rate: u64,
-    ) -> Result<Answer> {
+    ) -> Result<(Store, Answer)> {
         let Listed { store, names, mut answer } = self.list(choice).await?;
         let (listed, is_all) = (std::mem::take(&mut answer.backups), choice.names.is_empty());
         let (mut backups, left_out) = match is_all {
@@ -72,16 +71,28 @@ impl Agent {
                 "Another volume was also called {volume}, and was left out: 'torusctl backup restore {backup} --as NEW_NAME' restores it."
             )
         }));
+        Ok((store, Answer { backups, ..answer }))
+    }
+
+    pub(super) async fn restore(
+        &self,
+        choice: &Choice,
+        name: Option<&str>,
+        rate: u64,
+    ) -> Result<Answer> {
+        let (store, mut answer) = self.plan_restore(choice, name).await?;
+        let backups = std::mem::take(&mut answer.backups);
         let mut restore = Restore { choice, store, rate, plan_keys: BTreeMap::new(), answer };
         let is_asked_for = |it: &Manifest| {
             [&it.volume.name, &it.name()].iter().any(|it| choice.names.contains(it))
         };
         for backup in &backups {
-            let replaces = is_all
+            let replaces = choice.names.is_empty()
                 || (name.is_none()
                     && backup.cluster == self.global.cluster
                     && is_asked_for(backup));
-            self.restore_one(&mut restore, backup, new_name(backup), replaces).await?;
+            let name = name.unwrap_or(&backup.volume.name).to_owned();
+            self.restore_one(&mut restore, backup, name, replaces).await?;
         }
         Ok(Answer { backups, ..restore.answer })
     }

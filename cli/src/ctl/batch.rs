@@ -65,7 +65,7 @@ impl Batch {
 
     /// Like a pattern, labels must select something.
     pub(crate) fn labelled<T: Item>(&self, mut named: Vec<T>) -> Result<Vec<T>, Failure> {
-        self.labels.check_complete()?;
+        selection::check_labels(&self.labels.label)?;
         named.retain(|it| self.labels.matches(it.volume()));
         if named.is_empty() {
             return Err(Failure::new(Code::NotFound, "none of these volumes has the labels")

@@ -1,5 +1,7 @@
 //! The options that let a script run twice. With them, the JSON says whether anything has `changed`.
 
+use std::fmt::Display;
+
 use clap::Args;
 use torus_client::backups::{Fill, jobs};
 use torus_client::cluster::Cluster;
@@ -59,11 +61,15 @@ impl IfExists {
     }
 
     /// Leaves out the names that are not found, unless that is all of them.
-    pub(crate) async fn narrow<N: Clone, T>(
+    pub(crate) async fn narrow<N: Clone + Display, T>(
         self,
         names: &[N],
         find: impl AsyncFn(&[N]) -> Result<T, Failure>,
     ) -> Result<Vec<N>, Failure> {
+        // An unset variable of a script must not look like a success.
+        if self.if_exists && names.iter().any(|it| it.to_string().trim().is_empty()) {
+            return Err(Failure::usage("a name is empty"));
+        }
         let mut found = Vec::new();
         for name in names.chunks(1).filter(|_| self.if_exists && names.len() > 1) {
             match find(name).await {

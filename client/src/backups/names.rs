@@ -1,12 +1,12 @@
-//! Replaces patterns and dates with the exact names of volumes and backups. Pure, except that dates are in local time.
+//! Replaces patterns, dates and labels with the exact names of volumes and backups. Pure, except that dates are in local time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_backup::{Error, Manifest};
 
-use crate::Failure;
 use crate::clock::moment;
 use crate::volumes::selection::{is_pattern, matches};
+use crate::{Code, Failure};
 
 /// The two parts of `VOLUME@DATE`. The name of a backup has no dash in that place.
 fn dated(name: &str) -> Option<(&str, &str)> {
@@ -43,13 +43,7 @@ pub(super) fn exact(
             None if !name.contains('@') => {
                 stored.iter().filter_map(|it| volume_of(it, name, live)).cloned().collect()
             }
-            None => {
-                let is_meant = |it: &&Manifest| {
-                    let mut volumes = it.current_name.iter().chain([&it.volume.name]);
-                    volumes.any(|volume| matches(name, &format!("{volume}@{}", it.point.name)))
-                };
-                stored.iter().filter(is_meant).map(Manifest::name).collect()
-            }
+            None => stored.iter().filter(|it| means(name, it)).map(Manifest::name).collect(),
         };
         if found.is_empty() {
             return Err(Error::NoSuchBackup { name: name.clone() }.into());
@@ -59,15 +53,82 @@ pub(super) fn exact(
     Ok(all)
 }
 
-/// The name of a backup's volume that matches. The former name of a renamed volume may stand for another volume now.
+/// Whether a name or a pattern like `VOLUME@BACKUP` stands for this backup.
+pub(super) fn means(name: &str, backup: &Manifest) -> bool {
+    let mut volumes = backup.current_name.iter().chain([&backup.volume.name]);
+    volumes.any(|volume| matches(name, &format!("{volume}@{}", backup.point.name)))
+}
+
+/// Those of these exact names whose volumes have all labels in their newest backups. Like a pattern, labels must select something.
+pub(super) fn labelled(
+    names: Vec<String>,
+    labels: &[String],
+    stored: &[Manifest],
+    live: &BTreeSet<String>,
+) -> Result<Vec<String>, Failure> {
+    if labels.is_empty() {
+        return Ok(names);
+    }
+    let mut by_age = Vec::from_iter(stored);
+    by_age.sort_by_key(|it| it.point.at_ms);
+    let newest: BTreeMap<_, _> = by_age.into_iter().map(|it| (it.series(), it)).collect();
+    // A name stands for several series if a volume was deleted and created again.
+    let mut verdicts = BTreeMap::<String, BTreeSet<bool>>::new();
+    for backup in stored {
+        let is_labelled = labels.iter().all(|it| has_label(newest[&backup.series()], it));
+        let renamed = backup.current_name.iter().map(|it| format!("{it}@{}", backup.point.name));
+        for name in volume_names(backup, live).cloned().chain(renamed).chain([backup.name()]) {
+            verdicts.entry(name).or_default().insert(is_labelled);
+        }
+    }
+    let mut chosen = Vec::new();
+    for name in names {
+        match verdicts.get(&name) {
+            None => return Err(Error::NoSuchBackup { name }.into()),
+            Some(both) if both.len() > 1 => {
+                let why =
+                    format!("several volumes were called {name}, and only some have the labels");
+                return Err(Failure::new(Code::Ambiguous, why)
+                    .with_hint("select by names in place of --label"));
+            }
+            Some(one) => chosen.extend(one.contains(&true).then_some(name)),
+        }
+    }
+    if chosen.is_empty() {
+        return Err(Failure::new(
+            Code::NotFound,
+            "none of these volumes has the labels in its newest backup",
+        ));
+    }
+    Ok(chosen)
+}
+
+fn has_label(backup: &Manifest, label: &str) -> bool {
+    let (key, wanted) = label.split_once('=').map_or((label, None), |(key, it)| (key, Some(it)));
+    backup
+        .volume
+        .labels
+        .get(key.trim())
+        .is_some_and(|value| wanted.is_none_or(|it| it.trim() == value))
+}
+
+/// The name of a backup's volume that matches.
 fn volume_of<'a>(
     backup: &'a Manifest,
     pattern: &str,
     live: &BTreeSet<String>,
 ) -> Option<&'a String> {
+    volume_names(backup, live).find(|volume| matches(pattern, volume))
+}
+
+/// The former name of a renamed volume may stand for another volume now.
+fn volume_names<'a>(
+    backup: &'a Manifest,
+    live: &BTreeSet<String>,
+) -> impl Iterator<Item = &'a String> {
     let (former, current) = (&backup.volume.name, backup.current_name.as_ref());
     let is_taken = current.is_some() && live.contains(former);
-    current.into_iter().chain((!is_taken).then_some(former)).find(|volume| matches(pattern, volume))
+    current.into_iter().chain((!is_taken).then_some(former))
 }
 
 /// For each volume that matches, the last backup up to a time.

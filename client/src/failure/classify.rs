@@ -143,13 +143,14 @@ fn of_backup(error: &BackupError) -> Option<Code> {
         | NoSuchBackup { .. }
         | NoSuchMirror { .. }
         | NoJob => Code::NotFound,
-        StoreExists { .. } | NameTaken { .. } | OtherImage { .. } => Code::AlreadyExists,
+        StoreExists { .. } | NameTaken { .. } => Code::AlreadyExists,
         SeveralOrigins { .. } | NoNewest { .. } => Code::Ambiguous,
         StoreInUse => Code::InUse,
         WouldLose => Code::Unsafe,
         ReadOnly
         | AppendOnly
         | OtherStore { .. }
+        | OtherImage { .. }
         | Mirror { .. }
         | KeysGone { .. }
         | AddressGone => Code::WrongState,

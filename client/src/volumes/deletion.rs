@@ -163,10 +163,13 @@ pub async fn undelete(cluster: &Cluster, deleted: &Volume, name: &str) -> Result
 
 /// The volumes in the trash with these names, for [`purge`].
 pub async fn find_in_trash(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>, Failure> {
-    let (trash, retired): (Vec<_>, Vec<_>) =
-        deleted(cluster).await?.into_iter().partition(|it| it.trashed.is_some());
+    choose_in_trash(&deleted(cluster).await?, names)
+}
 
-    choose(&trash, names).map_err(|name| match retired.iter().find(|it| means(name, it)) {
+/// The same from a list of the [`deleted`] volumes.
+pub fn choose_in_trash(deleted: &[Volume], names: &[String]) -> Result<Vec<Volume>, Failure> {
+    let trash = deleted.iter().filter(|it| it.trashed.is_some());
+    choose(trash, names).map_err(|name| match deleted.iter().find(|it| means(name, it)) {
         Some(Volume { name, id, .. }) => Failure::new(
             Code::HasDependents,
             format!("volume {name} stays until its clones and readers are gone"),

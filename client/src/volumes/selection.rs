@@ -34,6 +34,14 @@ pub fn check_names(names: &[String]) -> Result<(), Failure> {
     plain.try_for_each(|name| checks::volume_name(name))
 }
 
+/// In a list, `KEY=` selects the volumes without the label. An unset variable of a script must not have those deleted.
+pub fn check_labels(labels: &[String]) -> Result<(), Failure> {
+    match labels.iter().any(|label| label.split('=').any(|part| part.trim().is_empty())) {
+        true => Err(Failure::usage("a label has an empty key or value; write KEY or KEY=VALUE")),
+        false => Ok(()),
+    }
+}
+
 /// The volumes with these names, or all if there is no name.
 pub async fn volumes_or_all(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>, Failure> {
     if names.is_empty() { cluster.volumes().await } else { volumes(cluster, names).await }
@@ -51,10 +59,13 @@ pub async fn volumes(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>,
 }
 
 /// The same from a list. The error is a name that matches nothing.
-pub fn choose<'a>(all: &[Volume], names: &'a [String]) -> Result<Vec<Volume>, &'a str> {
+pub fn choose<'a, 'v>(
+    all: impl IntoIterator<Item = &'v Volume> + Clone,
+    names: &'a [String],
+) -> Result<Vec<Volume>, &'a str> {
     let mut chosen = BTreeMap::new();
     for name in names {
-        let mut found = all.iter().filter(|volume| means(name, volume)).peekable();
+        let mut found = all.clone().into_iter().filter(|volume| means(name, volume)).peekable();
         found.peek().ok_or(name.as_str())?;
         chosen.extend(found.map(|volume| (volume.id, volume)));
     }

@@ -93,7 +93,7 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         backups: Backups,
         /// All volumes that this cluster lacks, with their schedules.
-        #[arg(long, conflicts_with_all = ["names", "to"])]
+        #[arg(long, conflicts_with_all = ["names", "to", "label"])]
         all: bool,
         /// Give the volume another name.
         #[arg(long = "as", value_name = "NEW_NAME")]
@@ -102,6 +102,9 @@ pub(crate) enum BackupCommand {
         fill: Fill,
         #[command(flatten)]
         existing: IfNotExists,
+        /// Only list the backups that would be restored, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete backups. All others stay complete. This cannot be undone.
     Delete {

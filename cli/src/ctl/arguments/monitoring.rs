@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use torus_client::Failure;
+
 use torus_client::clock::duration;
 use torus_client::status::problems::Severity;
 use torus_client::volumes::settings::{Settings, copies};
@@ -52,7 +52,7 @@ impl VolumeSettings {
 pub(crate) struct LabelFilter {
     /// Only volumes with this label. With several, a volume needs all.
     #[arg(long, value_name = "KEY[=VALUE]")]
-    label: Vec<String>,
+    pub(crate) label: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -85,16 +85,6 @@ pub(crate) struct EventsArguments {
 }
 
 impl LabelFilter {
-    /// In a list, `KEY=` selects the volumes without the label. An unset variable of a script must not have those deleted.
-    pub(crate) fn check_complete(&self) -> Result<(), Failure> {
-        match self.label.iter().any(|label| label.split('=').any(|part| part.trim().is_empty())) {
-            true => {
-                Err(Failure::usage("a label has an empty key or value; write KEY or KEY=VALUE"))
-            }
-            false => Ok(()),
-        }
-    }
-
     pub(crate) fn matches(&self, volume: &Volume) -> bool {
         self.label.iter().all(|label| volume.has_label(label))
     }

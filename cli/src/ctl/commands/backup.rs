@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use torus_backup::{Answer, Job, Manifest};
 use torus_client::backups::jobs::{self, Created, Creation};
-use torus_client::backups::{self, Backups, Fill, Names};
+use torus_client::backups::{self, Backups, Fill};
 use torus_client::cluster::Cluster;
 use torus_client::records::backups::{BackupResult, backup};
 use torus_client::size::Bytes;
@@ -35,18 +35,23 @@ pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Re
         BackupCommand::Status { names } => status(cluster, names).await,
         BackupCommand::List(backups) => Ok(list(&backups::list(cluster, backups).await?)),
         BackupCommand::Verify(backups) => verify(backups::verify(cluster, backups)).await,
-        BackupCommand::Restore { backups, all: false, .. } if backups.chosen.names.is_empty() => {
+        BackupCommand::Restore { backups, all: false, .. }
+            if backups.chosen.names.is_empty() && backups.label.is_empty() =>
+        {
             Err(Failure::usage(
                 "name a volume or a backup, or add --all; 'torusctl backup list' shows the backups",
             ))
         }
-        BackupCommand::Restore { backups, to, fill, existing, .. } => {
+        BackupCommand::Restore { backups, to, fill, existing, dry_run, .. } => {
             if existing.if_not_exists
                 && !matches!(&backups.chosen.names[..], [one] if !selection::is_pattern(one))
             {
                 return Err(Failure::usage(
                     "--if-not-exists needs one name; --all skips existing volumes by itself",
                 ));
+            }
+            if *dry_run {
+                return existing.accept(plan_restore(cluster, backups, to.as_ref()).await);
             }
             let volume = to
                 .iter()
@@ -200,6 +205,17 @@ async fn verify(
     Ok(Report { failure, ..report(text, &answer) })
 }
 
+async fn plan_restore(
+    cluster: &Cluster,
+    backups: &Backups,
+    name: Option<&String>,
+) -> Result<Report, Failure> {
+    let answer = backups::to_restore(cluster, backups, name).await?;
+    let mut report = trial("restore", answer.backups.iter().map(Manifest::name));
+    report.text += &lines(&answer.warnings);
+    Ok(report)
+}
+
 async fn restore(
     cluster: &Cluster,
     backups: &Backups,
@@ -227,23 +243,18 @@ async fn delete(
     dry_run: bool,
     missing: IfExists,
 ) -> Result<Report, Failure> {
-    let named = |names: &[String]| Backups {
-        chosen: Names { names: names.to_vec(), ..given.chosen.clone() },
-        ..given.clone()
-    };
+    let mut chosen = given.clone();
     if missing.if_exists {
         // A missing store is still an error.
-        backups::list(cluster, &named(&[])).await?;
+        let stored = backups::Stored::read(cluster, given).await?;
+        chosen.chosen.names =
+            missing.narrow(&given.chosen.names, async |it| stored.check(cluster, it).await).await?;
     }
-    let find = async |names: &[String]| backups::to_delete(cluster, &named(names)).await;
-    let names = missing.narrow(&given.chosen.names, find).await?;
     missing.accept(match dry_run {
-        true => find(&names)
+        true => backups::to_delete(cluster, &chosen)
             .await
             .map(|found| trial("delete backup", found.backups.iter().map(Manifest::name))),
-        false => {
-            backups::delete(cluster, &named(&names)).await.map(|answer| deleted(&answer, false))
-        }
+        false => backups::delete(cluster, &chosen).await.map(|answer| deleted(&answer, false)),
     })
 }
 

@@ -5,6 +5,7 @@ use torus_client::backups::stores;
 use torus_client::cluster::Cluster;
 use torus_client::name::Source;
 use torus_client::size::Bytes;
+use torus_client::text::count;
 use torus_client::volumes::creation::{self, NewVolume};
 use torus_client::{Code, Failure, checks, records};
 use torus_metadata::Volume;
@@ -38,10 +39,19 @@ pub(super) async fn empty(cluster: &Cluster, arguments: &CreateVolume) -> Result
     };
     schedule(cluster, &volume, &proposal).await?;
     let text = format!("Created volume {name} of {}.\n", Bytes(volume.size));
-    Ok(Report::new(text, records::volume(&volume, &[])).with_changed(true).with_next_step(format!(
+    let warning =
+        if layers.replication.is_some() { too_few_peers(cluster, &volume).await } else { None };
+    Ok(Report::new(text, records::volume(&volume, &[])).with_changed(true).with_warning(warning).with_next_step(format!(
         "'torusblk nbdserve {name}' serves it to NBD clients, 'sudo torusblk attach {name}' makes it a \
          disk of this host."
 )))
+}
+
+/// The volume exists, so a failure to read the ring is no failure of the command.
+async fn too_few_peers(cluster: &Cluster, volume: &Volume) -> Option<String> {
+    let ring = cluster.ring().await.ok()?;
+    let (copies, peers) = (volume.copies(&ring), ring.members.len());
+    (copies as usize > peers).then(|| format!("the cluster has only {} for its {}; add peers, or lower that with 'torusctl volume set {} --replication'.", count(peers, "peer"), count(copies, "copy"), volume.name))
 }
 
 pub(super) async fn clone(

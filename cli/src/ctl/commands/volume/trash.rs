@@ -87,7 +87,8 @@ pub(super) async fn purge(
             format!("Purged volume {}. Its space is freed in the background.\n", volume.name);
         Ok(Report::new(text, VolumeResult::Purged { purged: &volume.name }))
     };
-    let find = async |names: &[String]| deletion::find_in_trash(cluster, names).await;
+    let deleted = deletion::deleted(cluster).await?;
+    let find = async |names: &[String]| deletion::choose_in_trash(&deleted, names);
     let chosen = batch.labelled(find(&missing.narrow(names, find).await?).await?)?;
     batch.each("purge", names, &chosen, job).await
 }
