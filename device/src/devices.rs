@@ -31,6 +31,17 @@ impl Devices {
     /// Opens `VOLUME` or `VOLUME@SNAPSHOT` for this process, or shares the one that is open. No other process can open
     /// the volume until all its devices are [released](Device::release). Any number can open a snapshot.
     pub async fn open(&self, name: &str) -> Result<Device, OpenError> {
+        self.open_by(&self.opener, name).await
+    }
+
+    /// Like [`open`](Self::open), for a client that is not connected, and so cannot be told of lost writes.
+    pub async fn open_if_whole(&self, name: &str) -> Result<Device, OpenError> {
+        let mut opener = self.opener.clone();
+        opener.options.must_be_whole = true;
+        self.open_by(&opener, name).await
+    }
+
+    async fn open_by(&self, opener: &Opener, name: &str) -> Result<Device, OpenError> {
         let slot = self.slots.get(name);
         let mut held = slot.held.lock().await;
         let shared = match &held.volume {
@@ -42,7 +53,7 @@ impl Devices {
         let (reopening, volume) = match shared {
             Some(shared) => shared,
             None => {
-                let (reopening, volume) = self.opener.open(name).await?;
+                let (reopening, volume) = opener.open(name).await?;
                 tracing::info!(volume = name, "opened");
                 (Arc::clone(held.volume.insert(Arc::new(reopening))), volume)
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Command, Error, Followed, View, Volume};
+use torus_volume::SnapshotHook;
 
 /// A client keeps the lock for this time, so that its requests are served although others wait.
 const LEAST_TURN: Duration = Duration::from_millis(200);
@@ -17,18 +18,15 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Ends when another client waits for the lock that this one has just taken.
 pub(crate) async fn wanted(view: &View, id: VolumeId) {
     sleep(LEAST_TURN).await;
-    loop {
-        // The view alone might still show the lock of the former holder.
-        match view.follow(id).await {
-            Ok(mut followed) => {
-                return until(&mut followed, |it| {
-                    it.lock.as_ref().is_some_and(|lock| lock.is_wanted)
-                })
-                .await;
-            }
-            Err(_) => sleep(PATIENCE).await,
-        }
-    }
+    once(view, id, |it| it.lock.as_ref().is_some_and(|lock| lock.is_wanted)).await;
+}
+
+/// Ends when the other clients have left a volume that needs a writer for its hook, as after the migration of an idle guest. One
+/// that has crashed leaves windows, and must find the volume untouched to replay its journal.
+pub(crate) async fn left_alone(view: &View, id: VolumeId, hook: Option<&dyn SnapshotHook>) {
+    let Some(hook) = hook else { return std::future::pending().await };
+    let is_closed = |it: &Volume| it.lock.is_none() && it.windows.is_empty();
+    once(view, id, |it| is_closed(it) && it.sharers.len() == 1 && hook.applies_to(it)).await;
 }
 
 /// Waits until the lock that was given up has its next holder. Otherwise a busy client would take it back at once.
@@ -47,6 +45,16 @@ pub(crate) async fn ask(view: &View, id: VolumeId) -> Result<(), Error> {
     let is_over = |it: &Volume| it.lock.as_ref().is_none_or(|lock| !lock.is_wanted);
     let _ = timeout(PATIENCE, until(&mut followed, is_over)).await;
     Ok(())
+}
+
+async fn once(view: &View, id: VolumeId, is_so: impl Fn(&Volume) -> bool) {
+    loop {
+        // The view alone might still show the lock of the former holder.
+        match view.follow(id).await {
+            Ok(mut followed) => return until(&mut followed, is_so).await,
+            Err(_) => sleep(PATIENCE).await,
+        }
+    }
 }
 
 async fn until(followed: &mut Followed, is_so: impl Fn(&Volume) -> bool) {

@@ -15,3 +15,4 @@ mod zeroes;
 
 pub use device::{Device, Run};
 pub use devices::Devices;
+pub use reopening::is_transient;

@@ -156,7 +156,7 @@ impl Opener {
 }
 
 /// Whether the volume can be opened later, as it was.
-fn is_transient(error: &OpenError) -> bool {
+pub fn is_transient(error: &OpenError) -> bool {
     match error {
         OpenError::Metadata(MetadataError::Forbidden { .. })
         | OpenError::NoSuchVolume { .. }
@@ -328,8 +328,13 @@ async fn keep(
         let opening = async {
             if closed.is_ok() {
                 handover::step_back(view, volume.id()).await;
-                // This task has a sender.
-                let _ = is_needed.subscribe().wait_for(|is_needed| *is_needed).await;
+                let (mut is_needed, hook) =
+                    (is_needed.subscribe(), opener.options.snapshot_hook.as_deref());
+                tokio::select! {
+                    biased;
+                    _ = is_needed.wait_for(|is_needed| *is_needed) => {}
+                    () = handover::left_alone(view, volume.id(), hook) => {}
+                }
             }
             opener.open_again(&name, &volume, closed.is_ok()).await
         };

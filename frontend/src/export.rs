@@ -10,7 +10,7 @@ use torus_host::heap;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Content, Error};
 
-use crate::growth::Growth;
+use crate::idle::Remembered;
 
 /// The device of one connection.
 pub(crate) struct VolumeExport {
@@ -18,7 +18,14 @@ pub(crate) struct VolumeExport {
     pub info: ExportInfo,
     /// The snapshots of the metadata contexts that the client uses, by the name of the context.
     pub(crate) bases: BTreeMap<String, Device>,
-    pub(crate) growth: Option<Growth>,
+    pub(crate) reconnects_on_grow: bool,
+    pub(crate) remembered: Option<Remembered>,
+}
+
+impl VolumeExport {
+    pub(crate) fn new(device: Device, info: ExportInfo) -> Self {
+        Self { device, info, bases: BTreeMap::new(), reconnects_on_grow: false, remembered: None }
+    }
 }
 
 pub(crate) async fn release(device: &Device) {
@@ -103,14 +110,31 @@ impl Export for VolumeExport {
         self.device.is_shared()
     }
 
+    fn connected_locally(&self, inode: u64) {
+        if let Some(client) = &self.remembered {
+            client.begin(inode, self.device.name());
+        }
+    }
+
+    /// NBD states the size only in the handshake, and QEMU refuses to grow a disk beyond it (`nbd_co_truncate` in its `block/nbd.c`).
     async fn outdated(&self) {
-        match &self.growth {
-            Some(growth) => growth.outgrown(&self.device, self.info.size).await,
-            None => std::future::pending().await,
+        if !self.reconnects_on_grow {
+            return std::future::pending().await;
+        }
+        self.device.grown_beyond(self.info.size).await;
+        tracing::info!(
+            volume = self.device.name(),
+            "the volume has grown, so its client must connect again"
+        );
+        if let Some(client) = &self.remembered {
+            client.expect_back();
         }
     }
 
     async fn close(&self) {
+        if let Some(client) = &self.remembered {
+            client.end(&self.device).await;
+        }
         for device in std::iter::once(&self.device).chain(self.bases.values()) {
             release(device).await;
         }

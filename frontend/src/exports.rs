@@ -2,7 +2,7 @@
 //! volume, which no other process can open. Snapshots, named `VOLUME@SNAPSHOT`, are read-only, and any
 //! number of processes can open them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
 use crate::export::VolumeExport;
-use crate::growth::Growth;
+use crate::freeze::Freezer;
+use crate::idle::{IdleClients, Remembered};
 
 /// The metadata contexts of QEMU that say what has changed since an older snapshot of the volume.
 const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
@@ -33,13 +34,21 @@ pub struct VolumeExports {
     named: Option<BTreeSet<String>>,
     /// What clients are told in place of the size. The volume checks their requests against its own.
     pub(crate) announced_size: Option<u64>,
-    pub(crate) growth: Option<Growth>,
+    pub(crate) reconnects_on_grow: bool,
+    pub(crate) idle: Option<IdleClients>,
 }
 
 impl VolumeExports {
-    pub fn new(services: Services, named: &[String], options: Options) -> Self {
+    pub fn new(services: Services, named: &[String], mut options: Options) -> Self {
+        options.snapshot_hook.get_or_insert_with(|| Freezer::without_program(&services.view));
         let named = (!named.is_empty()).then(|| named.iter().cloned().collect());
-        Self { devices: Devices::new(services, options), named, announced_size: None, growth: None }
+        Self {
+            devices: Devices::new(services, options),
+            named,
+            announced_size: None,
+            reconnects_on_grow: false,
+            idle: None,
+        }
     }
 
     /// Opens an export for a client that uses these metadata contexts. Their snapshots stay open as long.
@@ -48,8 +57,11 @@ impl VolumeExports {
         // A client keeps the size that it was told when it connected.
         let mut info = info_of(&device);
         info.size = self.announced_size.unwrap_or(info.size);
-        let mut export =
-            VolumeExport { device, info, bases: BTreeMap::new(), growth: self.growth.clone() };
+        let mut export = VolumeExport {
+            reconnects_on_grow: self.reconnects_on_grow,
+            remembered: self.idle.clone().map(Remembered::new),
+            ..VolumeExport::new(device, info)
+        };
         let volume = name.split('@').next().unwrap_or(name);
         for context in contexts {
             let Some(snapshot) = context.strip_prefix(DIRTY_BITMAP) else { continue };
@@ -63,11 +75,10 @@ impl VolumeExports {
         }
         export.device.count_as_connection();
         export.device.report_lost_writes();
-        self.growth.iter().for_each(|growth| growth.note_opened(name));
         Ok(export)
     }
 
-    fn serves(&self, name: &str) -> bool {
+    pub(crate) fn serves(&self, name: &str) -> bool {
         self.named.as_ref().is_none_or(|named| named.contains(name))
     }
 }

@@ -55,6 +55,10 @@ impl std::fmt::Debug for Freezer {
 }
 
 impl SnapshotHook for Freezer {
+    fn applies_to(&self, volume: &Volume) -> bool {
+        is_labelled(volume)
+    }
+
     fn prepare(
         self: Arc<Self>,
         volume: &Volume,
@@ -102,6 +106,11 @@ impl Freezer {
             requests: Mutex::default(),
             turn: Default::default(),
         }
+    }
+
+    /// For the servers that cannot freeze, and must not ignore the label.
+    pub(crate) fn without_program(view: &View) -> Arc<dyn SnapshotHook> {
+        Arc::new(Self::new(None, Duration::MAX, view.clone()))
     }
 
     async fn serve(self: Arc<Self>, request: WriterRequest, ready: watch::Sender<bool>) {
@@ -179,7 +188,10 @@ impl Freezer {
     }
 
     fn start_guard(&self, volumes: &[&str]) -> Result<Child, String> {
-        let program = self.program.as_ref().ok_or("its NBD server has no --freeze-hook")?;
+        let program = self
+            .program
+            .as_ref()
+            .ok_or("that needs 'torusblk nbdserve --freeze-hook'; or set the label freeze=try")?;
         let mut shell = process::Command::new("sh");
         shell
             .args(["-c", GUARD])

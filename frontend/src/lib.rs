@@ -3,10 +3,11 @@
 
 pub mod attach;
 pub mod backup;
+mod client_socket;
 mod export;
 pub mod exports;
 mod freeze;
-mod growth;
+mod idle;
 mod journal;
 pub mod memory;
 pub mod nbd_address;

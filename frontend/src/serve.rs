@@ -19,7 +19,7 @@ use torus_volume::{Error, OpenError};
 
 use crate::exports::VolumeExports;
 use crate::freeze::Freezer;
-use crate::growth::Growth;
+use crate::idle::IdleClients;
 use crate::memory::{self, Memory};
 pub use crate::sockets::Sockets;
 use crate::threads;
@@ -34,6 +34,10 @@ pub struct Guests {
     /// that do not reconnect get errors.
     #[arg(long)]
     reconnect_on_grow: bool,
+    /// Keep the volume of an idle client on a Unix socket in use until it connects again, after a restart or after
+    /// --reconnect-on-grow. Each server needs its own directory for the list of its clients.
+    #[arg(long, value_name = "DIRECTORY")]
+    remember_clients: Option<PathBuf>,
     /// Run 'PROGRAM freeze VOLUME...' and 'PROGRAM thaw VOLUME...' around scheduled snapshots and backups of volumes with the
     /// label freeze=required or freeze=try.
     #[arg(long, value_name = "PROGRAM", env = "TORUS_FREEZE_HOOK")]
@@ -90,16 +94,25 @@ async fn serve(
         Some(Arc::new(Freezer::new(guests.freeze_hook, guests.freeze_timeout, view)));
     let mut exports = VolumeExports::new(connection.services.clone(), &volumes, options);
     exports.announced_size = announced_size;
-    let growth = Growth::new(stop.clone());
-    exports.growth = guests.reconnect_on_grow.then(|| growth.clone());
+    exports.reconnects_on_grow = guests.reconnect_on_grow;
+    let idle = guests.remember_clients.map(|it| IdleClients::new(&it, stop.clone()));
+    let former = idle.as_ref().map(IdleClients::load).transpose().map_err(|error| {
+        Failure::from(error).context("cannot use the directory of --remember-clients")
+    })?;
+    exports.idle = idle.clone();
     let exports = Arc::new(exports);
     let held = open_all(&exports.devices, &volumes).await?;
     let clients = listeners.announce(&volumes).await?;
+    if let Some((idle, former)) = idle.as_ref().zip(former) {
+        idle.resume(former, &exports);
+    }
     let closing = async {
         clients.serve(exports, &stop, limits).await;
         // The only client may have left.
         stop.cancel();
-        growth.close().await;
+        if let Some(idle) = &idle {
+            idle.close().await;
+        }
         close_all(&held).await.map_err(Failure::from)
     };
     tokio::select! {

@@ -150,6 +150,11 @@ pub trait Export: Send + Sync + 'static {
         false
     }
 
+    /// Called before the first request of a client on a Unix socket, with the inode of the server's end.
+    fn connected_locally(&self, inode: u64) {
+        let _ = inode;
+    }
+
     /// Completes when the client should connect again, to get a new [description](Self::info). Its connection then ends as
     /// in a shutdown.
     async fn outdated(&self) {

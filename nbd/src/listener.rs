@@ -72,6 +72,12 @@ impl Connection {
         }
     }
 
+    /// `None` for TCP.
+    pub(crate) fn inode(&self) -> Option<u64> {
+        let Self::Unix(stream) = self else { return None };
+        nix::sys::stat::fstat(stream).ok().map(|it| it.st_ino)
+    }
+
     /// The client, for the log.
     pub(crate) fn name(&self) -> String {
         match self {

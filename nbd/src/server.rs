@@ -119,6 +119,7 @@ impl Server {
                 options: Arc::clone(&options),
                 budget: budget.clone(),
                 socket: Some(connection.socket()),
+                inode: connection.inode(),
                 families: families.clone(),
                 roaming: Roaming::new(&options.helpers),
                 _permit: place,
@@ -157,6 +158,7 @@ impl Server {
             options: Arc::new(options),
             budget,
             socket: None,
+            inode: None,
             families: Families::default(),
             roaming: Roaming::new(&Helpers::default()),
             _permit: Permit::default(),
@@ -223,6 +225,8 @@ struct ConnectionContext {
     budget: Budget,
     /// Is open until the connection has ended.
     socket: Option<RawFd>,
+    /// Of a Unix socket.
+    inode: Option<u64>,
     families: Families,
     roaming: Arc<Roaming>,
     _permit: Permit,
@@ -274,6 +278,9 @@ impl ConnectionContext {
         match negotiated {
             Ok(Next::StartTls(handshake)) => return Some((stream, handshake)),
             Ok(Next::Serve(Negotiated { name, export, agreement, input })) => {
+                if let Some(inode) = self.inode {
+                    export.connected_locally(inode);
+                }
                 let params =
                     ConnectionParams::new(&agreement.info, agreement.headers, agreement.contexts);
                 let settings = Settings {

@@ -1,13 +1,17 @@
-//! What a server does for virtual machines: it freezes them for backups, and lets their disks grow.
+//! What a server does for virtual machines: it freezes them for backups, lets their disks grow, and remembers idle ones.
 
 use std::fs;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use torus_tests::{Cluster, PAGE, wait_until};
+use torus_tests::{Cluster, PAGE, Process, tool, wait_until};
 
 use crate::classes::wait_for_problem;
 use crate::monitoring::single;
 use crate::notify::write_program;
+use crate::refused::{FAILURE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -88,4 +92,115 @@ fn the_client_of_a_grown_volume_connects_again_and_loses_nothing() {
     let mut client = server.connect().unwrap();
     assert_eq!((client.size(), client.read(0, 512).unwrap()), (2 << 20, vec![7; 512]));
     server.stop();
+}
+
+#[test]
+fn a_guest_that_is_idle_after_a_migration_is_frozen_on_its_new_host() {
+    let (mut cluster, hook) = with_hook();
+    let _target = cluster.serve_all(&["a", "--shared", "--freeze-hook", &hook]);
+    cluster.use_other_host();
+    cluster.serve_all(&["a", "--shared"]).stop();
+    wait_until("the target writes again", BOUND, || {
+        let info = cluster.info("a");
+        info["windows"][0].is_object().then_some(()).ok_or(info)
+    });
+    cluster.ctl_line("volume set a --backups daily:1").success();
+    wait_for_calls(&cluster, "freeze a\n");
+    fs::write(format!("{hook}.go"), "").unwrap();
+}
+
+/// QEMU's client of the volume `vm`. It ends when this is dropped.
+struct Qemu {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Qemu {
+    fn connect(cluster: &Cluster) -> Self {
+        let (socket, log) = (cluster.folder().join("socket"), cluster.folder().join("qemu.log"));
+        let disk = format!(
+            "driver=nbd,server.type=unix,server.path={},export=vm,reconnect-delay=20",
+            socket.display()
+        );
+        let mut command = Command::new(tool("qemu-io"));
+        command.args(["--cache", "writeback", "--image-opts", &disk]).stdin(Stdio::piped());
+        Self { process: command.stdout(fs::File::create(&log).unwrap()).spawn().unwrap(), log }
+    }
+
+    /// Returns whether the command has succeeded.
+    fn run(&mut self, command: &str) -> bool {
+        let before = fs::read(&self.log).unwrap().len();
+        self.process.stdin.as_mut().unwrap().write_all(format!("{command}\n").as_bytes()).unwrap();
+        wait_until(command, BOUND, || {
+            match fs::read_to_string(&self.log).unwrap().split_off(before) {
+                said if said.ends_with("\nqemu-io> ") => Ok(!said.contains("failed")),
+                said => Err(said),
+            }
+        })
+    }
+}
+
+/// Like `torus-vm.service`.
+fn serve_guests(cluster: &mut Cluster) -> Process {
+    let line = format!(
+        "nbdserve --shared --reconnect-on-grow --unix {0}/socket --remember-clients {0}/clients --journal {0}/journal",
+        cluster.folder().display()
+    );
+    let server = cluster.torusblk(&Vec::from_iter(line.split(' ')));
+    wait_for_line(&server, "Ready.");
+    server
+}
+
+#[track_caller]
+fn wait_for_line(server: &Process, part: &str) {
+    wait_until(part, BOUND, || {
+        server.log().contains(part).then_some(()).ok_or_else(|| server.log())
+    });
+}
+
+#[test]
+fn the_volume_of_an_idle_guest_stays_in_use_until_the_guest_ends() {
+    let mut cluster = single();
+    cluster.create_volume("vm", "1MiB");
+    let (mut server, mut guest) = (serve_guests(&mut cluster), Qemu::connect(&cluster));
+    let assert_held = |cluster: &Cluster, server: &Process| {
+        wait_for_line(server, "keeping the volume open");
+        assert_refused(&cluster.ctl_line("volume delete vm"), FAILURE, "in use");
+    };
+    assert!(guest.run("write -P 7 0 4k"));
+    cluster.ctl_line("volume resize vm 2MiB").success();
+    assert_held(&cluster, &server);
+    for (reads, is_killed) in [(false, false), (true, true), (false, true), (true, false)] {
+        assert!(!reads || guest.run("read -P 7 0 4k"));
+        if is_killed {
+            server.kill9()
+        } else {
+            assert_eq!(server.stop(BOUND), 0)
+        }
+        server = serve_guests(&mut cluster);
+        assert_held(&cluster, &server);
+    }
+    guest.process.kill().unwrap();
+    wait_until("it is unused", BOUND, || {
+        let info = cluster.info("vm");
+        info["in_use_by"].is_null().then_some(()).ok_or(info)
+    });
+    assert_eq!(fs::read_dir(cluster.folder().join("clients")).unwrap().count(), 0);
+}
+
+#[test]
+fn an_idle_guest_learns_of_lost_writes_after_any_number_of_restarts() {
+    let mut cluster = single();
+    cluster.create_volume("vm", "1MiB");
+    let (mut server, mut guest) = (serve_guests(&mut cluster), Qemu::connect(&cluster));
+
+    assert!(guest.run("write -P 7 0 4k"));
+    server.kill9();
+
+    cluster.serve("vm").stop();
+    server = serve_guests(&mut cluster);
+    wait_for_line(&server, "cannot open the volume of an idle client");
+    server.stop(BOUND);
+    let _server = serve_guests(&mut cluster);
+    assert!(!guest.run("read 0 4k"));
 }

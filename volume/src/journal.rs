@@ -188,9 +188,13 @@ impl Journal {
         self.ring.set_has_lost(self.ring.owner.has_lost || !self.is_empty());
     }
 
+    pub(crate) fn has_loss(&self) -> bool {
+        self.ring.owner.has_lost
+    }
+
     /// Returns `true` once after a loss.
     pub(crate) fn take_loss(&mut self) -> bool {
-        let has_lost = self.ring.owner.has_lost;
+        let has_lost = self.has_loss();
         self.ring.set_has_lost(false);
         has_lost
     }

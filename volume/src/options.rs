@@ -15,6 +15,9 @@ use crate::{HolderId, JournalDirectory, PageCache, VolumeKey};
 
 /// Prepares the users of a volume for a snapshot that another client has requested. Their writes go on meanwhile.
 pub trait SnapshotHook: Debug + Send + Sync {
+    /// Whether snapshots of this volume may need preparation.
+    fn applies_to(&self, volume: &Volume) -> bool;
+
     /// Returns `None` if the request needs no preparation. The future gives `None` if the hook has rejected the request.
     fn prepare(
         self: Arc<Self>,
@@ -63,6 +66,9 @@ pub struct Options {
     /// Open the volume only if nobody else than this holder has opened it since it was last open here. Otherwise,
     /// what the holder has cached is outdated.
     pub must_continue: bool,
+    /// Do not open the volume if a former process has lost acknowledged writes. The journal then keeps that fact for the next
+    /// opener, whose client must learn of it.
+    pub must_be_whole: bool,
     /// Other clients use the volume in turns, so its users cache nothing. They can continue after another client if they
     /// have closed the volume for it. One that was taken from them may belong to their successor.
     pub is_shared: bool,
@@ -136,6 +142,7 @@ impl Options {
             journal: None,
             holder: HolderId::random(),
             must_continue: false,
+            must_be_whole: false,
             is_shared: false,
             handed_over: None,
             keeps_writer: false,

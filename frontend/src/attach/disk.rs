@@ -1,6 +1,5 @@
 //! The connections between a device of the kernel and its volume.
 
-use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -125,7 +124,7 @@ impl Disk {
         // The size may change while the device is attached. The kernel checks requests against the size of the
         // device, and the volume checks them against its own.
         let info = ExportInfo { size: u64::MAX, ..self.info() };
-        let export = VolumeExport { device, info, bases: BTreeMap::new(), growth: None };
+        let export = VolumeExport::new(device, info);
         let export: Arc<dyn Export> = match &self.scratch {
             Some(scratch) => Arc::new(scratch.over(export)),
             None => Arc::new(export),

@@ -16,6 +16,7 @@ use super::Options;
 use super::choice::{existing, renamed};
 use super::claim::{self, Claim, Identity};
 use super::disk::{Disk, Outdated};
+use crate::freeze::Freezer;
 use crate::memory::Memory;
 
 /// The pause between attempts to open the volume.
@@ -180,6 +181,7 @@ async fn try_open(
         }
         (volume_options.holder, volume_options.must_continue) = (attachment.claim.holder(), true);
     }
+    volume_options.snapshot_hook = Some(Freezer::without_program(&connection.services.view));
     let holder = volume_options.holder;
     let devices = Devices::new(connection.services.clone(), volume_options);
     let volume = devices.open(&source.to_string()).await?;

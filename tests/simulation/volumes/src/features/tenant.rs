@@ -2,15 +2,17 @@
 
 use std::cell::Cell;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt};
 use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_device::{Device, Devices};
-use torus_metadata::{Command, Volume};
+use torus_metadata::{Command, Task, Volume, WriterRequest};
 use torus_simulation::Chance;
-use torus_volume::{Content as Piece, Options, PAGE};
+use torus_volume::{Content as Piece, Options, PAGE, Prepared, SnapshotHook};
 
 use super::history::{Content, History};
 use super::site::Site;
@@ -19,6 +21,26 @@ use crate::cluster::{Client, KEY};
 
 /// How long a client waits for a request before it is killed.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Delays the snapshots of every other volume, so that writes, handovers and crashes come between a request and its start.
+#[derive(Debug)]
+struct SlowFreeze;
+
+impl SnapshotHook for SlowFreeze {
+    fn applies_to(&self, volume: &Volume) -> bool {
+        volume.id.get() % 2 == 1
+    }
+
+    fn prepare(
+        self: Arc<Self>,
+        volume: &Volume,
+        request: &WriterRequest,
+    ) -> Option<BoxFuture<'static, Option<Prepared>>> {
+        let Task::Snapshot { created_ms, .. } = request.task else { return None };
+        let freezing = sleep(Duration::from_millis(created_ms % 1500));
+        self.applies_to(volume).then(|| freezing.map(|()| Some(Box::new(()) as Prepared)).boxed())
+    }
+}
 
 /// A client with an open device. Dropping it kills the client.
 pub(super) struct Session {
@@ -32,7 +54,12 @@ impl Session {
         let client = site.cluster.client(host);
         let devices = Devices::new(
             client.services.clone(),
-            Options { is_shared: true, owner: host.to_string(), ..client.options.clone() },
+            Options {
+                is_shared: true,
+                owner: host.to_string(),
+                snapshot_hook: Some(Arc::new(SlowFreeze)),
+                ..client.options.clone()
+            },
         );
         let device =
             timeout(REQUEST_TIMEOUT, devices.open(name)).await.map_err(line)?.map_err(line)?;
