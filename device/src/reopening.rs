@@ -111,6 +111,29 @@ impl Opener {
         }
     }
 
+    /// Waits for a request for a volume that was handed over. Returns the volume if it was taken back before that, for the hook.
+    async fn idle(&self, closed: &Volume, mut is_needed: watch::Receiver<bool>) -> Option<Volume> {
+        let options = Options {
+            handed_over: Some(closed.epoch()),
+            must_be_whole: true,
+            ..self.options.clone()
+        };
+        let mut hook = options.snapshot_hook.as_deref();
+        loop {
+            tokio::select! {
+                biased;
+                _ = is_needed.wait_for(|is_needed| *is_needed) => return None,
+                () = handover::left_alone(&self.services.view, closed.id(), hook) => {}
+            }
+            match open_again(self.services.clone(), closed, options.clone()).await {
+                Ok(volume) => return Some(volume),
+                Err(error) if is_transient(&error) => sleep(RETRY).await,
+                // The next request reports it.
+                Err(_) => hook = None,
+            }
+        }
+    }
+
     /// Opens a volume that has failed, if its users can go on.
     async fn open_again(
         &self,
@@ -125,7 +148,7 @@ impl Opener {
         let (mut last, began) = (String::new(), Instant::now());
         loop {
             let handed_over = was_handed_over.then(|| failed.epoch());
-            let options = Options { handed_over, ..self.options.clone() };
+            let options = Options { handed_over, must_be_whole: false, ..self.options.clone() };
             let error = match open_again(self.services.clone(), failed, options).await {
                 Ok(volume) => return Some(volume),
                 Err(error) => error,
@@ -328,12 +351,8 @@ async fn keep(
         let opening = async {
             if closed.is_ok() {
                 handover::step_back(view, volume.id()).await;
-                let (mut is_needed, hook) =
-                    (is_needed.subscribe(), opener.options.snapshot_hook.as_deref());
-                tokio::select! {
-                    biased;
-                    _ = is_needed.wait_for(|is_needed| *is_needed) => {}
-                    () = handover::left_alone(view, volume.id(), hook) => {}
+                if let Some(again) = opener.idle(&volume, is_needed.subscribe()).await {
+                    return Some(again);
                 }
             }
             opener.open_again(&name, &volume, closed.is_ok()).await

@@ -188,10 +188,8 @@ impl Freezer {
     }
 
     fn start_guard(&self, volumes: &[&str]) -> Result<Child, String> {
-        let program = self
-            .program
-            .as_ref()
-            .ok_or("that needs 'torusblk nbdserve --freeze-hook'; or set the label freeze=try")?;
+        let program =
+            self.program.as_ref().ok_or("that needs 'torusblk nbdserve --freeze-hook'")?;
         let mut shell = process::Command::new("sh");
         shell
             .args(["-c", GUARD])

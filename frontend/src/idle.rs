@@ -20,7 +20,7 @@ use crate::client_socket::ClientSocket;
 use crate::export::release;
 use crate::exports::VolumeExports;
 
-/// The pause between two looks at a socket. A client that has closed it has as long to connect again.
+/// The pause between two looks at a socket. A client that has closed it has the same time to connect again.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a volume could not be opened.
 const RETRY: Duration = Duration::from_secs(5);
@@ -99,7 +99,7 @@ impl IdleClients {
         release(&device).await;
     }
 
-    /// In doubt, the client is still there.
+    /// If in doubt, the client is still there.
     fn expects(&self, socket: ClientSocket) -> bool {
         !self.stop.is_cancelled() && socket.is_open() != Ok(false)
     }

@@ -204,3 +204,14 @@ fn an_idle_guest_learns_of_lost_writes_after_any_number_of_restarts() {
     let _server = serve_guests(&mut cluster);
     assert!(!guest.run("read 0 4k"));
 }
+
+#[test]
+fn a_restart_does_not_undo_the_eviction_of_an_idle_guest() {
+    let mut cluster = single();
+    cluster.create_volume("vm", "1MiB");
+    let (mut server, mut guest) = (serve_guests(&mut cluster), Qemu::connect(&cluster));
+    assert!(guest.run("read 0 4k"));
+    cluster.ctl_line("volume evict vm").success();
+    server.kill9();
+    wait_for_line(&serve_guests(&mut cluster), "cannot open the volume of an idle client");
+}

@@ -51,7 +51,7 @@ pub async fn open_again(
     failed: &Volume,
     options: Options,
 ) -> Result<Volume, OpenError> {
-    let options = Options { must_continue: true, must_be_whole: false, ..options };
+    let options = Options { must_continue: true, ..options };
     match services.meta.volume_by_id(failed.id()).await? {
         Some((_, found)) => open_found(services, found, options).await,
         None => Err(OpenError::NoSuchVolume { name: format!("with ID {}", failed.id()) }),
@@ -315,7 +315,9 @@ async fn lock_again(
             Some(epoch) => may_return(epoch),
             None => is_complete && journal.holder() == options.holder,
         };
-        if options.must_continue && !continues {
+        let has_other_crashed = !is_former && now.lock.is_none() && !now.windows.is_empty();
+        let is_whole = is_complete && !journal.has_loss() && !has_other_crashed;
+        if (options.must_continue && !continues) || (options.must_be_whole && !is_whole) {
             return Err(OpenError::Outdated { name: now.name });
         }
         if !is_complete {
@@ -326,9 +328,6 @@ async fn lock_again(
             // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
             let had_writes = journal.restart(new_writer(), options.holder);
             warn_of_loss(&now, had_writes);
-        }
-        if options.must_be_whole && journal.has_loss() {
-            return Err(OpenError::Outdated { name: now.name });
         }
         // The journal stays handed over while another client has the lock.
         let writer = if takes_turn { new_writer() } else { journal.writer() };

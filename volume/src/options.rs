@@ -66,8 +66,8 @@ pub struct Options {
     /// Open the volume only if nobody else than this holder has opened it since it was last open here. Otherwise,
     /// what the holder has cached is outdated.
     pub must_continue: bool,
-    /// Do not open the volume if a former process has lost acknowledged writes. The journal then keeps that fact for the next
-    /// opener, whose client must learn of it.
+    /// No client has asked for the volume. It is opened only if this host can continue, and no other host has writes to replay.
+    /// Otherwise the journal stays as it is, for an opener whose client can be told of a loss.
     pub must_be_whole: bool,
     /// Other clients use the volume in turns, so its users cache nothing. They can continue after another client if they
     /// have closed the volume for it. One that was taken from them may belong to their successor.
