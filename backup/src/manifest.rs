@@ -42,7 +42,7 @@ pub struct Manifest {
     #[n(1)]
     pub(crate) folder: String,
     #[n(2)]
-    pub(crate) number: u64,
+    pub number: u64,
     #[n(3)]
     pub point: Point,
     #[n(4)]

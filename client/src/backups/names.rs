@@ -70,7 +70,7 @@ pub(super) fn labelled(
         return Ok(names);
     }
     let mut by_age = Vec::from_iter(stored);
-    by_age.sort_by_key(|it| it.point.at_ms);
+    by_age.sort_by_key(|it| it.number);
     let newest: BTreeMap<_, _> = by_age.into_iter().map(|it| (it.series(), it)).collect();
     // A name stands for several series if a volume was deleted and created again.
     let mut verdicts = BTreeMap::<String, BTreeSet<bool>>::new();
@@ -89,7 +89,7 @@ pub(super) fn labelled(
                 let why =
                     format!("several volumes were called {name}, and only some have the labels");
                 return Err(Failure::new(Code::Ambiguous, why)
-                    .with_hint("select by names in place of --label"));
+                    .with_hint("select by name instead of --label"));
             }
             Some(one) => chosen.extend(one.contains(&true).then_some(name)),
         }

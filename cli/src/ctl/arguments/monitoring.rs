@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-
 use torus_client::clock::duration;
 use torus_client::status::problems::Severity;
 use torus_client::volumes::settings::{Settings, copies};
