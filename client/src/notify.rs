@@ -23,7 +23,7 @@ use crate::{Code, Failure, checks};
 
 const RECEIVERS_MAX: usize = 16;
 /// Another message may be on its way before a test message.
-const TEST_TIMEOUT: Duration = Duration::from_secs(90);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Who gets notifications. Its [`Channel`] is a secret.
 #[derive(Clone, Debug, Default, Encode, Decode)]

@@ -36,10 +36,11 @@ impl Webhook {
             for mut stream in listener.incoming().flatten() {
                 let mut reader = BufReader::new(&stream);
                 (&mut reader).lines().map_while(Result::ok).find(String::is_empty);
-                let message =
-                    Deserializer::from_reader(reader).into_iter().next().unwrap().unwrap();
+                let Some(Ok(message)) = Deserializer::from_reader(reader).into_iter().next() else {
+                    continue;
+                };
                 messages.lock().unwrap().push(message);
-                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+                drop(stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n"));
             }
         });
         this
@@ -182,7 +183,12 @@ fn another_peer_sends_what_the_leader_cannot() {
         let list = cluster.ctl_json(&["notify", "list"]);
         list["receivers"][0]["delivered_ms"].as_u64().ok_or(list)
     });
-    let told = fs::read_to_string(program.with_extension("out")).unwrap();
+    let told = wait_until("the program is told", BOUND, || {
+        match fs::read_to_string(program.with_extension("out")).unwrap() {
+            told if told.contains("[peer-down]") => Ok(told),
+            told => Err(told),
+        }
+    });
     assert_eq!(told.matches("[peer-down]").count(), 1, "{told}");
 }
 

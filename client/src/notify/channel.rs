@@ -248,8 +248,13 @@ impl Mail {
         let server = server.hello_name(ClientId::Domain(host));
         // The text of its errors includes their causes.
         let sent = server.port(self.port).build::<Tokio1Executor>().send(mail).await;
+        // lettre has no kind of error for a missing extension.
         sent.map(drop).map_err(|error| match Failure::failed(error.to_string()) {
-            failure if error.is_client() && !self.is_plain && self.login.is_none() => {
+            failure
+                if error.is_client()
+                    && failure.line().contains("STARTTLS")
+                    && self.login.is_none() =>
+            {
                 failure.with_hint("a relay without TLS needs --smtp-plain")
             }
             failure => failure,

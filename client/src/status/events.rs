@@ -57,8 +57,9 @@ impl Events {
 /// Incidents are stored with their kind alone, also by older versions.
 fn severity(kind: &str) -> Severity {
     match kind {
-        "data-lost" | "full" | "majority-lost" => Severity::Critical,
+        "data-lost" | "full" => Severity::Critical,
         "peer-lost"
+        | "majority-lost"
         | "copies-missing"
         | "damage-found"
         | "nearly-full"

@@ -28,8 +28,9 @@ use super::sample::Sample;
 const TICK: Duration = Duration::from_secs(1);
 /// Ticks between two looks at the cluster.
 const TICKS: u64 = 5;
-/// The pause after a message was not delivered.
+/// The pause after a message was not delivered. It doubles with each failure, as the receiver may only fail to confirm.
 const RETRY: Duration = Duration::from_secs(30);
+const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 
 const NO_SECRET: &str = "backups of the metadata have no secrets, so repeat 'torusctl notify add'";
 
@@ -47,7 +48,8 @@ struct Notifier<'a> {
 #[derive(Default)]
 struct Outbox {
     sightings: Sightings,
-    failed: Option<Instant>,
+    /// The time of the last failure, and the pause after it.
+    failed: Option<(Instant, Duration)>,
     /// The ledger before and after the messages that the metadata does not know of.
     unsaved: Option<(Ledger, Ledger)>,
     /// How the last attempt has ended, until the metadata knows.
@@ -135,6 +137,7 @@ impl Notifier<'_> {
         match look {
             Look::At(sample) if !outbox.has_tested || self.member.has_majority() != Some(true) => {
                 self.check_secret(&row).await;
+                self.withdraw_relay(&row).await;
                 self.tell(&row, &mut outbox, &sample).await;
             }
             Look::OffDuty => {
@@ -172,7 +175,7 @@ impl Notifier<'_> {
         let is_own = |it: &Problem| it.code == ProblemCode::NotifyFailing && it.subject == row.key;
         let problems: Vec<_> = sample.problems.iter().filter(|it| !is_own(it)).cloned().collect();
         outbox.sightings.note(&problems, is_complete, self.uptime_ms(), row.value.after_ms);
-        if outbox.failed.is_some_and(|it| it.elapsed() < RETRY) {
+        if outbox.failed.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return;
         }
         let stored = &row.value.ledger;
@@ -184,8 +187,11 @@ impl Notifier<'_> {
             delivered => delivered,
         };
         match outcome {
-            Ok(_) => outbox.unsaved = Some((before, after)),
-            Err(_) => outbox.failed = Some(Instant::now()),
+            Ok(_) => (outbox.unsaved, outbox.failed) = (Some((before, after)), None),
+            Err(_) => {
+                let pause = outbox.failed.map_or(RETRY, |(_, last)| RETRY_MAX.min(2 * last));
+                outbox.failed = Some((Instant::now(), pause));
+            }
         }
         outbox.outcome = Some(outcome);
     }
@@ -212,7 +218,7 @@ impl Notifier<'_> {
         {
             outbox.outcome =
                 Some(self.send(&row.key, Severity::of(&sample.problems), News::default()).await);
-            outbox.has_tested = true;
+            (outbox.has_tested, outbox.failed) = (true, None);
         }
     }
 

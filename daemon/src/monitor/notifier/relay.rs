@@ -45,6 +45,14 @@ impl Notifier<'_> {
         delivered_ms
     }
 
+    /// That of a former leader would be outdated when its peer returns.
+    pub(super) async fn withdraw_relay(&self, row: &Row<Receiver>) {
+        if row.value.relay.is_some() && self.member.has_majority() == Some(true) {
+            // The next look tries again.
+            drop(self.agreed.update(&row.key, |it: &mut Receiver| it.relay = None).await);
+        }
+    }
+
     pub(super) async fn relay_if_asked(&self, row: &Row<Receiver>) {
         let Some(Relay::Asked { peer, news }) = &row.value.relay else { return };
         if peer != self.monitor.address.as_str() {
