@@ -92,7 +92,9 @@ impl Opener {
         let deadline = Instant::now() + 2 * self.options.session_ttl;
         loop {
             match self.open_once(name).await {
-                Err(OpenError::InUse { .. }) if Instant::now() < deadline => {
+                Err(OpenError::InUse { .. })
+                    if Instant::now() < deadline && !self.options.must_be_whole =>
+                {
                     handover::ask(view, id).await?
                 }
                 opened => return Ok((opened?, followed)),
