@@ -9,6 +9,8 @@ pub mod offline;
 pub mod schedules;
 pub mod stores;
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use torus_backup::{Answer, Choice, Error, Manifest, Order, Schedule};
 use torus_metadata::{FeatureLevel, Queries};
@@ -118,6 +120,22 @@ pub async fn restore(
     let answer = cluster.order(order).await?;
     cluster.await_fills(&answer.jobs, fill.wait, observer).await?;
     Ok(answer)
+}
+
+/// The exact names of the chosen backups whose volumes the cluster lacks, and the names of the volumes that it has.
+pub async fn missing_and_existing(
+    cluster: &Cluster,
+    backups: &Backups,
+) -> Result<(Vec<String>, Vec<String>), Failure> {
+    let live: BTreeSet<_> = cluster.volumes().await?.into_iter().map(|it| it.name).collect();
+    let (mut missing, mut existing) = (Vec::new(), Vec::new());
+    for name in choice(cluster, backups).await?.names {
+        match name.split('@').next().and_then(|volume| live.get(volume)) {
+            Some(volume) => existing.push(volume.clone()),
+            None => missing.push(name),
+        }
+    }
+    Ok((missing, existing))
 }
 
 /// The backups that [`restore`] would take.

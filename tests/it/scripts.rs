@@ -153,6 +153,13 @@ fn labels_select_the_backups_of_volumes_that_are_gone() {
     assert_eq!(cluster.volumes(), [""; 0]);
     ctl(&cluster, "backup restore --label team=web --wait");
     assert_eq!(cluster.volumes(), ["a"]);
+    for has_changed in [true, false] {
+        assert_eq!(
+            ctl(&cluster, "backup restore --label team --wait --if-not-exists")["changed"],
+            has_changed
+        );
+    }
+    ctl(&cluster, "volume delete b --now");
     assert_refused(
         &cluster.ctl_line("backup prune --label typo --keep daily:1"),
         FAILURE,

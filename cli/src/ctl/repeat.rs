@@ -39,7 +39,7 @@ impl IfNotExists {
         self.if_not_exists && result.as_ref().is_err_and(|it| it.code() == Code::AlreadyExists)
     }
 
-    /// For a restore or an import. An earlier run may have been interrupted, so this waits for it.
+    /// For an import. An earlier run may have been interrupted, so this waits for it.
     pub(crate) async fn accept_filled(
         self,
         cluster: &Cluster,

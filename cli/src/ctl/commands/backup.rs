@@ -22,7 +22,7 @@ use torus_metadata::Volume;
 use crate::ctl::arguments::{BackupCommand, Destination, Pruning};
 use crate::ctl::batch::{Batch, Item, trial};
 use crate::ctl::progress::Progress;
-use crate::ctl::repeat::IfExists;
+use crate::ctl::repeat::{IfExists, unchanged};
 use crate::ctl::tables;
 use crate::report::{Report, lines, table};
 
@@ -42,30 +42,28 @@ pub(super) async fn run(cluster: &Cluster, command: &BackupCommand) -> Result<Re
                 "name a volume or a backup, or add --all; 'torusctl backup list' shows the backups",
             ))
         }
+        BackupCommand::Restore { all: true, existing, .. } if existing.if_not_exists => {
+            Err(Failure::usage("--all skips existing volumes by itself; leave out --if-not-exists"))
+        }
         BackupCommand::Restore { backups, to, fill, existing, dry_run, .. } => {
+            let mut backups = backups.clone();
             if existing.if_not_exists
-                && !matches!(&backups.chosen.names[..], [one] if !selection::is_pattern(one))
+                && !skip_existing(cluster, &mut backups, to.as_ref(), (!dry_run).then_some(fill))
+                    .await?
             {
-                return Err(Failure::usage(
-                    "--if-not-exists needs one name; --all skips existing volumes by itself",
-                ));
+                return Ok(unchanged("No volume is missing"));
             }
-            if *dry_run {
-                return existing.accept(plan_restore(cluster, backups, to.as_ref()).await);
-            }
-            let volume = to
-                .iter()
-                .chain(&backups.chosen.names)
-                .find_map(|it| it.split('@').next())
-                .unwrap_or_default();
-            existing
-                .accept_filled(
-                    cluster,
-                    volume,
-                    fill,
-                    restore(cluster, backups, to.as_ref(), fill).await,
-                )
-                .await
+            existing.accept(Ok(match dry_run {
+                true => plan_restore(cluster, &backups, to.as_ref()).await?,
+                false => restore(cluster, &backups, to.as_ref(), fill).await?,
+            }))
+        }
+        BackupCommand::Delete { backups, .. }
+            if backups.chosen.names.is_empty() && !backups.label.is_empty() =>
+        {
+            Err(Failure::usage(
+                "say which backups of these volumes to delete, like '*@2026*', or '*@*' for all",
+            ))
         }
         BackupCommand::Delete { backups, dry_run, missing } => {
             delete(cluster, backups, *dry_run, *missing).await
@@ -203,6 +201,29 @@ async fn verify(
         }
     };
     Ok(Report { failure, ..report(text, &answer) })
+}
+
+/// Leaves out the volumes that exist, and with `fill` waits for their restores. Returns whether any is left.
+async fn skip_existing(
+    cluster: &Cluster,
+    backups: &mut Backups,
+    new_name: Option<&String>,
+    fill: Option<&Fill>,
+) -> Result<bool, Failure> {
+    let (missing, existing) = match new_name {
+        None => backups::missing_and_existing(cluster, backups).await?,
+        Some(name) => match cluster.volume(name).await {
+            Err(failure) if failure.code() == Code::NotFound => return Ok(true),
+            found => (Vec::new(), vec![found?.name]),
+        },
+    };
+    if let Some(fill) = fill {
+        for volume in &existing {
+            jobs::await_fill(cluster, volume, fill.wait, &Progress::idle()).await?;
+        }
+    }
+    backups.chosen.names = missing;
+    Ok(!backups.chosen.names.is_empty())
 }
 
 async fn plan_restore(
