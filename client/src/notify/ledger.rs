@@ -3,6 +3,7 @@
 //! A message is the difference between the problems that last and those that the receiver knows. So one that fails or has to
 //! wait needs no queue, and a new leader goes on where the former one has stopped.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
@@ -14,6 +15,8 @@ use crate::status::problems::{Problem, ProblemCode, Severity};
 const USUAL: Rate = Rate { interval_ms: 30 * 60_000, burst: 6 };
 /// Warnings cannot use up the messages that say that the cluster is unavailable, or available again.
 const CRITICAL: Rate = Rate { burst: 10, ..USUAL };
+/// Nor can another receiver that keeps failing use up those about the cluster.
+const OF_RECEIVERS: Rate = Rate { burst: 3, ..USUAL };
 /// Further problems with one code count as one, which keeps the record small.
 const SUBJECTS_MAX: usize = 50;
 
@@ -28,6 +31,17 @@ pub struct Entry {
     pub critical: bool,
     #[n(2)]
     pub message: String,
+}
+
+impl Entry {
+    /// The more important it is, the longer the burst.
+    fn rate(&self) -> Rate {
+        match self.critical {
+            true => CRITICAL,
+            false if self.code == ProblemCode::NotifyFailing.to_string() => OF_RECEIVERS,
+            false => USUAL,
+        }
+    }
 }
 
 /// What a receiver was told.
@@ -138,14 +152,14 @@ impl Ledger {
             then.open.insert(key.clone(), sighting.entry.clone());
         }
         for list in [&mut news.began, &mut news.ended, &mut news.open] {
-            list.sort_by_key(|it| !it.critical);
+            list.sort_by_key(|it| Reverse(it.rate().burst));
         }
         // A clock that was far ahead must not silence the cluster.
         if then.rested_ms > now_ms + (CRITICAL.burst + 1) * CRITICAL.interval_ms {
             then.rested_ms = now_ms;
         }
-        let is_critical = news.began.iter().chain(&news.ended).map(|it| it.critical).max()?;
-        let rate = if is_critical { CRITICAL } else { USUAL };
+        let rate =
+            news.began.iter().chain(&news.ended).map(Entry::rate).max_by_key(|it| it.burst)?;
         rate.admit(&mut then.rested_ms, now_ms).then_some((news, then))
     }
 
@@ -165,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    /// Each word is a look, ten seconds after the last: digits are peers that are down, `H` the host of peer 1, `Q` and `L` a lost majority, and `!` a
+    /// Each word is a look, ten seconds after the last: digits are peers that are down, `H` the host of peer 1, `Q` and `L` a lost majority, `N` a failing receiver, and `!` a
     /// new leader. Returns the messages.
     fn run(looks: &str) -> Vec<String> {
         let (mut ledger, mut sightings, mut messages) =
@@ -177,6 +191,7 @@ mod tests {
             let problems = look.chars().filter_map(|letter| match letter {
                 'Q' => Some(ProblemCode::NoQuorum.problem("Q")),
                 'L' => Some(ProblemCode::NoLeader.problem("Q")),
+                'N' => Some(ProblemCode::NotifyFailing.problem("N")),
                 'H' => {
                     Some(Problem { subject: "1, 4".into(), ..ProblemCode::PeerDown.problem("H") })
                 }
@@ -227,6 +242,11 @@ mod tests {
     #[test]
     fn nothing_ends_without_a_majority() {
         check("1 1 1 Q L L Q L 1 1 1", expect!["20s +1, 50s +Q, 100s -Q"]);
+    }
+
+    #[test]
+    fn a_failing_receiver_does_not_hold_back_a_warning() {
+        assert!(run(&format!("{} 1 1 1", "N N N . . . ".repeat(9))).pop().unwrap().contains("+1"));
     }
 
     #[test]

@@ -57,6 +57,8 @@ struct Outbox {
     has_tested: bool,
     /// Decides which peer is asked next.
     failed_relays: usize,
+    /// The peer that has delivered the last relayed message.
+    good_relay: Option<String>,
 }
 
 /// What a tick has shown of the cluster.

@@ -31,8 +31,13 @@ impl Notifier<'_> {
             .map(|it| &it.address)
             .collect();
         others.sort_by_key(|address| host(address) == host(own));
-        let peer = others[outbox.failed_relays.checked_rem(others.len())?].clone();
-        let asked = Relay::Asked { peer, news };
+        let next = others[outbox.failed_relays.checked_rem(others.len())?];
+        let peer = outbox
+            .good_relay
+            .take()
+            .filter(|it| others.contains(&it))
+            .unwrap_or_else(|| next.clone());
+        let asked = Relay::Asked { peer: peer.clone(), news };
         self.agreed.update(name, |it: &mut Receiver| it.relay = Some(asked.clone())).await.ok()?;
         let outcome = async || {
             Ok(match self.local.get::<Receiver>(name).await?.and_then(|it| it.value.relay) {
@@ -41,6 +46,7 @@ impl Notifier<'_> {
             })
         };
         let delivered_ms = wait_for(TIMEOUT, outcome).await.ok().flatten().flatten();
+        outbox.good_relay = delivered_ms.and(Some(peer));
         outbox.failed_relays += usize::from(delivered_ms.is_none());
         delivered_ms
     }
