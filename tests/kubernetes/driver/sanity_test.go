@@ -10,7 +10,7 @@ import (
 
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
+	transport "google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 )
 
@@ -18,10 +18,10 @@ var accessType = flag.String("access-type", "mount", "of the volumes of csi-sani
 
 // The suite waits for a change of a new connection's state, and times out if it is ready already (utils.Connect of csi-test 5.4).
 type slowHandshake struct {
-	credentials.TransportCredentials
+	transport.TransportCredentials
 }
 
-func (s slowHandshake) ClientHandshake(ctx context.Context, name string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (s slowHandshake) ClientHandshake(ctx context.Context, name string, conn net.Conn) (net.Conn, transport.AuthInfo, error) {
 	time.Sleep(time.Second)
 	return s.TransportCredentials.ClientHandshake(ctx, name, conn)
 }
