@@ -55,8 +55,9 @@ impl std::fmt::Debug for Freezer {
 }
 
 impl SnapshotHook for Freezer {
+    /// With a program, any volume is a guest's and may get the label. Its lock also keeps it from being deleted.
     fn applies_to(&self, volume: &Volume) -> bool {
-        is_labelled(volume)
+        self.program.is_some() || is_labelled(volume)
     }
 
     fn prepare(
