@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use torus_client::clock::{now_ms, utc};
 use torus_client::text::count;
@@ -26,34 +27,45 @@ struct Recorder<'a> {
     /// The damaged and the repaired copies that are recorded.
     damage: [u64; 2],
     /// Since when this daemon has had no majority, until that is recorded.
-    cut_off_ms: Option<u64>,
+    cut_off_ms: &'a Mutex<Option<u64>>,
 }
 
 pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
+    let cut_off_ms = Mutex::new(None);
+    // Recording may wait for the metadata throughout an outage.
+    let watching = async {
+        loop {
+            sleep(TICK).await;
+            if is_cut_off(monitor) {
+                cut_off_ms.lock().get_or_insert_with(now_ms);
+            }
+        }
+    };
+    tokio::join!(watching, keep_recording(monitor, client, &cut_off_ms));
+}
+
+fn is_cut_off(monitor: &Monitor) -> bool {
+    monitor.member.as_ref().and_then(Observer::has_majority) == Some(false)
+}
+
+async fn keep_recording(
+    monitor: &Monitor,
+    client: Option<Client>,
+    cut_off_ms: &Mutex<Option<u64>>,
+) {
     // Not the client of the view: the connections that it made here would end with this thread.
     let metadata = client.as_ref().map_or(&**monitor.storage.view.service(), |it| it);
-    let mut recorder = Recorder {
-        monitor,
-        metadata,
-        known: BTreeMap::new(),
-        read: 0,
-        damage: [0; 2],
-        cut_off_ms: None,
-    };
+    let mut recorder =
+        Recorder { monitor, metadata, known: BTreeMap::new(), read: 0, damage: [0; 2], cut_off_ms };
     let (member, mut last) = (monitor.member.as_ref(), None);
     for tick in 0_u64.. {
         sleep(TICK).await;
-        if member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
-            continue;
-        }
-        if member.and_then(Observer::has_majority) == Some(false) {
-            recorder.cut_off_ms.get_or_insert_with(now_ms);
-            last = None;
+        if is_cut_off(monitor) || member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
             continue;
         }
         let is_leader = member.is_none_or(Observer::is_leader);
         let now = Some((is_leader, monitor.storage.view.read().peers.clone()));
-        if now == last && tick % TICKS > 0 {
+        if now == last && tick % TICKS > 0 && cut_off_ms.lock().is_none() {
             continue;
         }
         last = now;
@@ -109,17 +121,16 @@ impl Recorder<'_> {
     }
 
     /// Nothing can be recorded during an outage, and the next leader may have been down. So each voter records its own.
-    async fn record_outage(&mut self, client: Option<&Client>) -> Result<(), Error> {
-        if let Some((at_ms, client)) = self.cut_off_ms.zip(client)
-            && votes(self.monitor, client).await?
-        {
+    async fn record_outage(&self, client: Option<&Client>) -> Result<(), Error> {
+        let Some((at_ms, client)) = self.cut_off_ms.lock().zip(client) else { return Ok(()) };
+        if votes(self.monitor, client).await? {
             let address = &self.monitor.address;
             let message =
                 format!("the peer at {address} could not reach a majority until {}", utc(now_ms()));
             let (kind, subject) = ("majority-lost".to_owned(), format!("member at {address}"));
             self.record(Incident { at_ms, kind, subject, message }).await?;
         }
-        self.cut_off_ms = None;
+        *self.cut_off_ms.lock() = None;
         Ok(())
     }
 
