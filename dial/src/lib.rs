@@ -6,6 +6,7 @@
 mod authority;
 mod identity;
 mod names;
+mod once;
 mod peeked;
 mod security;
 pub mod small_file;
