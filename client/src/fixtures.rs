@@ -7,7 +7,7 @@ use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, PeerId, VolumeI
 use torus_distributor::{PeerError, Status};
 use torus_metadata::{
     FeatureLevel, GlobalMetadata, Group as Members, GroupMember, GroupStatus, Head, Healing, Lock,
-    LogPosition, NodeId, Parent, Peer, Presence, Revision, Ring, RingKind, RingMember, RingVersion,
+    LogPosition, NodeId, Parent, Peer, Revision, Ring, RingKind, RingMember, RingVersion,
     SessionId, Site, Snapshot, SnapshotId, Volume,
 };
 use uuid::Uuid;
@@ -77,15 +77,9 @@ pub fn clone_of(parent: &Volume, id: u64, name: &str) -> Volume {
 
 /// A peer of 20 GiB. Its port is 40000 plus its number.
 pub fn peer(number: u16) -> Peer {
-    Peer {
-        id: PeerId(Uuid::from_u128(number.into())),
-        address: format!("127.0.0.1:{}", 40000 + number),
-        zone: String::new(),
-        size_blocks: 40960,
-        node: Some(NodeId(number.into())),
-        presence: Presence::Unknown,
-        site: None,
-    }
+    let (id, address) =
+        (PeerId(Uuid::from_u128(number.into())), format!("127.0.0.1:{}", 40000 + number));
+    Peer { node: Some(NodeId(number.into())), ..Peer::new(id, address, String::new(), 40960) }
 }
 
 /// A ring of the peers with these numbers.
