@@ -10,7 +10,7 @@ use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::SecurityArguments;
 use torus_csi::{NodeOptions, Role, Settings};
-use torus_host::{interrupt, logging, open_files, threads};
+use torus_host::{hangup, interrupt, logging, open_files, threads};
 
 use crate::blk;
 
@@ -92,6 +92,7 @@ fn serve(common: &Common, role: Role) -> Result<ExitCode, Failure> {
     let runtime = threads::runtime("torus-csi", 1)?;
     let result = runtime.block_on(async {
         logging::follow_signals()?;
+        hangup::survive()?;
         torus_csi::serve(role, Cluster::new(&common.cluster), &common.settings, interrupt::token()?)
             .await
     });
