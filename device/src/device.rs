@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join3;
+use torus_blockstore::VolumeId;
 use torus_metadata::Operation;
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 
@@ -30,6 +31,7 @@ const GROWTH_INTERVAL: Duration = Duration::from_millis(20);
 /// polled. They wait for the limits of the volume, are counted, and are repeated if the volume has to be opened again.
 pub struct Device {
     name: String,
+    id: VolumeId,
     /// Bytes, when it was opened.
     first_size: u64,
     taken_ms: Option<u64>,
@@ -62,6 +64,7 @@ impl Device {
     ) -> Self {
         Self {
             name: name.to_owned(),
+            id: open.id(),
             first_size: open.size(),
             taken_ms: open.taken_ms(),
             volume,
@@ -77,6 +80,11 @@ impl Device {
     /// The name that it was opened by.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The ID of the volume, also for a snapshot.
+    pub fn id(&self) -> VolumeId {
+        self.id
     }
 
     /// The present size in bytes.
@@ -110,8 +118,19 @@ impl Device {
         self.volume.is_shared()
     }
 
-    /// For the device of a client that may be reconnecting. If the former process of this host has lost a shared volume
-    /// with writes that it had acknowledged, all requests fail on the first such device that gets one.
+    /// Whether the former process of this host has lost this shared volume with writes that it had acknowledged. Only the
+    /// first caller among the users of the volume learns of it.
+    pub fn take_lost_writes(&self) -> bool {
+        self.volume.take_loss()
+    }
+
+    /// Makes all requests of this user fail from now on.
+    pub fn outdate(&self) {
+        self.is_outdated.store(true, Ordering::Relaxed);
+    }
+
+    /// For a front end that cannot tell its clients apart: the first such device that gets a request
+    /// [takes the lost writes](Self::take_lost_writes), and is [outdated](Self::outdate) if there are any.
     pub fn report_lost_writes(&mut self) {
         self.reports_lost_writes = true;
     }
@@ -234,8 +253,8 @@ impl Device {
     }
 
     fn gate(&self) -> Result<&Gate, Error> {
-        if self.reports_lost_writes && self.volume.take_loss() {
-            self.is_outdated.store(true, Ordering::Relaxed);
+        if self.reports_lost_writes && self.take_lost_writes() {
+            self.outdate();
         }
         if self.is_outdated.load(Ordering::Relaxed) {
             Err(Error::Closed)

@@ -11,6 +11,7 @@ use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Content, Error};
 
 use crate::idle::Remembered;
+use crate::losses::User;
 
 /// The device of one connection.
 pub(crate) struct VolumeExport {
@@ -20,11 +21,21 @@ pub(crate) struct VolumeExport {
     pub(crate) bases: BTreeMap<String, Device>,
     pub(crate) reconnects_on_grow: bool,
     pub(crate) remembered: Option<Remembered>,
+    pub(crate) user: Option<User>,
 }
 
 impl VolumeExport {
     pub(crate) fn new(device: Device, info: ExportInfo) -> Self {
-        Self { device, info, bases: BTreeMap::new(), reconnects_on_grow: false, remembered: None }
+        let bases = BTreeMap::new();
+        Self { device, info, bases, reconnects_on_grow: false, remembered: None, user: None }
+    }
+
+    /// The device, for a request that reads or changes data.
+    fn used(&self) -> &Device {
+        if let Some(user) = &self.user {
+            user.before_request(&self.device);
+        }
+        &self.device
     }
 }
 
@@ -59,20 +70,20 @@ impl Export for VolumeExport {
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Vec<ReadPiece>, ExportError> {
-        let parts = self.device.read(offset, length).await.map_err(refuse)?;
+        let parts = self.used().read(offset, length).await.map_err(refuse)?;
         Ok(parts.into_iter().map(piece).collect())
     }
 
     async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), ExportError> {
-        self.device.write(offset, data, fua).await.map_err(refuse)
+        self.used().write(offset, data, fua).await.map_err(refuse)
     }
 
     async fn flush(&self) -> Result<(), ExportError> {
-        self.device.flush().await.map_err(refuse)
+        self.used().flush().await.map_err(refuse)
     }
 
     async fn trim(&self, offset: u64, length: u64, fua: bool) -> Result<(), ExportError> {
-        self.device.trim(offset, length, fua).await.map_err(refuse)
+        self.used().trim(offset, length, fua).await.map_err(refuse)
     }
 
     async fn write_zeroes(
@@ -82,7 +93,7 @@ impl Export for VolumeExport {
         fua: bool,
         no_hole: bool,
     ) -> Result<(), ExportError> {
-        self.device.write_zeroes(offset, length, fua, no_hole).await.map_err(refuse)
+        self.used().write_zeroes(offset, length, fua, no_hole).await.map_err(refuse)
     }
 
     async fn block_status(
@@ -116,6 +127,18 @@ impl Export for VolumeExport {
         }
     }
 
+    fn connected_from(&self, process: u32) {
+        if let Some(user) = &self.user {
+            user.identify(process);
+        }
+    }
+
+    fn disconnected(&self) {
+        if let Some(user) = &self.user {
+            user.disconnected();
+        }
+    }
+
     /// NBD states the size only in the handshake, and QEMU refuses to grow a disk beyond it (`nbd_co_truncate` in its `block/nbd.c`).
     async fn outdated(&self) {
         if !self.reconnects_on_grow {
@@ -132,6 +155,9 @@ impl Export for VolumeExport {
     }
 
     async fn close(&self) {
+        if let Some(user) = &self.user {
+            user.end(&self.device);
+        }
         if let Some(client) = &self.remembered {
             client.end(&self.device).await;
         }

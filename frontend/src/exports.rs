@@ -20,6 +20,7 @@ use torus_volume::{OpenError as VolumeError, Options, Services};
 use crate::export::VolumeExport;
 use crate::freeze::Freezer;
 use crate::idle::{IdleClients, Remembered};
+use crate::losses::{Losses, User};
 
 /// The metadata contexts of QEMU that say what has changed since an older snapshot of the volume.
 const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
@@ -36,6 +37,7 @@ pub struct VolumeExports {
     pub(crate) announced_size: Option<u64>,
     pub(crate) reconnects_on_grow: bool,
     pub(crate) idle: Option<IdleClients>,
+    pub(crate) losses: Losses,
 }
 
 impl VolumeExports {
@@ -48,18 +50,25 @@ impl VolumeExports {
             announced_size: None,
             reconnects_on_grow: false,
             idle: None,
+            losses: Losses::default(),
         }
+    }
+
+    /// Opens a volume or snapshot for the clients of this server.
+    pub(crate) async fn device(&self, name: &str) -> Result<Device, VolumeError> {
+        self.devices.open(name).await.inspect(|device| self.losses.opened(device))
     }
 
     /// Opens an export for a client that uses these metadata contexts. Their snapshots stay open as long.
     async fn export(&self, name: &str, contexts: &[String]) -> Result<VolumeExport, VolumeError> {
-        let device = self.devices.open(name).await?;
+        let device = self.device(name).await?;
         // A client keeps the size that it was told when it connected.
         let mut info = info_of(&device);
         info.size = self.announced_size.unwrap_or(info.size);
         let mut export = VolumeExport {
             reconnects_on_grow: self.reconnects_on_grow,
             remembered: self.idle.clone().map(Remembered::new),
+            user: device.is_shared().then(|| User::new(self.losses.clone())),
             ..VolumeExport::new(device, info)
         };
         let volume = name.split('@').next().unwrap_or(name);
@@ -74,7 +83,6 @@ impl VolumeExports {
             }
         }
         export.device.count_as_connection();
-        export.device.report_lost_writes();
         Ok(export)
     }
 

@@ -3,12 +3,14 @@
 
 pub mod attach;
 pub mod backup;
+mod client_process;
 mod client_socket;
 mod export;
 pub mod exports;
 mod freeze;
 mod idle;
 mod journal;
+mod losses;
 pub mod memory;
 pub mod nbd_address;
 pub mod nbd_security;

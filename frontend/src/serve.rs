@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::clock::duration;
 use torus_client::connection::Connection;
-use torus_device::{Device, Devices};
+use torus_device::Device;
 use torus_host::interrupt;
 use torus_nbd::ServerOptions;
 use torus_volume::{Error, OpenError};
@@ -20,6 +20,7 @@ use torus_volume::{Error, OpenError};
 use crate::exports::VolumeExports;
 use crate::freeze::Freezer;
 use crate::idle::IdleClients;
+use crate::losses::Losses;
 use crate::memory::{self, Memory};
 pub use crate::sockets::Sockets;
 use crate::threads;
@@ -35,7 +36,7 @@ pub struct Guests {
     #[arg(long)]
     reconnect_on_grow: bool,
     /// Keep the volume of an idle client on a Unix socket in use until it connects again, after a restart or after
-    /// --reconnect-on-grow. Each server needs its own directory for the list of its clients.
+    /// --reconnect-on-grow, and know which clients have lost writes. Each server needs its own directory for the list of its clients.
     #[arg(long, value_name = "DIRECTORY")]
     remember_clients: Option<PathBuf>,
     /// Run 'PROGRAM freeze VOLUME...' and 'PROGRAM thaw VOLUME...' around scheduled snapshots and backups of volumes with the
@@ -95,13 +96,14 @@ async fn serve(
     let mut exports = VolumeExports::new(connection.services.clone(), &volumes, options);
     exports.announced_size = announced_size;
     exports.reconnects_on_grow = guests.reconnect_on_grow;
+    exports.losses = Losses::new(guests.remember_clients.as_deref());
     let idle = guests.remember_clients.map(|it| IdleClients::new(&it, stop.clone()));
     let former = idle.as_ref().map(IdleClients::load).transpose().map_err(|error| {
         Failure::from(error).context("cannot use the directory of --remember-clients")
     })?;
     exports.idle = idle.clone();
     let exports = Arc::new(exports);
-    let held = open_all(&exports.devices, &volumes).await?;
+    let held = open_all(&exports, &volumes).await?;
     let clients = listeners.announce(&volumes).await?;
     if let Some((idle, former)) = idle.as_ref().zip(former) {
         idle.resume(former, &exports);
@@ -124,8 +126,8 @@ async fn serve(
 /// Opens all of these volumes or none. A volume that was left open would be locked until its
 /// session expires, so two processes that are started again and again could block each other for
 /// ever.
-async fn open_all(devices: &Devices, volumes: &[String]) -> Result<Vec<Device>, OpenError> {
-    let opening = stream::iter(volumes).map(|name| devices.open(name));
+async fn open_all(exports: &VolumeExports, volumes: &[String]) -> Result<Vec<Device>, OpenError> {
+    let opening = stream::iter(volumes).map(|name| exports.device(name));
     let opened: Vec<_> = opening.buffer_unordered(OPENING).collect().await;
     let (mut held, mut failed) = (Vec::new(), None);
     for result in opened {

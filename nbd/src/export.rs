@@ -155,6 +155,14 @@ pub trait Export: Send + Sync + 'static {
         let _ = inode;
     }
 
+    /// Called before the first request of a client on a Unix socket, if its process is in this PID namespace.
+    fn connected_from(&self, process: u32) {
+        let _ = process;
+    }
+
+    /// Called before [`close`](Self::close) if the client has asked to disconnect. Otherwise it may connect again and go on.
+    fn disconnected(&self) {}
+
     /// Completes when the client should connect again, to get a new [description](Self::info). Its connection then ends as
     /// in a shutdown.
     async fn outdated(&self) {

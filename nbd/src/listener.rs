@@ -78,11 +78,17 @@ impl Connection {
         nix::sys::stat::fstat(stream).ok().map(|it| it.st_ino)
     }
 
+    /// The client's process ID. It is 0 for the kernel if the process is in another namespace (pid_namespaces(7)).
+    pub(crate) fn process(&self) -> Option<u32> {
+        let Self::Unix(stream) = self else { return None };
+        u32::try_from(stream.peer_cred().ok()?.pid()?).ok().filter(|id| *id != 0)
+    }
+
     /// The client, for the log.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Tcp(_, peer) => peer.to_string(),
-            Self::Unix(stream) => match stream.peer_cred().ok().and_then(|peer| peer.pid()) {
+            Self::Unix(_) => match self.process() {
                 Some(pid) => format!("process {pid}"),
                 None => "unknown process".to_owned(),
             },

@@ -120,6 +120,7 @@ impl Server {
                 budget: budget.clone(),
                 socket: Some(connection.socket()),
                 inode: connection.inode(),
+                process: connection.process(),
                 families: families.clone(),
                 roaming: Roaming::new(&options.helpers),
                 _permit: place,
@@ -159,6 +160,7 @@ impl Server {
             budget,
             socket: None,
             inode: None,
+            process: None,
             families: Families::default(),
             roaming: Roaming::new(&Helpers::default()),
             _permit: Permit::default(),
@@ -227,6 +229,7 @@ struct ConnectionContext {
     socket: Option<RawFd>,
     /// Of a Unix socket.
     inode: Option<u64>,
+    process: Option<u32>,
     families: Families,
     roaming: Arc<Roaming>,
     _permit: Permit,
@@ -253,10 +256,7 @@ impl ConnectionContext {
                     self.exports = exports_for(&stream, self.exports);
                     self.negotiate_and_serve(stream, handshake, BytesMut::new()).await;
                 }
-                Ok(Err(error)) => {
-                    warn!(error = %chain(&error), "a client could not start TLS");
-                    tls.check_dates();
-                }
+                Ok(Err(error)) => warn!(error = %chain(&error), "a client could not start TLS"),
                 Err(_) => debug!("the client took too long to start TLS"),
             }
         }
@@ -280,6 +280,9 @@ impl ConnectionContext {
             Ok(Next::Serve(Negotiated { name, export, agreement, input })) => {
                 if let Some(inode) = self.inode {
                     export.connected_locally(inode);
+                }
+                if let Some(process) = self.process {
+                    export.connected_from(process);
                 }
                 let params =
                     ConnectionParams::new(&agreement.info, agreement.headers, agreement.contexts);
@@ -321,6 +324,9 @@ where
         End::Abandoned | End::Stalled | End::Protocol(_) | End::Broken(_) => {
             warn!(error = %chain(&end), "connection closed");
         }
+    }
+    if matches!(end, End::Disconnected) {
+        export.disconnected();
     }
     // Close the export before the connection. A client may wait for the end of the connection and
     // then open the export again.

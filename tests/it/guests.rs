@@ -117,10 +117,14 @@ struct Qemu {
 
 impl Qemu {
     fn connect(cluster: &Cluster) -> Self {
-        let (socket, log) = (cluster.folder().join("socket"), cluster.folder().join("qemu.log"));
+        Self::start(cluster, "qemu", "reconnect-delay=20")
+    }
+
+    fn start(cluster: &Cluster, name: &str, option: &str) -> Self {
+        let log = cluster.folder().join(format!("{name}.log"));
         let disk = format!(
-            "driver=nbd,server.type=unix,server.path={},export=vm,reconnect-delay=20",
-            socket.display()
+            "driver=nbd,server.type=unix,server.path={}/socket,export=vm,{option}",
+            cluster.folder().display()
         );
         let mut command = Command::new(tool("qemu-io"));
         command.args(["--cache", "writeback", "--image-opts", &disk]).stdin(Stdio::piped());
@@ -185,7 +189,8 @@ fn the_volume_of_an_idle_guest_stays_in_use_until_the_guest_ends() {
         let info = cluster.info("vm");
         info["in_use_by"].is_null().then_some(()).ok_or(info)
     });
-    assert_eq!(fs::read_dir(cluster.folder().join("clients")).unwrap().count(), 0);
+    let files = fs::read_dir(cluster.folder().join("clients")).unwrap();
+    assert_eq!(Vec::from_iter(files.map(|file| file.unwrap().file_name())), ["1.users"]);
 }
 
 #[test]
@@ -201,8 +206,38 @@ fn an_idle_guest_learns_of_lost_writes_after_any_number_of_restarts() {
     server = serve_guests(&mut cluster);
     wait_for_line(&server, "cannot open the volume of an idle client");
     server.stop(BOUND);
+    server = serve_guests(&mut cluster);
+    assert!(!guest.run("read 0 4k"));
+    server.kill9();
     let _server = serve_guests(&mut cluster);
     assert!(!guest.run("read 0 4k"));
+}
+
+#[test]
+fn only_the_guest_that_has_lost_writes_gets_errors() {
+    // Version 0.2 leaves no record of its clients.
+    for has_record in [true, false] {
+        let mut cluster = single();
+        cluster.create_volume("vm", "1MiB");
+        let (mut server, mut old) = (serve_guests(&mut cluster), Qemu::connect(&cluster));
+        assert!(old.run("write -P 7 0 4k"));
+        server.kill9();
+        if !has_record {
+            fs::remove_file(cluster.folder().join("clients/1.users")).unwrap();
+        }
+        let other = cluster.serve("vm");
+        other.connect().unwrap().write_through(0, &[8; PAGE]).unwrap();
+        other.stop();
+
+        server = serve_guests(&mut cluster);
+        wait_for_line(&server, "cannot open the volume of an idle client");
+        let mut new = Qemu::start(&cluster, "new", "reconnect-delay=20");
+        assert!(new.run("read -P 8 0 4k") && new.run("write -P 9 0 4k"));
+        server.kill9();
+        let _server = serve_guests(&mut cluster);
+        assert!(!old.run("read 0 4k"));
+        assert!(new.run("read -P 9 0 4k"));
+    }
 }
 
 #[test]
