@@ -1,6 +1,7 @@
 //! `torusblk`: serves volumes to clients.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use torus_client::Failure;
@@ -11,10 +12,11 @@ use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
 use torus_frontend::attach::background::{self, Process};
 use torus_frontend::memory::Memory;
+use torus_frontend::parking::attendant;
 use torus_frontend::serve::{Guests, Sockets};
 use torus_frontend::{attach, serve};
 use torus_host::threads;
-use torus_host::{heap, helpers, logging, open_files};
+use torus_host::{hangup, heap, helpers, logging, open_files};
 
 use crate::report::{Report, cell, table};
 
@@ -144,6 +146,12 @@ enum Command {
     /// Like attach, but serve the disk in this process.
     #[command(after_help = NBD_EXAMPLES)]
     Nbd(attach::Options),
+    /// For nbdserve --keep-connections, which passes its connections on standard input.
+    #[command(hide = true)]
+    Parked {
+        #[arg(value_parser = torus_client::clock::duration)]
+        patience: Duration,
+    },
 }
 
 /// Runs a command until it is done or the process is stopped.
@@ -182,7 +190,8 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     }
     let cluster: Vec<String> = arguments.cluster.iter().map(Address::to_string).collect();
     let runtime = threads::runtime("torusblk", arguments.threads.into())?;
-    if is_disk || matches!(arguments.command, Command::Nbdserve { .. }) {
+    let is_server = is_disk || matches!(arguments.command, Command::Nbdserve { .. });
+    if is_server {
         helpers::start(arguments.helpers)?;
         // Not for the short commands: aws-lc aborts a process that exits during a handshake of another thread.
         arguments.security.clone().keep_renewing(arguments.cluster.clone())?;
@@ -191,6 +200,9 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
 
     let result = runtime.block_on(async {
         logging::follow_signals()?;
+        if is_server || matches!(arguments.command, Command::Parked { .. }) {
+            hangup::survive()?;
+        }
         match arguments.command {
             Command::Nbdserve { volumes, sockets, max_connections, guests } => {
                 let names = volumes.iter().map(Source::to_string).collect();
@@ -201,6 +213,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
             }
             Command::Detach { disk, force } => attach::detach(&disk, force).await,
             Command::List { json } => list(json),
+            Command::Parked { patience } => attendant::run(patience).await,
         }
     });
     runtime.shutdown_background();

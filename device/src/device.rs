@@ -11,6 +11,7 @@ use torus_metadata::Operation;
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 
 use crate::gate::Gate;
+use crate::position::Position;
 use crate::reopening::ReopeningVolume;
 use crate::slots::Slot;
 use crate::zeroes::{ZEROES, zero_ends};
@@ -111,6 +112,12 @@ impl Device {
     /// Whether all requests fail from now on, as when another client has used the volume.
     pub fn is_lost(&self) -> bool {
         self.is_outdated.load(Ordering::Relaxed) || self.volume.is_lost()
+    }
+
+    /// Where the next process can [resume](crate::Devices::resume) it; `None` if it [is lost](Self::is_lost).
+    pub fn position(&self) -> Option<Position> {
+        let tenure = self.volume.tenure().filter(|_| !self.is_lost())?;
+        Some(Position { volume: self.id, tenure })
     }
 
     /// Whether other hosts take turns with the volume.

@@ -10,13 +10,13 @@ use crate::slots::Slots;
 
 /// The volumes and snapshots of a cluster.
 pub struct Devices {
-    opener: Opener,
+    pub(crate) opener: Opener,
     slots: Slots,
 }
 
 impl Devices {
     pub fn new(services: Services, options: Options) -> Self {
-        Self { opener: Opener { services, options }, slots: Slots::default() }
+        Self { opener: Opener { services, options, asks_for_lock: true }, slots: Slots::default() }
     }
 
     pub fn services(&self) -> &Services {
@@ -38,10 +38,11 @@ impl Devices {
     pub async fn open_if_whole(&self, name: &str) -> Result<Device, OpenError> {
         let mut opener = self.opener.clone();
         opener.options.must_be_whole = true;
+        opener.asks_for_lock = false;
         self.open_by(&opener, name).await
     }
 
-    async fn open_by(&self, opener: &Opener, name: &str) -> Result<Device, OpenError> {
+    pub(crate) async fn open_by(&self, opener: &Opener, name: &str) -> Result<Device, OpenError> {
         let slot = self.slots.get(name);
         let mut held = slot.held.lock().await;
         let shared = match &held.volume {

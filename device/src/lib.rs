@@ -8,6 +8,7 @@ mod device;
 mod devices;
 mod gate;
 mod handover;
+mod position;
 mod reopening;
 mod slots;
 mod space;
@@ -15,4 +16,5 @@ mod zeroes;
 
 pub use device::{Device, Run};
 pub use devices::Devices;
+pub use position::{Position, Tenure};
 pub use reopening::is_transient;

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use torus_base::chain;
+use torus_blockstore::Epoch;
 use torus_client::name::{SnapshotName, Source};
 use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries, Refusal};
 use torus_volume::{
@@ -30,6 +31,7 @@ use torus_volume::{
 
 use crate::gate::Gate;
 use crate::handover;
+use crate::position::Tenure;
 
 /// The pause between attempts to open the volume again.
 const RETRY: Duration = Duration::from_millis(250);
@@ -41,6 +43,8 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) struct Opener {
     pub(crate) services: Services,
     pub(crate) options: Options,
+    /// Whether another host is asked to hand a shared volume over.
+    pub(crate) asks_for_lock: bool,
 }
 
 impl Opener {
@@ -92,9 +96,7 @@ impl Opener {
         let deadline = Instant::now() + 2 * self.options.session_ttl;
         loop {
             match self.open_once(name).await {
-                Err(OpenError::InUse { .. })
-                    if Instant::now() < deadline && !self.options.must_be_whole =>
-                {
+                Err(OpenError::InUse { .. }) if Instant::now() < deadline && self.asks_for_lock => {
                     handover::ask(view, id).await?
                 }
                 opened => return Ok((opened?, followed)),
@@ -201,8 +203,8 @@ pub fn is_transient(error: &OpenError) -> bool {
 enum State {
     /// It may have failed, and is replaced if it can be opened again.
     Open(Arc<Volume>),
-    /// It was handed to another client.
-    HandedOver,
+    /// It was handed to another client, in this epoch.
+    HandedOver(Epoch),
     /// Its users cannot go on.
     Lost,
 }
@@ -226,7 +228,7 @@ impl ReopeningVolume {
     pub(crate) fn volume(&self) -> Option<Arc<Volume>> {
         match &*self.state.borrow() {
             State::Open(volume) => Some(Arc::clone(volume)),
-            State::HandedOver | State::Lost => None,
+            State::HandedOver(_) | State::Lost => None,
         }
     }
 
@@ -236,7 +238,7 @@ impl ReopeningVolume {
         loop {
             match &*state.borrow_and_update() {
                 State::Open(volume) => return Some(Arc::clone(volume)),
-                State::HandedOver => self.is_needed.send_replace(true),
+                State::HandedOver(_) => self.is_needed.send_replace(true),
                 State::Lost => return None,
             };
             state.changed().await.ok()?;
@@ -246,6 +248,18 @@ impl ReopeningVolume {
     /// Whether its users cannot go on.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(*self.state.borrow(), State::Lost)
+    }
+
+    /// `None` if its users cannot go on.
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
+        match &*self.state.borrow() {
+            State::Open(volume) => Some(match volume.taken_ms() {
+                Some(taken_ms) => Tenure::Snapshot { taken_ms },
+                None => Tenure::Writer(volume.epoch()),
+            }),
+            State::HandedOver(epoch) => Some(Tenure::HandedOver(*epoch)),
+            State::Lost => None,
+        }
     }
 
     pub(crate) fn is_shared(&self) -> bool {
@@ -337,7 +351,7 @@ async fn keep(
     loop {
         let handed_over = async {
             handover::wanted(view, volume.id()).await;
-            state.send_replace(State::HandedOver);
+            state.send_replace(State::HandedOver(volume.epoch()));
             // Each request in flight has a reference.
             while Arc::strong_count(&volume) > 1 {
                 sleep(DRAIN_INTERVAL).await;

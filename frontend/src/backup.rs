@@ -59,7 +59,8 @@ pub async fn run(
     let clients = listeners.announce(&[backup.name()]).await?;
     let answering = stream::poll_fn(|context| received.poll_recv(context))
         .for_each_concurrent(REQUESTS, |request| answer(&reader, request, observer));
-    let serving = clients.serve(Arc::new(BackupExport { names, info, requests }), &stop, limits);
+    let serving =
+        clients.serve(Vec::new(), Arc::new(BackupExport { names, info, requests }), &stop, limits);
     tokio::select! {
         () = serving => Ok(()),
         () = answering => Ok(()),

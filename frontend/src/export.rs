@@ -10,6 +10,7 @@ use torus_host::heap;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Content, Error};
 
+use crate::exports::Token;
 use crate::idle::Remembered;
 use crate::losses::User;
 
@@ -152,6 +153,10 @@ impl Export for VolumeExport {
         if let Some(client) = &self.remembered {
             client.expect_back();
         }
+    }
+
+    fn park(&self) -> Option<Vec<u8>> {
+        Some(Token::new(&self.device, self.info.size).to_bytes())
     }
 
     async fn close(&self) {

@@ -2,6 +2,8 @@
 //! volume, which no other process can open. Snapshots, named `VOLUME@SNAPSHOT`, are read-only, and any
 //! number of processes can open them.
 
+mod resume;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use torus_metadata::{Queries, Snapshot, Volume};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
+pub(crate) use self::resume::Token;
 use crate::export::VolumeExport;
 use crate::freeze::Freezer;
 use crate::idle::{IdleClients, Remembered};
@@ -59,9 +62,13 @@ impl VolumeExports {
         self.devices.open(name).await.inspect(|device| self.losses.opened(device))
     }
 
-    /// Opens an export for a client that uses these metadata contexts. Their snapshots stay open as long.
-    async fn export(&self, name: &str, contexts: &[String]) -> Result<VolumeExport, VolumeError> {
-        let device = self.device(name).await?;
+    /// The export for a client that uses these metadata contexts. Their snapshots stay open as long.
+    async fn export(
+        &self,
+        device: Device,
+        contexts: &[String],
+    ) -> Result<VolumeExport, VolumeError> {
+        let name = device.name().to_owned();
         // A client keeps the size that it was told when it connected.
         let mut info = info_of(&device);
         info.size = self.announced_size.unwrap_or(info.size);
@@ -71,7 +78,7 @@ impl VolumeExports {
             user: device.is_shared().then(|| User::new(self.losses.clone())),
             ..VolumeExport::new(device, info)
         };
-        let volume = name.split('@').next().unwrap_or(name);
+        let volume = name.split('@').next().unwrap_or(&name);
         for context in contexts {
             let Some(snapshot) = context.strip_prefix(DIRTY_BITMAP) else { continue };
             match self.devices.open(&format!("{volume}@{snapshot}")).await {
@@ -174,8 +181,8 @@ impl Exports for VolumeExports {
         let is_held = |error: &VolumeError| {
             matches!(error, VolumeError::InUse { .. }) && Instant::now() < deadline
         };
-        let taken = retry(RETRY, || self.export(name, contexts), is_held).await;
-        match taken {
+        let take = || async { self.export(self.device(name).await?, contexts).await };
+        match retry(RETRY, take, is_held).await {
             Ok(export) => Ok(Arc::new(export)),
             Err(VolumeError::NoSuchVolume { .. } | VolumeError::NoSuchSnapshot { .. }) => {
                 Err(OpenError::Unknown)
@@ -183,6 +190,18 @@ impl Exports for VolumeExports {
             Err(VolumeError::InUse { owner, .. }) => Err(OpenError::InUse { by: owner }),
             Err(error) => Err(OpenError::Failed(Box::new(error))),
         }
+    }
+
+    async fn resume(
+        &self,
+        name: &str,
+        contexts: &[String],
+        token: &[u8],
+    ) -> Result<Arc<dyn Export>, OpenError> {
+        if !self.serves(name) {
+            return Err(OpenError::Unknown);
+        }
+        self.resume_export(name, contexts, token).await
     }
 }
 

@@ -4,17 +4,20 @@
 //! `block/nbd.c`). Each connection has a file `INODE-COOKIE.client` for that socket, with the name of the export. So the next
 //! process knows them too.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
+use nix::sys::stat::fstat;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use torus_base::chain;
 use torus_device::{Device, is_transient};
+use torus_nbd::Parked;
 
 use crate::client_socket::ClientSocket;
 use crate::export::release;
@@ -50,14 +53,22 @@ impl IdleClients {
         Ok(clients)
     }
 
-    /// Opens their volumes in the background, as one that has to wait must not delay other clients.
+    /// Opens their volumes in the background, as one that has to wait must not delay other clients. Those that are `parked`
+    /// are still connected.
     pub(crate) fn resume(
         &self,
         clients: Vec<(ClientSocket, String)>,
+        parked: &[Parked],
         exports: &Arc<VolumeExports>,
     ) {
+        let client_of =
+            |it: &Parked| ClientSocket::opposite(fstat(&it.socket).ok()?.st_ino).ok()?;
+        let connected: BTreeSet<_> =
+            parked.iter().filter_map(client_of).map(|it| it.cookie).collect();
         for (socket, name) in clients {
-            self.holds.spawn(self.clone().reopen(socket, name, Arc::clone(exports)));
+            if !connected.contains(&socket.cookie) {
+                self.holds.spawn(self.clone().reopen(socket, name, Arc::clone(exports)));
+            }
         }
     }
 

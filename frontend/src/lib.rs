@@ -14,6 +14,7 @@ mod losses;
 pub mod memory;
 pub mod nbd_address;
 pub mod nbd_security;
+pub mod parking;
 pub mod serve;
 mod sockets;
 mod threads;

@@ -1,20 +1,22 @@
 //! `torusblk nbdserve`: serves volumes to NBD clients over TCP or a unix socket, or to the one client that
 //! started it.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, OptionFuture};
 use futures::{StreamExt, stream};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::clock::duration;
 use torus_client::connection::Connection;
 use torus_device::Device;
 use torus_host::interrupt;
-use torus_nbd::ServerOptions;
+use torus_nbd::{Parked, ServerOptions};
 use torus_volume::{Error, OpenError};
 
 use crate::exports::VolumeExports;
@@ -22,6 +24,7 @@ use crate::freeze::Freezer;
 use crate::idle::IdleClients;
 use crate::losses::Losses;
 use crate::memory::{self, Memory};
+use crate::parking::Parking;
 pub use crate::sockets::Sockets;
 use crate::threads;
 
@@ -39,6 +42,10 @@ pub struct Guests {
     /// --reconnect-on-grow, and know which clients have lost writes. Each server needs its own directory for the list of its clients.
     #[arg(long, value_name = "DIRECTORY")]
     remember_clients: Option<PathBuf>,
+    /// Keep the connections open for up to TIME after the server was stopped. The next one with this option and the same
+    /// --remember-clients continues them, so their clients only pause. This does not work with TLS.
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "remember_clients")]
+    keep_connections: Option<Duration>,
     /// Run 'PROGRAM freeze VOLUME...' and 'PROGRAM thaw VOLUME...' around scheduled snapshots and backups of volumes with the
     /// label freeze=required or freeze=try.
     #[arg(long, value_name = "PROGRAM", env = "TORUS_FREEZE_HOOK")]
@@ -46,6 +53,33 @@ pub struct Guests {
     /// How long freezing and the snapshot may take together.
     #[arg(long, value_name = "TIME", env = "TORUS_FREEZE_TIMEOUT", default_value = "10s", value_parser = freeze_timeout)]
     freeze_timeout: Duration,
+}
+
+impl Guests {
+    /// Makes the server park its connections, if that is wanted, and returns those of the former one. The future passes them on.
+    async fn parking(
+        &self,
+        limits: &mut ServerOptions,
+    ) -> Result<(OptionFuture<impl Future + use<>>, Vec<Parked>), Failure> {
+        let (Some(directory), Some(patience)) = (&self.remember_clients, self.keep_connections)
+        else {
+            return Ok((None.into(), Vec::new()));
+        };
+        if limits.tls.is_some() {
+            tracing::warn!(
+                "--keep-connections has no effect with TLS: clients must connect again after a restart"
+            );
+            return Ok((None.into(), Vec::new()));
+        }
+        let (parking, parked) = Parking::open(directory, patience).await.map_err(unusable)?;
+        let (sender, connections) = mpsc::unbounded_channel();
+        limits.parking = Some(sender);
+        Ok((Some(parking.park(connections)).into(), parked))
+    }
+}
+
+fn unusable(error: io::Error) -> Failure {
+    Failure::from(error).context("cannot use the directory of --remember-clients")
 }
 
 /// The other volumes of a group wait for 30 s.
@@ -77,7 +111,7 @@ async fn serve(
     connections_per_address: usize,
     guests: Guests,
 ) -> Result<(), Failure> {
-    let limits = ServerOptions {
+    let mut limits = ServerOptions {
         max_connections: 8 * connections_per_address,
         max_connections_per_address: connections_per_address,
         max_payload_bytes: memory::for_payloads(),
@@ -92,24 +126,24 @@ async fn serve(
     let mut options = memory.options(connection.global.cluster)?;
     let view = connection.services.view.clone();
     options.snapshot_hook =
-        Some(Arc::new(Freezer::new(guests.freeze_hook, guests.freeze_timeout, view)));
+        Some(Arc::new(Freezer::new(guests.freeze_hook.clone(), guests.freeze_timeout, view)));
     let mut exports = VolumeExports::new(connection.services.clone(), &volumes, options);
     exports.announced_size = announced_size;
     exports.reconnects_on_grow = guests.reconnect_on_grow;
     exports.losses = Losses::new(guests.remember_clients.as_deref());
-    let idle = guests.remember_clients.map(|it| IdleClients::new(&it, stop.clone()));
-    let former = idle.as_ref().map(IdleClients::load).transpose().map_err(|error| {
-        Failure::from(error).context("cannot use the directory of --remember-clients")
-    })?;
+    let idle = guests.remember_clients.as_ref().map(|it| IdleClients::new(it, stop.clone()));
+    let former = idle.as_ref().map(IdleClients::load).transpose().map_err(unusable)?;
     exports.idle = idle.clone();
     let exports = Arc::new(exports);
     let held = open_all(&exports, &volumes).await?;
     let clients = listeners.announce(&volumes).await?;
+    // This is last: if the process fails to start, the connections wait for the next one.
+    let (parking, parked) = guests.parking(&mut limits).await?;
     if let Some((idle, former)) = idle.as_ref().zip(former) {
-        idle.resume(former, &exports);
+        idle.resume(former, &parked, &exports);
     }
     let closing = async {
-        clients.serve(exports, &stop, limits).await;
+        let ((), _attendant) = tokio::join!(clients.serve(parked, exports, &stop, limits), parking);
         // The only client may have left.
         stop.cancel();
         if let Some(idle) = &idle {

@@ -10,7 +10,7 @@ use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_host::output;
-use torus_nbd::{Exports, ListenError, Listener, Server, ServerOptions, Tls};
+use torus_nbd::{Exports, ListenError, Listener, Parked, Server, ServerOptions, Tls};
 
 use crate::nbd_address::{self, NbdAddress};
 use crate::nbd_security::NbdSecurity;
@@ -95,6 +95,7 @@ impl Listeners {
 impl Ready {
     pub(crate) async fn serve(
         self,
+        mut parked: Vec<Parked>,
         exports: Arc<impl Exports>,
         stop: &CancellationToken,
         limits: ServerOptions,
@@ -103,9 +104,19 @@ impl Ready {
             let stream = tokio::io::join(tokio::io::stdin(), tokio::io::stdout());
             Server::serve_client(stream, exports, stop.clone(), limits).await;
         } else {
-            let serve =
-                |listener| Server::serve(listener, exports.clone(), stop.clone(), limits.clone());
-            futures::future::join_all(self.0.into_iter().map(serve)).await;
+            let serve = |listener: Listener| {
+                let own = parked.extract_if(.., |it| listener.suits(it)).collect();
+                Server::serve_parked(listener, own, exports.clone(), stop.clone(), limits.clone())
+            };
+            let serving = futures::future::join_all(self.0.into_iter().map(serve));
+            if !parked.is_empty() {
+                let count = std::mem::take(&mut parked).len();
+                tracing::warn!(
+                    count,
+                    "closed parked connections: this server has no socket of their kind"
+                );
+            }
+            serving.await;
         }
     }
 }

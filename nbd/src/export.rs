@@ -169,6 +169,12 @@ pub trait Export: Send + Sync + 'static {
         std::future::pending().await
     }
 
+    /// Called before [`close`](Self::close) if the connection is [parked](crate::ServerOptions::parking). Returns the token for
+    /// [`Exports::resume`]. With `None`, the connection is closed.
+    fn park(&self) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Called after the client has disconnected. No other call is running or follows.
     async fn close(&self);
 }
@@ -193,6 +199,18 @@ pub trait Exports: Send + Sync + 'static {
 
     /// Opens an export for one connection, whose client has selected these metadata contexts.
     async fn open(&self, name: &str, contexts: &[String]) -> Result<Arc<dyn Export>, OpenError>;
+
+    /// Opens the export of a connection that was [parked](Export::park) with this token. It must have the description that the
+    /// client knows. [`OpenError::Unknown`] closes the connection; after other errors, the call is repeated.
+    async fn resume(
+        &self,
+        name: &str,
+        contexts: &[String],
+        token: &[u8],
+    ) -> Result<Arc<dyn Export>, OpenError> {
+        let _ = token;
+        self.open(name, contexts).await
+    }
 }
 
 impl From<ExportError> for OpenError {

@@ -72,6 +72,11 @@ impl Inbox {
         self.missing
     }
 
+    /// The bytes that were not taken yet.
+    pub(crate) fn received(&self) -> &[u8] {
+        &self.received
+    }
+
     /// Whether a request is received only partially.
     pub(crate) fn is_inside_request(&self) -> bool {
         self.missing > 0 || !self.received.is_empty()

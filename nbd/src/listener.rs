@@ -12,6 +12,8 @@ use nix::sys::socket::{
 };
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
+use crate::Parked;
+
 /// The idle time before TCP keep-alive probes. Without them, a client that disappeared would keep
 /// its export open forever.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
@@ -57,6 +59,16 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
+    /// Takes over a connection that another process has accepted.
+    pub(crate) fn adopt(socket: OwnedFd) -> io::Result<Self> {
+        if is_unix(&socket)? {
+            return Ok(Self::Unix(UnixStream::from_std(socket.into())?));
+        }
+        let stream = TcpStream::from_std(socket.into())?;
+        let peer = stream.peer_addr()?;
+        Ok(Self::Tcp(stream, peer))
+    }
+
     /// The client's IP address, if it has one.
     pub(crate) fn client(&self) -> Option<IpAddr> {
         match self {
@@ -123,14 +135,13 @@ impl Listener {
             if !getsockopt(&socket, sockopt::AcceptConn)? {
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            let address: SockaddrStorage = getsockname(socket.as_raw_fd())?;
-            Ok(match address.family() {
-                Some(AddressFamily::Unix) => {
+            Ok(match is_unix(&socket)? {
+                true => {
                     let listener = std::os::unix::net::UnixListener::from(socket);
                     listener.set_nonblocking(true)?;
                     Kind::Unix { listener: UnixListener::from_std(listener)?, _file: None }
                 }
-                _ => {
+                false => {
                     let listener = std::net::TcpListener::from(socket);
                     listener.set_nonblocking(true)?;
                     Kind::Tcp(TcpListener::from_std(listener)?)
@@ -148,6 +159,11 @@ impl Listener {
         }
     }
 
+    /// Whether the connection is of this listener's kind: over TCP, or on a unix socket.
+    pub fn suits(&self, parked: &Parked) -> bool {
+        is_unix(&parked.socket).is_ok_and(|it| it == matches!(self.0, Kind::Unix { .. }))
+    }
+
     pub(crate) async fn accept(&self) -> io::Result<Connection> {
         match &self.0 {
             Kind::Tcp(listener) => {
@@ -158,6 +174,11 @@ impl Listener {
             Kind::Unix { listener, .. } => Ok(Connection::Unix(listener.accept().await?.0)),
         }
     }
+}
+
+fn is_unix(socket: &OwnedFd) -> io::Result<bool> {
+    let address: SockaddrStorage = getsockname(socket.as_raw_fd())?;
+    Ok(address.family() == Some(AddressFamily::Unix))
 }
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {

@@ -55,6 +55,12 @@ impl Outbox {
         self.size() == 0
     }
 
+    /// A copy of the queued bytes.
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
+        let pieces = self.pieces.iter().map(Bytes::as_ref).chain([&self.tail[..]]);
+        Vec::from_iter(pieces).concat()
+    }
+
     /// Discards all queued bytes.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();

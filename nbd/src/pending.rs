@@ -11,17 +11,19 @@ use futures::future::{BoxFuture, try_join_all};
 use crate::check::Command;
 use crate::progress::Begun;
 use crate::wire::reply::RequestId;
+use crate::wire::request::RequestHeader;
 use crate::{Errno, Export, ExportError, Extent, ReadPiece};
 
 /// Longer ranges than this are trimmed and zeroed in slices, so that the operation can stop when
 /// the client disconnects.
 const SLICE: u64 = 128 << 20;
 
-/// The parts of a request that its reply needs.
+/// A valid request without its payload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestInfo {
     pub(crate) id: RequestId,
     pub(crate) command: Command,
+    pub(crate) header: RequestHeader,
 }
 
 impl RequestInfo {
@@ -62,7 +64,8 @@ enum Work<'e> {
 
 /// A request that an export executes. Only the export's future is allocated for it.
 pub(crate) struct PendingRequest<'e> {
-    request: RequestInfo,
+    pub(crate) request: RequestInfo,
+    pub(crate) payload: Bytes,
     work: Work<'e>,
     /// Set if it did not complete at once.
     pub(crate) begun: Option<Begun>,
@@ -79,7 +82,9 @@ impl<'e> PendingRequest<'e> {
     ) -> Self {
         let work = match request.command {
             Command::Read { offset, length, .. } => Work::Read(export.read(offset, length)),
-            Command::Write { offset, fua, .. } => Work::Unit(export.write(offset, payload, fua)),
+            Command::Write { offset, fua, .. } => {
+                Work::Unit(export.write(offset, payload.clone(), fua))
+            }
             Command::Flush => Work::Unit(export.flush()),
             Command::Trim { offset, length, fua } => {
                 let slices = Slices { offset, length, fua };
@@ -105,7 +110,7 @@ impl<'e> PendingRequest<'e> {
             }
             Command::Nothing | Command::Disconnect => Work::Nothing,
         };
-        Self { request, work, begun: None }
+        Self { request, payload, work, begun: None }
     }
 }
 

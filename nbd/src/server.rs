@@ -1,5 +1,7 @@
 //! The server: accepts connections, serves them, and shuts them down in an orderly way.
 
+mod parking;
+
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -18,10 +21,11 @@ use crate::check::ConnectionParams;
 use crate::handshake::{Encryption, Handshake};
 use crate::listener::{Connection, Listener};
 use crate::negotiate::{Negotiated, Next, negotiate};
+use crate::parked::{Backlog, Parked, State};
 use crate::places::{Permit, Places};
 use crate::reservation::Budget;
 use crate::roaming::{Helpers, Movable, Roaming, Socket};
-use crate::siblings::{Families, Siblings};
+use crate::siblings::{Families, Member, Siblings};
 use crate::tls::exports_for;
 use crate::transmission::{End, Settings, transmit};
 use crate::wire::Headers;
@@ -55,6 +59,15 @@ pub struct ServerOptions {
     /// All clients must use TLS, with certificates.
     pub tls: Option<Tls>,
     pub helpers: Helpers,
+    /// At a shutdown, the connections are sent here instead of being closed. Those with TLS cannot be: their keys are in this
+    /// process.
+    pub parking: Option<UnboundedSender<Parked>>,
+}
+
+impl ServerOptions {
+    fn parks(&self) -> bool {
+        self.parking.is_some() && self.tls.is_none()
+    }
 }
 
 impl Default for ServerOptions {
@@ -68,6 +81,7 @@ impl Default for ServerOptions {
             max_payload_bytes: 1 << 30,
             tls: None,
             helpers: Helpers::default(),
+            parking: None,
         }
     }
 }
@@ -85,37 +99,34 @@ impl Server {
         shutdown: CancellationToken,
         options: ServerOptions,
     ) {
+        Self::serve_parked(listener, Vec::new(), exports, shutdown, options).await;
+    }
+
+    /// Like [`serve`](Self::serve), and continues the connections that a former server has [parked](ServerOptions::parking).
+    pub async fn serve_parked(
+        listener: Listener,
+        parked: Vec<Parked>,
+        exports: Arc<dyn Exports>,
+        shutdown: CancellationToken,
+        options: ServerOptions,
+    ) {
         let (mut places, families) = (Places::default(), Families::default());
         let budget = Budget::new(options.max_payload_bytes);
+        // A client in its handshake may go on, so that its connection can be parked.
+        let end_handshakes =
+            if options.parks() { CancellationToken::new() } else { shutdown.child_token() };
         let options = Arc::new(options);
-        let mut connections = JoinSet::new();
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => break,
-                Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                    reap(ended);
-                    continue;
-                }
-                accepted = listener.accept() => accepted,
-            };
-            let connection = match accepted {
-                Ok(connection) => connection,
-                Err(error) => {
-                    accept_failed(&error, &shutdown).await;
-                    continue;
-                }
-            };
+        let mut start = |connection: Connection, state, tasks: &mut JoinSet<()>| {
             let place = match places.take(connection.client(), &options) {
                 Ok(place) => place,
                 Err(full) => {
-                    warn!(client = connection.name(), "rejected a connection: {full}");
-                    continue;
+                    return warn!(client = connection.name(), "rejected a connection: {full}");
                 }
             };
             let context = ConnectionContext {
                 exports: Arc::clone(&exports),
                 shutdown: shutdown.clone(),
+                end_handshake: end_handshakes.clone(),
                 options: Arc::clone(&options),
                 budget: budget.clone(),
                 socket: Some(connection.socket()),
@@ -125,20 +136,28 @@ impl Server {
                 roaming: Roaming::new(&options.helpers),
                 _permit: place,
             };
-            match connection {
-                Connection::Tcp(stream, peer) => {
-                    let span = debug_span!("nbd", %peer);
-                    connections.spawn(context.roam(stream, span));
-                }
-                Connection::Unix(stream) => {
-                    connections.spawn(context.roam(stream, debug_span!("nbd")));
-                }
+            context.spawn(connection, state, tasks);
+        };
+        let mut connections = JoinSet::new();
+        for (connection, state) in parked.into_iter().filter_map(parking::unpack) {
+            start(connection, Some(state), &mut connections);
+        }
+        loop {
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => break,
+                Some(ended) = connections.join_next(), if !connections.is_empty() => reap(ended),
+                accepted = listener.accept() => match accepted {
+                    Ok(connection) => start(connection, None, &mut connections),
+                    Err(error) => accept_failed(&error, &shutdown).await,
+                },
             }
         }
         // Stop listening before waiting for existing clients.
         drop(listener);
-        while let Some(ended) = connections.join_next().await {
-            reap(ended);
+        if timeout(options.handshake_timeout, reap_all(&mut connections)).await.is_err() {
+            end_handshakes.cancel();
+            reap_all(&mut connections).await;
         }
     }
 
@@ -155,6 +174,7 @@ impl Server {
         let budget = Budget::new(options.max_payload_bytes);
         let context = ConnectionContext {
             exports,
+            end_handshake: shutdown.clone(),
             shutdown,
             options: Arc::new(options),
             budget,
@@ -188,6 +208,7 @@ impl Server {
             let params = ConnectionParams::new(&export.info(), Headers::Simple, Vec::new());
             let settings = Settings {
                 shutdown: &shutdown,
+                parks: false,
                 roaming: &roaming,
                 budget: Budget::new(options.max_payload_bytes),
                 // The kernel is trusted, and losing its connection would interrupt the users of the
@@ -197,10 +218,19 @@ impl Server {
                 member: Some(siblings.join(stream.as_raw_fd())),
                 progress: Some(progress),
             };
-            let stream = Movable::new(stream, &roaming);
-            serve_requests(stream, BytesMut::new(), export, params, settings).await
+            let mut stream = Movable::new(stream, &roaming);
+            let end =
+                transmit(&mut stream, Backlog::default(), export.as_ref(), params, settings).await;
+            close(stream, export.as_ref(), &end).await;
+            end
         });
         matches!(serving.await, End::Disconnected)
+    }
+}
+
+async fn reap_all(connections: &mut JoinSet<()>) {
+    while let Some(ended) = connections.join_next().await {
+        reap(ended);
     }
 }
 
@@ -223,6 +253,7 @@ async fn accept_failed(error: &io::Error, shutdown: &CancellationToken) {
 struct ConnectionContext {
     exports: Arc<dyn Exports>,
     shutdown: CancellationToken,
+    end_handshake: CancellationToken,
     options: Arc<ServerOptions>,
     budget: Budget,
     /// Is open until the connection has ended.
@@ -236,9 +267,22 @@ struct ConnectionContext {
 }
 
 impl ConnectionContext {
-    async fn roam(self, stream: impl Socket, span: Span) {
-        let stream = Movable::new(stream, &self.roaming);
-        Arc::clone(&self.roaming).run(self.run(stream).instrument(span)).await;
+    /// `state` is that of a parked connection.
+    fn spawn(self, connection: Connection, state: Option<State>, tasks: &mut JoinSet<()>) {
+        match connection {
+            Connection::Tcp(stream, peer) => {
+                tasks.spawn(self.roam(stream, state, debug_span!("nbd", %peer)))
+            }
+            Connection::Unix(stream) => tasks.spawn(self.roam(stream, state, debug_span!("nbd"))),
+        };
+    }
+
+    async fn roam(self, stream: impl Socket, state: Option<State>, span: Span) {
+        let (stream, roaming) = (Movable::new(stream, &self.roaming), Arc::clone(&self.roaming));
+        match state {
+            Some(state) => roaming.run(self.resume(stream, state).instrument(span)).await,
+            None => roaming.run(self.run(stream).instrument(span)).await,
+        }
     }
 
     async fn run<S>(mut self, stream: S)
@@ -274,28 +318,15 @@ impl ConnectionContext {
     {
         let (exports, time_limit) = (self.exports.as_ref(), self.options.handshake_timeout);
         let negotiated =
-            negotiate(&mut stream, handshake, out, exports, &self.shutdown, time_limit).await;
+            negotiate(&mut stream, handshake, out, exports, &self.end_handshake, time_limit).await;
         match negotiated {
             Ok(Next::StartTls(handshake)) => return Some((stream, handshake)),
             Ok(Next::Serve(Negotiated { name, export, agreement, input })) => {
-                if let Some(inode) = self.inode {
-                    export.connected_locally(inode);
-                }
-                if let Some(process) = self.process {
-                    export.connected_from(process);
-                }
                 let params =
                     ConnectionParams::new(&agreement.info, agreement.headers, agreement.contexts);
-                let settings = Settings {
-                    shutdown: &self.shutdown,
-                    roaming: &self.roaming,
-                    budget: self.budget.clone(),
-                    stall_timeout: Some(self.options.stall_timeout),
-                    drain_timeout: self.options.drain_timeout,
-                    member: self.socket.map(|socket| self.families.of(&name).join(socket)),
-                    progress: None,
-                };
-                serve_requests(stream, input, export, params, settings).await;
+                let backlog = Backlog { input: input.into(), output: Vec::new() };
+                let member = self.join(&name);
+                self.serve(stream, name, export, params, backlog, member).await;
             }
             Err(error) => {
                 debug!(error = %chain(&error), "the handshake failed");
@@ -304,25 +335,66 @@ impl ConnectionContext {
         }
         None
     }
+
+    fn join(&self, name: &str) -> Option<Member> {
+        self.socket.map(|socket| self.families.of(name).join(socket))
+    }
+
+    async fn serve<S>(
+        &self,
+        mut stream: S,
+        name: String,
+        export: Arc<dyn Export>,
+        params: ConnectionParams,
+        backlog: Backlog,
+        member: Option<Member>,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + Send,
+    {
+        if let Some(inode) = self.inode {
+            export.connected_locally(inode);
+        }
+        if let Some(process) = self.process {
+            export.connected_from(process);
+        }
+        let settings = Settings {
+            shutdown: &self.shutdown,
+            parks: self.options.parks() && self.socket.is_some(),
+            roaming: &self.roaming,
+            budget: self.budget.clone(),
+            stall_timeout: Some(self.options.stall_timeout),
+            drain_timeout: self.options.drain_timeout,
+            member,
+            progress: None,
+        };
+        let mut end =
+            transmit(&mut stream, backlog, export.as_ref(), params.clone(), settings).await;
+        if let End::Parked(backlog) = &mut end
+            && let Some(token) = export.park()
+        {
+            let ConnectionParams { headers, contexts, .. } = params;
+            self.park(&State { name, headers, contexts, token, backlog: std::mem::take(backlog) });
+        }
+        close(stream, export.as_ref(), &end).await;
+    }
 }
 
-async fn serve_requests<S>(
-    mut stream: S,
-    input: BytesMut,
-    export: Arc<dyn Export>,
-    params: ConnectionParams,
-    settings: Settings<'_>,
-) -> End
+/// Closes the export and the stream of a transmission that has ended.
+async fn close<S>(mut stream: S, export: &dyn Export, end: &End)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    let end = transmit(&mut stream, input, export.as_ref(), params, settings).await;
-    match &end {
-        End::Disconnected | End::Eof | End::Drained | End::Replaced | End::Orphaned => {
+    match end {
+        End::Disconnected
+        | End::Eof
+        | End::Drained
+        | End::Parked(_)
+        | End::Replaced
+        | End::Orphaned => {
             debug!(%end, "connection closed");
         }
         End::Abandoned | End::Stalled | End::Protocol(_) | End::Broken(_) => {
-            warn!(error = %chain(&end), "connection closed");
+            warn!(error = %chain(end), "connection closed");
         }
     }
     if matches!(end, End::Disconnected) {
@@ -332,13 +404,17 @@ where
     // then open the export again.
     export.close().await;
     match end {
-        End::Broken(_) | End::Stalled | End::Eof | End::Replaced | End::Orphaned => {}
+        End::Broken(_)
+        | End::Stalled
+        | End::Eof
+        | End::Parked(_)
+        | End::Replaced
+        | End::Orphaned => {}
         End::Disconnected => drop(stream.shutdown().await),
         End::Drained | End::Abandoned | End::Protocol(_) => {
             close_gracefully(&mut stream).await;
         }
     }
-    end
 }
 
 /// Shuts down the sending side, then reads and discards data for up to [`LINGER`].

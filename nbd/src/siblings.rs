@@ -97,6 +97,14 @@ fn watched(socket: RawFd) -> libc::pollfd {
     libc::pollfd { fd: socket, events: libc::POLLRDHUP, revents: 0 }
 }
 
+/// Whether the client has closed this socket, which must be open here.
+pub(crate) fn is_closed(socket: RawFd) -> bool {
+    let mut socket = watched(socket);
+    // SAFETY: it is one entry.
+    unsafe { libc::poll(&raw mut socket, 1, 0) };
+    socket.revents & CLOSED != 0
+}
+
 /// A connection among its siblings. It must be dropped after its requests.
 pub(crate) struct Member {
     siblings: Siblings,
@@ -116,10 +124,7 @@ impl Member {
 
     /// Whether the client has closed this connection, although its last requests may not have been received yet.
     pub(crate) fn is_closed(&self) -> bool {
-        let mut socket = watched(self.socket);
-        // SAFETY: it is one entry. The socket is open as long as its member exists.
-        unsafe { libc::poll(&raw mut socket, 1, 0) };
-        socket.revents & CLOSED != 0
+        is_closed(self.socket)
     }
 
     /// New requests were received, which may repeat those of a sibling.

@@ -12,8 +12,9 @@
 //!
 //! After the start of a shutdown, no request is received. QEMU and the kernel repeat requests
 //! without a reply on their next connection, but pass on every error, even `ESHUTDOWN`, as a disk
-//! error.
+//! error. For clients that do not connect again, a connection can be [parked](park) instead.
 
+mod park;
 mod reply;
 mod stalls;
 #[cfg(test)]
@@ -26,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -39,7 +40,8 @@ use tokio_util::sync::CancellationToken;
 use crate::check::{Command, ConnectionParams, check};
 use crate::inbox::Inbox;
 use crate::outbox::Outbox;
-use crate::pending::{Finished, PendingRequest, RequestInfo};
+use crate::parked::Backlog;
+use crate::pending::{Finished, Outcome, PendingRequest, RequestInfo};
 use crate::reservation::{Budget, Reservation};
 use crate::roaming::Roaming;
 use crate::siblings::Member;
@@ -57,6 +59,8 @@ const MAX_UNSENT: usize = 4 << 20;
 /// The limits of a connection, and the shutdown signal of its server.
 pub(crate) struct Settings<'e> {
     pub(crate) shutdown: &'e CancellationToken,
+    /// Whether a shutdown ends with [`End::Parked`].
+    pub(crate) parks: bool,
     pub(crate) roaming: &'e Roaming,
     pub(crate) budget: Budget,
     /// See [`ServerOptions::stall_timeout`](crate::ServerOptions::stall_timeout).
@@ -80,6 +84,8 @@ pub(crate) enum End {
     Drained,
     #[error("the server is shutting down and has aborted requests in flight")]
     Abandoned,
+    #[error("the server is shutting down, and the next one continues")]
+    Parked(Backlog),
     #[error("the client has closed the connection, and goes on with another one")]
     Replaced,
     #[error("the client of a shared export has closed the connection")]
@@ -93,10 +99,10 @@ pub(crate) enum End {
 }
 
 /// Serves the requests of a connection until it ends. All requests are finished then, except after
-/// [`End::Abandoned`], [`End::Replaced`] and [`End::Orphaned`], which drop them.
+/// [`End::Abandoned`], [`End::Parked`], [`End::Replaced`] and [`End::Orphaned`], which drop them.
 pub(crate) async fn transmit<S>(
     stream: &mut S,
-    input: BytesMut,
+    backlog: Backlog,
     export: &dyn Export,
     params: ConnectionParams,
     settings: Settings<'_>,
@@ -111,7 +117,7 @@ where
         stop: &stop,
         roaming: settings.roaming,
         params: &params,
-        inbox: Inbox::new(input, params.is_extended()),
+        inbox: Inbox::new(Bytes::from(backlog.input).into(), params.is_extended()),
         outbox: Outbox::default(),
         receiving: Receiving::Header,
         in_flight: FuturesUnordered::new(),
@@ -124,14 +130,14 @@ where
         stalls: Stalls::default(),
         aborted: false,
         is_leaving: false,
+        is_parking: false,
+        unfinished: Vec::new(),
         end: None,
         member: settings.member,
     };
-    let shutdown = settings.shutdown;
-    transmission.controls.push(Box::pin(async {
-        shutdown.cancelled().await;
-        Control::Shutdown
-    }));
+    transmission.outbox.push(backlog.output.into());
+    let on_shutdown = if settings.parks { Control::Park } else { Control::Shutdown };
+    transmission.controls.push(Box::pin(settings.shutdown.cancelled().map(|()| on_shutdown)));
     transmission.controls.push(Box::pin(export.outdated().map(|()| Control::Shutdown)));
     if let Some(member) = &transmission.member {
         let replaced = member.ended().map(|()| Control::Replaced);
@@ -147,6 +153,7 @@ enum Control {
     Tick,
     Progress,
     Shutdown,
+    Park,
     DrainOver,
     Replaced,
 }
@@ -189,6 +196,9 @@ struct Transmission<'e, S> {
     aborted: bool,
     /// The client has sent a request to disconnect, which may not have been processed yet.
     is_leaving: bool,
+    is_parking: bool,
+    /// Long requests that a shutdown has ended early.
+    unfinished: Vec<RequestHeader>,
     end: Option<End>,
     /// The last field, because siblings wait until the requests are dropped.
     member: Option<Member>,
@@ -216,6 +226,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
             let idle = self.in_flight.is_empty() && self.outbox.is_empty();
             if idle && let Some(end) = self.end.take() {
                 return Poll::Ready(end);
+            }
+            if self.in_flight.is_empty() && self.is_paused() {
+                return Poll::Ready(self.park());
             }
             if !progress {
                 return Poll::Pending;
@@ -251,15 +264,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
     fn control(&mut self, control: &Control) -> Option<End> {
         match control {
             Control::Shutdown => {
-                self.stop.store(true, Ordering::Relaxed);
                 self.stop_receiving(End::Drained);
-                let drain_timeout = self.drain_timeout;
-                self.controls.push(Box::pin(async move {
-                    sleep(drain_timeout).await;
-                    Control::DrainOver
-                }));
+                self.drain();
                 None
             }
+            Control::Park => {
+                self.is_parking = true;
+                self.reservation.stop_waiting();
+                self.drain();
+                None
+            }
+            Control::DrainOver if self.is_paused() => Some(self.park()),
             Control::DrainOver => Some(End::Abandoned),
             Control::Replaced => Some(End::Replaced),
             Control::Progress => {
@@ -268,10 +283,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
             }
             Control::Tick => {
                 self.next_tick();
-                self.check_stall();
+                if !self.is_paused() {
+                    self.check_stall();
+                }
                 None
             }
         }
+    }
+
+    /// Gives the requests in flight a limited time.
+    fn drain(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.controls.push(Box::pin(sleep(self.drain_timeout).map(|()| Control::DrainOver)));
     }
 
     fn next_tick(&mut self) {
@@ -331,6 +354,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
 
     fn finish(&mut self, finished: Finished) {
         self.in_flight_bytes -= finished.request.cost();
+        if matches!(finished.result, Ok(Outcome::Unfinished)) {
+            self.unfinished.push(finished.request.header);
+        }
         if !self.aborted {
             reply::finished(&mut self.outbox, self.params, finished);
         }
@@ -345,6 +371,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
         let mut progress = false;
         loop {
             match self.receiving {
+                _ if self.is_paused() => return progress,
                 Receiving::Header if self.can_process() => match self.inbox.header() {
                     Ok(Some(header)) => self.process_header(&header),
                     Ok(None) => return progress,
@@ -390,7 +417,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
                 self.stop_receiving(End::Disconnected);
             }
             Ok(command) => {
-                self.receiving = Receiving::Waiting(RequestInfo { id, command });
+                self.receiving = Receiving::Waiting(RequestInfo { id, command, header: *header });
             }
             Err(errno) => {
                 if header.has_payload(is_extended) {
@@ -444,6 +471,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
     /// Receives data once, if more is needed.
     fn receive(&mut self, cx: &mut Context<'_>) -> bool {
         match self.receiving {
+            _ if self.is_paused() => return false,
             Receiving::Payload(..) | Receiving::Rejected { .. } => {}
             Receiving::Header if self.can_process() => {}
             Receiving::Header | Receiving::Waiting(_) | Receiving::Closed => return false,

@@ -8,16 +8,22 @@ pub(crate) mod request;
 
 use crate::ExportInfo;
 
+use minicbor::{Decode, Encode};
+
 /// The headers of the messages in the transmission phase.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
 pub(crate) enum Headers {
     /// A reply has a single, simple header.
     #[default]
+    #[n(0)]
     Simple,
     /// A reply consists of chunks (section "Structured reply chunk message").
+    #[n(1)]
     Structured,
     /// Like structured, with lengths of 64 bits in requests and replies (section "Extended reply chunk
     /// message").
+    #[n(2)]
     Extended,
 }
 

@@ -1,5 +1,7 @@
 //! What a server does for virtual machines: it freezes them for backups, lets their disks grow, and remembers idle ones.
 
+mod restarts;
+
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
@@ -144,13 +146,17 @@ impl Qemu {
     }
 }
 
-/// Like `torus-vm.service`.
+/// Like `torus-vm.service`, but a stop closes the connections.
 fn serve_guests(cluster: &mut Cluster) -> Process {
+    serve_guests_with(cluster, "")
+}
+
+fn serve_guests_with(cluster: &mut Cluster, options: &str) -> Process {
     let line = format!(
-        "nbdserve --shared --reconnect-on-grow --unix {0}/socket --remember-clients {0}/clients --journal {0}/journal",
+        "nbdserve --shared --reconnect-on-grow --unix {0}/socket --remember-clients {0}/clients --journal {0}/journal {options}",
         cluster.folder().display()
     );
-    let server = cluster.torusblk(&Vec::from_iter(line.split(' ')));
+    let server = cluster.torusblk(&Vec::from_iter(line.split_whitespace()));
     wait_for_line(&server, "Ready.");
     server
 }

@@ -26,7 +26,7 @@ pub(super) fn error(outbox: &mut Outbox, params: &ConnectionParams, id: RequestI
 /// Replies to a request that the export has completed.
 pub(super) fn finished(outbox: &mut Outbox, params: &ConnectionParams, finished: Finished) {
     let Finished { request, result } = finished;
-    let RequestInfo { id, command } = request;
+    let RequestInfo { id, command, .. } = request;
     let failed = match (result, command) {
         (Ok(Outcome::Data(data)), Command::Read { offset, length, whole }) => {
             let found = data.iter().map(ReadPiece::size).sum::<u64>();

@@ -1,6 +1,7 @@
 //! Tests of the transmission phase over an in-memory pipe.
 
 mod bounds;
+mod parking;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -76,13 +77,14 @@ impl Client {
             let settings = Settings {
                 roaming: &Roaming::new(&crate::Helpers::default()),
                 shutdown: &token,
+                parks: false,
                 budget,
                 stall_timeout: Some(Duration::from_secs(30)),
                 drain_timeout: Duration::from_secs(30),
                 member: None,
                 progress: Some(known),
             };
-            transmit(&mut far, BytesMut::new(), export.as_ref(), params, settings).await
+            transmit(&mut far, Backlog::default(), export.as_ref(), params, settings).await
         });
         Self { headers, stream, served, shutdown, progress, cookie: 0 }
     }

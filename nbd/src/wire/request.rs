@@ -13,7 +13,7 @@
 //! followed by a payload of this length if the flag `FLAG_PAYLOAD_LEN` is set. Writes always have one: QEMU 10
 //! does not set the flag.
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 
 const MAGIC: u32 = 0x2560_9513;
 const EXTENDED_MAGIC: u32 = 0x21e4_1c71;
@@ -84,19 +84,15 @@ impl RequestHeader {
         self.command == CMD_WRITE || (extended && self.flags & FLAG_PAYLOAD_LEN != 0)
     }
 
-    #[cfg(test)]
+    /// The bytes that [`take`](Self::take) has made it of.
     pub(crate) fn encode(&self, extended: bool) -> Vec<u8> {
-        use bytes::BufMut;
         let mut bytes = Vec::new();
         bytes.put_u32(if extended { EXTENDED_MAGIC } else { MAGIC });
         bytes.put_u16(self.flags);
         bytes.put_u16(self.command);
         bytes.put_u64(self.cookie);
         bytes.put_u64(self.offset);
-        match extended {
-            true => bytes.put_u64(self.length),
-            false => bytes.put_u32(u32::try_from(self.length).unwrap()),
-        }
+        bytes.put_uint(self.length, if extended { 8 } else { 4 });
         bytes
     }
 }

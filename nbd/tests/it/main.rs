@@ -8,5 +8,6 @@
 
 mod clients;
 mod limits;
+mod parking;
 mod repeats;
 mod serving;

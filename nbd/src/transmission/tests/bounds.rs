@@ -20,14 +20,14 @@ use crate::{Errno, Export, ExportError, ExportInfo, ReadPiece};
 
 /// An export that records its requests in order, and blocks each of them until the test permits it
 /// to continue.
-struct BlockingExport {
+pub(super) struct BlockingExport {
     inner: MemoryDisk,
-    permits: Semaphore,
+    pub(super) permits: Semaphore,
     seen: Mutex<Vec<String>>,
 }
 
 impl BlockingExport {
-    fn new(size: u64) -> Arc<Self> {
+    pub(super) fn new(size: u64) -> Arc<Self> {
         let permits = Semaphore::new(0);
         Arc::new(Self { inner: MemoryDisk::new(size), permits, seen: Mutex::default() })
     }
