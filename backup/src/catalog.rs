@@ -66,7 +66,7 @@ impl Store {
         backups.sort_by_key(|it| (it.volume.name.clone(), it.cluster, it.number));
         let warnings = damaged.iter().map(|error| {
             format!(
-                "A backup is lost with its manifest: {}. Repair or delete that in the store.",
+                "A backup is lost with its manifest: {}. Repair that in the store; deleting it gives the backup up.",
                 error.line()
             )
         });

@@ -118,7 +118,7 @@ pub enum Error {
     #[error("cannot read {url}")]
     Source { url: String, source: Cause },
     #[error(
-        "{url} has changed since the import began; restore its former content, or delete the volume and import it again"
+        "{url} has changed since the import began; restore its former content, or import it again under another name: deleting this volume loses what was written to it"
     )]
     SourceChanged { url: String },
     #[error(

@@ -62,8 +62,8 @@ pub enum Error {
     /// One of the files that name the peer, its cluster or its store is damaged, or another program wrote
     /// it. Each of them can be restored from the others.
     #[error(
-        "{} is damaged, or not from Torus; if this is the data directory of a peer with blocks, delete this \
-         file, and torusd restores it", .path.display()
+        "{} is damaged, or not from Torus; if this is the data directory of a peer with blocks, move this \
+         file out of it, and torusd restores it", .path.display()
     )]
     Unusable { path: PathBuf },
     /// A file of another release. It was not changed.
@@ -74,7 +74,8 @@ pub enum Error {
     OtherPeer { path: PathBuf, found: PeerId, expected: PeerId },
     /// The blocks belong to another cluster, whose volumes may have the same IDs.
     #[error(
-        "the blocks in {} belong to cluster {found}, not to {expected}; use an empty data directory",
+        "the blocks in {} belong to cluster {found}, not to {expected}; check which disk is mounted there, or \
+         use another data directory",
         .dir.display()
     )]
     OtherCluster { dir: PathBuf, found: uuid::Uuid, expected: uuid::Uuid },

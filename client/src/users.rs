@@ -124,7 +124,7 @@ fn create_file(path: &Path) -> Result<File, Failure> {
     created.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
             Failure::new(Code::AlreadyExists, format!("{} exists", path.display()))
-                .with_hint("remove it, or choose another file with --output")
+                .with_hint("move it aside, or choose another file with --output")
         }
         _ => Failure::failed(format!("cannot create {}: {error}", path.display())),
     })

@@ -45,11 +45,12 @@ fn on_blocks(error: &BlockError) -> Option<&'static str> {
         },
         BlockError::InUse { .. } => "stop that process, or use another --data-dir",
         BlockError::Damaged { .. } => {
-            "check the disk; if the data is lost, start with an empty data directory as a new peer"
+            "check the disk; if that does not help, start a new peer in another data directory, and keep this one until \
+             'torusctl status' says that the cluster is healthy"
         }
         BlockError::Version { .. } => "start the version of Torus that wrote it",
         BlockError::OtherPeer { .. } => {
-            "move the file back to its own data directory, or start with an empty one"
+            "move the file back to its own data directory, or use another --data-dir"
         }
         BlockError::UsedExceeds { .. } | BlockError::Shrink { .. } => {
             "use the previous --size, or a larger one"

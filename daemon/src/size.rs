@@ -36,8 +36,8 @@ enum SizeError {
     )]
     NoRoom { size: Bytes, missing: Bytes, free: Bytes, dir: PathBuf },
     #[error(
-        "{} contains blocks, which --no-storage would hide: start without it, or remove the peer from the \
-         cluster and start with an empty data directory", .dir.display()
+        "{} contains blocks, which --no-storage would hide: start without it, or move the blocks to other \
+         peers with 'torusctl peer remove', and use another data directory", .dir.display()
     )]
     HasBlocks { dir: PathBuf },
     #[error("cannot get the size of the file system of {}; check that its disk is mounted", .dir.display())]

@@ -293,7 +293,7 @@ fn a_flipped_bit_or_a_lost_file_keeps_no_peer_from_its_blocks() {
         fs::write(&path, vec![b'x'; intact.len()]).unwrap();
         let (code, log) = ended(&cluster, &mut cluster.daemon_command(0));
         let last = log.lines().last().unwrap_or_default();
-        let says = last.contains(&*path.to_string_lossy()) && last.contains("delete this file");
+        let says = last.contains(&*path.to_string_lossy()) && last.contains("move this file out");
         assert!(code == FAILURE && says, "{last}");
         fs::remove_file(&path).unwrap();
         cluster.restart(0);

@@ -226,7 +226,7 @@ pub(super) async fn settle_volumes(cluster: &Cluster, ring: RingVersion) -> Resu
             Code::WrongState,
             format!(
                 "the deleted volume {0} was not closed properly, so its blocks cannot move: run 'torusctl volume \
-             purge {0}' or 'torusctl volume undelete {0}', then this command again",
+             undelete {0}', or destroy it with 'torusctl volume purge {0}', then repeat this command",
                 deleted.name
             ),
         ));

@@ -93,7 +93,8 @@ async fn livez(State(monitor): State<Arc<Monitor>>) -> Response {
     let is_removed = monitor.member.as_ref().is_some_and(Observer::is_removed);
     let problem = match monitor.storage.state() {
         _ if is_removed => {
-            "the cluster has removed this daemon: stop it, and delete its data directory\n"
+            "the cluster has removed this daemon: stop it, and keep its data directory until 'torusctl status' says \
+             that the cluster is healthy\n"
                 .to_owned()
         }
         StoreState::Unused | StoreState::Open(_) => {

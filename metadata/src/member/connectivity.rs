@@ -49,8 +49,9 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
                 was_removed(&node, &others) && !is_registered(&core, &node, &others).await;
             if is_removed && !core.is_removed.send_replace(true) {
                 tracing::error!(
-                    "this daemon was removed from the cluster and stores nothing for it any more: stop it; \
-                     to use the host again, delete the data directory and let it join"
+                    "this daemon was removed from the cluster: stop it, and keep its data directory until \
+                     'torusctl status' says that the cluster is healthy; to use the host again, let it join with \
+                     another data directory"
                 );
             }
         } else {

@@ -226,7 +226,7 @@ fn damaged_and_foreign_files_are_not_changed() {
     damaged[20] ^= 3;
     for superblock in [&damaged[..], &[b'x'; 44]] {
         let unusable = expect![
-            "/data/block/superblock is damaged, or not from Torus; if this is the data directory of a peer with blocks, delete this file, and torusd restores it"
+            "/data/block/superblock is damaged, or not from Torus; if this is the data directory of a peer with blocks, move this file out of it, and torusd restores it"
         ];
         check_refused(&disk_with("block/superblock", superblock), OPTIONS, unusable);
     }
@@ -234,7 +234,7 @@ fn damaged_and_foreign_files_are_not_changed() {
         expect!["/data/block/map-current.blk is damaged: it is shorter than the superblock says"];
     check_refused(&disk_with("block/map-current.blk", &[0; 191]), OPTIONS, short);
     let huge = expect![
-        "/data/peer is damaged, or not from Torus; if this is the data directory of a peer with blocks, delete this file, and torusd restores it"
+        "/data/peer is damaged, or not from Torus; if this is the data directory of a peer with blocks, move this file out of it, and torusd restores it"
     ];
     check_refused(&disk_with("peer", &[0; 1000]), OPTIONS, huge);
 

@@ -187,7 +187,7 @@ async fn verify(
             None,
         ),
         (_, damaged) => {
-            let advice = "make a new one, then delete what is damaged";
+            let advice = "make a new one; the intact parts of the damaged ones can be restored as long as you keep them";
             (
                 String::new(),
                 Some(

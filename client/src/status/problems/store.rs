@@ -56,8 +56,8 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     let incomplete = store.metadata.volumes.iter().filter(|volume| volume.is_incomplete);
     problems.extend(incomplete.map(|Volume { name, .. }| {
         ProblemCode::DataDamaged.problem(format!(
-            "volume {name} comes from a restore or import that was cancelled, so parts of it cannot be read: delete it, \
-             or overwrite the parts that 'torusctl scrub --volume {name}' lists, delete its older snapshots and scrub again"
+            "volume {name} comes from a restore or import that was cancelled, so parts of it cannot be read: to keep the rest, \
+             overwrite the parts that 'torusctl scrub --volume {name}' lists, give up its older snapshots, and scrub again"
         )).about(name)
     }));
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
@@ -77,7 +77,8 @@ fn of_restored_metadata(store: &Store) -> Option<Problem> {
     let names: Vec<_> = volumes.map(|volume| &*volume.name).collect();
     (!names.is_empty()).then(|| ProblemCode::BlocksNotFound.problem(format!(
         "since the metadata was restored, the peers have not found all blocks of these volumes and their snapshots: {}: \
-         join all peers; if this persists, delete what cannot be read, or run 'torusctl metadata forget-lost'",
+         join all peers; if this persists, copy what can still be read; 'torusctl metadata forget-lost' ends the search, and \
+         destroys the volumes that were created after the backup",
         names.join(", ")
     )))
 }

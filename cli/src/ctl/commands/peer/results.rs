@@ -53,7 +53,8 @@ pub(super) fn removed(result: Removed) -> Report {
         ring: records::ring(&ring),
     };
     let mut text = format!("Removed peer {}.\n{}\n", names(peers), summary(&ring));
-    if !listed.is_empty() {
+    let is_needed = !listed.is_empty();
+    if is_needed {
         text.push_str(&format!(
             "Peer {} stays in 'torusctl peer list' until all volumes that were open have been written \
              or closed; repeat the command then.\n",
@@ -62,7 +63,10 @@ pub(super) fn removed(result: Removed) -> Report {
     }
     text.extend(too_small(&ring).map(|task| format!("To do: {task}\n")));
     if is_running {
-        text.push_str("To do: stop its daemon, and delete the data directory\n");
+        text.push_str(match is_needed {
+            true => "To do: keep its daemon running until then, as it may have the last writes to those volumes\n",
+            false => "To do: stop its daemon, and keep its data directory until 'torusctl status' says that the cluster is healthy\n",
+        });
     }
     text.extend(
         other_address
@@ -88,9 +92,27 @@ fn uuids(daemons: &[Daemon]) -> Vec<uuid::Uuid> {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
-    use torus_client::fixtures::{peer, ring};
+    use torus_client::fixtures::{metadata, peer, ring};
 
     use super::*;
+
+    #[test]
+    fn a_removed_peer_is_kept_while_it_may_have_data() {
+        let advice = |still_listed| {
+            let (peers, ring) = (metadata(&[1, 2]).daemons().split_off(2), ring(&[1, 2]));
+            let result = Removed {
+                peers,
+                still_listed,
+                is_running: true,
+                ring,
+                other_address: None,
+                shortage: None,
+            };
+            removed(result).text.lines().last().unwrap().to_owned()
+        };
+        expect![""].assert_eq(&advice(Vec::new()));
+        expect![""].assert_eq(&advice(metadata(&[1, 2]).daemons().split_off(2)));
+    }
 
     #[test]
     fn the_report_names_the_added_peers() {
