@@ -40,7 +40,7 @@ impl PeerIdentity {
         let path = dir.join("peer");
         let exists = |path: &Path| disk.exists(path).map_err(Error::io("access", path));
         let peer = if exists(&path)? {
-            PeerId::decode(PEER.read(&*disk, &path)?)
+            Self::peer_in(&*disk, dir)?
         } else {
             let blocks = dir.join(BLOCK_DIR);
             // The ring places these blocks by the old UUID, so a new one would orphan them.
@@ -49,6 +49,11 @@ impl PeerIdentity {
             peer
         };
         Ok(Self { disk, dir: dir.to_owned(), peer, _lock: lock })
+    }
+
+    /// The peer whose data directory this is. It is not locked, so its daemon may be running.
+    pub fn peer_in(disk: &dyn Disk, dir: &Path) -> Result<PeerId, Error> {
+        PEER.read(disk, &dir.join("peer")).map(PeerId::decode)
     }
 
     /// The ID of the peer.
@@ -83,8 +88,8 @@ impl PeerIdentity {
             return Err(Error::OtherCluster { dir: self.dir.clone(), found, expected: cluster });
         }
         if self.lacks_blocks()? {
-            let what = "it is missing; mount its disk, or, if the disk is lost, start a new peer with an \
-                        empty data directory ('torusctl recover' restores the metadata if no other \
+            let what = "it is missing; mount its disk, or, if the disk is lost, start a new peer in \
+                        another data directory ('torusctl recover' restores the metadata if no other \
                         daemon has it)";
             return Err(Error::Damaged { path: self.block_dir(), what });
         }

@@ -59,6 +59,7 @@ async fn open(cluster: &Cluster, token_file: Option<&Path>) -> Result<(Host, Ses
     let mut host = Host::read().await?;
     let session = Session::open(&access::connect(cluster, &host, token_file).await?).await?;
     host.find_peers(&session.metadata)?;
+    host.check_places()?;
     Ok((host, session))
 }
 

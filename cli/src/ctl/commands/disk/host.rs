@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_client::address::Address;
 use torus_client::local_daemons;
 use torus_client::metadata::{Daemon, Metadata};
@@ -37,8 +38,12 @@ pub(super) struct Disk {
     pub(super) mount: Option<Mount>,
     /// The keys of the cluster in the directory.
     pub(super) keys: Option<String>,
+    /// The peer that the directory names.
+    identity: Option<PeerId>,
     /// `None`: it is not in the cluster.
     pub(super) peer: Option<Daemon>,
+    /// The peer that the configuration is for, if the directory has the data of another.
+    displaced: Option<Daemon>,
 }
 
 impl Host {
@@ -68,11 +73,27 @@ impl Host {
                 Failure::failed(format!("{}: {reason}", disk.service.config_file().display()))
             })?;
         }
+        follow_identities(&mut self.disks, metadata);
         let is_member = self.disks[0].peer.as_ref().is_some_and(|peer| is_member(metadata, peer));
         let first = Service::First;
         let is_stopped = || first.state().map(|state| state == "inactive" || state == "failed");
         if !is_member && !first.is_enabled()? && is_stopped()? {
             self.disks.remove(0);
+        }
+        Ok(())
+    }
+
+    /// Fails if a disk is in the place of another. A change would stop the wrong service, or reuse a port that is taken.
+    pub(super) fn check_places(&self) -> Result<(), Failure> {
+        for Disk { dir, service, peer, displaced, .. } in &self.disks {
+            if let Some((peer, displaced)) = peer.as_ref().zip(displaced.as_ref()) {
+                let dir = dir.display();
+                return Err(Failure::new(
+                    Code::WrongState,
+                    format!("{dir} has the data of peer {peer}, but {service} is configured for peer {displaced}"),
+                )
+                .with_hint("stop the services, mount each disk in its own place, by LABEL or UUID, and start them again"));
+            }
         }
         Ok(())
     }
@@ -124,17 +145,35 @@ impl Disk {
         let dir = config.data_dir();
         let probe = spawn_blocking(move || {
             let dir = dir.canonicalize().ok()?;
-            Some((Mount::of(&dir).ok(), directory::keys(&dir), dir))
+            let identity = PeerIdentity::peer_in(&*OsDisk::shared(), &dir).ok();
+            Some((Mount::of(&dir).ok(), directory::keys(&dir), identity, dir))
         });
         let found = timeout(DISK_TIMEOUT, probe).await.unwrap_or(Ok(None))?;
-        let (mount, keys, dir) = found.unwrap_or_else(|| (None, None, config.data_dir()));
-        Ok(Self { service, config, dir, mount, keys, peer: None })
+        let (mount, keys, identity, dir) =
+            found.unwrap_or_else(|| (None, None, None, config.data_dir()));
+        Ok(Self { service, config, dir, mount, keys, identity, peer: None, displaced: None })
     }
 
     /// The address that the cluster knows, or else the configured one.
     pub(super) fn address(&self) -> Option<Address> {
         let registered = self.peer.as_ref().and_then(|peer| peer.address.as_ref()?.parse().ok());
         registered.or_else(|| self.config.address().cloned())
+    }
+}
+
+/// Gives each disk the peer whose data it has. The address in its configuration counts only for one that has failed.
+fn follow_identities(disks: &mut [Disk], metadata: &Metadata) {
+    let daemons = metadata.daemons();
+    let present: Vec<PeerId> = disks.iter().filter_map(|disk| disk.identity).collect();
+    for disk in disks {
+        let own = disk.identity.and_then(|id| daemons.iter().find(|it| it.peer() == Some(id)));
+        match own {
+            Some(own) => {
+                let configured = disk.peer.replace(own.clone());
+                disk.displaced = configured.filter(|configured| configured.address != own.address);
+            }
+            None => drop(disk.peer.take_if(|it| it.peer().is_some_and(|id| present.contains(&id)))),
+        }
     }
 }
 
@@ -172,7 +211,7 @@ fn is_local(address: &Address) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use torus_client::fixtures::metadata;
+    use torus_client::fixtures::{metadata, peer};
 
     use super::*;
 
@@ -187,6 +226,43 @@ mod tests {
         let is_local = |address: &Address| address.as_str().starts_with("10.0.0.");
         let found = peer_of(&Config::parse(config).unwrap(), &metadata, is_local);
         assert_eq!(found.map(|peer| peer?.id).map_err(drop), expected);
+    }
+
+    /// Two disks are configured for peers 1 and 2, and have the data of these peers.
+    fn host_with(identities: [Option<u16>; 2]) -> Host {
+        let metadata = metadata(&[1, 2, 3]);
+        let disk = |number: u16, identity: Option<u16>| {
+            let config =
+                Config::parse(&format!("peer-address = '{}'", peer(number).address)).unwrap();
+            Disk {
+                service: Service::Added(40000 + number),
+                dir: format!("/srv/disk{number}").into(),
+                mount: None,
+                keys: None,
+                identity: identity.map(|number| peer(number).id),
+                peer: peer_of(&config, &metadata, |_| true).unwrap(),
+                displaced: None,
+                config,
+            }
+        };
+        let mut disks = vec![disk(1, identities[0]), disk(2, identities[1])];
+        follow_identities(&mut disks, &metadata);
+        Host { config: disks[0].config.clone(), disks }
+    }
+
+    #[test]
+    fn a_disk_is_the_peer_whose_data_it_has() {
+        let check = |identities, peers: [Option<u64>; 2], may_change: bool| {
+            let host = host_with(identities);
+            let found = [0, 1].map(|at| host.disks[at].peer.as_ref().and_then(|peer| peer.id));
+            assert_eq!((found, host.check_places().is_ok()), (peers, may_change), "{identities:?}");
+        };
+        check([Some(1), Some(2)], [Some(1), Some(2)], true);
+        // A failed disk, and a new one that is in no cluster yet.
+        check([None, Some(9)], [Some(1), Some(2)], true);
+        check([Some(2), Some(1)], [Some(2), Some(1)], false);
+        // The first disk has failed, and the second has got its device name.
+        check([Some(2), None], [Some(2), None], false);
     }
 
     #[test]
