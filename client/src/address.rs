@@ -84,6 +84,25 @@ pub fn split(text: &str) -> Option<(&str, Option<u16>)> {
     Some((host, Some(port.parse().ok()?))).filter(|_| has_host)
 }
 
+/// The loopback address that the name in `HOST:PORT` stands for, if it has no other, and does not say so as `localhost` does.
+pub async fn loopback_behind(address: &str) -> Option<IpAddr> {
+    if torus_metadata::is_loopback(address) {
+        return None;
+    }
+    // Whoever listens there reports a name that does not resolve.
+    let found: Vec<_> = tokio::net::lookup_host(address).await.ok()?.map(|it| it.ip()).collect();
+    let first = found.iter().min_by_key(|ip| ip.is_ipv6()).copied();
+    first.filter(|_| found.iter().all(IpAddr::is_loopback))
+}
+
+/// Logs that a server at `address` listens only on the [loopback address](loopback_behind) `ip`.
+pub fn warn_of_loopback(address: &str, ip: IpAddr, option: &str) {
+    tracing::warn!(
+        "only this host can connect to {address}, as that name is the loopback address {ip} here; for other \
+         hosts, correct /etc/hosts, or give {option} an IP address"
+    );
+}
+
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

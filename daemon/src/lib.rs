@@ -18,6 +18,7 @@ mod options;
 mod outdated;
 mod own_address;
 mod packing;
+mod place;
 mod port;
 mod privacy;
 mod registration;

@@ -3,18 +3,21 @@
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket};
 use torus_base::retry;
 use torus_client::Failure;
-use torus_client::address::Address;
+use torus_client::address::{Address, loopback_behind, warn_of_loopback};
 
 /// Length of the accept queue.
 const BACKLOG: u32 = 1024;
 /// The pause between attempts to get a port that a connection uses.
 const PAUSE: Duration = Duration::from_millis(500);
+/// What Debian and Ubuntu write to /etc/hosts for the host's own name (Debian Reference, "The hostname resolution"). Other
+/// hosts know that name by another address.
+const OWN_NAME: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 
 /// The error for an address that cannot be listened on, with advice.
 pub(crate) fn cannot_listen(address: &dyn Display, error: &io::Error) -> Failure {
@@ -27,6 +30,24 @@ pub(crate) fn cannot_listen(address: &dyn Display, error: &io::Error) -> Failure
         ),
         _ => format!("cannot listen on {address}: {error}; choose another address or port"),
     })
+}
+
+/// Where to listen for peers and clients, which connect to `address`. `listen` is `--listen-address`.
+pub(crate) async fn for_peers(address: &Address, listen: Option<&Address>) -> Address {
+    let wanted = listen.unwrap_or(address);
+    match loopback_behind(wanted.as_str()).await {
+        Some(OWN_NAME) if listen.is_none() => {
+            tracing::info!(
+                "{} is the loopback address {OWN_NAME} on this host, so the daemon listens on all IPv4 addresses; \
+                 --listen-address chooses one",
+                address.host()
+            );
+            return Address::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
+        }
+        Some(ip) => warn_of_loopback(wanted.as_str(), ip, "--listen-address"),
+        None => {}
+    }
+    wanted.clone()
 }
 
 /// Starts to listen on a bound socket.

@@ -12,6 +12,7 @@ use torus_metadata::{
 };
 use uuid::Uuid;
 
+use crate::place::PlaceError;
 use crate::site;
 
 /// Interval between attempts while the metadata service does not answer.
@@ -76,16 +77,16 @@ impl PeerOptions {
         cluster: Uuid,
         former: &Peer,
         peers: &[Peer],
-    ) -> Result<(), CopiedData> {
+    ) -> Result<(), PlaceError> {
         let address = &former.address;
-        let has_new_owner = peers.iter().any(|it| it.id != former.id && it.address == *address);
         // After a move from an address to its name, this daemon answers at both.
-        if *address == self.address || Some(address) == self.moved_from.as_ref() || has_new_owner {
+        if *address == self.address || Some(address) == self.moved_from.as_ref() {
             return Ok(());
         }
+        let is_another = |node| peers.iter().any(|it| it.id != former.id && it.node == Some(node));
         match AdminClient::own_status(address).await {
-            Ok(status) if status.cluster == cluster => {
-                Err(CopiedData { address: address.clone(), dir: self.data_dir.clone() })
+            Ok(status) if status.cluster == cluster && !is_another(status.node) => {
+                Err(PlaceError::Copy { address: address.clone(), dir: self.data_dir.clone() })
             }
             _ => Ok(()),
         }
@@ -93,7 +94,7 @@ impl PeerOptions {
 }
 
 /// Calls the metadata service until it answers.
-async fn answered<T>(
+pub(crate) async fn answered<T>(
     mut call: impl AsyncFnMut() -> Result<T, MetadataError>,
 ) -> Result<T, Refusal> {
     loop {
@@ -104,18 +105,6 @@ async fn answered<T>(
         }
         tokio::time::sleep(RETRY).await;
     }
-}
-
-/// Two daemons have the same identity.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "another daemon runs at {address} in place of this one; if {} was copied from there, as in a \
-     cloned host, delete it and start this daemon again; otherwise correct --peer-address",
-    .dir.display()
-)]
-pub(crate) struct CopiedData {
-    pub(crate) address: String,
-    pub(crate) dir: PathBuf,
 }
 
 /// Adds this peer to the ring, unless it is already a member.

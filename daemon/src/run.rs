@@ -9,12 +9,12 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
+use torus_blockstore::{Mfile, OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::address::Address;
 use torus_host::threads::runtime;
-use torus_host::{heap, interrupt, logging, open_files};
-use torus_metadata::{AdminClient, AdminError, Member, MemberOptions, MemberState, StartError};
+use torus_host::{hangup, heap, interrupt, logging, open_files};
+use torus_metadata::{Member, MemberOptions, MemberState};
 use uuid::Uuid;
 
 use crate::access::Access;
@@ -24,7 +24,8 @@ use crate::metadata_disk::METADATA_DIR;
 use crate::monitor::Monitor;
 use crate::options::Options;
 use crate::own_address::own_address;
-use crate::registration::{CopiedData, PeerOptions};
+use crate::place::{Fit, Place};
+use crate::registration::PeerOptions;
 use crate::storage::{Storage, StorageOptions};
 use crate::threads::DataThreads;
 use crate::{
@@ -36,8 +37,6 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the metadata member to shut down.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time for another daemon to answer at the address of this one.
-const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks whether the data directory still exists.
 const DELETED_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the whole shutdown after a failure. The process aborts when it is over.
@@ -58,6 +57,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let data = Arc::new(DataThreads::start()?);
     let result = control.block_on(async {
         logging::follow_signals()?;
+        hangup::survive()?;
         match options.dev {
             true => dev::serve(options, calls.handle(), &data).await,
             false => serve(options, calls.handle(), &data).await,
@@ -75,9 +75,11 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let stop = interrupt::token()?;
     let identity = PeerIdentity::open(OsDisk::shared(), &options.data_dir, PeerId(Uuid::new_v4()))?;
     let identity = Arc::new(identity);
-    let size = store_size(options, &identity)?;
+    let given = own_address(options, metadata_disk::is_member(&identity)?)?;
+    let place = Place::find(options, given).await;
+    let address = &place.address;
+    let size = store_size(options, &identity, &place)?;
     let http = options.http.listen().await?;
-    let address = own_address(options, metadata_disk::is_member(&identity)?)?;
     let own = tokio::select! {
         own = access::establish(options, &identity) => own?,
         () = stop.cancelled() => return Ok(()),
@@ -92,18 +94,18 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         Some(address) => Some(nbd::listen(address, &options.nbd_security, &thread).await?),
         None => None,
     };
-    let started = start_member(options, &identity, address, &stop).await?;
-    let Some((member, address, port)) = started else { return Ok(()) };
+    let started = start_member(options, &identity, &place, &stop).await?;
+    let Some((member, port)) = started else { return Ok(()) };
     let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
     tracing::info!(peer = %identity.peer(), %address, dir = ?std::path::absolute(identity.dir())?, "torusd started");
-    log_state(&member.state().borrow(), &address);
+    log_state(&member.state().borrow(), address);
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
     let storage = Arc::new(Storage::new(size.is_some(), member.service()));
-    let monitor = Monitor::start(&address, &storage, Some(&member), options, &stop)?;
-    let routes = backups::start(member.routes(), &address, &storage, Some(&member), &stop)?;
+    let monitor = Monitor::start(address, &storage, Some(&member), options, &stop)?;
+    let routes = backups::start(member.routes(), address, &storage, Some(&member), &stop)?;
     if let Some(http) = http {
-        let api = http::api(&address, member.service(), &routes, calls, &stop)?;
+        let api = http::api(address, member.service(), &routes, calls, &stop)?;
         calls.spawn(http::serve(http, monitor, api, access.clone(), stop.clone()));
     }
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
@@ -116,17 +118,17 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         backends,
         close.clone(),
     );
-    access::announce(identity.dir(), &address);
+    access::announce(identity.dir(), address);
     sd_notify::notify(&[NotifyState::Ready])?;
 
     let nbd = nbd.map(|listener| {
         let storage = Arc::clone(&storage);
         thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
     });
-    let peer_options = peer_options(options, &address);
+    let peer_options = peer_options(options, &place);
     let storage_options = StorageOptions { identity: Arc::clone(&identity), size, peer_options };
     let result = tokio::select! {
-        result = run_member(&member, &storage, storage_options, data, &stop, &address) => result,
+        result = run_member(&member, &storage, storage_options, data, &stop, &place) => result,
         failure = deleted(&identity, &member) => Err(failure),
     };
 
@@ -147,20 +149,33 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     result
 }
 
-fn peer_options(options: &Options, address: &Address) -> PeerOptions {
+fn peer_options(options: &Options, place: &Place) -> PeerOptions {
     PeerOptions {
-        address: address.to_string(),
+        address: place.address.to_string(),
         zone: options.zone.clone().unwrap_or_default(),
-        auto_join: options.auto_join,
+        auto_join: options.auto_join && !place.is_swapped(),
         moved_from: options.moved_from.as_ref().map(Address::to_string),
         data_dir: options.data_dir.clone(),
-        class: options.class.clone(),
+        class: options.class.clone().filter(|_| !place.is_swapped()),
         site: Some(site::find(options.machine.as_deref(), &options.data_dir)),
     }
 }
 
 /// The size of the block store in bytes; `None` without one.
-fn store_size(options: &Options, identity: &PeerIdentity) -> Result<Option<u64>, Failure> {
+fn store_size(
+    options: &Options,
+    identity: &PeerIdentity,
+    place: &Place,
+) -> Result<Option<u64>, Failure> {
+    if place.is_swapped() {
+        // A store cannot shrink again, so it must not grow to the size of another.
+        match Mfile::size_of(identity) {
+            Ok(Some(present)) => return Ok(Some(present)),
+            Ok(None) if identity.cluster()?.is_none() => return Ok(None),
+            // The store is missing or damaged, which opening it will say.
+            _ => {}
+        }
+    }
     if options.no_storage {
         size::check_unused(identity)?;
         return Ok(None);
@@ -177,64 +192,31 @@ async fn shut_down(member: Member, is_ok: bool) {
     }
 }
 
-/// Starts the daemon's member of the metadata group at `address`. Returns it with its address, which may be
-/// another one, and the bound socket. `None`: it was stopped while it waited for the port.
+/// Starts the daemon's member of the metadata group. Returns it with the bound socket. `None`: it was stopped while it
+/// waited for the port.
 async fn start_member(
     options: &Options,
     identity: &PeerIdentity,
-    mut address: Address,
+    place: &Place,
     stop: &CancellationToken,
-) -> Result<Option<(Member, Address, TcpSocket)>, Failure> {
-    let blocks_of = identity.cluster()?;
-    let mut has_moved = false;
-    loop {
-        // The port is bound first, so that a port in use is noticed before anything is written. It
-        // accepts connections only when the member can answer them.
-        let listen = options.listen_address.as_ref().unwrap_or(&address);
-        access::check_exposure(options, listen)?;
-        let port = tokio::select! {
-            port = port::bind_when_free(listen) => port?,
-            () = stop.cancelled() => return Ok(None),
-        };
-        check_alone(&address, identity).await?;
-        let started = Member::start(MemberOptions {
-            dir: options.data_dir.join(METADATA_DIR),
-            address: address.to_string(),
-            has_moved,
-            peer: identity.peer(),
-            join: options.join.iter().map(Address::to_string).collect(),
-            blocks_of,
-        });
-        match started.await {
-            Ok(member) => return Ok(Some((member, address, port))),
-            Err(StartError::Address { known, given }) => {
-                let own = known.parse()?;
-                check_alone(&own, identity).await?;
-                if options.moved_from.as_ref() == Some(&own) {
-                    has_moved = true;
-                    continue;
-                }
-                if options.peer_address.is_some() {
-                    return Err(StartError::Address { known, given }.into());
-                }
-                // Without --peer-address, a member keeps the address that it joined with.
-                address = own;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Fails if a daemon answers at `address`. This one accepts no connections yet, so it is another one with
-/// the same address, probably the original of a cloned host.
-async fn check_alone(address: &Address, identity: &PeerIdentity) -> Result<(), Failure> {
-    let asked = timeout(OTHER_TIMEOUT, AdminClient::own_status(address.as_str())).await;
-    match asked {
-        Ok(Ok(_) | Err(AdminError::NotInitialised { .. })) => {
-            Err(CopiedData { address: address.to_string(), dir: identity.dir().to_owned() }.into())
-        }
-        _ => Ok(()),
-    }
+) -> Result<Option<(Member, TcpSocket)>, Failure> {
+    place.check_identity().await?;
+    access::check_exposure(options, place.listen.as_ref().unwrap_or(&place.address))?;
+    let listen = port::for_peers(&place.address, place.listen.as_ref()).await;
+    // The port is bound first, so that a port in use is noticed before anything is written. It
+    // accepts connections only when the member can answer them.
+    let binding = stop.run_until_cancelled(port::bind_when_free(&listen));
+    let Some(port) = binding.await.transpose()? else { return Ok(None) };
+    place.check_free().await?;
+    let member = Member::start(MemberOptions {
+        dir: options.data_dir.join(METADATA_DIR),
+        address: place.address.to_string(),
+        has_moved: place.fit == Fit::Moved,
+        peer: identity.peer(),
+        join: options.join.iter().map(Address::to_string).collect(),
+        blocks_of: identity.cluster()?,
+    });
+    Ok(Some((member.await?, port)))
 }
 
 /// Returns when files of the running daemon were deleted that contain its votes: it must not go on, as it
@@ -275,8 +257,9 @@ async fn run_member(
     options: StorageOptions,
     data: &DataThreads,
     stop: &CancellationToken,
-    address: &Address,
+    place: &Place,
 ) -> Result<(), Failure> {
+    let address = &place.address;
     let comparing = clocks::compare(member.service(), address.to_string());
     tokio::spawn(stop.clone().run_until_cancelled_owned(comparing));
     let mut state = member.state();
@@ -287,9 +270,12 @@ async fn run_member(
             MemberState::WaitingForInit | MemberState::Joining { .. } => {}
             MemberState::Running { cluster, .. } => {
                 if let Some(options) = options.take() {
-                    let thread = data.next();
+                    let open = async {
+                        place.settle(&member.service()).await?;
+                        storage.open(options, cluster, member.own_service(), &data.next()).await
+                    };
                     tokio::select! {
-                        opened = storage.open(options, cluster, member.own_service(), &thread) => opened?,
+                        opened = open => opened?,
                         // Without the metadata, the store cannot be opened.
                         _ = state.wait_for(|now| matches!(now, MemberState::Failed(_))) => continue,
                         () = stop.cancelled() => return Ok(()),

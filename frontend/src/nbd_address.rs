@@ -3,9 +3,10 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use std::sync::Once;
 
 use torus_client::Failure;
-use torus_client::address::split;
+use torus_client::address::{loopback_behind, split, warn_of_loopback};
 use torus_nbd::{ListenError, Listener};
 
 /// The port that is assigned to NBD.
@@ -32,6 +33,11 @@ impl NbdAddress {
     pub async fn resolve(&self) -> Result<Vec<SocketAddr>, Failure> {
         let failed = |error| Failure::failed(format!("cannot find the address of {self}: {error}"));
         let mut found: Vec<_> = tokio::net::lookup_host(&self.0).await.map_err(failed)?.collect();
+        if let Some(ip) = loopback_behind(&self.0).await {
+            // A process has one such address, and may resolve it several times.
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| warn_of_loopback(&self.0, ip, "the NBD server"));
+        }
         // `localhost` often has two, and most clients use 127.0.0.1.
         found.sort_by_key(SocketAddr::is_ipv6);
         match found.is_empty() {

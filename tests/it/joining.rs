@@ -74,7 +74,7 @@ fn start_copy(original: &Path, name: &str, arguments: &[&str]) -> Process {
 }
 
 #[track_caller]
-fn wait_for_log(daemon: &Process, part: &str) {
+pub(crate) fn wait_for_log(daemon: &Process, part: &str) {
     wait_until(&format!("it says {part:?}"), BOUND, || {
         let log = daemon.log();
         if log.contains(part) { Ok(()) } else { Err(log) }
@@ -94,7 +94,7 @@ fn cloned_hosts_do_not_replace_each_other() {
     let join = ["--join", &cluster.address(0)];
     let clones = ["clone-1", "clone-2"].map(|name| start_copy(&image, name, &join));
     for clone in &clones {
-        wait_for_log(clone, "delete its data directory");
+        wait_for_log(clone, "as in a cloned host");
     }
     cluster.ctl(&["init", "--replication", "1"]).success();
     assert_alone(&cluster);
@@ -103,10 +103,35 @@ fn cloned_hosts_do_not_replace_each_other() {
     cluster.create_volume("disk", "16MiB");
     let mut copy = start_copy(&original, "copy", &join);
     assert_eq!(copy.wait(BOUND), FAILURE, "{}", copy.log());
-    assert!(copy.log().contains("as in a cloned host, delete it"), "{}", copy.log());
+    assert!(copy.log().contains("is the same peer as this one"), "{}", copy.log());
+    let mut moved = start_copy(&original, "moved", &["--moved-from", &cluster.address(0)]);
+    assert_eq!(moved.wait(BOUND), FAILURE, "{}", moved.log());
+    assert!(moved.log().contains("is the same peer as this one"), "{}", moved.log());
     assert_alone(&cluster);
     cluster.serve("disk").stop();
     assert_eq!(cluster.ctl(&["health"]).code, 0);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_name_that_debian_puts_on_loopback_works_for_other_hosts() {
+    let cluster = Cluster::bare("64MiB");
+    fs::write(cluster.folder().join("hosts"), "127.0.0.1 localhost\n127.0.1.1 node1\n").unwrap();
+    let script = "mount --bind hosts /etc/hosts && ip link set lo up && exec \"$@\"";
+    let mut command = Command::new(tool("unshare"));
+    command.args(["--mount", "--net", "sh", "-c", script, "sh"]).arg(binary("torusd"));
+    command.args(["--size", "64MiB", "--peer-address", "node1"]).current_dir(cluster.folder());
+    command.args(["--http-address", "node1:4080", "--nbd-address", "node1"]);
+    let daemon = Process::start("torusd", &mut command, &cluster.folder().join("node1.log"));
+    wait_for_log(&daemon, "torusd started");
+    for port in [4080, 10809] {
+        wait_for_log(&daemon, &format!("only this host can connect to node1:{port}"));
+    }
+    // Like the address by which other hosts know the name, this is neither 127.0.1.1 nor 127.0.0.1.
+    let (pid, torusctl) = (daemon.id().to_string(), binary("torusctl"));
+    let enter = ["--target", &pid, "--mount", "--net", torusctl.to_str().unwrap()];
+    let init = ["-C", "127.0.0.2:40000", "init", "--unattended", "--replication", "1"];
+    run(&tool("nsenter"), enter.iter().chain(&init), BOUND).success();
 }
 
 #[test]

@@ -63,12 +63,19 @@ pub(super) async fn accept(core: &Core, id: NodeId, address: String) -> Result<M
     if (found.cluster, found.node) != (core.cluster(&node), id) || !is_same_group {
         return Err(Denied::NoSuchMember(id));
     }
+    let check_free = || {
+        let members = node.status().members;
+        match members.iter().any(|other| other.node != id.0 && other.address == address) {
+            true => Err(Denied::AddressTaken(address.clone())),
+            false => Ok(()),
+        }
+    };
+    // A redirection lasts until the process ends. After a refusal, the member would not be found at its own address.
+    check_free()?;
     node.redirect(id.0, address.clone());
     check_leader(&node)?;
     let _lock = core.change_lock.acquire().await.map_err(|_| Failure::Unavailable)?;
-    if node.status().members.iter().any(|other| other.node != id.0 && other.address == address) {
-        return Err(Denied::AddressTaken(address));
-    }
+    check_free()?;
     retry_on_conflict(|| node.set_address(id.0, address.clone())).await?;
     tracing::info!(node = %id, address, "a member has a new address");
     Ok(core.membership(&node, id))
