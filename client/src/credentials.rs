@@ -4,6 +4,7 @@
 //! and shows each daemon the right ones.
 
 mod memory;
+mod reload;
 pub mod request;
 pub mod secret_file;
 pub mod token;
@@ -19,7 +20,6 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::unistd::{AccessFlags, User, eaccess, geteuid, getuid};
-use tokio::runtime::Builder;
 use torus_dial::{
     Authority, Credentials, CredentialsError, Security, TlsClient, newest_authority_at,
     secure_process,
@@ -119,16 +119,15 @@ impl SecurityArguments {
                 }
             }
         }
-        if is_renewed {
-            self.reload();
+        if is_renewed && let Err(failure) = self.reload() {
+            tracing::debug!(error = failure.line(), "the renewed credentials are not used yet");
         }
     }
 
     /// Uses what is in the files now. If none of it can be used, this process keeps what it has.
-    fn reload(&self) {
-        if let Ok(client) = self.client() {
-            secure_process(Security::Tls(client));
-        }
+    fn reload(&self) -> Result<(), Failure> {
+        secure_process(Security::Tls(self.client()?));
+        Ok(())
     }
 
     /// Has `new` sign the credentials of this user in place of the authority with the fingerprint `old`.
@@ -142,30 +141,6 @@ impl SecurityArguments {
             }
         }
         Ok(())
-    }
-
-    /// Renews the credentials of this process every hour and when there is a new authority, and notices when another
-    /// process has. This needs a thread of its own: the files may be on a disk that waits for the other threads, as they
-    /// serve it.
-    pub fn keep_renewing(self, cluster: Vec<Address>) -> io::Result<()> {
-        if !self.insecure {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
-            let renewing = move || runtime.block_on(self.renew_again_and_again(&cluster));
-            thread::Builder::new().name("credentials".to_owned()).spawn(renewing)?;
-        }
-        Ok(())
-    }
-
-    async fn renew_again_and_again(&self, cluster: &[Address]) {
-        loop {
-            let newest = newest_authority(cluster).await;
-            let is_former = |file: &Path| {
-                newest.is_some_and(|it| read(file).is_ok_and(|known| known.authority() != it))
-            };
-            self.renew_if(cluster, |file| is_older(file, RENEWAL) || is_former(file)).await;
-            tokio::time::sleep(NOTICED).await;
-            self.reload();
-        }
     }
 
     /// The files with the credentials that this process may use.
@@ -236,16 +211,6 @@ pub async fn check_plain<'a>(cluster: impl IntoIterator<Item = &'a str>) -> Resu
         }
     }
     Ok(())
-}
-
-/// The authority that signs now.
-async fn newest_authority(cluster: &[Address]) -> Option<Uuid> {
-    for address in cluster {
-        if let Ok(newest) = newest_authority_at(address.as_str()).await {
-            return newest;
-        }
-    }
-    None
 }
 
 /// Whether this user can replace a file, and it stays theirs. Otherwise the cluster would list an end that the file does not have.
@@ -319,7 +284,10 @@ pub fn assign(folder: &Path, cluster: &str) -> Result<PathBuf, Failure> {
 fn read(path: &Path) -> Result<Credentials, Failure> {
     let failed = |source| FileError::Read { path: path.to_owned(), source };
     let pem = secret_file::read(path).map_err(failed)?;
-    Credentials::from_pem(&pem)
+    // An unusable key would otherwise be found later, when its file is no longer known.
+    let usable = Credentials::from_pem(&pem).and_then(|it| TlsClient::for_user(vec![it]));
+    usable
+        .and_then(|_| Credentials::from_pem(&pem))
         .map_err(|source| FileError::Content { path: path.to_owned(), source }.into())
 }
 

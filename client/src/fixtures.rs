@@ -153,6 +153,7 @@ pub(crate) fn group_status() -> GroupStatus {
         known_level: FeatureLevel::OWN,
         version: "0.1.0".to_owned(),
         clock_ms: 0,
+        certificates: [].into(),
     }
 }
 
@@ -172,7 +173,13 @@ pub fn store(ring: &[u16], answer: &[u16]) -> Store {
     let metadata = Metadata { volumes, ..metadata(ring) };
     let states = [1, 2, 3].map(|number| answer.contains(&number));
     let peers = Peers::new(&metadata, &group(&states), &up(answer));
-    Store { metadata, peers, backups: Default::default(), receivers: Vec::new() }
+    Store {
+        metadata,
+        peers,
+        backups: Default::default(),
+        receivers: Vec::new(),
+        credentials: Vec::new(),
+    }
 }
 
 /// A cluster with `copies` copies and without volumes. `peers` has a word for each daemon, from the leader on: its zone and
@@ -223,6 +230,12 @@ pub fn cluster(copies: u32, peers: &str) -> Overview {
     metadata.group.members.clone_from(&status.members);
     let group = Group::new(&status, &answers);
     let peers = Peers::new(&metadata, &group, &statuses);
-    let store = Some(Store { metadata, peers, backups: Default::default(), receivers: Vec::new() });
+    let store = Some(Store {
+        metadata,
+        peers,
+        backups: Default::default(),
+        receivers: Vec::new(),
+        credentials: Vec::new(),
+    });
     Overview { group, store, is_old: false, is_silent: false }
 }

@@ -8,6 +8,7 @@ pub mod address;
 pub mod advice;
 pub mod clock;
 mod declare;
+pub mod expiry;
 mod failure;
 pub mod name;
 pub mod observer;
@@ -18,6 +19,7 @@ pub mod stream;
 pub mod text;
 
 // Access to a cluster.
+pub mod certificates;
 pub mod checks;
 pub mod cluster;
 pub mod connection;

@@ -5,6 +5,7 @@ mod routes;
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use torus_api::Backend;
 use torus_client::Failure;
-use torus_client::address::Address;
+use torus_client::address::{Address, loopback_behind, warn_of_loopback};
+use torus_client::certificates::{Certificates, File};
 use torus_dial::{Socket, WebTls};
 use torus_metadata::MetadataService;
 
@@ -50,14 +52,14 @@ impl HttpOptions {
         if self.no_http {
             return Ok(None);
         }
-        let tls =
-            self.http_tls.as_deref().map(WebTls::from_directory).transpose().map_err(|error| {
-                Failure::usage(format!(
-                    "--http-tls needs a certificate and its key in PEM: {error}"
-                ))
-            })?;
+        let tls = self.http_tls.clone().map(tls).transpose()?;
         let listener = match &self.http_address {
-            Some(address) => port::listen(port::bind(address).await?)?,
+            Some(address) => {
+                if let Some(ip) = loopback_behind(address.as_str()).await {
+                    warn_of_loopback(address.as_str(), ip, "--http-address");
+                }
+                port::listen(port::bind(address).await?)?
+            }
             // A host may have several daemons. None may fail because of a port that nobody has asked for.
             None => match TcpListener::bind(
                 &[DEFAULT_PORT, 0].map(|it| (Ipv4Addr::LOCALHOST, it).into())[..],
@@ -78,6 +80,16 @@ impl HttpOptions {
         );
         Ok(Some(Port { listener, tls, url }))
     }
+}
+
+fn tls(directory: PathBuf) -> Result<WebTls, Failure> {
+    let load = |directory: &Path| {
+        WebTls::from_directory(directory).map_err(|error| {
+            Failure::usage(format!("--http-tls needs a certificate and its key in PEM: {error}"))
+        })
+    };
+    Certificates { option: "http-tls", directory, files: &[File::Server] }
+        .serve(load, WebTls::replace)
 }
 
 /// The routes of the API. It calls the gRPC `services` of this daemon in the name of its users, on the runtime `calls`.

@@ -4,6 +4,7 @@
 //! [`authority`] who signs the certificates.
 
 mod authority;
+pub mod expiry;
 mod identity;
 mod names;
 mod once;

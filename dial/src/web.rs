@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -13,9 +14,9 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{Socket, small_file};
 
-/// The server's side.
+/// The server's side. Clones share the certificate.
 #[derive(Clone)]
-pub struct WebTls(TlsAcceptor);
+pub struct WebTls(Arc<RwLock<TlsAcceptor>>);
 
 impl WebTls {
     /// Reads `server-cert.pem` and `server-key.pem`.
@@ -24,18 +25,25 @@ impl WebTls {
     /// If a file is missing or damaged, or the key belongs to another certificate.
     pub fn from_directory(directory: &Path) -> io::Result<Self> {
         let read = |name: &str| match small_file::read_text(&directory.join(name)) {
-            Ok(text) => Ok(text.trim_start_matches('\u{feff}').as_bytes().to_vec()),
+            Ok(text) => Ok(text.into_bytes()),
             Err(error) => Err(io::Error::other(format!("{name}: {error}"))),
         };
         let chain: Result<_, _> =
             CertificateDer::pem_slice_iter(&read("server-cert.pem")?).collect();
         let chain = chain.map_err(|error| io::Error::other(format!("server-cert.pem: {error}")))?;
-        let key =
-            PrivateKeyDer::from_pem_slice(&read("server-key.pem")?).map_err(io::Error::other)?;
+        let key = PrivateKeyDer::from_pem_slice(&read("server-key.pem")?);
+        let key = key.map_err(|error| io::Error::other(format!("server-key.pem: {error}")))?;
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
-        Ok(Self(Arc::new(config.map_err(io::Error::other)?).into()))
+        let acceptor = Arc::new(config.map_err(io::Error::other)?).into();
+        Ok(Self(Arc::new(RwLock::new(acceptor))))
+    }
+
+    /// Shows new connections the certificate of `new`.
+    pub fn replace(&self, new: Self) {
+        let acceptor = new.0.read().clone();
+        *self.0.write() = acceptor;
     }
 
     /// Performs the handshake.
@@ -43,6 +51,7 @@ impl WebTls {
     /// # Errors
     /// If the client refuses the certificate, or the connection breaks.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Box<dyn Socket>> {
-        Ok(Box::new(self.0.accept(stream).await?))
+        let accepting = self.0.read().accept(stream);
+        Ok(Box::new(accepting.await?))
     }
 }

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use torus_client::Failure;
+use torus_client::certificates::{Certificates, File};
+use torus_client::expiry::announce;
+use torus_dial::expiry::Lifetime;
 use torus_dial::small_file;
 use torus_nbd::Tls;
 
@@ -20,11 +23,13 @@ pub struct NbdSecurity {
 }
 
 impl NbdSecurity {
-    /// The certificates for a server that listens on one of these addresses, if it uses TLS.
+    /// The certificates for a server that listens on one of these addresses, if it uses TLS. SIGHUP reloads them.
     pub fn tls_for(&self, addresses: &[SocketAddr]) -> Result<Option<Tls>, Failure> {
         if let Some(directory) = &self.nbd_tls {
-            let read = |path: &Path| small_file::read(path, small_file::SIZE_MAX);
-            return Ok(Some(Tls::from_directory_with(directory, read)?));
+            let files = &[File::Server, File::Authorities];
+            let certificates =
+                Certificates { option: "nbd-tls", directory: directory.clone(), files };
+            return certificates.serve(load, Tls::replace).map(Some);
         }
         let is_remote = |address: &&SocketAddr| !address.ip().to_canonical().is_loopback();
         match addresses.iter().find(is_remote) {
@@ -34,6 +39,19 @@ impl NbdSecurity {
             ))),
             _ => Ok(None),
         }
+    }
+}
+
+fn load(directory: &Path) -> Result<Tls, Failure> {
+    let read = |path: &Path| small_file::read_text(path).map(String::into_bytes);
+    Ok(Tls::from_directory_with(directory, read)?.on_client(check_client))
+}
+
+/// After the end of its certificate, the failed handshake of a client says why.
+fn check_client(certificate: &[u8]) {
+    if let Some(lifetime) = Lifetime::of_certificate(certificate) {
+        let advice = "give it a new one; 'openssl x509 -enddate' tells which client has this one";
+        announce("the certificate of an NBD client", lifetime, advice);
     }
 }
 

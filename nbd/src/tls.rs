@@ -5,19 +5,19 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::RwLock;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use tracing::{error, warn};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::EndEntityCert;
 
 use crate::{Export, ExportError, ExportInfo, Exports, OpenError};
 
@@ -42,8 +42,7 @@ struct Limited {
 
 /// The exports that a client may use.
 pub(crate) fn exports_for<S>(client: &TlsStream<S>, all: Arc<dyn Exports>) -> Arc<dyn Exports> {
-    let certificate = client.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let certificate = certificate.and_then(|it| EndEntityCert::try_from(it).ok());
+    let certificate = certificate_of(client).and_then(|it| EndEntityCert::try_from(it).ok());
     let uris = certificate.iter().flat_map(|certificate| certificate.valid_uri_names());
     let names: Vec<_> =
         uris.filter_map(|uri| uri.strip_prefix("nbd:///").map(str::to_owned)).collect();
@@ -75,17 +74,36 @@ impl Exports for Limited {
     }
 }
 
-/// The certificates of a server. Its clients need certificates too.
+/// The certificates of a server. Its clients need certificates too. Clones share the certificates.
 #[derive(Clone)]
 pub struct Tls {
-    pub(crate) acceptor: TlsAcceptor,
-    /// The server's own.
-    certificate: CertificateDer<'static>,
-    path: PathBuf,
+    pub(crate) acceptor: Acceptor,
 }
 
-/// How long before its end the log says that a certificate is about to expire.
-const NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
+/// Starts TLS with the certificates that are current.
+#[derive(Clone)]
+pub(crate) struct Acceptor {
+    current: Arc<RwLock<TlsAcceptor>>,
+    on_client: fn(&[u8]),
+}
+
+impl Acceptor {
+    pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> io::Result<TlsStream<S>> {
+        let accepting = self.current.read().accept(stream);
+        let client = accepting.await?;
+        if let Some(certificate) = certificate_of(&client) {
+            (self.on_client)(certificate);
+        }
+        Ok(client)
+    }
+}
+
+fn certificate_of<S>(client: &TlsStream<S>) -> Option<&CertificateDer<'static>> {
+    client.get_ref().1.peer_certificates()?.first()
+}
 
 impl Tls {
     /// Reads `server-cert.pem`, `server-key.pem`, and `ca-cert.pem`, which signs the certificates of the
@@ -115,8 +133,7 @@ impl Tls {
             let found = read(&path).and_then(|pem| CertificateDer::pem_slice_iter(&pem).collect());
             found.map_err(failed(&path))
         };
-        let own = file("server-cert.pem");
-        let chain: Vec<_> = certificates(own.clone())?;
+        let chain: Vec<_> = certificates(file("server-cert.pem"))?;
         let authorities: Vec<_> = certificates(file("ca-cert.pem"))?;
         let path = file("server-key.pem");
         let key = read(&path).and_then(|pem| PrivateKeyDer::from_pem_slice(&pem));
@@ -133,79 +150,30 @@ impl Tls {
         let clients = clients
             .build()
             .map_err(|source| TlsError::Authority { directory: directory.to_owned(), source })?;
-        let certificate = chain.first().cloned().unwrap_or_else(|| Vec::new().into());
         let config = ServerConfig::builder_with_provider(provider);
         let config = config.with_protocol_versions(&[&TLS13, &TLS12]).map_err(unusable)?;
         let config = config.with_client_cert_verifier(clients).with_single_cert(chain, key);
         let acceptor = TlsAcceptor::from(Arc::new(config.map_err(unusable)?));
-        let tls = Self { acceptor, certificate, path: own };
-        tls.check_dates();
-        Ok(tls)
+        Ok(Self {
+            acceptor: Acceptor { current: Arc::new(RwLock::new(acceptor)), on_client: |_| {} },
+        })
     }
 
-    /// Says in the log if clients refuse the server's certificate because of its dates, or will soon.
-    pub(crate) fn check_dates(&self) {
-        let now = UnixTime::now();
-        let soon = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + NOTICE);
-        let (path, is_valid) = (self.path.display(), |at| has_valid_dates(&self.certificate, at));
-        if !is_valid(now) {
-            error!(
-                "clients refuse the certificate in {path}: it has expired, or is not valid yet; replace it and \
-                 restart this server, or set the clock"
-            );
-        } else if !is_valid(soon) {
-            warn!(
-                "the certificate in {path} expires within two weeks; replace it and restart this server"
-            );
-        }
+    /// Calls `on_client` with the certificate, in DER, of each client that is accepted.
+    #[must_use]
+    pub fn on_client(self, on_client: fn(&[u8])) -> Self {
+        Self { acceptor: Acceptor { on_client, ..self.acceptor } }
     }
-}
 
-fn has_valid_dates(certificate: &CertificateDer<'_>, at: UnixTime) -> bool {
-    // Any other error is one of the configuration, which rustls reports.
-    let Ok(certificate) = EndEntityCert::try_from(certificate) else { return true };
-    // The dates are checked before the signatures, so no authority is needed.
-    let usage = KeyUsage::server_auth();
-    let checked = certificate.verify_for_usage(&[], &[], &[], at, usage, None, None);
-    !matches!(
-        checked,
-        Err(webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. })
-    )
+    /// Uses the certificates of `new` for new connections.
+    pub fn replace(&self, new: Self) {
+        let acceptor = new.acceptor.current.read().clone();
+        *self.acceptor.current.write() = acceptor;
+    }
 }
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Tls")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Valid for 30 days from 2026-12-24T17:52:00Z on.
-    const CERTIFICATE: &[u8] = b"-----BEGIN CERTIFICATE-----
-MIIBUDCB96ADAgECAhR+MclI8jjGZsdNJLVRxfcBRya6ojAKBggqhkjOPQQDAjAM
-MQowCAYDVQQDDAFzMB4XDTI2MTIyNDE3NTIwMFoXDTI3MDEyMzE3NTIwMFowDDEK
-MAgGA1UEAwwBczBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABJJSgOYjZUBPggAN
-gbAPztLT2b8K+d2h2m19hlawMJ60+Ky8/GXf9r8dSswuYWmZYOUfedcL2noL8//2
-mLQ1zYKjNzA1MBQGA1UdEQQNMAuCCWxvY2FsaG9zdDAdBgNVHQ4EFgQU6IxxZqBj
-97oiL1jw2oKY6kSlfpowCgYIKoZIzj0EAwIDSAAwRQIhAN8qL7+gz1WvWqptq2sS
-8NiDQ6iagL1Z5+VJfNfEUzL8AiA66KK2TNUJX3eoukS0828AU0BQpTzzE1wexW9h
-/v82YA==
------END CERTIFICATE-----
-";
-    const START: u64 = 1_798_134_720;
-
-    #[test]
-    fn a_certificate_is_valid_between_its_dates() {
-        let certificate = CertificateDer::from_pem_slice(CERTIFICATE).unwrap();
-        let is_valid = |seconds| {
-            let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-            has_valid_dates(&certificate, at)
-        };
-        let end = START + 30 * 24 * 3600;
-        let valid = [START - 1, START + 1, end - 1, end + 1].map(is_valid);
-        assert_eq!(valid, [false, true, true, false]);
     }
 }

@@ -1,5 +1,7 @@
 //! Stock NBD clients see an ordinary disk.
 
+mod certificates;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -195,15 +197,16 @@ fn trimmed_and_zeroed_ranges_read_as_zeroes() {
     assert_eq!(client.read(0, 65536).unwrap(), expected);
 }
 
-/// Makes an authority in `dir`, and certificates for a server and a client.
-fn make_certificates(dir: &Path) {
+/// Makes an authority in `dir`, and certificates for a server and a client. They are valid for 30 days.
+fn make_certificates(dir: &Path, days_ago: u32) {
     fs::create_dir(dir).unwrap();
     let names = "[req]\ndistinguished_name = name\n[name]\n[ca]\nbasicConstraints = critical, CA:TRUE\n\
                  [server]\nsubjectAltName = DNS:localhost\n[client]\nbasicConstraints = CA:FALSE\n\
                  [limited]\nsubjectAltName = URI:nbd:///disk\n";
     fs::write(dir.join("names"), names).unwrap();
     for name in ["ca", "server", "client", "limited"] {
-        let mut command = Command::new(tool("openssl"));
+        let mut command = Command::new(tool("faketime"));
+        command.args(["-f", &format!("-{days_ago}d")]).arg(tool("openssl"));
         command.current_dir(dir).args(["req", "-x509", "-config", "names", "-extensions", name]);
         command.args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]);
         command.args(["-subj", &format!("/CN={name}"), "-keyout", &format!("{name}-key.pem")]);
@@ -222,8 +225,8 @@ fn stock_clients_use_tls_and_others_are_refused() {
     cluster.create_volume("disk", "16MiB");
     cluster.create_volume("other", "16MiB");
     let [own, foreign] = ["tls", "foreign"].map(|name| cluster.folder().join(name));
-    make_certificates(&own);
-    make_certificates(&foreign);
+    make_certificates(&own, 0);
+    make_certificates(&foreign, 0);
     let port = free_port();
     let (own, listen) = (text(&own), format!("127.0.0.1:{port}"));
     let mut server = cluster.torusblk(&["nbdserve", "--listen", &listen, "--nbd-tls", own]);

@@ -82,6 +82,11 @@ impl Process {
         self.signal(Signal::SIGCONT);
     }
 
+    /// Sends SIGHUP, like `systemctl reload`.
+    pub fn hang_up(&self) {
+        self.signal(Signal::SIGHUP);
+    }
+
     /// Sends SIGINT, like Ctrl-C.
     pub fn interrupt(&self) {
         self.signal(Signal::SIGINT);

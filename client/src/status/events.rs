@@ -67,6 +67,9 @@ fn severity(kind: &str) -> Severity {
         | "backup-restarted"
         | "backup-overdue"
         | "mirror-superseded"
+        | "certificate-expiring"
+        | "certificate-expired"
+        | "credentials-expiring"
         | "credentials-expired" => Severity::Warning,
         _ if kind.ends_with("-failed") => Severity::Warning,
         _ => Severity::Notice,

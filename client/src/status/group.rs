@@ -6,6 +6,7 @@ use std::future::Future;
 use futures::future::{join_all, join3};
 use serde::Serialize;
 use tokio::time::timeout;
+use torus_dial::expiry::Lifetime;
 use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus, host_of, spare_domains};
 
 use crate::Failure;
@@ -67,6 +68,9 @@ pub struct Member {
     /// The clock of its host.
     #[serde(skip)]
     pub clock_ms: Option<u64>,
+    /// The certificates that it shows to browsers and NBD clients, by their names.
+    #[serde(skip)]
+    pub certificates: BTreeMap<String, Lifetime>,
 }
 
 /// The answer of a daemon that was asked for its place in a group.
@@ -229,6 +233,7 @@ impl Member {
             feature_level: own.map(|own| own.known_level.0),
             version: own.map(|own| own.version.clone()).filter(|version| !version.is_empty()),
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
+            certificates: own.map(|own| own.certificates.clone()).unwrap_or_default(),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use torus_backup::Row;
+use torus_metadata::{IssuedCredentials, Queries};
 
 use super::backups::BackupStatus;
 use super::group::Group;
@@ -35,6 +36,8 @@ pub struct Store {
     pub peers: Peers,
     pub backups: BackupStatus,
     pub receivers: Vec<Row<Receiver>>,
+    /// Those that are not revoked, if the user may list them.
+    pub credentials: Vec<IssuedCredentials>,
 }
 
 impl Overview {
@@ -72,24 +75,31 @@ impl Overview {
             read = self::read(&cluster.stale()).await.ok();
         }
         let is_old = cluster.is_stale || is_silent;
-        let store = read.map(|(metadata, statuses, backups, receivers)| {
+        let store = read.map(|(metadata, statuses, backups, receivers, credentials)| {
             let peers = Peers::new(&metadata, &group, &statuses);
-            Store { metadata, peers, backups, receivers }
+            Store { metadata, peers, backups, receivers, credentials }
         });
         Ok(Self { group, store, is_old, is_silent })
     }
 }
 
-async fn read(
-    cluster: &Cluster,
-) -> Result<(Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>), Failure> {
+/// What a [`Store`] is made of.
+type Parts = (Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>, Vec<IssuedCredentials>);
+
+async fn read(cluster: &Cluster) -> Result<Parts, Failure> {
     let metadata = Metadata::read(cluster).await?;
-    let (statuses, backups, receivers) = tokio::join!(
+    let (statuses, backups, receivers, credentials) = tokio::join!(
         statuses(&metadata),
         BackupStatus::read(cluster, &metadata.volumes),
-        notify::visible(cluster)
+        notify::visible(cluster),
+        cluster.query(Queries::credentials)
     );
-    Ok((metadata, statuses, backups?, receivers?))
+    let mut credentials = match credentials {
+        Err(failure) if failure.code() == Code::Forbidden => Vec::new(),
+        listed => listed?,
+    };
+    credentials.retain(|it| !it.is_revoked);
+    Ok((metadata, statuses, backups?, receivers?, credentials))
 }
 
 impl Store {

@@ -11,12 +11,14 @@ mod absent;
 mod backups;
 mod classes;
 mod codes;
+mod expiry;
 mod group;
 mod hosts;
 mod logs;
 mod store;
 
 pub use backups::of_backups;
+pub use expiry::{of_certificate, of_credentials};
 pub use group::no_spare_voter;
 pub use hosts::of_placement;
 use schemars::JsonSchema;
@@ -141,6 +143,14 @@ pub enum ProblemCode {
     OldBackupDamaged,
     /// A notification cannot be delivered.
     NotifyFailing,
+    /// A peer's certificate for HTTPS or NBD has expired, or is not valid yet.
+    CertificateExpired,
+    /// Such a certificate expires soon.
+    CertificateExpiring,
+    /// The credentials of a user have expired recently.
+    CredentialsExpired,
+    /// The credentials of a user expire soon, as no program renews them.
+    CredentialsExpiring,
 }
 
 #[derive(
@@ -239,6 +249,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
         None => problems.extend(absent::of_members(group)),
     }
     problems.extend(store.iter().flat_map(|store| of_backups(&store.backups)));
+    problems.extend(expiry::of_all(group, store.map_or(&[], |store| &store.credentials)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     problems
 }

@@ -23,7 +23,7 @@ use torus_metadata::Privilege;
 use uuid::Uuid;
 
 use crate::access::Access;
-use crate::login::credentials_of;
+use crate::login::Login;
 
 const NEEDS_TLS: &str = "Other hosts need TLS and a login for this page: start torusd with --http-tls DIR, open \
     https:// in place of http://, and paste what 'torusctl login' prints.\n";
@@ -106,8 +106,10 @@ pub(super) async fn of_api(
 
 fn user_of(access: &Access, request: &Request) -> Option<(Uuid, User)> {
     let token = header(request, AUTHORIZATION).rsplit(' ').next()?;
-    let id = access.authorities.all().iter().find_map(|it| credentials_of(it, token, now_ms()))?;
-    Some((id, access.users.owner(id)?))
+    let login = access.authorities.all().iter().find_map(|it| Login::parse(it, token))?;
+    let (user, now_ms) = (access.users.owner(login.credentials)?, now_ms());
+    login.announce_end(&user, now_ms);
+    login.is_valid(now_ms).then_some((login.credentials, user))
 }
 
 fn header(request: &Request, name: HeaderName) -> &str {

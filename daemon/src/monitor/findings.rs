@@ -8,14 +8,21 @@ use std::collections::BTreeMap;
 use torus_client::clock::utc;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
-use torus_client::status::problems::{ProblemCode, of_fill};
+use torus_client::status::problems::{ProblemCode, of_certificate, of_credentials, of_fill};
 use torus_client::status::state::{Role, State};
 use torus_client::text::count;
 use torus_metadata::{Incident, IssuedCredentials, Presence};
 
 /// These kinds are events only after another kind.
-const NORMAL: [&str; 5] =
-    ["peer-back", "space-ok", "copies-restored", "data-readable", "backup-on-time"];
+const NORMAL: [&str; 7] = [
+    "peer-back",
+    "space-ok",
+    "copies-restored",
+    "data-readable",
+    "backup-on-time",
+    "certificate-renewed",
+    "credentials-renewed",
+];
 /// These are events again when their message changes.
 const CHANGING: [&str; 2] = ["new-leader", "group-changed"];
 
@@ -136,12 +143,33 @@ impl Findings<'_> {
         }
     }
 
-    pub(super) fn of_credentials(&mut self, all: &[IssuedCredentials]) {
-        for IssuedCredentials { id, user, expires_ms, .. } in all {
-            if *expires_ms <= self.at_ms {
-                let message = format!("the credentials of {user} expired at {}", utc(*expires_ms));
-                self.add(format!("credentials {id}"), "credentials-expired", message);
+    pub(super) fn of_certificates(&mut self, group: &Group) {
+        for member in &group.members {
+            for (name, lifetime) in &member.certificates {
+                let subject = format!("certificate {name} of peer {}", member.id);
+                match of_certificate(member, name, *lifetime, self.at_ms) {
+                    Some(problem) => self.add(subject, &problem.code.to_string(), problem.message),
+                    None => {
+                        let message =
+                            format!("the {subject} is valid until {}", utc(lifetime.end_ms));
+                        self.add(subject, "certificate-renewed", message);
+                    }
+                }
             }
+        }
+    }
+
+    pub(super) fn of_credentials(&mut self, all: &[IssuedCredentials]) {
+        for credentials @ IssuedCredentials { id, user, expires_ms, .. } in all {
+            let (whose, end) = (format!("the credentials of {user}"), utc(*expires_ms));
+            let (kind, message) = match of_credentials(credentials, self.at_ms) {
+                _ if *expires_ms <= self.at_ms => {
+                    ("credentials-expired", format!("{whose} expired at {end}"))
+                }
+                Some(problem) => ("credentials-expiring", problem.message),
+                None => ("credentials-renewed", format!("{whose} are valid until {end}")),
+            };
+            self.add(format!("credentials {id}"), kind, message);
         }
     }
 }

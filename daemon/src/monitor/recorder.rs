@@ -112,7 +112,8 @@ impl Recorder<'_> {
             findings.of_peers(store);
             findings.of_data(store);
             findings.of_schedules(store);
-            findings.of_credentials(&sample.credentials);
+            findings.of_certificates(&overview.group);
+            findings.of_credentials(&store.credentials);
         }
         for incident in findings.new {
             self.record(incident).await?;

@@ -13,7 +13,7 @@ use torus_client::status::group::Group;
 use torus_client::status::hosts::Hosts;
 use torus_client::status::overview::{Overview, Store};
 use torus_client::status::problems::{Problem, ProblemCode, problems};
-use torus_metadata::{Activity, IssuedCredentials, Queries};
+use torus_metadata::Activity;
 
 /// Events on the page.
 const EVENTS: usize = 12;
@@ -25,8 +25,6 @@ pub(super) struct Sample {
     pub(super) problems: Vec<Problem>,
     pub(super) overview: Option<Overview>,
     pub(super) activity: Option<Arc<Activity>>,
-    /// Without revoked ones.
-    pub(super) credentials: Vec<IssuedCredentials>,
     /// The newest first.
     pub(super) events: Vec<Event>,
     pub(super) page: OnceLock<Bytes>,
@@ -43,12 +41,8 @@ impl Sample {
             own.check_monitoring().await.ok()?;
             Events::default().next(&*own.meta()).await.ok()
         };
-        let (overview, mut activity, credentials, events) = tokio::join!(
-            Overview::read(&cluster),
-            hasty.activity(),
-            own.query(Queries::credentials),
-            events
-        );
+        let (overview, mut activity, events) =
+            tokio::join!(Overview::read(&cluster), hasty.activity(), events);
         if let (Ok(activity), Some(shown)) = (&mut activity, shown) {
             activity.keep_up_with(shown);
         }
@@ -60,7 +54,6 @@ impl Sample {
                 .map_or_else(|it| vec![ProblemCode::Unreachable.problem(it.line())], problems),
             overview: overview.ok(),
             activity: activity.ok().map(Arc::new),
-            credentials: credentials.into_iter().flatten().filter(|it| !it.is_revoked).collect(),
             events: events.into_iter().flatten().rev().take(EVENTS).collect(),
             page: OnceLock::new(),
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use torus_blockstore::BlockSpec;
+use torus_dial::expiry::Lifetime;
 use uuid::Uuid;
 
 use crate::model::{FeatureLevel, GroupMember, NodeId, Revision, RingKind};
@@ -137,6 +138,10 @@ pub struct GroupStatus {
     #[n(21)]
     #[cbor(default)]
     pub clock_ms: u64,
+    /// The certificates that it shows to browsers and NBD clients, by their names.
+    #[n(24)]
+    #[cbor(default)]
+    pub certificates: BTreeMap<String, Lifetime>,
 }
 
 impl GroupStatus {

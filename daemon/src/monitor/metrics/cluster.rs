@@ -75,15 +75,32 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
     );
     add_classes(metrics, sample);
     add_peers(metrics, sample);
-    let left = sample.iter().flat_map(|sample| {
-        sample.credentials.iter().map(|it| {
-            ([it.user.to_string(), it.id.to_string()], it.expires_ms as f64 - sample.at_ms as f64)
-        })
+    add_expiry(metrics, sample);
+}
+
+fn add_expiry(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let now_ms = sample.map_or(0, |sample| sample.at_ms);
+    let left = |end_ms: &u64| Value::Seconds(((*end_ms as f64 - now_ms as f64) / 1000.0).round());
+    let members =
+        sample.and_then(|it| it.overview.as_ref()).into_iter().flat_map(|it| &it.group.members);
+    let certificates = members.flat_map(|member| {
+        member
+            .certificates
+            .iter()
+            .map(|(name, it)| ([member.id.to_string(), name.clone()], it.end_ms))
     });
-    metrics.each(["user", "id"], left).add(
+    metrics.each(["peer", "certificate"], certificates).add(
+        "peer_certificate_expiry_seconds",
+        "Time until its certificate for HTTPS or NBD expires; negative afterwards",
+        left,
+    );
+    let credentials = sample.and_then(Sample::store).into_iter().flat_map(|it| &it.credentials);
+    let credentials =
+        credentials.map(|it| ([it.user.to_string(), it.id.to_string()], it.expires_ms));
+    metrics.each(["user", "id"], credentials).add(
         "credentials_expiry_seconds",
         "Time until credentials expire; negative afterwards",
-        |ms| Value::Seconds((ms / 1000.0).round()),
+        left,
     );
 }
 
