@@ -162,6 +162,91 @@ fn images_that_are_cut_off_or_cannot_be_opened_are_refused_with_the_reason() {
     assert!(cluster.volumes().is_empty());
 }
 
+/// Overwrites bytes of an image.
+fn patch(path: &Path, offset: usize, bytes: &[u8]) {
+    let mut image = fs::read(path).unwrap();
+    image[offset..][..bytes.len()].copy_from_slice(bytes);
+    fs::write(path, image).unwrap();
+}
+
+#[test]
+fn images_with_only_changes_need_a_parent_that_is_read() {
+    let cluster = cluster();
+    let file = |name: &str| cluster.folder().join(name);
+    let create = "qemu-img create -q -f";
+    let script = format!(
+        "head -c 1M /dev/urandom > raw && qemu-img convert -f raw -O vmdk raw base.vmdk && \
+         {create} vmdk -F vmdk -b base.vmdk child.vmdk && \
+         sed s/parentFileNameHint/xxxxxxxxxxxxxxxxxx/ child.vmdk > orphan.vmdk && \
+         {create} vmdk -F vmdk -b base.vmdk -o subformat=twoGbMaxExtentSparse split.vmdk && \
+         grep -av parentFileNameHint split.vmdk > unnamed.vmdk && \
+         sed 's/^parentCID=.*/parentCID=1/' split.vmdk > outdated.vmdk && \
+         {create} vpc child.vhd 1M && {create} qcow2 -F vpc -b child.vhd above.qcow2 && \
+         {create} vhdx child.vhdx 1M && {create} vdi child.vdi 1M && {create} parallels child.hds 1M && \
+         {create} qed -u -F raw -b gone child.qed 1M && {create} qcow -F raw -b raw child.qcow && \
+         echo '<File>child.hds</File><Shot></Shot><Shot></Shot>' > DiskDescriptor.xml"
+    );
+    shell(&cluster, &script).success();
+    // The disk type of a VHD, with a checksum that fits it.
+    let sum = u32::from_be_bytes(fs::read(file("child.vhd")).unwrap()[64..68].try_into().unwrap());
+    patch(&file("child.vhd"), 60, &[4_u32.to_be_bytes(), (sum - 1).to_be_bytes()].concat());
+    patch(&file("child.vdi"), 76, &[4]);
+    // qemu-img puts the file parameters 64 KiB behind the table of the metadata.
+    let table = fs::read(file("child.vhdx"))
+        .unwrap()
+        .chunks(1 << 20)
+        .position(|it| it.starts_with(b"metadata"));
+    patch(&file("child.vhdx"), (table.unwrap() << 20) + (64 << 10) + 4, &[2]);
+    fs::write(file("disk-delta.vmdk"), [&b"COWD\x01"[..], &[0; 4091]].concat()).unwrap();
+    fs::write(file("disk-sesparse.vmdk"), [&b"\xbe\xba\xfe\xca"[..], &[0; 4092]].concat()).unwrap();
+
+    for name in ["child.vmdk", "split.vmdk", "child.qcow"] {
+        let line =
+            format!("$ctl volume import {name} {name} && $ctl volume export {name} - | cmp - raw");
+        shell(&cluster, &line).success();
+    }
+    let volumes = cluster.volumes();
+    for (name, part) in [
+        ("child.vhd", "child.vhd is a differencing disk"),
+        ("above.qcow2", "child.vhd is a differencing disk"),
+        ("child.vhdx", "is a differencing disk"),
+        ("child.vdi", "VBoxManage"),
+        ("child.hds", "snapshots"),
+        ("child.qed", "gone in its place"),
+        ("orphan.vmdk", "does not name it"),
+        ("unnamed.vmdk", "does not name it"),
+        ("outdated.vmdk", "qemu-img failed"),
+        ("split-s001.vmdk", "import its descriptor"),
+        ("disk-delta.vmdk", "import its descriptor"),
+        ("disk-sesparse.vmdk", "import its descriptor"),
+        ("- < child.vhd", "save it to a file"),
+    ] {
+        assert_refused(&shell(&cluster, &format!("$ctl volume import {name} new")), FAILURE, part);
+    }
+    assert_eq!(cluster.volumes(), volumes);
+}
+
+#[test]
+fn what_is_no_disk_is_imported_only_as_raw() {
+    let cluster = cluster();
+    for (name, content, part) in [
+        ("page", &b"<html><body>404 Not Found</body></html>\n"[..], "a web page"),
+        ("lz4", b"\x04\x22\x4d\x18\x64\x40\xa7", "lz4cat"),
+        ("descriptor", b"\xef\xbb\xbf# Disk DescriptorFile\r\n", "byte order mark"),
+        ("diff", b"rbd diff v1\nf", "only the changes"),
+    ] {
+        fs::write(cluster.folder().join(name), content).unwrap();
+        for line in [
+            format!("$ctl volume import {name} new"),
+            format!("cat {name} | $ctl volume import - new"),
+        ] {
+            assert_refused(&shell(&cluster, &line), FAILURE, part);
+        }
+        shell(&cluster, &format!("$ctl volume import --format raw {name} {name}")).success();
+    }
+    assert_eq!(cluster.volumes().len(), 4);
+}
+
 #[test]
 fn compressed_images_are_imported_through_a_pipe() {
     let cluster = cluster();

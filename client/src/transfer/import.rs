@@ -103,7 +103,9 @@ pub async fn run<C: Converter>(
     observer.step(format!("importing {}", arguments.name));
     let import = Job { cluster, arguments, observer, stop: &stop };
     match kind {
-        Kind::Raw | Kind::Compressed { .. } | Kind::Archive(_) => import.image(image).await,
+        Kind::Raw | Kind::Compressed { .. } | Kind::Archive(_) | Kind::NoDisk(_) => {
+            import.image(image).await
+        }
         Kind::Disk(format) => import.disk(C::open(&arguments.file, format).await?).await,
         Kind::Stream => {
             let stream = stop.run_until_cancelled(image.stream()).await;

@@ -78,6 +78,7 @@ fn answer(mut stream: &TcpStream, image: &[u8]) -> Option<()> {
         _ if is_mirror => (206, image),
         "/raw" => (206, image),
         "/qcow2" => (206, &b"QFI\xfb"[..]),
+        "/login" => (206, &b"<!DOCTYPE html><title>Sign in</title>"[..]),
         "/whole" => (200, image),
         _ => (404, image),
     };
@@ -100,9 +101,12 @@ fn an_http_image_is_copied_only_while_it_is_unchanged() {
     std::thread::spawn(move || {
         listener.incoming().flatten().for_each(|stream| _ = answer(&stream, &served))
     });
-    for (path, part) in
-        [("missing", "404"), ("whole", "does not support range requests"), ("qcow2", "qemu-nbd")]
-    {
+    for (path, part) in [
+        ("missing", "404"),
+        ("whole", "does not support range requests"),
+        ("qcow2", "qemu-nbd"),
+        ("login", "a web page"),
+    ] {
         refused(&cluster, &format!("volume import {url}/{path} db"), part);
     }
     json(&cluster, &format!("volume import {url}/raw?signature=hidden db --rate 64KiB"));

@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use torus_blockstore::Size;
 use torus_volume::PAGE;
 
-use super::kind::{Archive, HEAD, Kind};
+use super::kind::{Archive, HEAD, Kind, NoDisk};
 use crate::stream::{Chunk, StreamError, StreamReader};
 use crate::transfer::Format;
 use crate::transfer::output_file::is_standard;
@@ -44,6 +44,8 @@ pub(super) enum ImageError {
          --format raw to import it as it is", .path.display()
     )]
     Archive { path: PathBuf, name: &'static str, program: &'static str },
+    #[error("{name} is {found}")]
+    NoDisk { name: String, found: NoDisk },
     #[error("standard input is a {format} image; save it to a file and import that")]
     NotSeekable { format: &'static str },
     #[error("cannot read the image")]
@@ -103,6 +105,12 @@ impl Image {
             }
             Kind::Archive(Archive { name, program }) => {
                 Err(ImageError::Archive { path: path.to_owned(), name, program })
+            }
+            Kind::NoDisk(found) if is_standard(path) => {
+                Err(ImageError::NoDisk { name: "standard input".to_owned(), found })
+            }
+            Kind::NoDisk(found) => {
+                Err(ImageError::NoDisk { name: path.display().to_string(), found })
             }
             Kind::Disk(format) if is_standard(path) || size.is_none() => {
                 Err(ImageError::NotSeekable { format: format.name })

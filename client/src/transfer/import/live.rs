@@ -50,10 +50,11 @@ pub async fn run(
         None => {}
         Some(Kind::Disk(format)) => {
             return Err(Failure::failed(format!(
-                "this is a {} image; serve it with 'qemu-nbd --read-only --persistent -f {} IMAGE' and import that, or import it as a file",
+                "this is a {} image; import it as a file, or, unless it has only the changes to a parent, serve it with 'qemu-nbd --read-only --persistent -f {} IMAGE' and import that",
                 format.name, format.driver
             )));
         }
+        Some(Kind::NoDisk(found)) => return Err(Failure::failed(format!("this is {found}"))),
         Some(_) => {
             return Err(Failure::failed(
                 "this is not a raw image; download it and import the file, or add --format raw",

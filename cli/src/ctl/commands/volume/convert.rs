@@ -1,6 +1,7 @@
 //! Converts images of virtual machines with `qemu-img`: this process serves the new volume to it over a
 //! unix socket, so that no temporary file is needed.
 
+mod changes;
 mod inspect;
 
 use std::fs::File;

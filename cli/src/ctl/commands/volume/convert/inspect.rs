@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use torus_client::transfer::import::DiskFormat;
 
+use super::changes::{Dependence, dependence};
+
 /// In these formats, `qemu-img check` does not look whether data lies beyond the end of the file.
 const UNCHECKED_ENDS: [&str; 2] = ["vdi", "qcow"];
 /// Exit codes of `qemu-img check` for images that can be read: no errors, only unused space that is
@@ -30,6 +32,10 @@ pub(super) enum ConvertError {
     CutOff { path: PathBuf, needed: u64, found: u64 },
     #[error("{} has only the changes to another image, which cannot be opened: put {} in its place, with its own parents", .path.display(), .parent.display())]
     NoParent { path: PathBuf, parent: PathBuf },
+    #[error("{} {what}", .path.display())]
+    Partial { path: PathBuf, what: &'static str },
+    #[error("cannot read {}", .path.display())]
+    Read { path: PathBuf, source: io::Error },
     #[error("{} is encrypted: decrypt it with 'qemu-img convert --object secret,…', and import the result", .path.display())]
     Encrypted { path: PathBuf },
     #[error("cannot run qemu-img")]
@@ -74,6 +80,8 @@ struct Mapping {
 
 /// Returns the size of the disk.
 pub(super) async fn inspect(path: &Path, format: DiskFormat) -> Result<u64, ConvertError> {
+    // First, because qemu-img refuses some of these without saying why.
+    needs_parent(path, format.driver)?;
     let top: Info = match report(&["info"], format.driver, path).await {
         Err(ConvertError::Run(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(ConvertError::NotInstalled { path: path.to_owned(), format: format.name });
@@ -101,6 +109,11 @@ async fn check(image: &Info) -> Result<(), ConvertError> {
     if image.encrypted {
         return Err(ConvertError::Encrypted { path: path.clone() });
     }
+    if needs_parent(path, format)? && image.full_backing_filename.is_none() {
+        let what = "has only the changes to another image, and does not name it: add its parentFileNameHint to the \
+                    descriptor, or merge them with 'vmkfstools -i'";
+        return Err(ConvertError::Partial { path: path.clone(), what });
+    }
     if !run(&["check", "-q"], format, path)
         .await?
         .status
@@ -120,6 +133,17 @@ async fn check(image: &Info) -> Result<(), ConvertError> {
         check_length(path, ends.max().unwrap_or(0))?;
     }
     Ok(())
+}
+
+/// Whether an image is complete only with a parent. Fails if qemu-img would not read that one.
+fn needs_parent(path: &Path, driver: &str) -> Result<bool, ConvertError> {
+    let path = path.to_owned();
+    match dependence(&path, driver) {
+        Ok(Dependence::None) => Ok(false),
+        Ok(Dependence::Parent) => Ok(true),
+        Ok(Dependence::Unsupported(what)) => Err(ConvertError::Partial { path, what }),
+        Err(source) => Err(ConvertError::Read { path, source }),
+    }
 }
 
 fn check_length(path: &Path, needed: u64) -> Result<(), ConvertError> {
