@@ -108,8 +108,8 @@ pub(crate) async fn establish(
 ) -> Result<Option<Authorities>, Failure> {
     privacy::close_metadata(identity.dir())?;
     let path = authorities::file(identity.dir());
-    let known = match secret_file::read(&path) {
-        Ok(key) => Some(Authority::from_key_pem(&key)?),
+    let known = match secret_file::read_authorities(&path) {
+        Ok(known) => Some(known),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(cannot_read(&path, &error)),
     };
@@ -180,9 +180,11 @@ fn given_token(options: &Options) -> Result<Option<JoinToken>, Failure> {
     }
     let Some(path) = &options.token_file else { return Ok(options.token) };
     let text = small_file::read_text(path).map_err(|error| cannot_read(path, &error))?;
-    let token =
-        text.parse().map_err(|error| Failure::usage(format!("{}: {error}", path.display())));
-    token.map(Some)
+    token_in(path, &text).map(Some)
+}
+
+fn token_in(file: &Path, text: &str) -> Result<JoinToken, Failure> {
+    text.parse().map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
 /// Asks the daemons at `addresses` for the key of their authority until one decides.
@@ -248,7 +250,7 @@ impl Access {
                 fs::remove_file(&path)?;
                 None
             }
-            Ok(text) => Some(text.parse::<JoinToken>()?),
+            Ok(text) => Some(token_in(&path, &text)?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(cannot_read(&path, &error)),
         };

@@ -10,10 +10,10 @@ use std::path::Path;
 /// The usual limit, in bytes. A bundle of all public certificate authorities has a quarter of it.
 pub const SIZE_MAX: u64 = 1 << 20;
 
-/// Reads a text file of up to [`SIZE_MAX`] bytes.
+/// Reads a text file of up to [`SIZE_MAX`] bytes, and [decodes](decode) it.
 ///
 /// # Errors
-/// If it cannot be read, is larger, or is not in UTF-8.
+/// If it cannot be read, is larger, or is no text.
 pub fn read_text(path: &Path) -> io::Result<String> {
     text_from(File::open(path)?)
 }
@@ -23,8 +23,26 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// # Errors
 /// The same.
 pub fn text_from(source: impl Read) -> io::Result<String> {
-    let text = String::from_utf8(bytes_from(source, SIZE_MAX)?);
-    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
+    decode(&bytes_from(source, SIZE_MAX)?)
+}
+
+/// The text in UTF-8, or in UTF-16 with a byte order mark, as programs of Windows save it. The mark is no part of the text.
+/// Line endings stay as they are.
+///
+/// # Errors
+/// If it is neither.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (units, rest) = bytes.as_chunks();
+        let units: Vec<u16> = units.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
+    };
+    text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
 }
 
 /// Reads a file of up to `limit` bytes, which is a multiple of 1 KiB.
@@ -54,6 +72,21 @@ pub fn bytes_from(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_says_how_to_decode_and_is_dropped() {
+        for bytes in [
+            &b"\xc3\xa4\r\n"[..],
+            b"\xef\xbb\xbf\xc3\xa4\r\n",
+            b"\xff\xfe\xe4\0\r\0\n\0",
+            b"\xfe\xff\0\xe4\0\r\0\n",
+        ] {
+            assert_eq!(text_from(bytes).unwrap(), "ä\r\n");
+        }
+        for bytes in [&b"\xe4"[..], b"\xff\xfea", b"\xff\xfe\0\xd8"] {
+            assert_eq!(text_from(bytes).unwrap_err().kind(), ErrorKind::InvalidData);
+        }
+    }
 
     #[test]
     fn reading_stops_after_the_limit() {

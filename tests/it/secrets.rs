@@ -102,6 +102,72 @@ fn an_admin_without_credentials_gets_new_ones_on_the_host_of_a_peer() {
     assert!(audit.contains("create credentials"), "{audit}");
 }
 
+/// A text with Windows line endings and a byte order mark, in UTF-8 and in UTF-16.
+fn as_windows_saves(text: &str) -> [Vec<u8>; 2] {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    [text.clone().into_bytes(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()]
+}
+
+#[test]
+fn files_that_were_saved_on_windows_work() {
+    let mut cluster = Cluster::start(&options());
+    let files = [credentials(&cluster), cluster.data_dir(0).join("authority.pem")];
+    let saved = files.each_ref().map(|file| as_windows_saves(&fs::read_to_string(file).unwrap()));
+    let mut daemons = Vec::new();
+    for encoding in 0..2 {
+        cluster.stop(0);
+        for (file, saved) in files.iter().zip(&saved) {
+            fs::write(file, &saved[encoding]).unwrap();
+        }
+        cluster.restart(0);
+        cluster.wait_for_peers(1 + encoding);
+        let name = format!("joining-{encoding}");
+        let [dir, token, config, log] = ["", ".token", ".toml", ".log"]
+            .map(|ending| cluster.folder().join(format!("{name}{ending}")));
+        fs::write(&token, &as_windows_saves(&format!("{}\n", cluster.token()))[encoding]).unwrap();
+        let join = format!("join = [\"{}\"]\n", cluster.address(0));
+        fs::write(&config, &as_windows_saves(&join)[encoding]).unwrap();
+        let mut command = Command::new(binary("torusd"));
+        command
+            .arg("--config")
+            .arg(config)
+            .arg("--data-dir")
+            .arg(dir)
+            .arg("--token-file")
+            .arg(token);
+        command.args(["--size", "64MiB", "--peer-address", &format!("127.0.0.1:{}", free_port())]);
+        daemons.push(Process::start(&name, &mut command, &log));
+        cluster.wait_for_peers(2 + encoding);
+    }
+}
+
+#[test]
+fn a_file_of_keys_that_is_empty_or_cut_off_is_named() {
+    let mut cluster = Cluster::start(&options());
+    let (admin, dir) = (credentials(&cluster), cluster.data_dir(0));
+    let pem = fs::read(&admin).unwrap();
+    let copy = cluster.folder().join("copy.pem");
+    fs::copy(&admin, &copy).unwrap();
+    for length in [0, pem.len() - 60] {
+        fs::write(&copy, &pem[..length]).unwrap();
+        let listed = cluster.ctl(&["--credentials", copy.to_str().unwrap(), "volume", "list"]);
+        assert!(listed.code != 0 && listed.stderr.contains("copy.pem"), "{listed}");
+    }
+    cluster.stop(0);
+    let keys = fs::read(dir.join("authority.pem")).unwrap();
+    for (length, part) in [(0, "authority.pem: it is empty"), (60, "authority.pem: it is damaged")]
+    {
+        fs::write(dir.join("authority.pem"), &keys[..length]).unwrap();
+        let log = cluster.folder().join(format!("{length}.log"));
+        let mut daemon = Process::start("torusd", &mut cluster.daemon_command(0), &log);
+        assert_eq!(daemon.wait(BOUND), FAILURE);
+        assert!(daemon.log().contains(part), "{}", daemon.log());
+        let recovered =
+            cluster.ctl(&["credentials", "recover", "--data-dir", dir.to_str().unwrap()]);
+        assert_refused(&recovered, FAILURE, part);
+    }
+}
+
 #[test]
 fn plain_text_is_not_mistaken_for_a_lost_majority() {
     let cluster = Cluster::start(&options());

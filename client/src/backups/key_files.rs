@@ -25,7 +25,7 @@ pub(super) fn read(path: &Path) -> Result<String, Failure> {
         ErrorKind::FileTooLarge => unusable(),
         _ => Failure::failed(format!("cannot read {}: {error}", path.display())),
     })?;
-    let text = str::from_utf8(&bytes).map_err(|_| unusable())?;
+    let text = small_file::decode(&bytes).map_err(|_| unusable())?;
     let text = text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n");
     if text.is_empty() {
         Err(Failure::usage(format!(

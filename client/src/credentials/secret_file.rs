@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use nix::unistd::{getegid, getgroups};
-use torus_dial::small_file;
+use torus_dial::{Authority, small_file};
 
-/// Reads a file. Fails if other users can read it too.
+/// Reads a text file. Fails if other users can read it too.
 pub fn read(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     // First, so that nobody is told to change the mode of a device or a disk image.
@@ -22,6 +23,20 @@ pub fn read(path: &Path) -> io::Result<String> {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     Ok(text)
+}
+
+/// Reads the keys of a cluster, of which there is at least one.
+pub fn read_authorities(path: &Path) -> io::Result<Vec<Arc<Authority>>> {
+    let text = read(path)?;
+    Authority::from_key_pem(&text).map_err(|_| {
+        let flaw = if text.trim().is_empty() {
+            "is empty"
+        } else {
+            "is damaged, or has no key of a cluster"
+        };
+        let text = format!("it {flaw}; copy the file from another peer of the cluster");
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    })
 }
 
 /// Writes a file durably, in place of an existing one, and creates its folder.

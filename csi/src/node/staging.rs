@@ -173,7 +173,8 @@ impl Node {
         {
             return Ok(folder.remove::<Staged>()?);
         }
-        let key = secret_file::read(&folder.key());
+        // As it is: a byte order mark may be a part of the key.
+        let key = std::fs::read_to_string(folder.key());
         folder.forget()?;
         Ok(key
             .map_or(Ok(()), |key| secret_file::write(&folder.key(), &key))

@@ -89,9 +89,9 @@ pub(super) fn keys(dir: &Path) -> Option<String> {
 pub(super) fn prepare(dir: &Path, keys: Option<&str>) -> Result<(), Failure> {
     // Without a daemon's identity beside them, other keys may be somebody's only copy.
     let found = small_file::read_text(&dir.join(KEY_FILE)).ok();
-    if found.is_some_and(|found| Some(found.trim()) != keys.map(str::trim))
-        && !dir.join("peer").exists()
-    {
+    let is_same =
+        |found: &str| keys.is_some_and(|keys| keys.trim().lines().eq(found.trim().lines()));
+    if found.is_some_and(|found| !is_same(&found)) && !dir.join("peer").exists() {
         return Err(Failure::failed(format!(
             "{} has the keys of another cluster; move them away, or name another directory",
             dir.join(KEY_FILE).display()

@@ -57,12 +57,12 @@ pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Fa
 /// The authority that signs, from the data directory of a peer.
 fn authority(data_dir: &Path) -> Result<Arc<Authority>, Failure> {
     let path = data_dir.join("authority.pem");
-    let keys = secret_file::read(&path).map_err(|error| {
+    let mut all = secret_file::read_authorities(&path).map_err(|error| {
         Failure::failed(format!(
             "cannot read {}: {error}; run this with sudo on the host of a peer, and name its data directory with \
              --data-dir",
             path.display()
         ))
     })?;
-    Ok(Authority::from_key_pem(&keys)?.remove(0))
+    Ok(all.remove(0))
 }
