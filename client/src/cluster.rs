@@ -18,13 +18,13 @@ use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
     Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
-    MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of,
+    MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of, send_order_over,
 };
 use uuid::Uuid;
 
 use crate::address::Address;
 use crate::advice::{denied, failed, refused};
-use crate::connection::Connection;
+use crate::connection::{Connection, find_member, warning_about};
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
 use crate::name::id_in;
@@ -39,12 +39,13 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const RACES: usize = 16;
 /// The pause between two attempts of [`wait_for`].
 const PAUSE: Duration = Duration::from_millis(200);
+const OTHER_CLUSTER: &str = "the addresses belong to another cluster now";
 
 /// How to reach the cluster.
 pub struct Cluster {
     pub addresses: Vec<Address>,
-    /// Set once a daemon has accepted a connection.
-    reached: OnceCell<()>,
+    /// Set once a daemon has accepted a connection, to the addresses at which other clusters have answered.
+    reached: OnceCell<Vec<String>>,
     client: Client,
     /// `None`: calls are those of this process.
     user: Option<Dial>,
@@ -56,16 +57,21 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Does not connect yet.
+    /// Does not connect yet. Once it has, it accepts only daemons of the same cluster.
     pub fn new(addresses: &[Address]) -> Self {
+        Self::of(&AdminClient::new([]).for_one_cluster(), addresses)
+    }
+
+    /// The cluster of `admin`, reached through these daemons.
+    fn of(admin: &AdminClient, addresses: &[Address]) -> Self {
         let list = || addresses.iter().map(Address::to_string);
         Self {
             addresses: addresses.to_vec(),
             reached: OnceCell::new(),
             level: Arc::default(),
             user: None,
-            client: Client::new(list()),
-            admin: AdminClient::new(list()),
+            client: Client::new(list()).in_cluster_of(admin),
+            admin: admin.at(list()),
             is_stale: false,
         }
     }
@@ -77,27 +83,46 @@ impl Cluster {
         Self {
             client,
             user: Some(user),
-            reached: ().into(),
+            reached: Vec::new().into(),
             ..Self::new(std::slice::from_ref(address))
         }
     }
 
     /// The same cluster with the same rights, reached through these daemons if there is a choice.
-    pub(crate) fn at(&self, addresses: &[Address]) -> Self {
+    pub fn at(&self, addresses: &[Address]) -> Self {
         match &self.user {
             Some(user) => Self::on_behalf(&self.addresses[0], user.clone()),
-            None => Self::new(addresses),
+            None => Self::of(&self.admin, addresses),
         }
     }
 
-    pub(crate) fn dial(&self) -> Dial {
-        self.user.clone().unwrap_or_default()
+    pub(crate) async fn send_order(&self, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
+        match &self.user {
+            Some(user) => send_order_over(user, address, body).await,
+            None => self.admin.send_order(address, body).await,
+        }
+    }
+
+    /// Says which of the addresses were found to belong to other clusters, if any.
+    pub fn warning(&self) -> Option<String> {
+        let strangers = self.reached.get().filter(|strangers| !strangers.is_empty())?;
+        Some(warning_about(strangers))
+    }
+
+    /// Whether a daemon of another cluster is at this address. For requests that are no calls of the metadata.
+    async fn is_stranger(&self, address: &Address) -> bool {
+        let found = self.admin.at([address.to_string()]).first_status().await;
+        matches!(found, Err(AdminError::OnlyOtherClusters { .. }))
     }
 
     /// Has a daemon sign credentials.
     pub async fn obtain(&self, request: &Request) -> Result<String, Failure> {
-        let mut last = String::new();
+        self.reach().await?;
+        let mut last = OTHER_CLUSTER.to_owned();
         for address in &self.addresses {
+            if self.is_stranger(address).await {
+                continue;
+            }
             match request::ask_as_user(address.as_str(), request).await {
                 Ok(Answer::Granted(pem)) => return Ok(pem),
                 Ok(Answer::Refused(why)) => return Err(Failure::new(Code::Forbidden, why)),
@@ -139,14 +164,12 @@ impl Cluster {
     /// Finds a daemon that answers, which is then asked first. Fails early if no daemon listens at all:
     /// otherwise a call would wait as long as for a group without a leader.
     pub async fn reach(&self) -> Result<(), Failure> {
-        self.reached.get_or_try_init(|| self.connect_to_any()).await.copied()
+        self.reached.get_or_try_init(|| self.connect_to_any()).await.map(drop)
     }
 
-    async fn connect_to_any(&self) -> Result<(), Failure> {
-        // Not just any that answers: a daemon of another cluster may listen at one of the addresses.
-        if let Ok((address, _)) = self.admin.first_status().await {
-            self.client.prefer(&address);
-            return Ok(());
+    async fn connect_to_any(&self) -> Result<Vec<String>, Failure> {
+        if let Some(strangers) = find_member(&self.admin, &self.client).await? {
+            return Ok(strangers);
         }
         check_plain(self.addresses.iter().map(Address::as_str)).await?;
         // One that listens may only be slow, or wait for a cluster.
@@ -158,7 +181,7 @@ impl Cluster {
         let mut reason = String::new();
         while let Some(attempt) = attempts.next().await {
             match attempt {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(Vec::new()),
                 // Starting a daemon would not help: this user needs other credentials.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     return Err(Failure::new(Code::Forbidden, chain(&error)));
@@ -189,6 +212,9 @@ impl Cluster {
         self.reach().await?;
         let mut failure = None;
         for address in &self.addresses {
+            if self.is_stranger(address).await {
+                continue;
+            }
             match torus_dial::authority_at(address.as_str()).await {
                 Ok(Some(authority)) => return Ok(authority),
                 Ok(None) => {
@@ -199,7 +225,7 @@ impl Cluster {
                 Err(error) => failure = Some(format!("cannot connect to {address}: {error}")),
             }
         }
-        Err(Failure::new(Code::Unavailable, failure.unwrap_or_default()))
+        Err(Failure::new(Code::Unavailable, failure.unwrap_or(OTHER_CLUSTER.to_owned())))
     }
 
     /// Makes one of the [`Queries`].

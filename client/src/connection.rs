@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use torus_distributor::{Distributor, PeerServer, Purpose, TcpPeers};
-use torus_metadata::{Client, Error as MetadataError, GlobalMetadata, Queries, Scope, View};
+use torus_metadata::{
+    AdminClient, AdminError, Client, Error as MetadataError, GlobalMetadata, Queries, Scope, View,
+};
 use torus_volume::{Groups, Services};
 
 use crate::Failure;
@@ -21,9 +23,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to the cluster of the daemons at `addresses`. One that answers is enough.
+    /// Connects to the cluster of the daemons at `addresses`. One that answers is enough. Later, only daemons of
+    /// the same cluster are accepted.
     pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
-        Self::open_with(Client::new(addresses.clone()), addresses).await
+        let admin = AdminClient::new(addresses.clone()).for_one_cluster();
+        let client = Client::new(addresses.clone()).in_cluster_of(&admin);
+        find_member(&admin, &client).await?;
+        Self::open_with(client, addresses).await
     }
 
     pub(crate) async fn open_with(client: Client, addresses: Vec<String>) -> Result<Self, Failure> {
@@ -54,6 +60,30 @@ impl Connection {
         let meta = Arc::clone(view.service());
         Self { services: Services { pool, meta, groups: Groups::default(), view }, global }
     }
+}
+
+/// Settles which cluster the addresses of `admin` stand for, and has `client` begin with a member that answers. Returns the
+/// addresses of other clusters; `None` if no member answers.
+pub(crate) async fn find_member(
+    admin: &AdminClient,
+    client: &Client,
+) -> Result<Option<Vec<String>>, Failure> {
+    match admin.survey().await {
+        Ok((address, _, strangers)) => {
+            client.prefer(&address);
+            if !strangers.is_empty() {
+                tracing::warn!("{}", warning_about(&strangers));
+            }
+            Ok(Some(strangers))
+        }
+        Err(error @ AdminError::SeveralClusters { .. }) => Err(Failure::usage(error)),
+        Err(_) => Ok(None),
+    }
+}
+
+pub(crate) fn warning_about(strangers: &[String]) -> String {
+    let strangers = strangers.join(", ");
+    format!("ignoring another cluster at {strangers}; correct the addresses in -C or TORUS_CLUSTER")
 }
 
 /// Describes this process to other clients that find a volume in use.

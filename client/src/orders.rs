@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use torus_backup::{Answer, Job, Order, StoreSettings, Tables};
 use torus_base::chain;
-use torus_metadata::{FeatureLevel, Feed, send_order_over};
+use torus_metadata::{FeatureLevel, Feed};
 
 use crate::advice::refused;
 use crate::cluster::Cluster;
@@ -27,11 +27,10 @@ impl Cluster {
     pub async fn order(&self, order: Order) -> Result<Answer, Failure> {
         self.tables().await?;
         let (address, _) = self.administer(self.admin.first_status()).await?;
-        let answer =
-            send_order_over(&self.dial(), &address, order.to_bytes()).await.map_err(|error| {
-                Failure::new(Code::Unavailable, chain(&error))
-                    .with_hint("check whether the command has taken effect, or repeat it")
-            })?;
+        let answer = self.send_order(&address, order.to_bytes()).await.map_err(|error| {
+            Failure::new(Code::Unavailable, chain(&error))
+                .with_hint("check whether the command has taken effect, or repeat it")
+        })?;
         let mut answer = Answer::from_bytes(&answer)?;
         // A daemon of another version may send no code, or one that this version lacks.
         let code =

@@ -61,7 +61,7 @@ pub async fn serve(
     let Settings { socket, driver, ready_file } = settings;
     let (plugin, probed) = (
         Plugin { name: driver.clone(), registered: CancellationToken::new() },
-        Cluster::new(&cluster.addresses),
+        cluster.at(&cluster.addresses),
     );
     let (routes, node) = routes(role, cluster, &plugin)?;
     let listener = listen(socket)?;

@@ -22,11 +22,13 @@ use tokio::time::Instant;
 use torus_base::Backoff;
 use torus_dial::Dial;
 
+use self::admin::AdminClient;
 use self::attempts::{AttemptError, Round};
 use self::contacts::Contacts;
 use self::renewals::Renewals;
 use self::request_ids::RequestIdPool;
 use crate::model::{Activity, Answer, Applied, Command, Query, Report, Revision, SessionId};
+use crate::rpc::link::OwnCluster;
 use crate::rpc::{Backend, Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
 use crate::service::error::Error;
 use crate::service::{Filter, MetadataService, Watch};
@@ -72,6 +74,19 @@ struct Shared {
 struct Local {
     address: String,
     backend: Arc<dyn Backend>,
+    cluster: OwnCluster,
+}
+
+impl Local {
+    /// Learns the cluster from the member, before another daemon is called. One that has just joined does not know it yet.
+    async fn find_cluster(&self) {
+        if self.cluster.get().is_none()
+            && let Ok(Reply::Answer(Answer::Cluster { global: Some(global), .. })) =
+                self.backend.call(Call::Query(Query::Cluster, Freshness::Stale)).await
+        {
+            self.cluster.get_or_init(|| global.cluster);
+        }
+    }
 }
 
 impl Client {
@@ -95,7 +110,18 @@ impl Client {
     /// A client that tries the member in this process first, without a socket.
     #[cfg(feature = "member")]
     pub(crate) fn local(dial: Dial, address: String, backend: Arc<dyn Backend>) -> Self {
-        Self::build([address.clone()], dial, Some(Local { address, backend }))
+        let cluster = OwnCluster::default();
+        let local = Local { address: address.clone(), backend, cluster: Arc::clone(&cluster) };
+        let client = Self::build([address], dial, Some(local));
+        client.contacts(|contacts| contacts.stay_in(Some(cluster)));
+        client
+    }
+
+    /// Makes this client and its clones accept only the daemons that `admin` [accepts](AdminClient::for_one_cluster).
+    #[must_use]
+    pub fn in_cluster_of(self, admin: &AdminClient) -> Self {
+        self.contacts(|contacts| contacts.stay_in(admin.links.cluster.clone()));
+        self
     }
 
     /// The same client, but its calls give up after `deadline`.
@@ -238,6 +264,9 @@ impl Client {
         call: &Call,
         timeout: Duration,
     ) -> Result<Result<Reply, Failure>, AttemptError> {
+        if let Some(local) = &self.shared.local {
+            local.find_cluster().await;
+        }
         let (channel, relay) = self.contacts(|contacts| {
             (contacts.channel(address), self.is_relayed || contacts.needs_relay())
         });

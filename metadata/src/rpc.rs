@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod channel;
+pub(crate) mod link;
 pub(crate) mod orders;
 
 use std::collections::BTreeSet;
@@ -10,10 +11,10 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use minicbor::{Decode, Encode};
-use tonic::transport::Channel;
 use torus_blockstore::VolumeId;
 use torus_dial::Caller;
 
+use self::link::Link;
 use crate::model::{
     Activity, Answer, AuditEntry, Command, EventKind, Query, Report, RequestId, Response, Revision,
     SessionId,
@@ -41,8 +42,8 @@ pub(crate) use generated::metadata_server::{Metadata, MetadataServer};
 pub(crate) const MESSAGE_MAX: usize = 256 << 20;
 
 /// The client of a member's metadata service.
-pub(crate) fn metadata_stub(channel: Channel) -> MetadataStub<Channel> {
-    MetadataStub::new(channel).max_decoding_message_size(MESSAGE_MAX)
+pub(crate) fn metadata_stub(link: Link) -> MetadataStub<Link> {
+    MetadataStub::new(link).max_decoding_message_size(MESSAGE_MAX)
 }
 
 /// A call to one member.

@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use torus_dial::Dial;
+use uuid::Uuid;
 
 use self::access::Privilege;
 use self::relay::Relay;
@@ -113,6 +114,10 @@ impl Metadata for Server {
 }
 
 impl Server {
+    fn cluster(&self) -> Option<Uuid> {
+        self.replica.read().state.global.as_ref().map(|global| global.cluster)
+    }
+
     async fn answer(&self, call: Call, relay: bool) -> CallReply {
         let relayed = relay.then(|| call.clone());
         let mut result = match call {
@@ -121,8 +126,10 @@ impl Server {
             }
             call => self.backend.call(call).await,
         };
-        if let (Err(Failure::NotLeader { leader: Some(leader) }), Some(call)) = (&result, relayed) {
-            match self.relay.call(leader, call).await {
+        if let (Err(Failure::NotLeader { leader: Some(leader) }), Some(call)) = (&result, relayed)
+            && let Some(cluster) = self.cluster()
+        {
+            match self.relay.call(cluster, leader, call).await {
                 Some(reply) => return reply,
                 None => result = Err(Failure::Unavailable),
             }

@@ -1,5 +1,7 @@
 //! Managing the metadata group with `torusctl`: voters, advice on problems, and removed members.
 
+mod clusters;
+
 use std::time::Duration;
 
 use serde_json::Value;

@@ -33,6 +33,7 @@ use serde::Serialize;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::RENEWAL;
+use torus_host::output;
 
 use super::arguments::{Arguments, BackupCommand, Command, KubernetesCommand, StatusArguments};
 use super::first_admin;
@@ -78,7 +79,11 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     arguments.security.apply();
     let cluster = Cluster::new(&arguments.cluster);
     let cluster = if arguments.stale { cluster.stale() } else { cluster };
-    let Some(mut report) = dispatch(&cluster, arguments).await? else { return Ok(None) };
+    let result = dispatch(&cluster, arguments).await;
+    if let Some(warning) = cluster.warning() {
+        output::print_error(&format!("warning: {warning}\n"));
+    }
+    let Some(mut report) = result? else { return Ok(None) };
     arguments.security.renew(&arguments.cluster, RENEWAL).await;
     if let Some(folder) = credentials {
         first_admin::file_credentials(&cluster, &folder, &mut report).await?;

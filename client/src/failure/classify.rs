@@ -85,9 +85,11 @@ fn of_administration(error: &AdminError) -> Option<Code> {
     use AdminError::*;
     Some(match error {
         Refused(refusal) => return of_refusal(refusal),
-        Unavailable { .. } | OutcomeUnknown { .. } | Unreachable { .. } | NotReady(_) => {
-            Code::Unavailable
-        }
+        Unavailable { .. }
+        | OutcomeUnknown { .. }
+        | Unreachable { .. }
+        | NotReady(_)
+        | OnlyOtherClusters { .. } => Code::Unavailable,
         NotInitialised { .. } => Code::NotInitialised,
         Level { .. } => Code::UpgradeNeeded,
         AlreadyMember { .. } | AddressTaken { .. } | IdentityTaken { .. } => Code::AlreadyExists,

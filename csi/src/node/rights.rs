@@ -55,7 +55,8 @@ impl Node {
         }
         let dial =
             if file.exists() { Dial::with_credentials(client_in(&file)?) } else { Dial::default() };
-        Ok(Client::over(dial, self.cluster.addresses.iter().map(ToString::to_string)))
+        let addresses = self.cluster.addresses.iter().map(ToString::to_string);
+        Ok(Client::over(dial, addresses).in_cluster_of(&self.cluster.admin))
     }
 
     /// The volume of a folder as it is now.

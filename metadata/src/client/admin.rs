@@ -1,15 +1,14 @@
 //! The client for the administration of the group.
 
 mod backup;
+mod survey;
 
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::transport::Channel;
 use torus_dial::Dial;
+use uuid::Uuid;
 
 use crate::client::attempts::{AttemptError, Round};
 use crate::model::{NodeId, Refusal};
@@ -17,8 +16,9 @@ use crate::rpc::admin::{
     AdminError, AdminStub, Applicant, Change, ChangeResult, Denied, GroupStatus, InitOptions,
     Initialised, Membership, StatusResult, Target,
 };
-use crate::rpc::channel::channel;
-use crate::rpc::{Failure, call_failed};
+use crate::rpc::link::{Link, Links, OwnCluster};
+use crate::rpc::{Failure, call_failed, orders};
+use crate::service::error::Error;
 
 /// How long a call looks for the leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct AdminClient {
     addresses: Vec<String>,
-    dial: Dial,
+    pub(super) links: Links,
 }
 
 impl AdminClient {
@@ -46,7 +46,30 @@ impl AdminClient {
 
     /// As [`new`](Self::new), but connects with `dial`.
     pub fn over(dial: Dial, addresses: impl IntoIterator<Item = String>) -> Self {
-        Self { addresses: addresses.into_iter().collect(), dial }
+        Self { addresses: addresses.into_iter().collect(), links: Links { dial, cluster: None } }
+    }
+
+    /// The same client, but once it has reached a cluster, it and its clones accept only the daemons of that one.
+    #[must_use]
+    pub fn for_one_cluster(mut self) -> Self {
+        self.links.cluster = Some(OwnCluster::default());
+        self
+    }
+
+    /// A client of the same cluster that knows the daemons at these addresses.
+    #[must_use]
+    pub fn at(&self, addresses: impl IntoIterator<Item = String>) -> Self {
+        Self { addresses: addresses.into_iter().collect(), links: self.links.clone() }
+    }
+
+    /// The only cluster that it accepts, if there is one yet.
+    pub fn cluster(&self) -> Option<Uuid> {
+        self.links.cluster.as_ref()?.get().copied()
+    }
+
+    /// Like [`send_order`](crate::send_order), to a daemon that this client accepts.
+    pub async fn send_order(&self, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
+        orders::send(&self.links, address, body).await
     }
 
     /// As [`new`](Self::new), from a comma-separated list.
@@ -64,7 +87,7 @@ impl AdminClient {
             Site::Member(address, _) => (address, true),
             Site::Unassigned(address) => (address, false),
         };
-        match init_at(&self.dial, address, options).await {
+        match init_at(&self.links, address, options).await {
             Ok(Err(Denied::AlreadyMember(_))) => Err(Refusal::AlreadyInitialised.into()),
             Ok(result) => result.map_err(|denied| denied.at(address)),
             Err(_) if is_member => Err(Refusal::AlreadyInitialised.into()),
@@ -78,7 +101,7 @@ impl AdminClient {
         let mut round = Round::default();
         let (mut unassigned, mut denied) = (None, None);
         for address in &self.addresses {
-            match status_of(&self.dial, address, None).await {
+            match status_of(&self.links, address, None).await {
                 Ok(Ok(status)) => return Ok(Site::Member(address, Box::new(status))),
                 Ok(Err(Denied::Failure(Failure::NotInitialised))) => {
                     unassigned.get_or_insert(address);
@@ -98,50 +121,20 @@ impl AdminClient {
         let (_, status) = self.first_status().await?;
         let leader = status.leader().filter(|leader| leader.node != status.node);
         if let Some(leader) = leader
-            && let Ok(Ok(better)) = status_of(&self.dial, &leader.address, None).await
+            && let Ok(Ok(better)) = status_of(&self.links, &leader.address, None).await
         {
             return Ok(better);
         }
         Ok(status)
     }
 
-    /// The group as the first member sees it that answers, and the address of this member. All are
-    /// asked at once.
-    ///
-    /// A daemon that has become a cluster of its own may listen at one of the addresses. A group
-    /// that is too small for most of the addresses is therefore shown only if no daemon knows a
-    /// larger one.
-    pub async fn first_status(&self) -> Result<(String, GroupStatus), AdminError> {
-        let answers = self
-            .addresses
-            .iter()
-            .map(|address| async move { (address, status_of(&self.dial, address, None).await) });
-        let mut answers: FuturesUnordered<_> = answers.collect();
-        let mut round = Round::default();
-        let mut denied = None;
-        let mut largest: Option<(String, GroupStatus)> = None;
-        while let Some((address, answer)) = answers.next().await {
-            match answer {
-                Ok(Ok(status)) => {
-                    let members = status.members.len();
-                    if largest.as_ref().is_none_or(|(_, other)| other.members.len() < members) {
-                        largest = Some((address.clone(), status));
-                    }
-                    if members * 2 > self.addresses.len() {
-                        break;
-                    }
-                }
-                Ok(Err(reason)) => denied = Some(reason.at(address)),
-                Err(error) => round.note(address.clone(), error)?,
-            }
-        }
-        largest.ok_or_else(|| denied.unwrap_or_else(|| round.unavailable().into()))
-    }
-
     /// The group as the daemon at `address` sees it, asked by the daemon at `through`.
     pub async fn status_through(through: &str, address: &str) -> Result<GroupStatus, AdminError> {
         let target = Some(address.to_owned());
-        status_or_error(address, status_of(&Dial::default(), through, target).await)
+        status_or_error(
+            address,
+            status_of(&Links::to_any_cluster(&Dial::default()), through, target).await,
+        )
     }
 
     /// Makes the daemon at `address`, which must not belong to a cluster, join this one.
@@ -172,7 +165,10 @@ impl AdminClient {
 
     /// The group as the daemon at `address` sees it. No other daemon is called.
     pub async fn own_status(address: &str) -> Result<GroupStatus, AdminError> {
-        status_or_error(address, status_of(&Dial::default(), address, None).await)
+        status_or_error(
+            address,
+            status_of(&Links::to_any_cluster(&Dial::default()), address, None).await,
+        )
     }
 
     /// Sets the log filter of the first daemon that answers. An empty one stands for that of its start.
@@ -194,12 +190,12 @@ impl AdminClient {
         address: &str,
         members: Vec<String>,
     ) -> Option<Result<Membership, Denied>> {
-        send(dial, address, &Change::JoinCluster(members)).await.ok()
+        send(&Links::to_any_cluster(dial), address, &Change::JoinCluster(members)).await.ok()
     }
 
     /// The status of one daemon; `None` if it does not answer.
     pub(crate) async fn probe(dial: &Dial, address: &str) -> Option<Result<GroupStatus, Denied>> {
-        status_of(dial, address, None).await.ok()
+        status_of(&Links::to_any_cluster(dial), address, None).await.ok()
     }
 
     /// Tells the daemon at `other` the new address of a member. `None` if it does not answer.
@@ -210,7 +206,7 @@ impl AdminClient {
         node: NodeId,
         address: String,
     ) -> Option<ChangeResult> {
-        send(dial, other, &Change::Move(node, address)).await.ok()
+        send(&Links::to_any_cluster(dial), other, &Change::Move(node, address)).await.ok()
     }
 
     async fn change_group(&self, change: Change) -> Result<Membership, AdminError> {
@@ -229,7 +225,7 @@ impl AdminClient {
             let mut round = Round::default();
             let change = &change;
             let attempt = |address: String| async move {
-                match send(&self.dial, &address, change).await? {
+                match send(&self.links, &address, change).await? {
                     Err(Denied::Failure(failure)) => Err(AttemptError::Failure(failure)),
                     answer => Ok(answer),
                 }
@@ -264,11 +260,11 @@ fn outcome_unknown(error: AttemptError, address: &str) -> AdminError {
 }
 
 async fn init_at(
-    dial: &Dial,
+    links: &Links,
     address: &str,
     options: InitOptions,
 ) -> Result<Result<Initialised, Denied>, AttemptError> {
-    with_timeout(INIT_TIMEOUT, stub(dial, address)?.init(options)).await
+    with_timeout(INIT_TIMEOUT, stub(links, address)?.init(options)).await
 }
 
 fn status_or_error(
@@ -287,15 +283,15 @@ fn status_or_error(
 
 /// The status of the daemon at `address`, or of the one that it is to ask.
 async fn status_of(
-    dial: &Dial,
+    links: &Links,
     address: &str,
     target: Target,
 ) -> Result<StatusResult, AttemptError> {
-    with_timeout(STATUS_TIMEOUT, stub(dial, address)?.status(target)).await
+    with_timeout(STATUS_TIMEOUT, stub(links, address)?.status(target)).await
 }
 
-async fn send(dial: &Dial, address: &str, change: &Change) -> Result<ChangeResult, AttemptError> {
-    with_timeout(ATTEMPT_TIMEOUT, stub(dial, address)?.change(change.clone())).await
+async fn send(links: &Links, address: &str, change: &Change) -> Result<ChangeResult, AttemptError> {
+    with_timeout(ATTEMPT_TIMEOUT, stub(links, address)?.change(change.clone())).await
 }
 
 async fn with_timeout<T>(
@@ -308,6 +304,6 @@ async fn with_timeout<T>(
     }
 }
 
-fn stub(dial: &Dial, address: &str) -> Result<AdminStub<Channel>, AttemptError> {
-    Ok(AdminStub::new(channel(dial, address).ok_or(AttemptError::Address)?))
+fn stub(links: &Links, address: &str) -> Result<AdminStub<Link>, AttemptError> {
+    Ok(AdminStub::new(links.to(address).ok_or(AttemptError::Address)?))
 }

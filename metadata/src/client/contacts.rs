@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use torus_dial::Dial;
 
 use crate::client::attempts::AttemptError;
 use crate::model::host_of;
-use crate::rpc::channel::channel;
+use crate::rpc::link::{Link, Links, OwnCluster};
 
 /// How long the other members pass calls on, before the leader is called itself again.
 const RELAY_TIME: Duration = Duration::from_secs(10);
@@ -27,10 +26,10 @@ pub(super) struct Contacts {
     preferred: Option<String>,
     /// The member of the last watch, unless that failed.
     pub(super) watched: Option<String>,
-    channels: BTreeMap<String, Channel>,
+    channels: BTreeMap<String, Link>,
     /// Rotates the order, so that an unresponsive member is not always tried first.
     rotation: usize,
-    dial: Dial,
+    links: Links,
 }
 
 impl Contacts {
@@ -46,8 +45,14 @@ impl Contacts {
             relay_until: None,
             channels: BTreeMap::new(),
             rotation: 0,
-            dial,
+            links: Links { dial, cluster: None },
         }
+    }
+
+    /// Accepts only daemons of this cluster from now on.
+    pub(super) fn stay_in(&mut self, cluster: Option<OwnCluster>) {
+        self.links.cluster = cluster;
+        self.channels.clear();
     }
 
     /// All addresses once: the leader first, then the others.
@@ -134,11 +139,11 @@ impl Contacts {
     }
 
     /// The channel to `address`, which connects when it is used.
-    pub(super) fn channel(&mut self, address: &str) -> Result<Channel, AttemptError> {
+    pub(super) fn channel(&mut self, address: &str) -> Result<Link, AttemptError> {
         if let Some(channel) = self.channels.get(address) {
             return Ok(channel.clone());
         }
-        let channel = channel(&self.dial, address).ok_or(AttemptError::Address)?;
+        let channel = self.links.to(address).ok_or(AttemptError::Address)?;
         self.channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

@@ -1,10 +1,9 @@
-//! The addresses of the members, and the gRPC channels to them.
+//! The addresses of the members, and the settings of the gRPC channels to them.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tonic::transport::{Channel, Endpoint};
-use torus_dial::Dial;
+use tonic::transport::Endpoint;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -16,13 +15,13 @@ pub fn is_loopback(address: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// The channel to the member at `HOST:PORT`; `None` if the address is not valid.
-pub(crate) fn channel(dial: &Dial, address: &str) -> Option<Channel> {
+/// The endpoint of the member at `HOST:PORT`; `None` if the address is not valid.
+pub(crate) fn endpoint(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
     let endpoint = endpoint
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    Some(dial.channel(&endpoint))
+    Some(endpoint)
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use torus_dial::{Caller, Dial};
 
-use crate::rpc::channel::channel;
 use crate::rpc::generated::orders_client::OrdersClient;
 use crate::rpc::generated::orders_server::{Orders, OrdersServer};
+use crate::rpc::link::Links;
 use crate::rpc::{MESSAGE_MAX, call_failed, caller};
 use crate::service::error::Error;
 
@@ -34,9 +34,13 @@ pub async fn send_order(address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> 
 
 /// The same over connections that `dial` makes.
 pub async fn send_order_over(dial: &Dial, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
+    send(&Links::to_any_cluster(dial), address, body).await
+}
+
+pub(crate) async fn send(links: &Links, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
     let failed = |source| Error::Unavailable { tried: address.to_owned(), source };
-    let channel = channel(dial, address).ok_or_else(|| failed(None))?;
-    let mut client = OrdersClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+    let link = links.to(address).ok_or_else(|| failed(None))?;
+    let mut client = OrdersClient::new(link).max_decoding_message_size(MESSAGE_MAX);
     let answer = client.run(ByteVec::from(body)).await;
     Ok(answer.map_err(|status| failed(Some(call_failed(status))))?.into_inner().into())
 }

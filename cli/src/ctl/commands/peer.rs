@@ -12,7 +12,6 @@ use torus_client::peers::{add, stop};
 use torus_client::records::peers::PeerResult;
 use torus_client::status::overview::Overview;
 use torus_host::logging;
-use torus_metadata::AdminClient;
 
 use crate::ctl::arguments::PeerCommand;
 use crate::ctl::progress::Progress;
@@ -79,7 +78,7 @@ async fn set_log_filter(
     cluster.check_monitoring().await?;
     let daemons = Metadata::read(&cluster).await?.find_all(std::slice::from_ref(peer))?;
     for daemon in &daemons {
-        let set = AdminClient::new(daemon.address.clone()).set_log_filter(sent.clone()).await;
+        let set = cluster.admin.at(daemon.address.clone()).set_log_filter(sent.clone()).await;
         set.map_err(|error| {
             Failure::from(error).context(format!("peer {daemon} keeps its log filter"))
         })?;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use tokio_stream::wrappers::ReceiverStream;
-use torus_dial::Dial;
 
 use super::{AdminClient, Site, outcome_unknown, stub, with_timeout};
 use crate::client::attempts::{AttemptError, Round};
 use crate::rpc::Failure;
 use crate::rpc::admin::{AdminError, Denied, Restored};
+use crate::rpc::link::Links;
 
 /// Timeout for the start of a backup, and for each further part.
 const PART_TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,7 +23,7 @@ impl AdminClient {
         let mut round = Round::default();
         let mut denied = None;
         for address in &self.addresses {
-            match backup_of(&self.dial, address).await {
+            match backup_of(&self.links, address).await {
                 Ok(Ok(bytes)) => return Ok(bytes),
                 Ok(Err(Denied::Failure(Failure::Unavailable))) => {
                     round.note(address.clone(), AttemptError::Failure(Failure::Unavailable))?;
@@ -43,7 +43,7 @@ impl AdminClient {
                 let (address, cluster) = (address.to_owned(), status.cluster);
                 Err(AdminError::AlreadyMember { address, cluster })
             }
-            Site::Unassigned(address) => match restore_at(&self.dial, address, &backup).await {
+            Site::Unassigned(address) => match restore_at(&self.links, address, &backup).await {
                 Ok(result) => result.map_err(|denied| denied.at(address)),
                 Err(error) => Err(outcome_unknown(error, address)),
             },
@@ -51,8 +51,8 @@ impl AdminClient {
     }
 }
 
-async fn backup_of(dial: &Dial, address: &str) -> Result<Result<Vec<u8>, Denied>, AttemptError> {
-    let mut chunks = with_timeout(PART_TIMEOUT, stub(dial, address)?.backup(())).await?;
+async fn backup_of(links: &Links, address: &str) -> Result<Result<Vec<u8>, Denied>, AttemptError> {
+    let mut chunks = with_timeout(PART_TIMEOUT, stub(links, address)?.backup(())).await?;
     let mut bytes = Vec::new();
     loop {
         let chunk = tokio::time::timeout(PART_TIMEOUT, chunks.message());
@@ -69,11 +69,11 @@ async fn backup_of(dial: &Dial, address: &str) -> Result<Result<Vec<u8>, Denied>
 }
 
 async fn restore_at(
-    dial: &Dial,
+    links: &Links,
     address: &str,
     backup: &[u8],
 ) -> Result<Result<Restored, Denied>, AttemptError> {
-    let mut stub = stub(dial, address)?;
+    let mut stub = stub(links, address)?;
     let (sender, chunks) = tokio::sync::mpsc::channel(4);
     let parts: Vec<_> = backup.chunks(CHUNK).map(<[u8]>::to_vec).collect();
     // Runs alongside the call, which is answered after the last part.

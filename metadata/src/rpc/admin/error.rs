@@ -59,14 +59,13 @@ pub enum AdminError {
     /// A cloned host has the same identity as the original. Only one of them can be in the cluster.
     #[error(
         "the daemon has the identity of the one that runs at {address}, because its data directory was \
-         copied, as in a cloned host: stop the new daemon, delete its data directory, and start it again"
+         copied, as in a cloned host: stop the new daemon, move the content of its data directory aside, and start it again"
     )]
     IdentityTaken { address: String },
-    /// A member's address is fixed, so no daemon of another host can ever be in its group.
+    /// Daemons of other hosts could not reach that member.
     #[error(
         "the cluster's member at {address} can be reached from its own host only, so daemons on other \
-         hosts cannot join; as the address of a member never changes, create the cluster again: start \
-         that daemon with an empty data directory and --peer-address HOST:PORT, then run 'torusctl init'"
+         hosts cannot join: restart that daemon with --moved-from {address} and --peer-address HOST:PORT, an address of its host"
     )]
     LoopbackMember { address: String },
     /// The others could never reach it.
@@ -90,6 +89,14 @@ pub enum AdminError {
         "the daemon at {address} has blocks of cluster {found}, but the backup is of another one"
     )]
     OtherCluster { address: String, found: Uuid },
+    /// It is not clear which of them is meant.
+    #[error(
+        "the addresses belong to several clusters ({found}): name only daemons of one with -C or \
+         TORUS_CLUSTER"
+    )]
+    SeveralClusters { found: String },
+    #[error("no daemon of cluster {own} answers; another cluster has {found} now")]
+    OnlyOtherClusters { own: Uuid, found: String },
     #[error(
         "the joining daemon supports feature level {known}, but the cluster requires {needed}: \
          install a newer version of Torus there"

@@ -39,7 +39,7 @@ impl Session {
         let metadata = Metadata::without_volumes(cluster).await?;
         let members = metadata.group.members.iter().map(|member| member.address.parse());
         let members = members.collect::<Result<Vec<Address>, _>>()?;
-        Ok(Self { cluster: Cluster::new(&members), metadata })
+        Ok(Self { cluster: cluster.at(&members), metadata })
     }
 
     /// The keys that a new daemon needs; `None` in an insecure cluster.

@@ -1,0 +1,149 @@
+//! Finds the cluster that a list of addresses stands for, although some of them may belong to another one by now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::{AdminClient, status_of};
+use crate::client::attempts::{AttemptError, Round};
+use crate::rpc::admin::{AdminError, GroupStatus};
+use crate::rpc::link::Links;
+
+/// How long to wait for an address that is no member's, once the cluster is certain. Its answer only adds a warning.
+const STRANGER_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A daemon that has answered.
+struct Answer {
+    address: String,
+    cluster: Uuid,
+    /// The addresses of its group.
+    members: BTreeSet<String>,
+}
+
+impl AdminClient {
+    /// The group as the first member sees it that answers, and the address of this member. All are
+    /// asked at once.
+    ///
+    /// If the addresses belong to several clusters, it is the one with more than half of them, or else the one whose
+    /// members have had them all.
+    pub async fn first_status(&self) -> Result<(String, GroupStatus), AdminError> {
+        self.survey().await.map(|(address, status, _)| (address, status))
+    }
+
+    /// The same, and the addresses at which daemons of other clusters have answered.
+    pub async fn survey(&self) -> Result<(String, GroupStatus, Vec<String>), AdminError> {
+        let any = &Links::to_any_cluster(&self.links.dial);
+        let ask = |address| async move { (address, status_of(any, address, None).await) };
+        let asked = self.addresses.iter().map(String::as_str).map(ask);
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let mut silent: BTreeSet<&str> = self.addresses.iter().map(String::as_str).collect();
+        let (mut answers, mut statuses) = (Vec::new(), Vec::new());
+        let (mut round, mut denied) = (Round::default(), None);
+        loop {
+            let next = match self.certain(&answers) {
+                None => asked.next().await,
+                Some(_) if self.cluster().is_some() => None,
+                Some(own) if silent.iter().all(|it| own.members.contains(*it)) => None,
+                Some(_) => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
+            };
+            let Some((address, answer)) = next else { break };
+            silent.remove(address);
+            match answer {
+                Ok(Ok(status)) => {
+                    let members = status.members.iter().map(|it| it.address.clone()).collect();
+                    let address = address.to_owned();
+                    answers.push(Answer { address, cluster: status.cluster, members });
+                    statuses.push(status);
+                }
+                Ok(Err(reason)) => denied = Some(reason.at(address)),
+                // It may be another cluster that refuses this user.
+                Err(AttemptError::Forbidden(why)) => denied = Some(AdminError::Forbidden { why }),
+                Err(error) => round.note(address.to_owned(), error)?,
+            }
+        }
+        if answers.is_empty() {
+            return Err(denied.unwrap_or_else(|| round.unavailable().into()));
+        }
+        let chosen = self.cluster().map_or_else(|| choose(&answers, self.addresses.len()), Ok)?;
+        let chosen = self.links.cluster.as_ref().map_or(chosen, |it| *it.get_or_init(|| chosen));
+        let others = answers.iter().filter(|it| it.cluster != chosen);
+        let others: Vec<String> = others.map(|it| it.address.clone()).collect();
+        let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
+        match own.rev().max_by_key(|(answer, _)| answer.members.len()) {
+            Some((answer, status)) => Ok((answer.address, status, others)),
+            None => Err(AdminError::OnlyOtherClusters { own: chosen, found: others.join(", ") }),
+        }
+    }
+
+    /// An answer that no later one can overrule. A daemon whose group is too small for most of the addresses may have been
+    /// removed from it.
+    fn certain<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
+        let asked = self.addresses.len();
+        let cluster = self.cluster().or_else(|| majority(answers, asked))?;
+        answers.iter().find(|it| it.cluster == cluster && it.members.len() * 2 > asked)
+    }
+}
+
+/// The cluster that has answered at more than half of the addresses that were `asked`.
+fn majority(answers: &[Answer], asked: usize) -> Option<Uuid> {
+    let count = |cluster| answers.iter().filter(|it| it.cluster == cluster).count();
+    answers.iter().map(|it| it.cluster).find(|cluster| count(*cluster) * 2 > asked)
+}
+
+fn choose(answers: &[Answer], asked: usize) -> Result<Uuid, AdminError> {
+    let has_all = |own: &&Answer| {
+        answers.iter().all(|it| it.cluster == own.cluster || own.members.contains(&it.address))
+    };
+    let mut owners: BTreeSet<Uuid> = answers.iter().filter(has_all).map(|it| it.cluster).collect();
+    let only_owner = owners.pop_first().filter(|_| owners.is_empty());
+    majority(answers, asked).or(only_owner).ok_or_else(|| {
+        let by_address: BTreeMap<_, _> =
+            answers.iter().map(|it| (&it.address, it.cluster)).collect();
+        let found = by_address.iter().map(|(address, cluster)| format!("{address} to {cluster}"));
+        AdminError::SeveralClusters { found: found.collect::<Vec<_>>().join(", ") }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each answer is like `a1abc`: the daemon at `a` belongs to cluster 1, whose members are at `a`, `b` and `c`.
+    #[track_caller]
+    fn check(asked: usize, answers: &str, expected: Option<u128>) {
+        let parse = |answer: &str| Answer {
+            address: answer[..1].to_owned(),
+            cluster: Uuid::from_u128(answer[1..2].parse().unwrap()),
+            members: answer[2..].chars().map(String::from).collect(),
+        };
+        let mut answers: Vec<_> = answers.split(' ').map(parse).collect();
+        for _ in 0..2 {
+            assert_eq!(choose(&answers, asked).ok(), expected.map(Uuid::from_u128));
+            answers.reverse();
+        }
+    }
+
+    #[test]
+    fn most_addresses_decide() {
+        check(3, "a1abc", Some(1));
+        check(3, "a2a b1abc c1abc", Some(1));
+        check(3, "a2ab b2ab c1abc", Some(2));
+    }
+
+    #[test]
+    fn otherwise_the_cluster_decides_that_has_had_all_addresses() {
+        check(3, "a2a b1abc", Some(1));
+        check(2, "a2axyz b1ab", Some(1));
+    }
+
+    #[test]
+    fn nothing_else_is_guessed() {
+        check(2, "a1a b2bcd", None);
+        check(2, "a1ab b2ab", None);
+        check(5, "a1ab b1ab c2c", None);
+    }
+}
