@@ -23,6 +23,8 @@ use crate::{Code, Failure};
 
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request timeout.
 const AT_ONCE: usize = 16 << 20;
+/// The same in blocks, whatever their size.
+const FEW_AT_ONCE: usize = 4;
 /// How long the repair of damaged copies may make no progress.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pages of a map that are read together: those of 1 GiB.
@@ -98,10 +100,7 @@ pub async fn run(
     // A peer that cannot repair its copies may be the only one with a problem.
     let storing: Vec<PeerId> =
         metadata.peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id).collect();
-    for peer in &storing {
-        result.lost = without_intact(&path, *peer, result.lost, at_once).await;
-    }
-    result.lost = without_enough_pieces(&path, &storing, result.lost).await;
+    result.lost = not_intact(&path, &storing, result.lost).await;
     damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
     damaged.retain(|_, blocks| !blocks.is_empty());
     result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
@@ -217,6 +216,18 @@ async fn verify(
         damaged.extend(bad.map(|(block, _)| block));
     }
     Ok(damaged)
+}
+
+/// Those of the blocks of which the peers have neither an intact copy nor enough intact pieces. They verify them now.
+pub(crate) async fn not_intact(
+    path: &TcpPeers,
+    peers: &[PeerId],
+    mut blocks: BTreeSet<BlockRef>,
+) -> BTreeSet<BlockRef> {
+    for peer in peers {
+        blocks = without_intact(path, *peer, blocks, FEW_AT_ONCE).await;
+    }
+    without_enough_pieces(path, peers, blocks).await
 }
 
 /// Those of the blocks of which the peer shows no intact copy.

@@ -198,6 +198,7 @@ impl Keeper {
             Request::List { volume, after } => {
                 now(Response::Blocks(listing::list(&*self.store, volume, after)))
             }
+            Request::Damaged { after } => now(Response::Blocks(self.damaged_after(after))),
             Request::Parts(blocks) => now(Response::Parts(self.parts(&blocks))),
             Request::PutPiece { name, seal, may_use_reserve, data } => {
                 self.put_piece(name, seal, may_use_reserve, &data)

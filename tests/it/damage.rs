@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use torus_tests::{Cluster, ClusterOptions, History, PAGE, Random, wait_until};
 
+use crate::refused::{FAILURE, assert_refused};
+
 const BOUND: Duration = Duration::from_secs(60);
 /// Pages that are written repeatedly: 16 MiB.
 const PAGES: u64 = 4096;
@@ -143,6 +145,37 @@ fn with_two_copies_a_damaged_one_is_repaired() {
 #[test]
 fn with_three_copies_a_damaged_one_is_repaired() {
     check(3);
+}
+
+#[test]
+fn the_last_intact_copy_is_not_given_up_even_if_its_volume_is_in_the_trash() {
+    let options = ClusterOptions { replication: 2, size: "256MiB", ..ClusterOptions::default() };
+    let mut cluster = Cluster::start(&options);
+    cluster.fill("disk", 16, "x");
+    cluster.wait_for_balance();
+    let last = cluster.address(2);
+    cluster.kill9(2);
+    // Only the data, so that the lists of blocks can still be read.
+    let store = cluster.data_dir(1).join("block/data-current.blk");
+    let file = File::options().read(true).write(true).open(store).unwrap();
+    for offset in (100_000..file.metadata().unwrap().len()).step_by(512 << 10) {
+        let mut found = [0; 16];
+        file.read_exact_at(&mut found, offset).unwrap();
+        if found == [b'x'; 16] {
+            file.write_all_at(b"rot", offset).unwrap();
+        }
+    }
+    file.sync_all().unwrap();
+    let scrubbed = cluster.ctl_within(BOUND, &["scrub"]);
+    assert!(scrubbed.stdout.contains("intact copy of"), "{scrubbed}");
+    let status = cluster.ctl(&["status"]);
+    assert!(status.stdout.contains("is down") && !status.stdout.contains("--force"), "{status}");
+    let remove = ["peer", "remove", &last, "--force"];
+    assert_refused(&cluster.ctl_within(BOUND, &remove), FAILURE, "of volume disk (");
+    cluster.ctl(&["volume", "delete", "disk"]).success();
+    assert_refused(&cluster.ctl_within(BOUND, &remove), FAILURE, "of volume disk in the trash (");
+    cluster.ctl(&["volume", "purge", "disk"]).success();
+    cluster.ctl_within(BOUND, &remove).success();
 }
 
 #[test]

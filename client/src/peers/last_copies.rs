@@ -7,15 +7,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use torus_backup::{Job, Work};
-use torus_blockstore::{BlockRef, PeerId};
+use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{Parts, Peers as _, Request, Response, StateQuery, Status, TcpPeers};
-use torus_metadata::{Peer, Snapshot, Volume};
-use torus_volume::{Services, log_needs, needed_blocks};
+use torus_metadata::{Peer, Queries, Snapshot, Volume};
+use torus_volume::{LogNeeds, Services, log_needs, needed_blocks};
 
-use super::probe::{data_path, statuses};
+use super::probe::{Statuses, data_path, statuses};
 use crate::Failure;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
+use crate::scrub::not_intact;
 use crate::text::count;
 
 /// Time for reading the list of a volume's blocks. Such a read waits if its block has no copy.
@@ -23,7 +24,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of blocks in one request; peers accept 1024.
 const BATCH: usize = 512;
 
-/// What a volume needs of which no other peer that answers has a copy.
+/// What a volume needs of which no other peer that answers has an intact copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missing {
     Blocks(u64),
@@ -33,74 +34,144 @@ pub enum Missing {
     LastWrites,
 }
 
-/// The volumes that need data of which only the peers `without` may have a copy. Reads the lists of the
-/// blocks of all volumes.
+/// The volumes that need data of which only the peers `without` may have an intact copy. Reads the lists of the
+/// blocks of all volumes, including those in the trash.
 pub async fn only_on(
     cluster: &Cluster,
     metadata: &Metadata,
     without: &[PeerId],
 ) -> Result<BTreeMap<String, Missing>, Failure> {
-    let mut others = metadata.clone();
-    others.peers.retain(|peer| peer.stores_blocks() && !without.contains(&peer.id));
-    let answers: BTreeSet<PeerId> = statuses(&others).await.into_iter().filter_map(up).collect();
-    let mut leaving = metadata.peers.clone();
-    leaving.retain(|peer| without.contains(&peer.id));
-    let path = data_path(&metadata.global, &metadata.peers);
+    let sides = Sides::ask(metadata, without).await;
     let connection = cluster.connect_for_blocks().await?;
     let mut found = BTreeMap::new();
-    for volume in &metadata.volumes {
-        let mut volume = volume.clone();
-        loop {
-            let listed = timeout(LIST_TIMEOUT, needed(&connection.services, &volume)).await;
-            let lacking = match listed {
-                Ok(Some((blocks, ends))) => {
-                    let mut lost = missing(&path, &others.peers, blocks).await;
-                    // What a job has yet to store is no last copy, unless a leaving peer shows one.
-                    if let Some(unfilled) = unfilled(cluster, &connection.services, &volume).await?
-                    {
-                        let unfilled =
-                            lost.iter().filter(|block| unfilled.contains(block)).copied().collect();
-                        lost = &lost - &missing(&path, &leaving, unfilled).await;
-                    }
-                    match lost.len() as u64 {
-                        0 if ends.iter().all(|end| end.iter().any(|it| answers.contains(it))) => {
-                            break;
-                        }
-                        0 => Missing::LastWrites,
-                        blocks => Missing::Blocks(blocks),
-                    }
-                }
-                Ok(None) | Err(_) => Missing::List,
-            };
+    for mut volume in cluster.query(Queries::volumes).await?.volumes.into_values() {
+        while let Some(lacking) = sides.lacking(cluster, &connection.services, &volume).await? {
             // The writer may have deleted blocks that only an older head needs, or have moved its log.
-            let now = cluster.find_volume(volume.id).await?;
+            let Some(now) = read_again(cluster, volume.id).await? else { break };
             let state = |it: &Volume| (it.head.clone(), it.snapshots.clone(), it.windows.clone());
-            match now.filter(|now| state(now) != state(&volume)) {
-                Some(now) => volume = now,
-                None => {
-                    found.insert(volume.name, lacking);
-                    break;
-                }
+            if state(&now) == state(&volume) {
+                found.insert(name_of(&now), lacking);
+                break;
             }
+            volume = now;
         }
     }
     Ok(found)
 }
 
-fn up<E>((peer, status): (PeerId, Result<Status, E>)) -> Option<PeerId> {
-    status.is_ok().then_some(peer)
+/// `None` if the volume was deleted for good.
+async fn read_again(cluster: &Cluster, id: VolumeId) -> Result<Option<Volume>, Failure> {
+    match cluster.find_volume(id).await? {
+        None => Ok(cluster.query(Queries::volumes).await?.volumes.remove(&id)),
+        found => Ok(found),
+    }
 }
 
-/// The blocks that a volume needs, and the peers of each block that may still be written. `None` if they
-/// cannot be read.
-async fn needed(
-    services: &Services,
-    volume: &Volume,
-) -> Option<(BTreeSet<BlockRef>, BTreeSet<Vec<PeerId>>)> {
+fn name_of(volume: &Volume) -> String {
+    match (&volume.retired, volume.trashed) {
+        (None, None) => volume.name.clone(),
+        (retired, _) => {
+            format!("{} in the trash", retired.as_ref().map_or(&volume.name, |it| &it.name))
+        }
+    }
+}
+
+/// The peers that store blocks, divided into those that stay and those that leave.
+struct Sides {
+    path: TcpPeers,
+    staying: Vec<Peer>,
+    leaving: Vec<Peer>,
+    statuses: Statuses,
+    /// The blocks of which a staying peer has a part that it could not repair. `None`: one does not say which they are.
+    damage: Option<BTreeSet<BlockRef>>,
+}
+
+impl Sides {
+    async fn ask(metadata: &Metadata, without: &[PeerId]) -> Self {
+        let storing = metadata.peers.iter().filter(|peer| peer.stores_blocks()).cloned();
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            storing.partition(|peer| without.contains(&peer.id));
+        let path = data_path(&metadata.global, &metadata.peers);
+        let statuses = statuses(metadata).await;
+        let ask = async |peer: &Peer| match statuses.get(&peer.id) {
+            Some(Ok(status)) => {
+                let listed = damage_of(&path, peer.id).await;
+                listed.or_else(|| (status.damaged_blocks == 0).then(BTreeSet::new))
+            }
+            _ => Some(BTreeSet::new()),
+        };
+        let damage: Option<Vec<_>> = join_all(staying.iter().map(ask)).await.into_iter().collect();
+        let damage = damage.map(|all| all.into_iter().flatten().collect());
+        Self { path, staying, leaving, statuses, damage }
+    }
+
+    fn status(&self, peer: &Peer) -> Option<&Status> {
+        self.statuses.get(&peer.id)?.as_ref().ok()
+    }
+
+    /// What the volume needs, and the peers that stay do not have.
+    async fn lacking(
+        &self,
+        cluster: &Cluster,
+        services: &Services,
+        volume: &Volume,
+    ) -> Result<Option<Missing>, Failure> {
+        let Ok(Some((blocks, log))) = timeout(LIST_TIMEOUT, needed(services, volume)).await else {
+            return Ok(Some(Missing::List));
+        };
+        let mut lost = missing(&self.path, &self.staying, blocks.clone()).await;
+        // What a job has yet to store is no last copy, unless a leaving peer shows one.
+        if let Some(unfilled) = unfilled(cluster, services, volume).await? {
+            let unfilled = lost.iter().filter(|block| unfilled.contains(block)).copied().collect();
+            lost = &lost - &missing(&self.path, &self.leaving, unfilled).await;
+        }
+        lost.append(&mut self.damaged(&blocks | &log.open).await);
+        Ok(match lost.len() as u64 {
+            0 if log.peers.iter().all(|peers| self.show_end(peers)) => None,
+            0 => Some(Missing::LastWrites),
+            blocks => Some(Missing::Blocks(blocks)),
+        })
+    }
+
+    /// Whether a recovery would find out where the log ends in a block of these peers.
+    fn show_end(&self, peers: &[PeerId]) -> bool {
+        self.staying.iter().any(|peer| peers.contains(&peer.id) && self.status(peer).is_some())
+    }
+
+    /// Those of the blocks that the staying peers have only in damaged form, unless the leaving ones are known to be no better.
+    async fn damaged(&self, blocks: BTreeSet<BlockRef>) -> BTreeSet<BlockRef> {
+        let doubtful = self.damage.as_ref().map_or(blocks.clone(), |damage| damage & &blocks);
+        let absent = missing(&self.path, &self.staying, doubtful.clone()).await;
+        let ids = |peers: &[Peer]| peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
+        let damaged = not_intact(&self.path, &ids(&self.staying), &doubtful - &absent).await;
+        if self.leaving.iter().any(|peer| self.status(peer).is_none()) {
+            return damaged;
+        }
+        let all = [ids(&self.staying), ids(&self.leaving)].concat();
+        &damaged - &not_intact(&self.path, &all, damaged.clone()).await
+    }
+}
+
+/// The blocks of which a peer has a part that it could not repair. `None` if it is too old to list them, or stops answering.
+async fn damage_of(path: &TcpPeers, peer: PeerId) -> Option<BTreeSet<BlockRef>> {
+    let (mut blocks, mut after) = (BTreeSet::new(), None);
+    loop {
+        let Ok(Response::Blocks(page)) = path.request(peer, Request::Damaged { after }).await
+        else {
+            return None;
+        };
+        let Some((last, _)) = page.last() else { return Some(blocks) };
+        after = Some(*last);
+        blocks.extend(page.iter().map(|(name, _)| name.whole()));
+    }
+}
+
+/// The complete blocks that a volume needs, and what its log needs besides. `None` if that cannot be read.
+async fn needed(services: &Services, volume: &Volume) -> Option<(BTreeSet<BlockRef>, LogNeeds)> {
     let mut blocks = needed_blocks(services, volume).await.ok()?;
     let mut log = log_needs(services, volume).await.ok()?;
     blocks.append(&mut log.blocks);
-    Some((blocks, log.peers))
+    Some((blocks, log))
 }
 
 /// The blocks that the restore or import of a volume has yet to store.
@@ -124,7 +195,7 @@ async fn unfilled(
     }
 }
 
-/// The blocks of which the peers show neither a copy nor enough pieces.
+/// The blocks of which the peers show neither a complete copy nor enough pieces.
 pub(crate) async fn missing(
     path: &TcpPeers,
     peers: &[Peer],
@@ -141,7 +212,8 @@ pub(crate) async fn missing(
         let mut has_copy = vec![false; batch.len()];
         for answer in join_all(peers.iter().map(ask)).await {
             if let Ok(Response::States(states)) = answer {
-                has_copy.iter_mut().zip(states).for_each(|(has, state)| *has |= state.is_some());
+                let seals = states.into_iter().map(|state| state.and_then(BlockState::seal));
+                has_copy.iter_mut().zip(seals).for_each(|(has, seal)| *has |= seal.is_some());
             }
         }
         let others: Vec<_> =

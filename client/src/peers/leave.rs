@@ -196,8 +196,8 @@ async fn check_copies(
         return Ok(());
     }
     let lack = match metadata.codings().is_empty() {
-        true => "no peer that is up has a copy",
-        false => "the peers that are up have neither a copy nor enough pieces",
+        true => "no peer that is up has an intact copy",
+        false => "the peers that are up have neither an intact copy nor enough intact pieces",
     };
     Err(Failure::new(
         Code::Unsafe,

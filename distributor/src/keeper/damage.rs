@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use torus_blockstore::BlockRef;
+use torus_blockstore::{BlockRef, BlockState};
 
 use super::Keeper;
 use crate::Refusal;
+use crate::protocol::LIST_MAX;
 
 /// The largest number of suspected blocks that wait for verification. Further ones are ignored,
 /// because readers will report them again.
@@ -51,6 +52,13 @@ impl Keeper {
             Some(damage) => damaged.insert(block, damage),
             None => damaged.remove(&block),
         };
+    }
+
+    /// The next copies and pieces that could not be repaired.
+    pub(super) fn damaged_after(&self, after: Option<BlockRef>) -> Vec<(BlockRef, BlockState)> {
+        let damaged = self.damaged.lock();
+        let names = damaged.keys().filter(|name| Some(**name) > after);
+        names.filter_map(|name| Some((*name, self.store.state(*name)?))).take(LIST_MAX).collect()
     }
 
     /// Counts a corrupt copy, unless an earlier repair of it has failed.

@@ -21,6 +21,7 @@
 //! | 14 | parts   |                        | blocks                                                   |
 //! | 15 | put piece | 1: may use the reserve | piece, `u32` length and `u32` CRC of its block, then the bytes |
 //! | 16 | release |                        | `u64` ring version, then blocks and pieces               |
+//! | 17 | damaged | 1: start after a name  | block or piece if flagged                                |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`Keeper`](crate::Keeper) for their
 //! rules.
@@ -102,6 +103,10 @@ pub enum Request {
         ring: RingVersion,
         names: Vec<BlockRef>,
     },
+    /// Lists up to [`LIST_MAX`] copies and pieces that the peer could not repair. It needs feature level 10.
+    Damaged {
+        after: Option<BlockRef>,
+    },
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -120,6 +125,7 @@ pub(super) const READ_MANY: u8 = 13;
 pub(super) const PARTS: u8 = 14;
 const PUT_PIECE: u8 = 15;
 const RELEASE: u8 = 16;
+pub(super) const DAMAGED: u8 = 17;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -180,6 +186,9 @@ impl Request {
                 (PUT_PIECE, u8::from(may_use_reserve), encode(&(name, seal)))
             }
             Request::Release { ring, names } => (RELEASE, 0, encode(&(ring.0, names))),
+            Request::Damaged { after } => {
+                (DAMAGED, u8::from(after.is_some()), encode(&after.as_slice().to_vec()))
+            }
         };
         (op, flags, Body { fields, payload })
     }
@@ -190,7 +199,7 @@ impl Request {
         let Frame { head, mut body, crc } = frame;
         let known = match head.op {
             APPEND => FLAG | PAST_CACHE,
-            STATE | LIST | PUT_PIECE => FLAG,
+            STATE | LIST | PUT_PIECE | DAMAGED => FLAG,
             _ => 0,
         };
         if head.flags & !known != 0 || head.status != 0 {
@@ -239,6 +248,9 @@ impl Request {
                 let volume = VolumeId::new(Field::take(fields)?);
                 let after = if flag { Some(Field::take(fields)?) } else { None };
                 Request::List { volume, after }
+            }
+            DAMAGED => {
+                Request::Damaged { after: if flag { Some(Field::take(fields)?) } else { None } }
             }
             SUSPECT => Request::Suspect { block: Field::take(fields)? },
             STATUS => Request::Status,
@@ -346,6 +358,7 @@ mod tests {
         check(Request::Suspect { block }, 10, 0, &[BLOCK]);
         check(Request::Status, 11, 0, &[]);
         check(Request::FullStatus, 12, 0, &[]);
+        check(Request::Damaged { after: None }, 17, 0, &[]);
         let ranges = vec![(block, ByteRange { offset: 1, length: 2 })];
         check(Request::ReadMany(ranges), 13, 0, &[BLOCK, &bytes]);
         check(Request::Parts(vec![block]), 14, 0, &[BLOCK]);

@@ -8,7 +8,7 @@
 //! | fetch               | state, then the content if the block exists                          |
 //! | fence               | `u64` highest epoch seen                                             |
 //! | state               | the state of each block, in the order of the request                 |
-//! | list                | block and state of each block                                        |
+//! | list, damaged       | block and state of each block                                        |
 //! | parts               | name and state of each copy and piece; "missing" for a deleted block |
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
 //! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0; more is ignored |
@@ -34,7 +34,9 @@ use torus_blockstore::{BlockRef, BlockState, Epoch, Payload, VolumeId};
 use torus_metadata::{Revision, RingVersion};
 
 use super::frame::{Body, Frame};
-use super::request::{FENCE, FETCH, FULL_STATUS, LIST, PARTS, READ, READ_MANY, STATE, STATUS};
+use super::request::{
+    DAMAGED, FENCE, FETCH, FULL_STATUS, LIST, PARTS, READ, READ_MANY, STATE, STATUS,
+};
 use crate::{FrameError, Redundancy, Refusal};
 
 /// The status of a peer: its space usage and the progress of rebalancing.
@@ -157,7 +159,7 @@ impl Response {
             FENCE => Response::Newest(Field::take(body)?),
             STATE => Response::States(Field::take(body)?),
             PARTS => Response::Parts(Field::take(body)?),
-            LIST => {
+            LIST | DAMAGED => {
                 let blocks: Vec<(BlockRef, Option<BlockState>)> = Field::take(body)?;
                 let blocks = blocks.into_iter().map(|(block, state)| Some((block, state?)));
                 Response::Blocks(blocks.collect::<Option<_>>()?)

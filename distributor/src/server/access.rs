@@ -34,7 +34,7 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
             blocks.iter().all(may_read)
         }
         Request::List { volume, .. } => volume.is_some_and(|volume| may(volume, Access::Read)),
-        Request::PutPiece { .. } | Request::Release { .. } => false,
+        Request::PutPiece { .. } | Request::Release { .. } | Request::Damaged { .. } => false,
         Request::Status | Request::FullStatus => true,
     }
 }

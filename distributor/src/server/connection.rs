@@ -237,7 +237,7 @@ impl Session<'_> {
     fn reply_bytes(&self, request: &Request) -> u64 {
         match request {
             Request::Fetch { .. } => self.block_size.into(),
-            Request::List { .. } => LIST_MAX as u64 * 36,
+            Request::List { .. } | Request::Damaged { .. } => LIST_MAX as u64 * 36,
             Request::Parts(_) => BODY_EXTRA.into(),
             other => other.read_bytes().unwrap_or(0),
         }

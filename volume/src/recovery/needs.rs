@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::{BlockRef, PeerId, PoolError};
-use torus_metadata::Volume;
+use torus_metadata::{Queries, Volume};
 
 use super::log_blocks;
 use crate::Services;
@@ -15,25 +15,36 @@ pub struct LogNeeds {
     pub blocks: BTreeSet<BlockRef>,
     /// The peers of the blocks that may still be written. One of each set must answer.
     pub peers: BTreeSet<Vec<PeerId>>,
+    /// Those blocks. Some of them may be complete, and others do not exist.
+    pub open: BTreeSet<BlockRef>,
 }
 
-/// What a recovery of `volume` would need now, whether or not it is open.
+/// What a recovery of `volume` would need now, whether it is open, closed or in the trash.
 ///
 /// # Errors
-/// The volume, or a ring that places a part of its log, is not known.
+/// A ring that places a part of its log is not known.
 pub async fn log_needs(services: &Services, volume: &Volume) -> Result<LogNeeds, PoolError> {
     let mut needs = LogNeeds::default();
     let Some(head) = volume.head.as_ref().filter(|_| !volume.windows.is_empty()) else {
         return Ok(needs);
     };
-    let unknown = |_| PoolError::UnknownVolume { volume: volume.id };
-    let _followed = services.view.follow(volume.id).await.map_err(unknown)?;
+    // No view follows a volume in the trash, so the pool cannot look up its layout.
+    let mut volume = volume.clone();
+    for at in 0..volume.windows.len() {
+        let window = &volume.windows[at];
+        if window.layout.is_none() {
+            let ring = services.meta.ring(Some(window.ring)).await.ok().flatten();
+            let ring = ring.ok_or(PoolError::UnknownRing { version: window.ring.0 })?;
+            volume.windows[at].layout = Some(volume.window_layout(window, &ring));
+        }
+    }
     let position = head.position;
     for log_block in log_blocks(&volume.windows, position.inode, position.block) {
-        let (block, placement) = log_block.placed(volume);
+        let (block, placement) = log_block.placed(&volume);
         if log_block.failed_over {
             needs.blocks.insert(block);
         } else {
+            needs.open.insert(block);
             needs.peers.insert(services.pool.peers_of(block, placement).await?);
         }
     }

@@ -52,6 +52,8 @@ fn of_all(
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     let hosts = store.map(|store| Hosts::of(&store.metadata));
+    // Without a majority no peer can be removed or replaced.
+    let may_remove = group.has_quorum() && !store.is_some_and(needs_absent_peers);
     for seen in all {
         let is_on = |machine: &Machine<'_>, seen: &Seen<'_>| {
             seen.daemon.host().is_some_and(|host| machine.contains(host))
@@ -83,7 +85,7 @@ fn of_all(
             _ if *state == State::Unreachable && !resolves => Some(ProblemCode::PeerUnreachable.problem(format!(
                 "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
             ))),
-            _ => of_absent(group, &name, &handle, &seen.daemon, state),
+            _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),
         };
         problems.extend(problem.map(|mut problem| {
             problem.message.extend(store.and_then(|store| outlook(&store.metadata, &seen.daemon)));
@@ -95,6 +97,12 @@ fn of_all(
         }));
     }
     problems
+}
+
+/// Whether the peers that are up are known to lack data, which an absent one may have.
+fn needs_absent_peers(store: &Store) -> bool {
+    let mut work = store.peers.peers.iter().filter_map(|row| row.work.as_ref());
+    work.any(|work| work.damaged_blocks > 0) || store.peers.safety.redundancy.unreadable > 0
 }
 
 /// With its disk, if that has to be checked.
@@ -120,7 +128,7 @@ fn of_left(name: &str, handle: &str, writes_wait: bool) -> Problem {
 
 /// The problem of a daemon or a host in this state. `handle` is its name in commands.
 fn of_absent(
-    group: &Group,
+    may_remove: bool,
     name: &str,
     handle: &str,
     daemon: &Daemon,
@@ -128,8 +136,7 @@ fn of_absent(
 ) -> Option<Problem> {
     use ProblemCode::{AddressTaken, PeerDown, PeerStarting, PeerUnreachable, StoreFailed};
 
-    // Without a majority no peer can be removed or replaced.
-    let or = |text: String| if group.has_quorum() { text } else { String::new() };
+    let or = |text: String| if may_remove { text } else { String::new() };
     let remove =
         or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
     let (code, message) = match state {

@@ -128,6 +128,7 @@ fn op_number(request: &Request) -> u64 {
         Request::Parts(_) => 14,
         Request::PutPiece { .. } => 15,
         Request::Release { .. } => 16,
+        Request::Damaged { .. } => 17,
     }
 }
 
