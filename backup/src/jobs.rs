@@ -5,6 +5,7 @@
 //! still its own. The leader of the metadata plays no part.
 
 mod backup;
+mod catch_up;
 mod fill;
 mod locks;
 mod plans;
@@ -98,6 +99,7 @@ impl Agent {
         tokio::join!(
             self.run_jobs(&local),
             space::run(&self),
+            catch_up::run(&self),
             stores::run(&self, &local),
             locks::run(&self, &local),
             verification::run(&self, &local)

@@ -21,6 +21,7 @@ mod scrub;
 mod size;
 mod small_file;
 mod spec;
+mod stamp;
 mod store;
 mod temp;
 

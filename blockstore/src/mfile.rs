@@ -87,6 +87,7 @@ pub struct Mfile {
     unlocked: Condvar,
     commit: GroupCommit,
     may_hide_blocks: bool,
+    first_stamp: u64,
     /// Keeps the lock on the data directory.
     identity: Arc<PeerIdentity>,
 }
@@ -139,6 +140,7 @@ impl Mfile {
             unlocked: Condvar::new(),
             commit: GroupCommit::default(),
             may_hide_blocks,
+            first_stamp: crate::stamp::load(&identity)?,
             identity,
         })
     }
@@ -338,6 +340,14 @@ impl BlockStore for Mfile {
 
     fn save_scrub(&self, position: &ScrubPosition) -> Result<(), Error> {
         position.save(&self.identity)
+    }
+
+    fn first_stamp(&self) -> u64 {
+        self.first_stamp
+    }
+
+    fn save_stamp(&self, stamp: u64) -> Result<(), Error> {
+        crate::stamp::save(&self.identity, stamp)
     }
 
     fn geometry(&self) -> Geometry {

@@ -192,6 +192,16 @@ pub trait BlockStore: Send + Sync + 'static {
     fn save_scrub(&self, _: &ScrubPosition) -> Result<(), Error> {
         Ok(())
     }
+
+    /// What was last passed to [`save_stamp`](Self::save_stamp) before the store was opened, or 0.
+    fn first_stamp(&self) -> u64 {
+        0
+    }
+
+    /// Durably stores a number that shows how recent the content is, if the store outlasts its process.
+    fn save_stamp(&self, _: u64) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Checks that a block in this state can be appended to at `offset`.

@@ -136,6 +136,7 @@ impl Storage {
         // The tasks of the data path run on a data thread.
         let entered = data.enter();
         let server = PeerServer::start(identity, Arc::clone(&store), Arc::new(fences))?;
+        server.keeper().hold_until_checked();
         let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
             Purpose::Repair,
             cluster,

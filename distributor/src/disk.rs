@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::sync::watch::Sender;
 use tokio::time::{sleep, timeout};
+use torus_blockstore::{Epoch, VolumeId};
 
 use crate::{Keeper, Refusal};
 
@@ -26,6 +27,10 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Attempt {
     Read,
     Sync,
+    /// Makes everything durable, and then this stamp.
+    Stamp(u64),
+    /// Raises a fence that the store may have forgotten.
+    Fence(VolumeId, Epoch),
 }
 
 /// Why a disk is not used now.

@@ -43,6 +43,9 @@ pub enum Refusal {
     /// The peer is shutting down.
     #[error("it is shutting down")]
     ShuttingDown,
+    /// The peer does not know yet whether its store has gone back in time.
+    #[error("it has not compared its store with the metadata yet")]
+    Unchecked,
     /// The peer uses another version of the ring than the request is about.
     #[error("it uses version {current} of the ring")]
     OtherRing { current: RingVersion },
@@ -79,7 +82,10 @@ pub enum PeerError {
 impl PeerError {
     /// Whether it says nothing about what the peer has.
     pub(crate) fn is_silence(&self) -> bool {
-        !matches!(self, Self::Refused(refusal) if *refusal != Refusal::ShuttingDown)
+        match self {
+            Self::Refused(refusal) => matches!(refusal, Refusal::ShuttingDown | Refusal::Unchecked),
+            Self::NoReply | Self::TooSlow | Self::StoreDown => true,
+        }
     }
 }
 

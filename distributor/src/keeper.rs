@@ -10,6 +10,7 @@
 //! - The reply to a state query for ring version `v` stays valid until this peer changes to another
 //!   version. Misplaced copies are dropped only under the version for which they were confirmed. So
 //!   two peers with different rings never both drop a block because the other has it.
+//! - While the store is [unchecked](Keeper::hold_until_checked), no writer changes it and no recovery learns of it.
 //!
 //! Requests with epoch 0 are repairs by other daemons. They can add missing copies and settle
 //! unsettled ones. They cannot append, delete or fence, restore recently deleted blocks, or use the
@@ -49,6 +50,7 @@ use torus_metadata::{Revision, RingVersion};
 use crate::counters::StoreCounters;
 use crate::disk::Usability;
 use crate::load::ClientLoad;
+use crate::stamp::Standing;
 use crate::{Attempt, Refusal, Request, Response, Stall, StateQuery, Status, Usage};
 
 /// The epoch of repair requests. No writer has it.
@@ -80,6 +82,7 @@ pub struct Keeper {
     failure: OnceLock<Error>,
     failed: CancellationToken,
     usability: Usability,
+    pub(crate) standing: Standing,
     pub(crate) client_load: ClientLoad,
     /// How often a copy was sealed or put.
     completed: AtomicU64,
@@ -89,6 +92,7 @@ pub struct Keeper {
 impl Keeper {
     pub fn new(store: Arc<dyn BlockStore>, fences: Arc<FenceTable>) -> Self {
         Self {
+            standing: Standing::new(store.first_stamp()),
             store,
             fences,
             claims: Claims::default(),
@@ -106,6 +110,12 @@ impl Keeper {
             completed: AtomicU64::new(0),
             counters: Mutex::default(),
         }
+    }
+
+    /// Refuses writers and recoveries until a [`PeerSession`](crate::PeerSession) has found out whether the store has gone back
+    /// in time. Complete blocks are served meanwhile.
+    pub fn hold_until_checked(&self) {
+        self.standing.set_checked(false);
     }
 
     /// Changes when blocks come, go or are sealed, also if their number stays the same.
@@ -163,6 +173,13 @@ impl Keeper {
                 self.add_to_mean(began.elapsed());
                 Ok(())
             }
+            Attempt::Stamp(stamp) => {
+                self.sync()?;
+                self.store.save_stamp(stamp).map_err(to_refusal)
+            }
+            Attempt::Fence(volume, epoch) => {
+                self.fences.raise(volume, epoch).map(drop).map_err(|error| self.refuse(error))
+            }
         }
     }
 
@@ -187,6 +204,9 @@ impl Keeper {
                 now(Response::Data(self.read_many(&ranges, false)?.unwrap_or_default()))
             }
             Request::Fetch { block } => {
+                if !matches!(self.store.state(block), Some(BlockState::Sealed(_))) {
+                    self.standing.require_checked()?;
+                }
                 let copy = content::fetch(&*self.store, block, || self.suspect_once(block))?;
                 now(Response::Fetched(copy))
             }
@@ -288,6 +308,9 @@ impl Keeper {
             Err(Refusal::Sealed | Refusal::BadOffset) if self.is_in_sealed_copy(append) => {}
             other => other?,
         }
+        if append.sync {
+            self.standing.note_promise();
+        }
         Ok((Response::Done, if append.sync { Due::AfterSync } else { Due::Now }))
     }
 
@@ -330,6 +353,7 @@ impl Keeper {
     fn seal(&self, block: BlockRef, epoch: Epoch, seal: Seal) -> Result<(Response, Due), Refusal> {
         let _admitted = self.admit(block.volume, epoch)?;
         self.store.seal(block, seal).map_err(to_refusal)?;
+        self.standing.note_promise();
         self.completed.fetch_add(1, Ordering::Release);
         Ok((Response::Done, Due::AfterSync))
     }
@@ -369,7 +393,13 @@ impl Keeper {
         if epoch == REPAIR_EPOCH {
             return Err(Refusal::Invalid);
         }
-        self.fences.raise(volume, epoch).map_err(|error| self.refuse(error))
+        self.standing.require_checked()?;
+        let is_new = self.is_unseen_epoch(volume, epoch);
+        let newest = self.fences.raise(volume, epoch).map_err(|error| self.refuse(error))?;
+        if is_new {
+            self.standing.note_promise();
+        }
+        Ok(newest)
     }
 
     /// Admits a write of `epoch`, which is made durable first if it is new. Repairs are allowed at
@@ -378,6 +408,7 @@ impl Keeper {
         if epoch == REPAIR_EPOCH {
             return Ok(None);
         }
+        self.standing.require_checked()?;
         if self.is_unseen_epoch(volume, epoch) {
             self.fence(volume, epoch)?;
         }
@@ -456,6 +487,7 @@ impl Keeper {
         let block_size = self.store.geometry().block_size.into();
         Status {
             counted_revision: status.counted_revision.or(Some(Revision(0))),
+            is_unchecked: self.standing.require_checked().is_err(),
             growth_per_day: blocks.map(|blocks| blocks.saturating_mul(block_size)),
             ..status
         }

@@ -223,9 +223,12 @@ impl Shared {
             Ok(_) => Event::Done(peer),
             Err(PeerError::Refused(Refusal::Fenced { newest })) => Event::Fenced(peer, newest),
             Err(error) => {
-                // The link logs lost connections.
-                let is_logged =
-                    matches!(error, PeerError::NoReply | PeerError::Refused(Refusal::ShuttingDown));
+                // The link logs when a peer comes and goes.
+                let is_logged = matches!(
+                    error,
+                    PeerError::NoReply
+                        | PeerError::Refused(Refusal::ShuttingDown | Refusal::Unchecked)
+                );
                 if !is_logged && self.may_warn(peer) {
                     tracing::warn!(%peer, %error, "a peer failed a request");
                 } else {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,6 +16,7 @@ use torus_metadata::{
 
 use crate::disk::{Attempt, watch};
 use crate::rebalance::scrub_progress;
+use crate::stamp::Stamper;
 use crate::{Keeper, Refusal as PeerRefusal};
 
 /// A peer that is silent for this long counts as absent.
@@ -26,7 +27,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The session of a peer. It expires after this is dropped, or after the store has failed, and while its
 /// disk is stalled.
 pub struct PeerSession {
-    _tasks: [AbortOnDropHandle<()>; 2],
+    _task: AbortOnDropHandle<()>,
 }
 
 impl PeerSession {
@@ -48,30 +49,34 @@ impl PeerSession {
         metadata: Arc<dyn MetadataService>,
         attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), PeerRefusal>> + Send + Sync + 'static,
     ) -> Self {
-        let watched = Arc::clone(&keeper);
-        let watching = async move {
-            watched.failed().run_until_cancelled(watch(&watched, attempt)).await;
-        };
-        let attending = async move {
-            keeper.failed().run_until_cancelled(attend(peer, &keeper, &*metadata)).await;
-        };
-        let tasks = [tokio::spawn(watching), tokio::spawn(attending)];
-        Self { _tasks: tasks.map(AbortOnDropHandle::new) }
+        let task = tokio::spawn(async move {
+            let both = join(watch(&keeper, &attempt), attend(peer, &keeper, &*metadata, &attempt));
+            keeper.failed().run_until_cancelled(both).await;
+        });
+        Self { _task: AbortOnDropHandle::new(task) }
     }
 }
 
 /// Returns when the peer was removed from the cluster.
-async fn attend(peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
+async fn attend(
+    peer: PeerId,
+    keeper: &Keeper,
+    metadata: &dyn MetadataService,
+    attempt: &(dyn Fn(Attempt) -> BoxFuture<'static, Result<(), PeerRefusal>> + Sync),
+) {
     let ttl_ms = u32::try_from(TTL.as_millis()).unwrap_or(u32::MAX);
     loop {
         keeper.usability().wait_until(false).await;
         match metadata.execute(Command::OpenPeerSession { peer, ttl_ms }).await {
             Ok(Applied { outcome: Outcome::Session(session), .. }) => {
+                let stamper = Stamper { session, keeper, metadata, attempt };
                 tokio::select! {
+                    biased;
                     () = keep(session, peer, keeper, metadata) => {
                         tracing::info!("the session of this peer has expired; opening a new one");
                     }
                     () = keeper.stalled() => {}
+                    () = stamper.run() => {}
                 }
                 continue;
             }
@@ -79,7 +84,9 @@ async fn attend(peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
                 tracing::info!("this peer was removed from the cluster");
                 return;
             }
-            // Without a majority, or while some members have an older version.
+            // The level of a new cluster is raised when all members answer. It knows no stamp before that.
+            Err(MetadataError::Refused(Refusal::Level { .. })) => keeper.standing.set_checked(true),
+            // Without a majority.
             other => tracing::debug!(?other, "cannot open a session for this peer"),
         }
         sleep(RETRY).await;

@@ -229,6 +229,9 @@ pub struct Peer {
     /// Where it runs. `None` until it has [said so](crate::Command::DescribePeer).
     #[n(6)]
     pub site: Option<Site>,
+    /// Its store has once returned with an earlier state, and this was the first ring afterwards. The state machine sets it.
+    #[n(7)]
+    pub went_back: Option<RingVersion>,
 }
 
 /// Whether a peer serves its blocks, according to its own session.
@@ -292,7 +295,8 @@ pub fn host_of(address: &str) -> &str {
 impl Peer {
     /// A peer that registers.
     pub fn new(id: PeerId, address: String, zone: String, size_blocks: u64) -> Self {
-        Self { id, address, zone, size_blocks, node: None, presence: Presence::Unknown, site: None }
+        let presence = Presence::Unknown;
+        Self { id, address, zone, size_blocks, node: None, presence, site: None, went_back: None }
     }
 
     /// The host in its address.
@@ -309,6 +313,16 @@ impl Peer {
     /// Whether it has a store.
     pub fn stores_blocks(&self) -> bool {
         self.size_blocks > 0
+    }
+
+    /// Whether it may have forgotten flushed writes to this window, because its store has gone back in time.
+    pub fn may_have_forgotten(&self, window: &Window) -> bool {
+        self.went_back.is_some_and(|ring| window.ring < ring) && !window.excluded.contains(&self.id)
+    }
+
+    /// Whether that holds for a window that the volume still has.
+    pub fn is_behind_with(&self, volume: &Volume) -> bool {
+        volume.windows.iter().any(|window| self.may_have_forgotten(window))
     }
 }
 

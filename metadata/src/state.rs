@@ -30,6 +30,7 @@ mod rings;
 mod sessions;
 mod settings;
 mod snapshots;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -128,6 +129,9 @@ pub struct State {
     #[n(22)]
     #[cbor(default)]
     pub(crate) defaults: VolumeDefaults,
+    /// The highest stamp of each store, and the session that has reported last. No watch needs them. `None` before level 10.
+    #[n(23)]
+    pub(crate) stamps: Option<BTreeMap<PeerId, (u64, SessionId)>>,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
@@ -380,6 +384,8 @@ impl State {
             }
             Command::ForgetLostVolumes => self.forget_lost_volumes(),
             Command::OpenPeerSession { peer, ttl_ms } => self.open_peer_session(peer, ttl_ms),
+            Command::RecordStamp(session, stamp) => self.record_stamp(session, stamp),
+            Command::MarkUnswept(volume) => self.mark_unswept(volume),
             Command::CountAbsence { elapsed_ms, unknown_too } => {
                 self.count_absence(elapsed_ms, unknown_too)
             }

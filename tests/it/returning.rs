@@ -1,6 +1,8 @@
 //! Hosts that return get their part of the data back, also the end of the log of a volume that nobody
 //! writes. Then any other host may die.
 
+mod past;
+
 use std::process::Command;
 use std::time::Duration;
 

@@ -89,10 +89,10 @@ pub enum OpenError {
         "timed out waiting for enough peers to write to, or for the metadata service; see 'torusctl status'"
     )]
     TimedOut,
-    /// The copies that were read are damaged or torn, and others may have more.
+    /// The copies that were read are damaged, torn or from an earlier state of their disk, and others may have more.
     #[error(
-        "the last writes to volume {name:?} are unreadable on the peers that answer; start {}, or remove \
-         what is lost for good with 'torusctl peer remove --force'",
+        "the last writes to volume {name:?} may be missing on the peers that answer; start {}, or give up \
+         what is lost for good, and these writes, with 'torusctl peer remove --force --lose-data'",
         list(.peers)
     )]
     EndUnknown { name: String, peers: Vec<PeerId> },

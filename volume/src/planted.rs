@@ -38,6 +38,8 @@ pub enum InjectedBug {
     StaleFrame = 14,
     /// Whether pages are compressed, when the live bytes of their block are counted.
     SavedBytes = 15,
+    /// Whether the peer that shows the end of the log has gone back in time.
+    WentBack = 16,
 }
 
 #[cfg(feature = "planted")]

@@ -41,7 +41,7 @@ pub async fn only_on(
     metadata: &Metadata,
     without: &[PeerId],
 ) -> Result<BTreeMap<String, Missing>, Failure> {
-    let sides = Sides::ask(metadata, without).await;
+    let sides = Sides::ask(cluster, metadata, without).await?;
     let connection = cluster.connect_for_blocks().await?;
     let mut found = BTreeMap::new();
     for mut volume in cluster.query(Queries::volumes).await?.volumes.into_values() {
@@ -87,12 +87,17 @@ struct Sides {
 }
 
 impl Sides {
-    async fn ask(metadata: &Metadata, without: &[PeerId]) -> Self {
-        let storing = metadata.peers.iter().filter(|peer| peer.stores_blocks()).cloned();
+    async fn ask(
+        cluster: &Cluster,
+        metadata: &Metadata,
+        without: &[PeerId],
+    ) -> Result<Self, Failure> {
+        let statuses = statuses(metadata).await;
+        // After the statuses: the metadata knows whether a peer has gone back in time once that has checked its store.
+        let storing = cluster.query(Queries::peers).await?.into_iter().filter(Peer::stores_blocks);
         let (leaving, staying): (Vec<_>, Vec<_>) =
             storing.partition(|peer| without.contains(&peer.id));
         let path = data_path(&metadata.global, &metadata.peers);
-        let statuses = statuses(metadata).await;
         let ask = async |peer: &Peer| match statuses.get(&peer.id) {
             Some(Ok(status)) => {
                 let listed = damage_of(&path, peer.id).await;
@@ -102,7 +107,7 @@ impl Sides {
         };
         let damage: Option<Vec<_>> = join_all(staying.iter().map(ask)).await.into_iter().collect();
         let damage = damage.map(|all| all.into_iter().flatten().collect());
-        Self { path, staying, leaving, statuses, damage }
+        Ok(Self { path, staying, leaving, statuses, damage })
     }
 
     fn status(&self, peer: &Peer) -> Option<&Status> {
@@ -127,15 +132,18 @@ impl Sides {
         }
         lost.append(&mut self.damaged(&blocks | &log.open).await);
         Ok(match lost.len() as u64 {
-            0 if log.peers.iter().all(|peers| self.show_end(peers)) => None,
+            0 if log.peers.iter().all(|peers| self.show_end(volume, peers)) => None,
             0 => Some(Missing::LastWrites),
             blocks => Some(Missing::Blocks(blocks)),
         })
     }
 
     /// Whether a recovery would find out where the log ends in a block of these peers.
-    fn show_end(&self, peers: &[PeerId]) -> bool {
-        self.staying.iter().any(|peer| peers.contains(&peer.id) && self.status(peer).is_some())
+    fn show_end(&self, volume: &Volume, peers: &[PeerId]) -> bool {
+        let answers = |peer: &&Peer| self.status(peer).is_some_and(|it| !it.is_unchecked);
+        let left = self.staying.iter().filter(|peer| peers.contains(&peer.id)).filter(answers);
+        // Peers that have gone back in time show it only all together.
+        left.clone().any(|peer| !peer.is_behind_with(volume)) || left.count() == peers.len().max(1)
     }
 
     /// Those of the blocks that the staying peers have only in damaged form, unless the leaving ones are known to be no better.

@@ -17,7 +17,11 @@ pub fn exposed(store: &Store) -> Vec<&Volume> {
 }
 
 /// Whether the end of the log has fewer copies, or copies on fewer hosts, than it could have without the peers `unusable`.
+/// That of a peer that has gone back in time does not count.
 fn is_exposed(metadata: &Metadata, volume: &Volume, unusable: &BTreeSet<PeerId>) -> bool {
+    if metadata.peers.iter().any(|peer| peer.is_behind_with(volume)) {
+        return true;
+    }
     let Some(head) = &volume.head else { return false };
     if volume.windows.iter().all(|it| it.ring == metadata.ring.version && it.excluded.is_empty()) {
         return false;

@@ -190,6 +190,7 @@ fn state(
         (_, _, Some(Ok(_))) if matches!(presence, Some(Presence::Absent { ms: 1.. })) => {
             State::Isolated
         }
+        (_, _, Some(Ok(status))) if status.is_unchecked && has_quorum => State::Starting,
         (_, _, Some(Err(PeerError::NoReply))) if is_present => State::Silent,
         (_, _, Some(Ok(_))) => State::Up,
         (_, _, Some(Err(PeerError::NoReply))) => State::Down,

@@ -131,8 +131,14 @@ pub fn protected(Store { metadata, peers, .. }: &Store) -> Vec<Protected> {
         let Some(planned) = survivals.of(volume) else { continue };
         let survives =
             if is_settled { planned } else { planned.weakest(Survival { hosts, disks }) };
+        let behind = metadata.peers.iter().filter(|peer| peer.is_behind_with(volume)).count();
+        let [hosts, disks] = [survives.hosts, survives.disks].map(|it| it.saturating_sub(behind));
         groups
-            .entry((survives, volume.copies(&metadata.ring), volume.classes.cold_code))
+            .entry((
+                Survival { hosts, disks },
+                volume.copies(&metadata.ring),
+                volume.classes.cold_code,
+            ))
             .or_default()
             .push(volume.name.clone());
     }

@@ -11,7 +11,7 @@
 //! | list, damaged       | block and state of each block                                        |
 //! | parts               | name and state of each copy and piece; "missing" for a deleted block |
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
-//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0; more is ignored |
+//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked; more is ignored |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -24,7 +24,7 @@
 //! |      6 | unsettled         |                       | |     13 | other ring    | `u64` version   |
 //! |      7 | corrupt           |                       | |     14 | invalid       |                 |
 //! |     16 | forbidden         |                       | |     15 | deleted       |                 |
-//! |     17 | in pieces         |                       | |        |               |                 |
+//! |     17 | in pieces         |                       | |     18 | unchecked     |                 |
 //!
 //! An unknown error code counts as `invalid`.
 
@@ -71,6 +71,8 @@ pub struct Status {
     pub blocks_on_one_host: u64,
     /// Bytes by which clients have made the store grow, for each day. `None` until that is known.
     pub growth_per_day: Option<i64>,
+    /// Whether it refuses writers and recoveries as [unchecked](Refusal::Unchecked).
+    pub is_unchecked: bool,
 }
 
 /// The reply to a successful request.
@@ -143,6 +145,7 @@ impl Response {
                 encode(&(
                     status,
                     [revision, status.blocks_on_one_host, growth, coded, unreadable, volume],
+                    u64::from(status.is_unchecked),
                 ))
             }
         };
@@ -170,6 +173,7 @@ impl Response {
                     Status,
                     [u64; 6],
                 ) = Field::take(body)?;
+                let is_unchecked = u64::take(body) == Some(1);
                 body.clear();
                 Response::FullStatus(Status {
                     redundancy: Redundancy {
@@ -180,6 +184,7 @@ impl Response {
                     },
                     counted_revision: Some(Revision(revision)),
                     blocks_on_one_host,
+                    is_unchecked,
                     growth_per_day: Some(growth.cast_signed()).filter(|growth| *growth != i64::MIN),
                     ..status
                 })
@@ -244,6 +249,7 @@ pub(super) fn refusal_code(refusal: &Refusal) -> u8 {
         Refusal::Deleted => 15,
         Refusal::Forbidden => 16,
         Refusal::InPieces => 17,
+        Refusal::Unchecked => 18,
     }
 }
 
@@ -266,6 +272,7 @@ pub(super) fn refusal_from_code(code: u8, detail: u64) -> Refusal {
         15 => Refusal::Deleted,
         16 => Refusal::Forbidden,
         17 => Refusal::InPieces,
+        18 => Refusal::Unchecked,
         _ => Refusal::Invalid,
     }
 }
@@ -332,6 +339,10 @@ mod tests {
             growth_per_day,
             ..status
         };
+        let older = frame(FULL_STATUS, 0, &bytes);
+        assert_eq!(decode_reply(FULL_STATUS, older), Ok(Ok(Response::FullStatus(status))));
+        let bytes = [bytes, 1_u64.to_le_bytes().into()].concat();
+        let status = Status { is_unchecked: true, ..status };
         check(FULL_STATUS, Ok(Response::FullStatus(status)), 0, &bytes);
         let later = frame(FULL_STATUS, 0, &[&bytes[..], &[7; 8]].concat());
         assert_eq!(decode_reply(FULL_STATUS, later), Ok(Ok(Response::FullStatus(status))));
@@ -339,7 +350,7 @@ mod tests {
 
     #[test]
     fn every_error_round_trips() {
-        for code in 1..=17 {
+        for code in 1..=18 {
             let detail = if matches!(code, 3 | 13) { 9 } else { 0 };
             let bytes = u64::to_le_bytes(detail);
             let bytes = if detail == 0 { &[][..] } else { &bytes };

@@ -587,4 +587,10 @@ pub enum Command {
         #[n(0)]
         elapsed_ms: u64,
     },
+    /// Reports the stamp of the store of the peer with this session; returns the highest one that it ever had.
+    #[n(90)]
+    RecordStamp(#[n(0)] SessionId, #[n(1)] u64),
+    /// Asks for a sweep of a volume, as blocks that were deleted may be back.
+    #[n(91)]
+    MarkUnswept(#[n(0)] VolumeId),
 }

@@ -27,7 +27,7 @@ use crate::model::{Classes, FeatureLevel, Table, VolumeEdit, VolumeSetting};
 
 impl FeatureLevel {
     /// The level of this version.
-    pub const OWN: Self = Self(9);
+    pub const OWN: Self = Self(10);
     /// From this level on, snapshots have owners, and the metadata knows who shares a volume.
     pub const OWNERS: Self = Self(9);
     /// From this level on, volumes can have the [new format](super::VolumeFormat::New).
@@ -48,6 +48,8 @@ impl FeatureLevel {
     pub const BACKUPS: Self = Self(7);
     /// From this level on, the leader knows events and the activity of volumes.
     pub const MONITORING: Self = Self(6);
+    /// From this level on, the metadata notices a store that has gone back in time.
+    pub const STAMPS: Self = Self(10);
 }
 
 impl Default for FeatureLevel {
@@ -156,6 +158,7 @@ impl Command {
             | Self::RecoverForwardings { .. }
             | Self::MarkSwept { .. }
             | Self::RecordSpace { .. } => FeatureLevel(9),
+            Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
         }
     }
 }

@@ -35,6 +35,8 @@ pub enum Outcome {
     Snapshot(#[n(0)] SnapshotId),
     #[n(7)]
     Requested(#[n(0)] WriterRequestId),
+    #[n(8)]
+    Stamp(#[n(0)] u64),
 }
 
 /// The state machine's response to a command: the same on every member.

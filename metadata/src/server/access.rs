@@ -344,6 +344,8 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::RegisterPeer(_)
         | Command::DescribePeer { .. }
         | Command::OpenPeerSession { .. }
+        | Command::RecordStamp(..)
+        | Command::MarkUnswept(_)
         | Command::CountAbsence { .. }
         | Command::AgeTrash { .. }
         | Command::Cool { .. }

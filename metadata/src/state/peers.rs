@@ -50,6 +50,7 @@ impl State {
         }
         peer.presence = self.peers.get(&peer.id).map_or(Presence::Unknown, |it| it.presence);
         peer.site = self.peers.get(&peer.id).and_then(|known| known.site.clone());
+        peer.went_back = self.peers.get(&peer.id).and_then(|known| known.went_back);
         if self.peers.get(&peer.id) == Some(&peer) {
             return Change::nothing();
         }
@@ -98,6 +99,9 @@ impl State {
     fn forget_peer(&mut self, peer: PeerId) -> Result<Change, Refusal> {
         self.peers.remove(&peer);
         self.nodes.remove(&peer);
+        if let Some(stamps) = &mut self.stamps {
+            stamps.remove(&peer);
+        }
         Change::done(vec![Event::PeerRemoved(peer)])
     }
 }

@@ -8,7 +8,7 @@ use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use torus_blockstore::{BlockRef, BlockState, Epoch, PeerId, PoolError, Seal};
-use torus_metadata::{Head, Volume};
+use torus_metadata::{Head, Queries, Volume};
 
 use super::given_up::{ROUNDS, Registered};
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, log_blocks, shows_end};
@@ -380,8 +380,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// The peers that may have a complete copy of a block that none of `copies` is. Without given up
-    /// peers, it must exist.
+    /// The peers that may have a complete copy of a block that none of `copies` is. It must exist, unless
+    /// peers were given up or have gone back in time.
     async fn late_holders(
         &self,
         located: &Located,
@@ -389,7 +389,7 @@ impl Recovery<'_> {
         rounds: &mut u32,
     ) -> Vec<PeerId> {
         let registered = Registered::query(self.cluster, self.volume).await;
-        if registered.given_up.is_empty() {
+        if registered.given_up.is_empty() && !registered.has_forgetful {
             return located.peers.clone();
         }
         let silent = registered.storing.iter().filter(|peer| !copies.contains_key(peer));
@@ -403,7 +403,7 @@ impl Recovery<'_> {
         }
         tracing::warn!(
             volume = %self.volume.name, block = %located.block, given_up = ?registered.given_up,
-            "the log ends here; what followed was only on peers that were given up"
+            "the log ends here; what followed was only on peers that were given up or have gone back in time"
         );
         Vec::new()
     }
@@ -412,7 +412,8 @@ impl Recovery<'_> {
     /// bytes.
     ///
     /// One intact copy is enough to know the end. A damaged one cannot be distinguished from one that
-    /// a power loss has torn. But two are enough, as at most one of them is damaged.
+    /// a power loss has torn. But two are enough, as at most one of them is damaged. Those of peers that have
+    /// gone back in time prove nothing.
     async fn late_peers(
         &self,
         located: &Located,
@@ -423,11 +424,15 @@ impl Recovery<'_> {
         if copies.is_empty() {
             return located.peers.clone();
         }
-        let is_end = |copy: &Option<(BlockState, Bytes)>| {
+        let is_end = |copy: &&Option<(BlockState, Bytes)>| {
             copy.as_ref().is_none_or(|copy| shows_end(located.block, epoch, &view(copy), length))
         };
-        let is_trusted = is_planted(InjectedBug::LogEnd);
-        if copies.len() >= 2 || copies.values().any(is_end) || is_trusted {
+        let are_all = located.peers.iter().all(|peer| copies.contains_key(peer));
+        let forgetful = if are_all { Some(Vec::new()) } else { self.forgetful(located).await };
+        let is_reliable = |peer: &PeerId| forgetful.as_ref().is_some_and(|it| !it.contains(peer));
+        let reliable = copies.iter().filter(|(peer, _)| is_reliable(peer));
+        let reliable: Vec<_> = reliable.map(|(_, copy)| copy).collect();
+        if reliable.len() >= 2 || reliable.iter().any(is_end) || is_planted(InjectedBug::LogEnd) {
             return Vec::new();
         }
         let given_up = Registered::query(self.cluster, self.volume).await.given_up;
@@ -435,9 +440,18 @@ impl Recovery<'_> {
         let late: Vec<PeerId> = located.peers.iter().copied().filter(is_late).collect();
         if late.is_empty() {
             let block = located.block;
-            tracing::warn!(%block, length, "the log ends with an unreadable record, and there is no other copy");
+            tracing::warn!(%block, length, "the log may have been longer: the copy of its end is damaged or old, and there is no other");
         }
         late
+    }
+
+    /// The peers that may have forgotten writes to a block. `None` if the metadata does not answer. A peer shows its copies
+    /// only after the metadata knows that, so this must be asked after them.
+    async fn forgetful(&self, located: &Located) -> Option<Vec<PeerId>> {
+        let window = &self.volume.windows[located.log_block.window];
+        let mut peers = self.cluster.view.service().peers().await.ok()?;
+        peers.retain(|peer| peer.may_have_forgotten(window) && !is_planted(InjectedBug::WentBack));
+        Some(peers.iter().map(|peer| peer.id).collect())
     }
 
     /// Seals a complete block on its peers. If these are too few for a flush, others get it too: the next flush covers it.

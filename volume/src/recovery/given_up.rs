@@ -8,6 +8,8 @@
 //! - its copy may be on any other peer, as complete blocks are copied to returned peers,
 //! - if all peers say several times that they have no copy, it is lost, and the log ends before it. So the
 //!   volume has the state of an earlier moment, and not a mixture.
+//!
+//! The last rule also holds if a peer has gone back in time, as it may have had the only copy.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +28,8 @@ pub(super) struct Registered {
     pub(super) storing: BTreeSet<PeerId>,
     /// Those that a window of the volume may name, and that are not registered any more.
     pub(super) given_up: BTreeSet<PeerId>,
+    /// Whether one may have forgotten a part of the volume's log.
+    pub(super) has_forgetful: bool,
 }
 
 impl Registered {
@@ -56,6 +60,7 @@ impl Registered {
         let Some(mut kept) = members(None).await else { return Self::default() };
         kept.extend(peers.iter().map(|peer| peer.id));
         let storing = peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id);
-        Self { storing: storing.collect(), given_up: &named - &kept }
+        let has_forgetful = peers.iter().any(|peer| peer.is_behind_with(volume));
+        Self { storing: storing.collect(), given_up: &named - &kept, has_forgetful }
     }
 }

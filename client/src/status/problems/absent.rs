@@ -102,7 +102,11 @@ fn of_all(
 /// Whether the peers that are up are known to lack data, which an absent one may have.
 fn needs_absent_peers(store: &Store) -> bool {
     let mut work = store.peers.peers.iter().filter_map(|row| row.work.as_ref());
-    work.any(|work| work.damaged_blocks > 0) || store.peers.safety.redundancy.unreadable > 0
+    let Metadata { peers, volumes, .. } = &store.metadata;
+    let mut up = peers.iter().filter(|peer| matches!(peer.presence, Presence::Present(_)));
+    work.any(|work| work.damaged_blocks > 0)
+        || store.peers.safety.redundancy.unreadable > 0
+        || up.any(|peer| volumes.iter().any(|volume| peer.is_behind_with(volume)))
 }
 
 /// With its disk, if that has to be checked.

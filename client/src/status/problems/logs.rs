@@ -1,12 +1,19 @@
 //! Volumes whose last writes have too few copies.
 
+use torus_metadata::{Peer, Volume};
+
+use super::classes::names;
 use super::{Problem, ProblemCode};
+use crate::metadata::Daemon;
 use crate::status::exposure::exposed;
 use crate::status::overview::Store;
 
 pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
+    let peers = &store.metadata.peers;
+    let mut exposed = exposed(store);
+    exposed.retain(|volume| !peers.iter().any(|peer| peer.is_behind_with(volume)));
     let (open, left): (Vec<_>, Vec<_>) =
-        exposed(store).into_iter().partition(|volume| volume.lock.is_some());
+        exposed.into_iter().partition(|volume| volume.lock.is_some());
     let tasks = [
         (
             open,
@@ -14,11 +21,30 @@ pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
         ),
         (left, "they were not closed properly; open them again on the hosts that have used them"),
     ];
-    tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
+    let exposed = tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
         let names: Vec<_> = volumes.iter().map(|volume| &*volume.name).collect();
         ProblemCode::WritesExposed.problem(format!(
             "the last writes to these volumes have fewer copies than the peers could store: {}: {task}",
             names.join(", ")
         ))
-    })
+    });
+    peers.iter().filter_map(|peer| of_past(store, peer)).chain(exposed)
+}
+
+/// A peer that has gone back in time, and has not caught up yet.
+fn of_past(store: &Store, peer: &Peer) -> Option<Problem> {
+    let behind = || store.metadata.volumes.iter().filter(|volume| peer.is_behind_with(volume));
+    behind().next()?;
+    let needs_key = |volume: &&Volume| volume.lock.is_none() && volume.key.is_some();
+    let task = match behind().any(|volume| needs_key(&volume)) {
+        true => format!("then open {} with the key", names(behind().filter(needs_key))),
+        false => "it catches up by itself; if this persists, see its log".to_owned(),
+    };
+    let daemon = Daemon::from(peer);
+    let message = format!(
+        "peer {daemon} has returned with an earlier state of its disk, so it may lack the last writes to {}: keep the \
+         other peers running, and start those that are down; {task}",
+        names(behind()),
+    );
+    Some(ProblemCode::WritesExposed.problem(message).about(daemon.handle()))
 }

@@ -240,8 +240,9 @@ prop_compose! {
         node: Option<u64>,
         presence in presences(),
         site in proptest::option::of(sites()),
+        went_back in proptest::option::of(any::<u64>().prop_map(RingVersion)),
     ) -> Peer {
-        Peer { id, address, zone, size_blocks, node: node.map(NodeId), presence, site }
+        Peer { id, address, zone, size_blocks, node: node.map(NodeId), presence, site, went_back }
     }
 }
 
@@ -294,6 +295,8 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
         registered().prop_map(Command::RegisterPeer),
         peers().prop_map(Command::RemovePeer),
         peers().prop_map(Command::GiveUpPeer),
+        (n(), n()).prop_map(|(session, stamp)| Command::RecordStamp(SessionId(session), stamp)),
+        id().prop_map(Command::MarkUnswept),
         (peers(), sites()).prop_map(|(peer, site)| Command::DescribePeer { peer, site }),
         (peers(), any::<u32>())
             .prop_map(|(peer, ttl_ms)| Command::OpenPeerSession { peer, ttl_ms }),
@@ -475,6 +478,7 @@ pub(super) fn outcomes() -> impl Strategy<Value = Outcome> {
         n().prop_map(|inode| Outcome::INode(INodeIndex(inode))),
         n().prop_map(|node| Outcome::Node(NodeId(node))),
         n().prop_map(|snapshot| Outcome::Snapshot(SnapshotId(snapshot))),
+        n().prop_map(Outcome::Stamp),
         n().prop_map(|request| Outcome::Requested(WriterRequestId(request))),
     ]
 }

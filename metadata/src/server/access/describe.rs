@@ -135,6 +135,8 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::RejectRequest { .. }
         | Command::DescribePeer { .. }
         | Command::OpenPeerSession { .. }
+        | Command::RecordStamp(..)
+        | Command::MarkUnswept(_)
         | Command::CountAbsence { .. }
         | Command::AgeTrash { .. }
         | Command::Cool { .. }

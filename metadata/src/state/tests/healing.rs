@@ -53,6 +53,35 @@ fn a_peer_is_present_as_long_as_its_session() {
 }
 
 #[test]
+fn only_a_new_session_with_a_lower_stamp_has_gone_back() {
+    check_on(
+        State { level: FeatureLevel::STAMPS, ..prepared() },
+        "attend 1 1000
+        stamp 6 5
+        stamp 6 4
+        attend 1 1000
+        stamp 6 4
+        stamp 9 6
+        attend 1 1000
+        stamp 11 3
+        stamp 11 3
+        register 1",
+        expect![[r#"
+            attend 1 1000: r6 session 6 +session 6 +peer 1 present
+            stamp 6 5: r7 stamp 5
+            stamp 6 4: r8 stamp 5
+            attend 1 1000: r9 session 9 +session 9 +peer 1 present -session 6
+            stamp 6 4: the session has ended
+            stamp 9 6: r10 stamp 6
+            attend 1 1000: r11 session 11 +session 11 +peer 1 present -session 9
+            stamp 11 3: r12 stamp 6 +peer 1 present +ring 3
+            stamp 11 3: r13 stamp 6
+            register 1: r13 done
+        "#]],
+    );
+}
+
+#[test]
 fn absence_counts_up_to_the_limit_and_not_during_maintenance() {
     check_on(
         prepared(),

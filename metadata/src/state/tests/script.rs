@@ -169,6 +169,8 @@ pub(super) fn parse(line: &str) -> Command {
             peer: fixtures::peer_id(at(1).into()),
             ttl_ms: number(words[2]),
         },
+        // stamp SESSION STAMP
+        "stamp" => Command::RecordStamp(SessionId(at(1)), at(2)),
         "count" => Command::CountAbsence { elapsed_ms: at(1), unknown_too: false },
         // heal MILLISECONDS|off [maintenance]
         "heal" => Command::SetHealing(Healing {
@@ -279,6 +281,7 @@ fn outcome(outcome: Outcome) -> String {
         Outcome::INode(inode) => format!("inode {}", inode.0),
         Outcome::Node(node) => format!("node {node}"),
         Outcome::Snapshot(snapshot) => format!("snapshot {snapshot}"),
+        Outcome::Stamp(stamp) => format!("stamp {stamp}"),
         Outcome::Requested(request) => format!("ask {request}"),
     }
 }

@@ -1,0 +1,51 @@
+//! The stamp of a store: a number that grows while writers use it. The metadata remembers it, and so notices a store
+//! that has gone back in time.
+//!
+//! It is a `u64` in the [small file](crate::small_file) `block/stamp`.
+
+use crate::small_file::{SmallFile, replace_file};
+use crate::{Error, PeerIdentity};
+
+const FILE: SmallFile<u64> = SmallFile::new(b"TORUSSTP", 1);
+const NAME: &str = "stamp";
+
+/// 0 if there is no intact file. That is never too high, so it hides no step back.
+pub(crate) fn load(identity: &PeerIdentity) -> Result<u64, Error> {
+    let (disk, path) = (&**identity.disk(), identity.block_dir().join(NAME));
+    if !disk.exists(&path).map_err(Error::io("access", &path))? {
+        return Ok(0);
+    }
+    Ok(FILE.read(disk, &path).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the stamp, so the store counts as one from the past");
+        0
+    }))
+}
+
+pub(crate) fn save(identity: &PeerIdentity, stamp: u64) -> Result<(), Error> {
+    replace_file(&**identity.disk(), &identity.block_dir().join(NAME), &FILE.encode(&stamp))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{Disk, PeerId, SimDisk};
+
+    #[test]
+    fn a_saved_stamp_survives_a_crash_and_a_damaged_one_is_zero() {
+        let open = |disk: &SimDisk| {
+            PeerIdentity::open(disk.shared(), Path::new("/data"), PeerId::decode([1; 16])).unwrap()
+        };
+        let (disk, path) = (SimDisk::new(1, 1 << 20), Path::new("/data/block/stamp"));
+        let identity = open(&disk);
+        disk.create_dir(&identity.block_dir()).unwrap();
+        assert_eq!(load(&identity).unwrap(), 0);
+        save(&identity, 7).unwrap();
+        assert_eq!(disk.content(path)[..20], *b"TORUSSTP\x01\0\0\0\x07\0\0\0\0\0\0\0");
+        assert_eq!(load(&open(&disk.after_crash(0))).unwrap(), 7);
+        disk.corrupt(path, 12);
+        disk.corrupt(path, 13);
+        assert_eq!(load(&identity).unwrap(), 0);
+    }
+}

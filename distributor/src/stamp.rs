@@ -1,0 +1,137 @@
+//! Notices that the store has gone back in time, as it does when its host is restored from a snapshot.
+//!
+//! The store has a *stamp*. After it has made a promise to a writer (a flush, a seal or a fence), the stamp is raised: first on
+//! the disk, then in the metadata. So a store that never went back has at least the stamp that the metadata knows, and one
+//! that has forgotten a promise has a lower one, unless its daemon ended before the metadata had the next stamp.
+//!
+//! Each session begins with this comparison. The metadata draws the consequences for recoveries and writers. The peer
+//! restores its fences, and has the blocks swept that had been deleted. It takes the higher stamp last, so all this is
+//! repeated if it is interrupted.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use torus_base::until_ok;
+use torus_blockstore::Epoch;
+use torus_metadata::{
+    Command, Error, FeatureLevel, MetadataService, Outcome, Queries, Refusal as MetadataRefusal,
+    SessionId,
+};
+
+use crate::{Attempt, Keeper, Refusal};
+
+/// Each stamp costs a commit. A busy store gets one in this time.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// After a quiet time, so many follow each other with only the [`PAUSE`].
+const BURST: u32 = 8;
+/// The least time between two stamps, or two attempts.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// What a keeper knows about the age of its store.
+pub(crate) struct Standing {
+    /// The one that is on the disk.
+    stamp: AtomicU64,
+    is_checked: AtomicBool,
+    promised: Notify,
+}
+
+impl Standing {
+    pub(crate) fn new(stamp: u64) -> Self {
+        Self { stamp: stamp.into(), is_checked: true.into(), promised: Notify::new() }
+    }
+
+    pub(crate) fn set_checked(&self, is_checked: bool) {
+        self.is_checked.store(is_checked, Ordering::Release);
+    }
+
+    pub(crate) fn require_checked(&self) -> Result<(), Refusal> {
+        self.is_checked.load(Ordering::Acquire).then_some(()).ok_or(Refusal::Unchecked)
+    }
+
+    /// The store has something now that it must not forget after its next sync.
+    pub(crate) fn note_promise(&self) {
+        self.promised.notify_one();
+    }
+}
+
+/// Keeps the stamp of a store during one session.
+pub(crate) struct Stamper<'a> {
+    pub(crate) session: SessionId,
+    pub(crate) keeper: &'a Keeper,
+    pub(crate) metadata: &'a dyn MetadataService,
+    pub(crate) attempt: &'a (dyn Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>> + Sync),
+}
+
+impl Stamper<'_> {
+    /// Checks the store, and then raises its stamp whenever that is due. It never returns.
+    pub(crate) async fn run(&self) {
+        let standing = &self.keeper.standing;
+        let mut stamp = standing.stamp.load(Ordering::Acquire);
+        let known = persist(|| self.record(stamp)).await;
+        if known > stamp {
+            self.catch_up().await;
+            stamp = known;
+        }
+        standing.set_checked(true);
+        // When the stamps so far would have been made without bursts.
+        let mut paid_until = Instant::now();
+        // The first one is for promises that the last session has left without a stamp.
+        loop {
+            stamp += 1;
+            persist(|| (self.attempt)(Attempt::Stamp(stamp))).await;
+            standing.stamp.store(stamp, Ordering::Release);
+            persist(|| self.record(stamp)).await;
+            paid_until = paid_until.max(Instant::now()) + INTERVAL;
+            let debt = paid_until.saturating_duration_since(Instant::now());
+            sleep(debt.saturating_sub(INTERVAL * BURST).max(PAUSE)).await;
+            standing.promised.notified().await;
+        }
+    }
+
+    /// Returns the highest stamp that the metadata knows. It knows none while some members have an older version.
+    async fn record(&self, stamp: u64) -> Result<u64, Error> {
+        if self.metadata.level().await? < FeatureLevel::STAMPS {
+            return Ok(0);
+        }
+        match self.metadata.execute(Command::RecordStamp(self.session, stamp)).await?.outcome {
+            Outcome::Stamp(known) => Ok(known),
+            _ => Err(Error::Protocol { what: "the answer to RecordStamp is not a stamp" }),
+        }
+    }
+
+    async fn catch_up(&self) {
+        tracing::warn!(
+            "the store has gone back in time, as if its disk was restored from an older copy; recoveries do not rely on \
+             this peer until it has caught up"
+        );
+        self.keeper.standing.set_checked(false);
+        let mut volumes = persist(|| self.metadata.volumes()).await.volumes;
+        volumes.retain(|_, volume| volume.epoch > Epoch(0));
+        for volume in volumes.values() {
+            persist(|| (self.attempt)(Attempt::Fence(volume.id, volume.epoch))).await;
+        }
+        self.keeper.standing.set_checked(true);
+        for &volume in volumes.keys() {
+            persist(|| async move {
+                match self.metadata.execute(Command::MarkUnswept(volume)).await {
+                    Ok(_) | Err(Error::Refused(MetadataRefusal::NoSuchVolumeId { .. })) => Ok(()),
+                    Err(error) => Err(error),
+                }
+            })
+            .await;
+        }
+    }
+}
+
+/// Repeats a step until it succeeds. Others report a disk that fails, and metadata that does not answer.
+async fn persist<T, E: Display, F: Future<Output = Result<T, E>>>(step: impl FnMut() -> F) -> T {
+    until_ok(PAUSE, step, |error| tracing::debug!(%error, "cannot keep the stamp of the store"))
+        .await
+}
+
+#[cfg(test)]
+mod tests;

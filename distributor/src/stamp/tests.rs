@@ -1,0 +1,121 @@
+//! A peer that is started again on the same disk, or on an older copy of it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use torus_blockstore::{FenceTable, Mfile, MfileOptions, PeerIdentity, SimDisk};
+use torus_metadata::{Peer, TempService};
+
+use super::*;
+use crate::testing::{block, initialised, peer, volume};
+use crate::{PeerSession, Request, Response};
+
+struct World(Arc<TempService>);
+
+impl World {
+    async fn new() -> Self {
+        let metadata = initialised(1).await;
+        let peer = Peer::new(peer(1), "host:1".to_owned(), String::new(), 4);
+        metadata.execute(Command::RegisterPeer(peer)).await.unwrap();
+        let create =
+            Command::CreateVolume { name: "v".to_owned(), size: 1 << 20, spec: None, key: None };
+        metadata.execute(create).await.unwrap();
+        Self(Arc::new(metadata))
+    }
+
+    /// Returns when the peer has checked its store.
+    async fn start(&self, disk: &SimDisk) -> (Arc<Keeper>, PeerSession) {
+        let keeper = keeper(disk);
+        let used = Arc::clone(&keeper);
+        let attempt = move |attempt| std::future::ready(used.attempt(attempt)).boxed();
+        let session = PeerSession::start_over(
+            peer(1),
+            Arc::clone(&keeper),
+            Arc::clone(&self.0) as _,
+            attempt,
+        );
+        tokio::time::sleep(INTERVAL).await;
+        (keeper, session)
+    }
+
+    /// Opens the volume, and waits as long as the peer may need for its next stamp.
+    async fn open_volume(&self, keeper: &Keeper) {
+        let open = Command::OpenSession { owner: "client".to_owned(), ttl_ms: 1000 };
+        let Outcome::Session(session) = self.0.execute(open).await.unwrap().outcome else {
+            panic!()
+        };
+        let lock =
+            Command::LockAnyVolume { volume: volume(1), session, writer: None, former: None };
+        let Outcome::Epoch(epoch) = self.0.execute(lock).await.unwrap().outcome else { panic!() };
+        keeper.fence(volume(1), epoch).unwrap();
+        let unlock = Command::UnlockVolume { volume: volume(1), epoch, swept_snapshots: Some(0) };
+        self.0.execute(unlock).await.unwrap();
+        tokio::time::sleep(INTERVAL).await;
+    }
+
+    /// Whether the peer has gone back, and whether the volume needs a sweep.
+    async fn findings(&self) -> (bool, bool) {
+        let volumes = self.0.volumes().await.unwrap().volumes;
+        (self.0.peers().await.unwrap()[0].went_back.is_some(), !volumes[&volume(1)].is_clean)
+    }
+}
+
+fn keeper(disk: &SimDisk) -> Arc<Keeper> {
+    let identity =
+        Arc::new(PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap());
+    let options = MfileOptions { block_size: 4096, capacity_bytes: 16384 };
+    let store = Arc::new(Mfile::open(Arc::clone(&identity), options).unwrap());
+    let keeper = Keeper::new(store, Arc::new(FenceTable::open(&identity).unwrap()));
+    keeper.hold_until_checked();
+    Arc::new(keeper)
+}
+
+#[test]
+fn an_unchecked_store_serves_only_complete_blocks() {
+    let keeper = keeper(&SimDisk::new(1, 1 << 20));
+    let refusal = |request| keeper.execute(request).err();
+    let put = |epoch| Request::Put { block: block(1), epoch: Epoch(epoch), data: "data".into() };
+    let fetch = || Request::Fetch { block: block(1) };
+    for request in [put(1), fetch(), Request::Fence { volume: volume(1), epoch: Epoch(1) }] {
+        assert_eq!(refusal(request), Some(Refusal::Unchecked));
+    }
+    assert_eq!([refusal(put(0)), refusal(fetch())], [None, None]);
+    let status = keeper.execute(Request::FullStatus).unwrap().0;
+    assert!(matches!(status, Response::FullStatus(status) if status.is_unchecked));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_copy_is_noticed_and_gets_its_fences_back_and_a_crash_is_not() {
+    let (world, disk) = (World::new().await, SimDisk::new(1, 1 << 20));
+    let (keeper, session) = world.start(&disk).await;
+    world.open_volume(&keeper).await;
+    let older = disk.after_crash(1);
+    world.open_volume(&keeper).await;
+    drop(session);
+    drop(world.start(&disk.after_crash(0)).await);
+    assert_eq!(world.findings().await, (false, false));
+
+    let (keeper, session) = world.start(&older).await;
+    assert_eq!(world.findings().await, (true, true));
+    assert_eq!(keeper.fence(volume(1), Epoch(1)), Ok(Epoch(2)));
+    drop(session);
+    let ring = world.0.ring(None).await.unwrap();
+    drop(world.start(&older.after_crash(0)).await);
+    assert_eq!(world.findings().await, (true, true), "a restart does not forget it");
+    assert_eq!(world.0.ring(None).await.unwrap(), ring, "nor is it another step back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_store_costs_no_commit_and_a_busy_one_few() {
+    let world = World::new().await;
+    let (keeper, _session) = world.start(&SimDisk::new(1, 1 << 20)).await;
+    let stamp = || keeper.standing.stamp.load(Ordering::Acquire);
+    tokio::time::sleep(INTERVAL * 100).await;
+    assert_eq!(stamp(), 1);
+    for _ in 0..1000 {
+        keeper.standing.note_promise();
+        tokio::time::sleep(INTERVAL / 100).await;
+    }
+    assert!((18..=20).contains(&stamp()), "{}", stamp());
+}
