@@ -91,6 +91,19 @@ pub(crate) async fn write_and_flush(
     generation: &Mutex<Generation>,
     chance: &Chance,
 ) -> Result<(), String> {
+    write_some(volume, name, generation, chance).await?;
+    let accepted = lock(generation).accepted();
+    step(name, "flush", volume.flush()).await?;
+    lock(generation).flushed(accepted)
+}
+
+/// Writes some pages.
+pub(crate) async fn write_some(
+    volume: &Volume,
+    name: &str,
+    generation: &Mutex<Generation>,
+    chance: &Chance,
+) -> Result<(), String> {
     for _ in 0..4 {
         let first = chance.within(0..volume.size() / SECTOR / 8) * 8;
         let value = lock(generation).fresh_value();
@@ -99,9 +112,7 @@ pub(crate) async fn write_and_flush(
         step(name, "write", volume.write(first * SECTOR, data, false)).await?;
         lock(generation).accept(span);
     }
-    let accepted = lock(generation).accepted();
-    step(name, "flush", volume.flush()).await?;
-    lock(generation).flushed(accepted)
+    Ok(())
 }
 
 pub(super) async fn step(

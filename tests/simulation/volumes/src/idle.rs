@@ -10,11 +10,11 @@ use torus_simulation::Chance;
 use super::check::{are_copies_complete, open_at_last, read_at_last, write_and_flush};
 use super::cluster::{Cluster, Tracked};
 use super::hosts::node_of;
-use super::node::{End, Node};
+use super::node::End;
 
 /// Within this time, a writer uses peers that have returned. It is also the time that operators must wait
 /// between two restarts.
-const NOTICED: Duration = Duration::from_secs(15);
+pub(crate) const NOTICED: Duration = Duration::from_secs(15);
 /// Time limit for the copies of complete blocks.
 const COPIES_LIMIT: Duration = Duration::from_secs(300);
 
@@ -23,17 +23,7 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
     let (context, tracked) = (&cluster.context, volume);
     let swarm = &context.swarm;
     let chance = Chance::new(context.seed, &format!("restarts under {}", volume.name));
-    let nodes: Vec<&Arc<Node>> = cluster.left().into_iter().map(|at| &cluster.nodes[at]).collect();
-    let nodes: Vec<&Arc<Node>> =
-        nodes.into_iter().filter(|it| it.incarnation().is_some()).collect();
-    // With a damaged copy or a store that does not start, the loss of a node would be the second one.
-    let is_damaged = swarm.replication >= 3
-        && (swarm.rot || swarm.damaged_ends || (swarm.codes && swarm.lost_sectors));
-    if swarm.replication < 2
-        || is_damaged
-        || swarm.loses_writes()
-        || nodes.len() < cluster.left().len()
-    {
+    if swarm.replication < 2 || !is_intact(cluster) {
         return Ok(());
     }
     let (client, volume) = open_at_last(cluster, tracked, tracked.host).await?;
@@ -77,6 +67,15 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
     context.trace.sometimes("a volume was opened after any node was lost");
     of(&lost).iter().for_each(|node| _ = node.start(&cluster.nodes));
     volume.close().await.map_err(|error| super::chain(&error))
+}
+
+/// With a damaged copy or a store that does not start, the loss of a node would be the second one.
+pub(crate) fn is_intact(cluster: &Cluster) -> bool {
+    let swarm = &cluster.context.swarm;
+    let is_damaged = swarm.replication >= 3
+        && (swarm.rot || swarm.damaged_ends || (swarm.codes && swarm.lost_sectors));
+    let runs = |node: usize| cluster.nodes[node].incarnation().is_some();
+    !is_damaged && !swarm.loses_writes() && cluster.left().into_iter().all(runs)
 }
 
 /// The nodes of the zone of `node` if the other zones of the ring have enough hosts of each class for writes, else those of its host.

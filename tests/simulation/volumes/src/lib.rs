@@ -40,6 +40,7 @@ mod nemesis;
 mod network;
 mod node;
 mod oracle;
+mod past;
 mod peers;
 mod restores;
 mod run;

@@ -99,6 +99,8 @@ pub enum Mutation {
     PiecesUndeleted,
     /// M46: a peer releases parts under another version of the ring than the sender.
     ReleaseInAnyRing,
+    /// M60: recovery lets a peer that has gone back in time say where the log ends.
+    PastTrusted,
 }
 
 impl Mutation {
@@ -134,6 +136,7 @@ impl Mutation {
             Self::LostForwardingSwept => Some(torus_volume::InjectedBug::LostForwarding),
             Self::StaleFrameCopied => Some(torus_volume::InjectedBug::StaleFrame),
             Self::CompressionUncounted => Some(torus_volume::InjectedBug::SavedBytes),
+            Self::PastTrusted => Some(torus_volume::InjectedBug::WentBack),
             _ => None,
         }
     }
@@ -179,6 +182,7 @@ impl PlantedBug for Mutation {
         Self::PiecesHidden,
         Self::PiecesUndeleted,
         Self::ReleaseInAnyRing,
+        Self::PastTrusted,
     ];
 
     fn name(self) -> &'static str {
@@ -221,6 +225,7 @@ impl PlantedBug for Mutation {
             Self::PiecesHidden => "M44",
             Self::PiecesUndeleted => "M45",
             Self::ReleaseInAnyRing => "M46",
+            Self::PastTrusted => "M60",
         }
     }
 
@@ -247,6 +252,7 @@ impl PlantedBug for Mutation {
                 | Self::LayoutWithoutRing
                 | Self::YoungPiecesDropped
                 | Self::PiecesIgnoreHosts
+                | Self::PastTrusted
         );
         !is_in_product || cfg!(feature = "planted")
     }

@@ -1,6 +1,6 @@
 //! Injects faults one after another and removes each after a while.
 //!
-//! Damage to disks is limited so that no block loses all its copies: only one node of a run loses
+//! Damage to disks is limited so that no block loses all its copies: only one host of a run loses
 //! or changes acknowledged data, and only if two others have each block. Only another copy can
 //! reveal that a disk has lost the end of the log, so with lost or misdirected writes the other
 //! nodes always stay reachable (see `Swarm`).
@@ -19,6 +19,7 @@ use super::cluster::{Cluster, LARGE_CAPACITY};
 use super::hosts::node_of;
 use super::network::{FIRST_CLIENT, Host, Hosts, META};
 use super::node::{End, Node};
+use super::past::Backup;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -44,6 +45,7 @@ enum Kind {
     Ring,
     Removal,
     HostLoss,
+    Past,
 }
 
 pub(crate) struct Nemesis {
@@ -87,6 +89,7 @@ impl Nemesis {
             (swarm.ring_changes, Kind::Ring),
             (swarm.removals, Kind::Removal),
             (swarm.layout.nodes().is_some(), Kind::HostLoss),
+            (swarm.pasts && damage, Kind::Past),
         ];
         let kinds = kinds.into_iter().filter_map(|(on, kind)| on.then_some(kind)).collect();
         let victim = usize::try_from(chance.within(0..swarm.nodes)).unwrap_or(0);
@@ -251,6 +254,16 @@ impl Nemesis {
             }
             Kind::LostWrite => self.misdirect_or_lose(SilentWriteFault::Lost),
             Kind::HostLoss => self.lose_host(&node, time),
+            Kind::Past => {
+                let backup = Backup::of_host(&self.cluster, self.victim, &self.chance);
+                let down = self.time();
+                self.later(time, move |cluster| {
+                    if backup.would_be_noticed() {
+                        cluster.context.trace.sometimes("a host went back in time");
+                        backup.restore().for_each(|node| restart_later(cluster, node, down));
+                    }
+                });
+            }
             Kind::Ring => self.change_ring().await,
             Kind::Removal => {
                 let cluster = Arc::clone(&self.cluster);

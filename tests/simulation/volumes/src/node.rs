@@ -66,6 +66,8 @@ struct State {
     crash_seed: Option<u64>,
     /// It was removed from the cluster for good.
     is_gone: bool,
+    /// The last stamp that its store has tried to save.
+    stamp: u64,
 }
 
 /// One run of the node's process.
@@ -169,6 +171,7 @@ impl Node {
             slowness: 1,
             crash_seed: None,
             is_gone: false,
+            stamp: 0,
         };
         Arc::new(Self {
             context: Arc::clone(context),
@@ -201,6 +204,16 @@ impl Node {
 
     pub(crate) fn disk(&self) -> SimDisk {
         lock(&self.state).disk.clone()
+    }
+
+    /// Cuts the power, and replaces the disk.
+    pub(crate) fn set_disk(&self, disk: SimDisk) {
+        self.stop(End::Power);
+        lock(&self.state).disk = disk;
+    }
+
+    pub(crate) fn stamp(&self) -> u64 {
+        lock(&self.state).stamp
     }
 
     pub(crate) fn set_capacity(&self, blocks: u64) {
@@ -257,6 +270,7 @@ impl Node {
         let dyn_store = Arc::clone(&store) as Arc<dyn BlockStore>;
         let fences = Arc::new(fences);
         let keeper = Arc::new(Keeper::new(dyn_store, Arc::clone(&fences)));
+        keeper.hold_until_checked();
         let process = Process::new(self.host(), number);
         let (waiting, queue) = mpsc::unbounded_channel();
         let incarnation = Arc::new(Incarnation {
@@ -333,6 +347,9 @@ impl Node {
                 node.while_hung().await;
                 let Some(incarnation) = incarnation.upgrade() else { return pending().await };
                 let done = incarnation.keeper.attempt(attempt);
+                if let Attempt::Stamp(stamp) = attempt {
+                    lock(&node.state).stamp = stamp;
+                }
                 if incarnation.disk.is_off() {
                     node.stop(End::Power);
                 } else {

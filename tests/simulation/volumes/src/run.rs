@@ -23,6 +23,7 @@ use super::lost_metadata;
 use super::mutation::Mutation;
 use super::nemesis::Nemesis;
 use super::oracle::History;
+use super::past;
 use super::restores;
 use super::snapshots;
 use super::swarm::Swarm;
@@ -153,6 +154,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
         snapshots::check_all(cluster, &volume).await?;
         restores::restore_again(cluster, &volume).await?;
         idle::check_returns(cluster, &volume).await?;
+        past::check_restores(cluster, &volume).await?;
         compaction::abandon(cluster, &volume).await;
         check::check_space(cluster, &volume).await?;
     }

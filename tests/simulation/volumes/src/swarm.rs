@@ -54,6 +54,8 @@ pub(crate) struct Swarm {
     pub(crate) damaged_ends: bool,
     pub(crate) misdirected: bool,
     pub(crate) lost_writes: bool,
+    /// A host returns with an earlier state of its disks.
+    pub(crate) pasts: bool,
     /// One node is small.
     pub(crate) full: bool,
     /// All nodes are small, and the run only [fills](super::full) them.
@@ -123,6 +125,7 @@ impl Swarm {
             damaged_ends: off,
             misdirected: off,
             lost_writes: off,
+            pasts: off,
             full: off,
             is_crammed: off,
             ring_changes: off,
@@ -217,6 +220,7 @@ impl Swarm {
             damaged_ends: on(20),
             misdirected: on(25),
             lost_writes: on(25),
+            pasts: Chance::new(seed, "pasts").percent(40),
             full: on(25),
             is_crammed: false,
             ring_changes: on(35),
@@ -276,6 +280,7 @@ impl Swarm {
         }
         if self.loses_writes() {
             // A recovery cannot detect the loss if it reaches only the faulty disk.
+            self.pasts = false;
             self.partitions = false;
             self.power_loss = false;
             self.damaged_ends = false;
