@@ -66,6 +66,17 @@ impl Proposal {
             Self::BeginTenure(_) | Self::Expire { .. } => FeatureLevel(1),
         }
     }
+
+    /// Refuses an entry that some member of a group at level `present` may not know.
+    #[cfg(feature = "member")]
+    pub(crate) fn check_level(&self, present: FeatureLevel) -> Result<(), crate::Refusal> {
+        match self.level() {
+            // The leader has asked all members.
+            _ if matches!(self, Self::RaiseLevel(_)) => Ok(()),
+            needed if needed > present => Err(crate::Refusal::Level { needed, present }),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The replicated state machine of one member.

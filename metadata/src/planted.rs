@@ -32,6 +32,8 @@ pub enum InjectedBug {
     PiecesIgnoreHosts = 11,
     /// The pieces of a block that looks young are turned into copies.
     YoungPiecesDropped = 12,
+    /// Only a member that knows that it leads checks the feature level of a command.
+    LevelUnchecked = 20,
 }
 
 #[cfg(feature = "planted")]

@@ -8,12 +8,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use torus_blockstore::{Epoch, PeerId};
-use torus_raft::{Leader, RaftNode, WriteError};
+use torus_raft::{Leader, Leadership, RaftNode, WriteError};
 use uuid::Uuid;
 
 use super::machine::Applier;
@@ -52,6 +52,8 @@ pub(super) struct Core {
     /// Whether the group has removed this member.
     pub(super) is_removed: watch::Sender<bool>,
     pub(super) leader_sessions: Mutex<Option<LeaderSessions>>,
+    /// Notified when `leader_sessions` is set.
+    pub(super) tenure_began: Notify,
     /// The daemons that asked this one to let them join while it did not belong to a cluster, and
     /// when.
     pub(super) recent_joins: Mutex<BTreeMap<PeerId, Instant>>,
@@ -90,6 +92,7 @@ impl Core {
             is_connected: watch::Sender::new(true),
             is_removed: watch::Sender::new(false),
             leader_sessions: Mutex::default(),
+            tenure_began: Notify::new(),
             recent_joins: Mutex::default(),
             requests,
             change_lock: Semaphore::new(1),
@@ -228,12 +231,21 @@ impl Core {
         result.unwrap_or_else(|| Err(Failure::Unavailable.into()))
     }
 
-    /// Appends an entry to the log, if this member is the leader.
+    /// Appends an entry to the log, if this member is the leader. There is no other way into the log.
     pub(super) async fn propose(
         &self,
         node: &RaftNode,
         proposal: &Proposal,
     ) -> Result<Response, Failure> {
+        // Older members would stop at such an entry. The level never falls, so the check holds whoever leads.
+        let admitted = proposal.check_level(self.replica.read().state.level);
+        let is_unchecked =
+            is_planted(InjectedBug::LevelUnchecked) && !node.leadership().borrow().is_self;
+        if let Err(refusal) = admitted
+            && !is_unchecked
+        {
+            return Ok(Err(refusal));
+        }
         let began = Instant::now();
         let written = node.write(codec::encode(proposal), ATTEMPT_TIMEOUT).await;
         if written.is_ok() {
@@ -259,15 +271,9 @@ impl Core {
         audit: Option<AuditEntry>,
     ) -> Result<Response, Failure> {
         let node = self.member()?;
-        // A follower returns the leader, even if its own disk is full.
-        if node.leadership().borrow().is_self {
-            if node.is_full() {
-                return Err(Failure::NoSpace);
-            }
-            // It must not get into the log, because older members would stop there.
-            if let Err(refusal) = self.replica.read().state.check_level(&command) {
-                return Ok(Err(refusal));
-            }
+        if !is_planted(InjectedBug::LevelUnchecked) {
+            let waited = timeout(ATTEMPT_TIMEOUT, self.wait_for_tenure(&node)).await;
+            waited.map_err(|_| Failure::Unavailable)??;
         }
         let audit = audit.filter(|_| self.replica.read().state.level >= FeatureLevel(3));
         let proposal = Proposal::Command { request, command, audit };
@@ -278,6 +284,30 @@ impl Core {
             *epoch = Epoch(node.status().term);
         }
         Ok(response)
+    }
+
+    /// Returns when this member can take commands: it leads, and has begun its tenure. Its state is then up to date.
+    async fn wait_for_tenure(&self, node: &RaftNode) -> Result<(), Failure> {
+        let mut leadership = node.leadership();
+        loop {
+            let began = self.tenure_began.notified();
+            let Leadership { leader, is_self, .. } = leadership.borrow_and_update().clone();
+            if leader.as_ref().is_none_or(|leader| leader.node != node.identity().node) {
+                return Err(not_leader(node, leader));
+            }
+            if is_self && node.is_full() {
+                return Err(Failure::NoSpace);
+            }
+            let own = self.leader_sessions().as_ref().map(|sessions| sessions.tenure);
+            if is_self && own == Some(self.replica.read().tenure) {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => changed.map_err(|_| Failure::Unavailable)?,
+                () = began => {}
+            }
+        }
     }
 
     /// The node, if this member is the leader.

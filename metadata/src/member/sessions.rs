@@ -1,8 +1,8 @@
 //! Expires sessions while this member is the leader.
 //!
 //! A new leader first commits a tenure of its own, which invalidates expiries of earlier leaders.
-//! It answers keep-alives only while that tenure is the newest, and every session that it finds
-//! gets its full timeout again.
+//! It takes commands and answers keep-alives only while that tenure is the newest, and every session
+//! that it finds gets its full timeout again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +54,7 @@ async fn begin_tenure(core: &Core, node: &RaftNode) -> Option<Tenure> {
     let mut deadlines = Deadlines::default();
     deadlines.update(&machine.state.sessions, Instant::now(), extra);
     *core.leader_sessions() = Some(LeaderSessions { tenure, deadlines });
+    core.tenure_began.notify_waiters();
     Some(tenure)
 }
 
