@@ -25,8 +25,10 @@ pub(crate) fn with_advice(failure: Failure) -> Failure {
 
 fn advice(error: &(dyn Error + 'static)) -> Option<&'static str> {
     if let Some(SharedError(error)) = error.downcast_ref() {
-        let is_disk = error.is::<RaftFailure>();
-        return is_disk.then_some("check the disk of the data directory, then restart the daemon");
+        return error.downcast_ref().map(|failure| match failure {
+            RaftFailure::Unsupported(_) => "install the version of Torus that the other peers have",
+            _ => "check the disk of the data directory, then restart the daemon",
+        });
     }
     if let Some(error) = error.downcast_ref() {
         return on_metadata(error);
@@ -75,6 +77,7 @@ fn on_metadata(error: &RaftError) -> Option<&'static str> {
         }
         (
             RaftError::Format { .. }
+            | RaftError::Unsupported(_)
             | RaftError::SnapshotCorrupt { source: SnapshotError::Version { .. }, .. },
             _,
         ) => "start the version of Torus that wrote it",

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -14,7 +14,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use parking_lot::Mutex;
 
 use crate::config::{Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::machine::{Response, SnapshotWriter, StateMachine};
+use crate::machine::{Response, SnapshotWriter, StateMachine, Unsupported};
 use crate::snapshot::{SnapshotFile, SnapshotStore, body};
 use crate::space::Space;
 use crate::status::{is_joint, members};
@@ -30,6 +30,8 @@ pub(crate) struct Machine {
     pub(crate) membership: StoredMembership,
     snapshots: Arc<SnapshotStore>,
     space: Arc<Space>,
+    /// Why the application has stopped. openraft keeps only the text of an error.
+    pub(crate) unsupported: Arc<OnceLock<Unsupported>>,
 }
 
 impl Machine {
@@ -39,13 +41,23 @@ impl Machine {
         space: Arc<Space>,
     ) -> Self {
         let app = Arc::new(Mutex::new(app));
-        Self { app, applied: None, membership: StoredMembership::default(), snapshots, space }
+        let (membership, unsupported) = Default::default();
+        Self { app, applied: None, membership, snapshots, space, unsupported }
+    }
+
+    /// Remembers an error of the application that says that it is too old.
+    fn note(&self, error: io::Error) -> io::Error {
+        if let Some(found) = error.get_ref().and_then(|it| it.downcast_ref::<Unsupported>()) {
+            self.unsupported.get_or_init(|| found.clone());
+        }
+        error
     }
 
     /// Restores the current snapshot, if there is one.
     pub(crate) fn restore_current(&mut self) -> io::Result<()> {
         if let Some((meta, snapshot)) = self.snapshots.open_current()? {
-            self.app.lock().restore(&mut body(&snapshot.file).map_err(io::Error::other)?)?;
+            let mut body = body(&snapshot.file).map_err(io::Error::other)?;
+            self.app.lock().restore(&mut body).map_err(|error| self.note(error))?;
             (self.applied, self.membership) = (meta.last_log_id, meta.last_membership);
         }
         Ok(())
@@ -59,9 +71,14 @@ impl Machine {
             Payload::Normal(Command(command)) => {
                 let mut app = self.app.lock();
                 // A panic would end openraft's worker but not its core. An error stops both.
-                catch_unwind(AssertUnwindSafe(|| Some(app.apply(index, &command)))).map_err(
-                    |_| io::Error::other(format!("the application panicked at entry {index}")),
-                )?
+                let response = catch_unwind(AssertUnwindSafe(|| app.apply(index, &command)));
+                let response = response.map_err(|_| {
+                    io::Error::other(format!("the application panicked at entry {index}"))
+                })?;
+                match response.downcast::<Unsupported>() {
+                    Ok(unsupported) => return Err(self.note(io::Error::other(*unsupported))),
+                    Err(response) => Some(response),
+                }
             }
             Payload::Membership(membership) => {
                 let joint = is_joint(&membership);
@@ -129,7 +146,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             app.lock().restore(&mut body(&snapshot.file).map_err(io::Error::other)?)?;
             snapshots.install(&meta, snapshot)
         };
-        self.snapshots.blocking().run(install).await.map_err(io::Error::other)??;
+        let result = self.snapshots.blocking().run(install).await.map_err(io::Error::other)?;
+        result.map_err(|error| self.note(error))?;
         self.applied = installed.last_log_id;
         self.membership = installed.last_membership;
         Ok(())

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::machine::Unsupported;
 use crate::options::Identity;
 use crate::storage::Cause;
 
@@ -22,6 +23,9 @@ pub enum Error {
     /// The folder was written by a later version of this program.
     #[error("{dir} has format {found}; this version supports {known}")]
     Format { dir: PathBuf, found: u32, known: u32 },
+    /// The log or the snapshot needs a later version of the application.
+    #[error(transparent)]
+    Unsupported(Unsupported),
     /// The node of this folder has never received any state of its group.
     #[error("{dir} contains no state of its group")]
     Empty { dir: PathBuf },
@@ -167,4 +171,7 @@ pub enum Failure {
     /// A write to the disk has been pending for too long.
     #[error("a write to the log has not completed after {waited_ms} ms")]
     Stalled { waited_ms: u64 },
+    /// The leader has sent something that needs a later version of the application.
+    #[error(transparent)]
+    Unsupported(Unsupported),
 }

@@ -32,7 +32,7 @@ pub use error::{
 };
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
-pub use machine::{Response, SnapshotWriter, StateMachine};
+pub use machine::{Response, SnapshotWriter, StateMachine, Unsupported};
 pub use member::{Member, Role};
 pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Identity, Options, Timing};

@@ -11,6 +11,12 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> Result<()> + Send>;
 /// The application's response to a command. It never leaves the process, so it is not encoded.
 pub type Response = Box<dyn Any + Send + Sync>;
 
+/// The response to a command that only a later version of the application knows. It stops the node: a member that skipped
+/// an entry would diverge from the others. [`StateMachine::restore`] may return it inside an error.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unsupported(pub String);
+
 /// A deterministic state machine of opaque commands. All calls are serial.
 ///
 /// The state is in memory. A restart rebuilds it with [`restore`](Self::restore) and by applying
@@ -19,7 +25,7 @@ pub type Response = Box<dyn Any + Send + Sync>;
 pub trait StateMachine: Send + Sync + 'static {
     /// Applies the command of log entry `index` and returns the response.
     ///
-    /// A panic stops the node: a member that skipped an entry would diverge from the others.
+    /// A panic stops the node, and so does the response [`Unsupported`].
     fn apply(&mut self, index: u64, command: &[u8]) -> Response;
 
     /// Reports a membership entry, in log order with the commands. `joint` is true while a change

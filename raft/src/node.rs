@@ -295,13 +295,17 @@ impl RaftNode {
         let (log, snapshots) = run_blocking(blocking, open).await?;
         let space = Space::of(Arc::clone(&options.storage), options.dir.clone());
         let machine = Machine::new(Box::new(app), snapshots.clone(), space.clone());
+        let unsupported = Arc::clone(&machine.unsupported);
         let network = Network::new(identity, options.dial.clone(), blocking).for_voter(log.clone());
         let raft =
             Raft::new(identity.node, Arc::new(engine), network.clone(), log.clone(), machine)
                 .await
-                .map_err(|err| start_error(err.into()))?;
+                .map_err(|err| {
+                    let unsupported = unsupported.get().cloned();
+                    unsupported.map_or_else(|| start_error(err.into()), Error::Unsupported)
+                })?;
         let (leadership, leadership_task) = monitor::leadership(&raft, network.clone());
-        let (failure, failure_task) = monitor::failure(&raft, log.health(), DiskLimits::default());
+        let (failure, failure_task) = monitor::failure(&raft, log.health(), unsupported, DiskLimits::default());
         let reads = Reads::start(raft.clone(), network.clone());
         let readmission =
             tokio::spawn(readmission::run(raft.clone(), network.clone(), log.clone()));

@@ -3,7 +3,7 @@
 //!
 //! The same log gives the same bytes.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 
 use minicbor::encode::write::Writer;
 use minicbor::{Decode, Encode};
@@ -58,11 +58,8 @@ impl Image {
     }
 
     #[cfg(feature = "member")]
-    pub(crate) fn read(from: &mut dyn Read) -> io::Result<Machine> {
-        let mut bytes = Vec::new();
-        from.read_to_end(&mut bytes)?;
-        let image: Self = minicbor::decode(&bytes).map_err(io::Error::other)?;
-        image.restore().map_err(io::Error::other)
+    pub(crate) fn read(bytes: &[u8]) -> Result<Machine, ImageError> {
+        minicbor::decode::<Self>(bytes)?.restore()
     }
 
     /// The machine with this state. Its history starts empty.

@@ -3,7 +3,8 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use torus_raft::{Role, SnapshotWriter, StateMachine};
+use torus_base::chain;
+use torus_raft::{Role, SnapshotWriter, StateMachine, Unsupported};
 
 use crate::machine::Proposal;
 use crate::machine::image::Image;
@@ -18,17 +19,19 @@ pub(super) struct Applier {
 }
 
 impl StateMachine for Applier {
-    #[expect(clippy::panic, reason = "a member that skips an entry would differ from the others")]
     fn apply(&mut self, index: u64, command: &[u8]) -> torus_raft::Response {
         match minicbor::decode::<Proposal>(command) {
             Ok(proposal) if proposal.level() <= self.level => {
                 Box::new(self.replica.update(|machine| machine.apply(index, proposal)))
             }
-            Ok(proposal) => panic!(
-                "log entry {index} needs feature level {}; install a later version of Torus",
-                proposal.level()
-            ),
-            Err(err) => panic!("log entry {index}: {err}; a later version of Torus wrote it"),
+            Ok(proposal) => Box::new(Unsupported(format!(
+                "log entry {index} needs feature level {}; this version of Torus supports {}",
+                proposal.level(),
+                self.level
+            ))),
+            Err(err) => Box::new(Unsupported(format!(
+                "log entry {index} is of a later version of Torus ({err})"
+            ))),
         }
     }
 
@@ -43,7 +46,13 @@ impl StateMachine for Applier {
     }
 
     fn restore(&mut self, reader: &mut dyn Read) -> io::Result<()> {
-        let restored = Image::read(reader)?;
+        let mut bytes = Vec::new();
+        reader.read_to_end(&mut bytes)?;
+        // The checksum of the snapshot is right, so what cannot be decoded is no damage.
+        let restored = Image::read(&bytes).map_err(|error| {
+            let why = chain(&error);
+            io::Error::other(Unsupported(format!("a later version of Torus wrote it: {why}")))
+        })?;
         self.replica.update(|machine| *machine = restored);
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Monitors openraft and the disk, and publishes changes of the leader and failures.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::errors::Fatal;
@@ -12,6 +12,7 @@ use crate::apply::Raft;
 use crate::config::Metrics;
 use crate::error::Failure;
 use crate::log::Health;
+use crate::machine::Unsupported;
 use crate::metrics::Watcher;
 use crate::status::Leadership;
 use crate::transport::Network;
@@ -75,13 +76,16 @@ fn rest_learners(raft: &Raft, network: &Network, now: &Metrics, is_settled: bool
 pub(super) fn failure(
     raft: &Raft,
     health: Arc<Health>,
+    unsupported: Arc<OnceLock<Unsupported>>,
     limits: DiskLimits,
 ) -> (watch::Receiver<Option<Failure>>, JoinHandle<()>) {
     let (publish, published) = watch::channel(None);
     let raft = raft.clone();
     let follow = async move {
         let failure = tokio::select! {
-            reason = fatal(&raft) => Failure::Fatal { reason },
+            reason = fatal(&raft) => {
+                unsupported.get().cloned().map_or(Failure::Fatal { reason }, Failure::Unsupported)
+            }
             waited = stall(&raft, &health, limits) => {
                 let waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
                 Failure::Stalled { waited_ms }
@@ -148,7 +152,7 @@ mod tests {
         let milliseconds = Duration::from_millis;
         let (check, slow) = (milliseconds(10), milliseconds(50));
         let limits = DiskLimits { check, slow, dead: milliseconds(5000) };
-        let (mut failure, task) = super::failure(&first.node.raft, health, limits);
+        let (mut failure, task) = super::failure(&first.node.raft, health, Arc::default(), limits);
         first
             .until("another leader", |now| now.leader.as_ref().is_some_and(|to| to.node != 1))
             .await;

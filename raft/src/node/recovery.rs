@@ -98,6 +98,9 @@ impl RaftNode {
         close.await?;
         let unreadable =
             |err: io::Error| Error::Unreadable { dir: dir.clone(), source: err.into() };
+        if let Some(unsupported) = machine.unsupported.get() {
+            return Err(Error::Unsupported(unsupported.clone()));
+        }
         read.map_err(unreadable)?;
         let committed = committed.map_err(unreadable)?;
         let Some(last) = machine.applied else { return Err(Error::Empty { dir }) };

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use super::RaftNode;
 use crate::config::engine;
 use crate::error::{Error, MemberError, WriteError};
-use crate::machine::{SnapshotWriter, StateMachine};
+use crate::machine::{SnapshotWriter, StateMachine, Unsupported};
 use crate::member::Role;
 use crate::options::{Identity, Options, Timing};
 use crate::status::Status;
@@ -41,6 +41,9 @@ impl StateMachine for List {
         let mut lines = self.0.lock().unwrap();
         let line = String::from_utf8(command.to_vec()).unwrap();
         assert_ne!(line, "panic", "the command asks for a panic");
+        if line == "later" {
+            return Box::new(Unsupported("too new".to_owned()));
+        }
         lines.push(line);
         Box::new(lines.len().to_string().into_bytes())
     }
@@ -407,6 +410,17 @@ async fn a_panic_of_the_state_machine_stops_the_node() {
     let failure = tokio::time::timeout(TIMEOUT, failed).await.unwrap().to_string();
     assert!(failure.contains("Raft stopped"), "{failure}");
     first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_of_a_later_version_stops_the_node_with_its_reason_at_every_start() {
+    let first = Member::start(Start::Bootstrap, 1000).await.unwrap();
+    let failed = first.node.failed();
+    first.write("later").await.unwrap_err();
+    assert_eq!(tokio::time::timeout(TIMEOUT, failed).await.unwrap().to_string(), "too new");
+    let (dir, address) = first.stop().await;
+    let refused = Member::start_in(Start::Open, 1000, dir, &address).await.err().unwrap();
+    assert!(matches!(&refused, Error::Unsupported(why) if why.0 == "too new"), "{refused:?}");
 }
 
 #[test]
