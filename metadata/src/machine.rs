@@ -17,7 +17,7 @@ use crate::model::{
     SessionId,
 };
 use crate::planted::{InjectedBug, is_planted};
-use crate::state::State;
+use crate::state::{Floor, State};
 
 /// A leader's permission to expire sessions: a random number. A new leader commits its own tenure
 /// before it answers keep-alives, which invalidates expiries that earlier leaders have proposed.
@@ -40,9 +40,9 @@ pub(crate) enum Proposal {
         #[n(2)]
         audit: Option<AuditEntry>,
     },
-    /// A new leader starts to track sessions.
+    /// A new leader starts to track sessions. Its clock, in milliseconds since 1970, sets the floor of the counters.
     #[n(1)]
-    BeginTenure(#[n(0)] Tenure),
+    BeginTenure(#[n(0)] Tenure, #[n(1)] Option<u64>),
     /// Expires sessions, if `tenure` is still the newest.
     #[n(2)]
     Expire {
@@ -63,7 +63,8 @@ impl Proposal {
             Self::Command { audit: Some(_), command, .. } => command.level().max(FeatureLevel(3)),
             Self::Command { command, .. } => command.level(),
             Self::RaiseLevel(level) => *level,
-            Self::BeginTenure(_) | Self::Expire { .. } => FeatureLevel(1),
+            Self::BeginTenure(_, Some(_)) => FeatureLevel::FLOOR,
+            Self::BeginTenure(_, None) | Self::Expire { .. } => FeatureLevel(1),
         }
     }
 
@@ -117,8 +118,9 @@ impl Machine {
                 self.responses.insert(index, request, response.clone());
                 response
             }
-            Proposal::BeginTenure(tenure) => {
+            Proposal::BeginTenure(tenure, now_ms) => {
                 self.tenure = tenure;
+                self.state.floor = now_ms.map(Floor::at);
                 self.done()
             }
             Proposal::Expire { tenure, sessions } if tenure == self.tenure => {
@@ -189,10 +191,10 @@ mod tests {
     #[test]
     fn only_the_newest_tenure_ends_sessions() {
         let mut machine = initialised();
-        machine.apply(2, Proposal::BeginTenure(Tenure(70))).unwrap();
+        machine.apply(2, Proposal::BeginTenure(Tenure(70), None)).unwrap();
         request(&mut machine, 3, 1).unwrap();
         let sessions: Vec<_> = machine.state.sessions().map(|Session { id, .. }| *id).collect();
-        machine.apply(4, Proposal::BeginTenure(Tenure(30))).unwrap();
+        machine.apply(4, Proposal::BeginTenure(Tenure(30), None)).unwrap();
         let expire =
             |tenure| Proposal::Expire { tenure: Tenure(tenure), sessions: sessions.clone() };
         machine.apply(5, expire(70)).unwrap();

@@ -15,6 +15,7 @@ mod clones;
 mod compaction;
 mod credentials;
 mod feeds;
+mod floor;
 mod format;
 mod generation;
 mod group;
@@ -45,6 +46,7 @@ use std::ops::RangeInclusive;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
+pub(crate) use self::floor::Floor;
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     Incident, IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
@@ -132,6 +134,9 @@ pub struct State {
     /// The highest stamp of each store, and the session that has reported last. No watch needs them. `None` before level 10.
     #[n(23)]
     pub(crate) stamps: Option<BTreeMap<PeerId, (u64, SessionId)>>,
+    /// `None` until a leader has set it.
+    #[n(24)]
+    pub(crate) floor: Option<Floor>,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,

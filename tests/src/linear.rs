@@ -19,7 +19,7 @@ use std::fmt;
 
 use crate::history::Random;
 
-pub use model::{Input, LockState, Output, State};
+pub use model::{Input, LockState, Output, SKIP, State};
 
 /// The search gives up after visiting this many pairs.
 const MAX_VISITED: usize = 20_000_000;

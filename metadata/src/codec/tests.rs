@@ -80,7 +80,8 @@ fn golden_log_entries() {
         &Proposal::Command { request: request(1, 1), command, audit: None },
         expect!["820082825000000000000000000000000000000001018217820986090801038305060719012c"],
     );
-    check_golden(&Proposal::BeginTenure(Tenure(6)), expect!["82018106"]);
+    check_golden(&Proposal::BeginTenure(Tenure(6), None), expect!["82018106"]);
+    check_golden(&Proposal::BeginTenure(Tenure(6), Some(7)), expect!["8201820607"]);
     let sessions = vec![SessionId(1), SessionId(2)];
     check_golden(&Proposal::Expire { tenure: Tenure(5), sessions }, expect!["82028205820102"]);
     check_golden(&Proposal::RaiseLevel(FeatureLevel(2)), expect!["82038102"]);
@@ -303,7 +304,7 @@ fn example() -> Machine {
         let request = request(u128::from(index % 3), index);
         machine.apply(index, Proposal::Command { request, command, audit: None }).unwrap();
     }
-    machine.apply(30, Proposal::BeginTenure(Tenure(6))).unwrap();
+    machine.apply(30, Proposal::BeginTenure(Tenure(6), None)).unwrap();
     let place = GroupMember { node: NodeId(1), address: "a:1".to_owned(), votes: true };
     machine.set_members(vec![place], true);
     machine

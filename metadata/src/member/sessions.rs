@@ -11,8 +11,9 @@ use tokio::time::Instant;
 use torus_raft::RaftNode;
 
 use super::core::{Core, LeaderSessions};
+use crate::clock::now_ms;
 use crate::machine::{Proposal, Tenure};
-use crate::model::SessionId;
+use crate::model::{FeatureLevel, SessionId};
 use crate::rpc::Failure;
 use crate::server::deadlines::Deadlines;
 
@@ -45,7 +46,8 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
 /// added, because no keep-alive could be answered during the election.
 async fn begin_tenure(core: &Core, node: &RaftNode) -> Option<Tenure> {
     let tenure = Tenure(rand::random_range(1..=u64::MAX));
-    core.propose(node, &Proposal::BeginTenure(tenure)).await.ok()?.ok()?;
+    let now_ms = (core.replica.read().state.level >= FeatureLevel::FLOOR).then(now_ms);
+    core.propose(node, &Proposal::BeginTenure(tenure, now_ms)).await.ok()?.ok()?;
     let machine = core.replica.read();
     if machine.tenure != tenure {
         return None;

@@ -16,6 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -42,6 +43,8 @@ impl FeatureLevel {
     pub const NOTIFICATIONS: Self = Self(9);
     /// From this level on, the HTTP API can make changes.
     pub const API: Self = Self(9);
+    /// From this level on, epochs and INode indexes are not assigned again when the voters go back in time.
+    pub const FLOOR: Self = Self(10);
     /// From this level on, the CSI driver works, and clients can share a volume.
     pub const CSI: Self = Self(8);
     /// From this level on, there are schedules, backups and mirrors.

@@ -17,9 +17,9 @@ impl State {
             return Err(Refusal::Conflict);
         }
         let mut events = self.upgrade(id).ok_or(Refusal::Conflict)?;
+        let floor = self.floor;
         let volume = self.volume_mut(id)?;
-        let first = INodeIndex(volume.inode_index.0 + 1);
-        volume.inode_index.0 += Forwarding::INODES;
+        let first = volume.assign_inodes(Forwarding::INODES, floor);
         volume.compaction.running = Some(first);
         events.push(Event::VolumeChanged(volume.clone()));
         Change::with(Outcome::INode(first), events)

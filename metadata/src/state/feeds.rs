@@ -6,6 +6,7 @@ use torus_blockstore::{BlockIndex, VolumeId};
 
 use super::checks::{check_size, in_use};
 use super::snapshots::{add_snapshot, release_checkpoint};
+use super::floor::{Floor, lift};
 use super::{Change, State, requests};
 use crate::model::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
 
@@ -105,6 +106,7 @@ impl State {
                 let new = Volume::new(id, name, size, block_spec);
                 let mut volume =
                     Volume { key, limits, labels, feed, is_compressed, classes, ..new };
+                volume.epoch.0 = lift(0, self.floor);
                 if !volume.classes.are_set() {
                     self.give_default_classes(&mut volume);
                 }
@@ -113,7 +115,7 @@ impl State {
             } else {
                 let mut volume = edited.remove(&id).map_or_else(|| self.volume(id).cloned(), Ok)?;
                 rings.extend(volume.windows.iter().map(|window| window.ring));
-                change(&mut volume, edit)?;
+                change(&mut volume, edit, self.floor)?;
                 volume
             };
             edited.insert(id, volume);
@@ -131,10 +133,10 @@ impl State {
     }
 }
 
-fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
+fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result<(), Refusal> {
     let has_no_users = matches!(volume.feed, Some(Feed::Preparing | Feed::Standby));
     match edit {
-        VolumeEdit::Fence(epoch) if has_no_users && epoch == volume.epoch => fence(volume),
+        VolumeEdit::Fence(epoch) if has_no_users && epoch == volume.epoch => fence(volume, floor),
         VolumeEdit::Reset(snapshot) if has_no_users => {
             let snapshot = snapshot.map(|id| volume.snapshot(id).cloned()).transpose()?;
             if let Some((parent, snapshot)) = volume.parent.as_mut().zip(snapshot.as_ref()) {
@@ -144,7 +146,7 @@ fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
             volume.head = snapshot.map(|it| it.head);
             volume.windows.clear();
             volume.begin_lineage();
-            fence(volume);
+            fence(volume, floor);
         }
         VolumeEdit::Complete { name, size, created_ms, key } if has_no_users => {
             volume.end_loading();
@@ -171,7 +173,7 @@ fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
         }
         VolumeEdit::Abandon => {
             volume.is_incomplete |= matches!(volume.feed, Some(Feed::Filling { .. }));
-            change(volume, VolumeEdit::Release)?;
+            change(volume, VolumeEdit::Release, floor)?;
         }
         VolumeEdit::Claim(name, owner) => volume.claim(name, owner)?,
         VolumeEdit::SetMirror(mirror) => volume.set_mirror(mirror),
@@ -180,14 +182,15 @@ fn change(volume: &mut Volume, edit: VolumeEdit) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The log goes on in a new generation, so a sweep finds what the former peer has left.
-fn fence(volume: &mut Volume) {
+/// The log goes on in a new generation, so a sweep finds what the former peer has left. The epoch ignores the
+/// floor, as the peer works it out by itself.
+fn fence(volume: &mut Volume, floor: Option<Floor>) {
     volume.epoch.0 += 1;
-    volume.inode_index.0 += 1;
+    let inode = volume.assign_inodes(1, floor);
     volume.writer = None;
     volume.mark_unclean();
     if let Some(head) = &mut volume.head {
-        head.position = LogPosition { inode: volume.inode_index, block: BlockIndex(0), offset: 0 };
+        head.position = LogPosition { inode, block: BlockIndex(0), offset: 0 };
     }
 }
 

@@ -19,17 +19,17 @@ use crate::model::{Event, Group, LastKnown, Refusal, Revision, RingVersion, Snap
 const ZERO_MS: u64 = 1_577_836_800_000;
 
 /// How a counter is advanced.
-struct Counter {
+pub(super) struct Counter {
     /// Assignments per second, as a power of two. No group reaches this rate in the long run.
-    rate: u32,
+    pub(super) rate: u32,
     /// The step if the clock is too far back.
     step: u64,
 }
 
 /// 2^53, the limit of exact integers in JSON, is reached in 2290.
 const REVISIONS: Counter = Counter { rate: 20, step: 1 << 40 };
-const EPOCHS: Counter = Counter { rate: 20, step: 1 << 32 };
-const INODES: Counter = Counter { rate: 20, step: 1 << 32 };
+/// Epochs and INode indexes.
+pub(super) const NAMES: Counter = Counter { rate: 20, step: 1 << 32 };
 /// There are 2^40 - 1 volume IDs, which last until 2156.
 const VOLUMES: Counter = Counter { rate: 8, step: 1 << 20 };
 const VOLUMES_MAX: u64 = (1 << 40) - 1;
@@ -44,11 +44,15 @@ impl Counter {
     }
 }
 
+/// The clock of the counters. The limit keeps their shifts from overflowing.
+pub(super) fn seconds(now_ms: u64) -> u64 {
+    (now_ms.saturating_sub(ZERO_MS) / 1000).min(1 << 33)
+}
+
 impl State {
     /// Turns this into the state of the next generation, at `now_ms`, in milliseconds since 1970.
     pub(crate) fn begin_generation(&mut self, now_ms: u64) {
-        // The limit keeps the shifts below from overflowing.
-        let seconds = (now_ms.saturating_sub(ZERO_MS) / 1000).min(1 << 33);
+        let seconds = seconds(now_ms);
         let sessions: Vec<_> = self.sessions.keys().copied().collect();
         // No events are needed: whoever watched the former group has to list everything again.
         let ended = self.expire_sessions(&sessions);
@@ -62,8 +66,8 @@ impl State {
                     LastKnown { forwarding, snapshot: volume.last_snapshot_id, head: head.inode };
                 volume.compaction.lost_after.get_or_insert(last);
             }
-            volume.epoch = Epoch(EPOCHS.advance(volume.epoch.0, seconds));
-            volume.inode_index = INodeIndex(INODES.advance(volume.inode_index.0, seconds));
+            volume.epoch = Epoch(NAMES.advance(volume.epoch.0, seconds));
+            volume.inode_index = INodeIndex(NAMES.advance(volume.inode_index.0, seconds));
             let snapshots = SNAPSHOTS.advance(volume.last_snapshot_id.0, seconds);
             volume.last_snapshot_id = SnapshotId(snapshots);
             volume.mark_unclean();

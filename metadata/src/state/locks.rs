@@ -3,6 +3,7 @@
 use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::in_use;
+use super::floor::lift;
 use super::{Change, State, requests};
 use crate::model::{Event, FeatureLevel, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
 
@@ -14,7 +15,8 @@ impl State {
         writer: Option<WriterId>,
         former: Option<Epoch>,
     ) -> Result<Change, Refusal> {
-        let (owner, level) = (self.owner_of(session)?, self.level);
+        let owner = self.owner_of(session)?;
+        let Self { level, floor, .. } = *self;
         let volume = self.volume_mut(volume)?;
         if writer.is_some() && former != Some(volume.epoch) {
             let (found, current) = (former.unwrap_or(Epoch(0)), volume.epoch);
@@ -25,7 +27,7 @@ impl State {
         if let Some(lock) = other.filter(|_| !is_restarted) {
             return Err(in_use(volume, lock));
         }
-        volume.epoch = Epoch(volume.epoch.0 + 1);
+        volume.epoch = Epoch(lift(volume.epoch.0, floor) + 1);
         if volume.writer.is_none() && writer.is_some() && level >= FeatureLevel::OWNERS {
             volume.continuous_since = Some(volume.epoch);
         }

@@ -74,12 +74,13 @@ impl State {
         epoch: Epoch,
         snapshot: SnapshotId,
     ) -> Result<Change, Refusal> {
+        let floor = self.floor;
         let volume = self.volume_locked_by(volume, epoch)?;
         let Snapshot { size, head, needs_parent, .. } = volume.snapshot(snapshot)?.clone();
         let former = volume.head.take().ok_or(Refusal::NoCheckpoint)?;
         // The log goes on in a new generation, so nothing from before the restore can follow.
-        volume.inode_index.0 += 1;
-        let position = LogPosition { inode: volume.inode_index, block: BlockIndex(0), offset: 0 };
+        let inode = volume.assign_inodes(1, floor);
+        let position = LogPosition { inode, block: BlockIndex(0), offset: 0 };
         volume.head = Some(Head { epoch, position, ..head });
         volume.size = size;
         // A volume that goes back to its newest snapshot still descends from all of them.

@@ -27,9 +27,9 @@ impl State {
         if !(1..=RESERVATION_MAX).contains(&count) {
             return Err(Refusal::INODE_COUNT);
         }
+        let floor = self.floor;
         let volume = self.volume_of_epoch(volume, epoch)?;
-        let first = INodeIndex(volume.inode_index.0 + 1);
-        volume.inode_index.0 += count;
+        let first = volume.assign_inodes(count, floor);
         Change::with(Outcome::INode(first), vec![Event::VolumeChanged(volume.clone())])
     }
 

@@ -107,6 +107,13 @@ impl State {
     }
 }
 
+/// After an election, epochs and INode indexes skip ahead by a multiple of this, which no call shows.
+pub const SKIP: u64 = 1 << 20;
+
+fn is_same(one: u64, other: u64) -> bool {
+    one.abs_diff(other).is_multiple_of(SKIP)
+}
+
 fn register(value: u64, input: &Input, output: Option<&Output>) -> Option<u64> {
     match (input, output) {
         (Input::Read, Some(Output::Value(seen))) => (*seen == value).then_some(value),
@@ -117,9 +124,9 @@ fn register(value: u64, input: &Input, output: Option<&Output>) -> Option<u64> {
 
 fn counter(value: u64, input: &Input, output: Option<&Output>) -> Option<u64> {
     match (input, output) {
-        (Input::Read, Some(Output::Value(seen))) => (*seen == value).then_some(value),
+        (Input::Read, Some(Output::Value(seen))) => is_same(*seen, value).then_some(value),
         (Input::Add(count), Some(Output::First(first))) => {
-            (*first == value + 1).then_some(value + count)
+            is_same(*first, value + 1).then_some(value + count)
         }
         (Input::Add(count), None) => Some(value + count),
         _ => None,
@@ -144,11 +151,15 @@ fn ring(version: u64, weight: u64, input: &Input, output: Option<&Output>) -> Op
 fn lock_step(lock: &LockState, input: &Input, output: Option<&Output>) -> Option<LockState> {
     let same = || lock.clone();
     let is_free_for = |session| lock.holder.is_none_or(|holder| holder == session);
-    let stale = |epoch: &u64, current: &u64| *current == lock.epoch && *epoch != lock.epoch;
+    let is_current = |epoch: &u64| is_same(*epoch, lock.epoch);
+    let stale = |epoch: &u64, current: &u64| is_current(current) && !is_current(epoch);
     match (input, output) {
-        (Input::Read, Some(Output::Lock(seen))) => (seen == lock).then(same),
+        (Input::Read, Some(Output::Lock(seen))) => {
+            let fits = (seen.holder, seen.value) == (lock.holder, lock.value);
+            (fits && is_current(&seen.epoch)).then(same)
+        }
         (Input::Lock { session }, Some(Output::Granted { epoch })) => {
-            let granted = is_free_for(*session) && *epoch == lock.epoch + 1;
+            let granted = is_free_for(*session) && *epoch > lock.epoch && is_current(&(epoch - 1));
             granted.then(|| LockState { epoch: *epoch, holder: Some(*session), ..same() })
         }
         (Input::Lock { session }, None) => is_free_for(*session).then(|| LockState {
@@ -166,18 +177,18 @@ fn lock_step(lock: &LockState, input: &Input, output: Option<&Output>) -> Option
             (lock.holder != Some(*session)).then(same)
         }
         (Input::Relock { session, epoch }, Some(Output::Done) | None) => {
-            let granted = *epoch == lock.epoch && is_free_for(*session);
+            let granted = is_current(epoch) && is_free_for(*session);
             granted.then(|| LockState { holder: Some(*session), ..same() })
         }
         (Input::Unlock { epoch }, Some(Output::Done) | None) => {
-            (*epoch == lock.epoch).then(|| LockState { holder: None, ..same() })
+            is_current(epoch).then(|| LockState { holder: None, ..same() })
         }
         (Input::WriteUnder { epoch, value }, Some(Output::Done) | None) => {
-            (*epoch == lock.epoch).then(|| LockState { value: *value, ..same() })
+            is_current(epoch).then(|| LockState { value: *value, ..same() })
         }
         (Input::AddUnder { epoch, count }, Some(Output::First(_)) | None) => {
             let fits = output.is_none_or(|first| *first == Output::First(lock.value + 1));
-            (*epoch == lock.epoch && fits)
+            (is_current(epoch) && fits)
                 .then(|| LockState { value: lock.value + count, ..same() })
         }
         (

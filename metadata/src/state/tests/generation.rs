@@ -149,3 +149,24 @@ fn groups_from_the_same_state_never_assign_the_same_numbers() {
     order[0] = counters(&state);
     assert!((0..first.len()).all(|kind| order[0][kind] > before[kind]));
 }
+
+#[test]
+fn a_state_that_has_gone_back_assigns_no_epoch_and_no_inode_again() {
+    let volume = VolumeId::new(1).unwrap();
+    // What a writer gets from the same state, under leaders that were elected at different times.
+    let assigned = |now_ms: Option<u64>| {
+        let mut state = State { floor: now_ms.map(crate::state::Floor::at), ..used_state() };
+        let lock =
+            Command::LockVolume { volume, session: SessionId(8), writer: None, former: None };
+        state.apply(lock).0.unwrap();
+        let epoch = state.volumes[&volume].epoch;
+        for _ in 0..2 {
+            state.apply(Command::ReserveINodes { volume, epoch, count: 5 }).0.unwrap();
+        }
+        (epoch.0, state.volumes[&volume].inode_index.0)
+    };
+    assert_eq!(assigned(None), (2, 13));
+    for (now_ms, floor) in [(NOW_MS, SECONDS << 20), (NOW_MS + 1000, (SECONDS + 1) << 20)] {
+        assert_eq!(assigned(Some(now_ms)), (floor + 2, floor + 13));
+    }
+}

@@ -14,7 +14,7 @@ use torus_metadata::{
     RingKind, RingVersion, SessionId,
 };
 use torus_simulation::Chance;
-use torus_tests::linear::{Input, LockState, Output};
+use torus_tests::linear::{Input, LockState, Output, SKIP};
 
 use crate::member::{address, addresses};
 use crate::network::dial;
@@ -202,7 +202,7 @@ impl Caller {
                     Answer::Volume { volume: Some(found), .. } => Ok(Output::Lock(LockState {
                         epoch: found.epoch.0,
                         holder: found.lock.map(|lock| lock.session.0),
-                        value: found.inode_index.0,
+                        value: found.inode_index.0 % SKIP,
                     })),
                     _ => Err(Error::Protocol { what: "the volume" }),
                 };
@@ -213,7 +213,7 @@ impl Caller {
             Ok(Applied { outcome: Outcome::Epoch(epoch), .. }) => {
                 Output::Granted { epoch: epoch.0 }
             }
-            Ok(Applied { outcome: Outcome::INode(first), .. }) => Output::First(first.0),
+            Ok(Applied { outcome: Outcome::INode(first), .. }) => Output::First(first.0 % SKIP),
             Ok(_) => Output::Done,
             Err(Error::Refused(Refusal::InUse { .. })) => Output::InUse,
             Err(Error::Refused(Refusal::NoSuchSession)) => Output::NoSession,

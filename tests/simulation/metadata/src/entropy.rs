@@ -16,8 +16,8 @@ static RANDOM: AtomicU64 = AtomicU64::new(0);
 /// Simulated time in nanoseconds plus one; 0: use the system's clock.
 static NOW: AtomicU64 = AtomicU64::new(0);
 
-/// The start of the simulated time: any time long after 1970.
-const EPOCH_SECONDS: i64 = 1_700_000_000;
+/// The start of the simulated time: any time that the members do not take for a wrong clock.
+const EPOCH_SECONDS: i64 = 1_800_000_000;
 const SECOND: u64 = 1_000_000_000;
 
 /// Seeds all random numbers of the process.

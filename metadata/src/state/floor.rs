@@ -1,0 +1,38 @@
+//! Keeps the names of blocks unique when the voters go back in time.
+//!
+//! Voters that were restored from backups do not know it, and would assign epochs and INode indexes again. A peer that was
+//! not restored, or to a later time, would then have other data under the names of new blocks, and would reject new
+//! writers. But the voters have to elect a leader first. So each leader sets a floor from its clock, and a counter
+//! that is below it skips ahead when it is next used. The scale is that of a new [generation](super::generation).
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::INodeIndex;
+
+use super::generation::{NAMES, seconds};
+use crate::model::Volume;
+
+/// The least epoch or INode index that is assigned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub(crate) struct Floor(u64);
+
+impl Floor {
+    /// For a clock that says `now_ms`, in milliseconds since 1970.
+    pub(crate) fn at(now_ms: u64) -> Self {
+        Self(seconds(now_ms) << NAMES.rate)
+    }
+}
+
+/// The value that a counter continues from. Its low bits go on counting.
+pub(super) fn lift(counter: u64, floor: Option<Floor>) -> u64 {
+    floor.map_or(counter, |Floor(floor)| counter.max(floor + counter % (1 << NAMES.rate)))
+}
+
+impl Volume {
+    /// Assigns `count` INode indexes; returns the first.
+    pub(super) fn assign_inodes(&mut self, count: u64, floor: Option<Floor>) -> INodeIndex {
+        let last = lift(self.inode_index.0, floor);
+        self.inode_index = INodeIndex(last + count);
+        INodeIndex(last + 1)
+    }
+}
