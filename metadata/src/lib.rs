@@ -58,7 +58,7 @@ pub use clock::now_ms;
 pub use machine::backup::{Backup, BackupError, BackupInfo};
 #[cfg(feature = "member")]
 pub use member::{
-    Change, DiskLatency, Entries, FormerGeneration, Member, MemberOptions, MemberState, Observer,
+    Change, DiskLatency, Diverged, Entries, FormerGeneration, Member, MemberOptions, MemberState, Observer,
     PeekedStream, Records, StartError, Storage, Timing, Tuning,
 };
 #[cfg(feature = "raft")]

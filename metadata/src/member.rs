@@ -11,6 +11,7 @@ mod backup;
 mod change;
 mod connectivity;
 mod core;
+mod divergence;
 mod group;
 mod healing;
 mod joining;
@@ -38,6 +39,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use divergence::Diverged;
 use futures::Stream;
 pub use observer::Observer;
 #[cfg(feature = "raft")]

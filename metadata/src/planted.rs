@@ -34,6 +34,9 @@ pub enum InjectedBug {
     YoungPiecesDropped = 12,
     /// Only a member that knows that it leads checks the feature level of a command.
     LevelUnchecked = 20,
+    /// A leader does not compare its log with those of its followers.
+    #[cfg(feature = "planted")]
+    ForksIgnored = 21,
 }
 
 #[cfg(feature = "planted")]
@@ -43,6 +46,8 @@ static ACTIVE: AtomicU8 = AtomicU8::new(0);
 #[cfg(feature = "planted")]
 pub fn plant(bug: InjectedBug) {
     ACTIVE.store(bug as u8, Ordering::Relaxed);
+    #[cfg(feature = "member")]
+    torus_raft::IGNORES_FORKS.store(bug == InjectedBug::ForksIgnored, Ordering::Relaxed);
 }
 
 /// Removes the bug again.

@@ -14,6 +14,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use parking_lot::Mutex;
 
 use crate::config::{Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::digest::{App, Digests};
 use crate::machine::{Response, SnapshotWriter, StateMachine, Unsupported};
 use crate::snapshot::{SnapshotFile, SnapshotStore, body};
 use crate::space::Space;
@@ -24,8 +25,8 @@ type Built = SmSnapshotOf<TypeConfig, Machine>;
 
 /// The application, with its position in the log and the current membership.
 pub(crate) struct Machine {
-    // openraft makes serial calls. The lock is for the blocking threads and never contended.
-    app: Arc<Mutex<Box<dyn StateMachine>>>,
+    // openraft makes serial calls. The lock is for the blocking threads, and for digests.
+    app: Arc<Mutex<App>>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     snapshots: Arc<SnapshotStore>,
@@ -40,9 +41,13 @@ impl Machine {
         snapshots: Arc<SnapshotStore>,
         space: Arc<Space>,
     ) -> Self {
-        let app = Arc::new(Mutex::new(app));
+        let app = Arc::new(Mutex::new(App::new(app)));
         let (membership, unsupported) = Default::default();
         Self { app, applied: None, membership, snapshots, space, unsupported }
+    }
+
+    pub(crate) fn digests(&self) -> Digests {
+        Digests { app: Arc::clone(&self.app), blocking: self.snapshots.blocking() }
     }
 
     /// Remembers an error of the application that says that it is too old.
@@ -57,7 +62,7 @@ impl Machine {
     pub(crate) fn restore_current(&mut self) -> io::Result<()> {
         if let Some((meta, snapshot)) = self.snapshots.open_current()? {
             let mut body = body(&snapshot.file).map_err(io::Error::other)?;
-            self.app.lock().restore(&mut body).map_err(|error| self.note(error))?;
+            self.app.lock().machine.restore(&mut body).map_err(|error| self.note(error))?;
             (self.applied, self.membership) = (meta.last_log_id, meta.last_membership);
         }
         Ok(())
@@ -66,12 +71,12 @@ impl Machine {
     /// Applies an entry. Returns the response to a command.
     pub(crate) fn apply_entry(&mut self, entry: Entry) -> io::Result<Option<Response>> {
         let index = entry.log_id.index;
+        let mut app = self.app.lock();
         let response = match entry.payload {
             Payload::Blank => None,
             Payload::Normal(Command(command)) => {
-                let mut app = self.app.lock();
                 // A panic would end openraft's worker but not its core. An error stops both.
-                let response = catch_unwind(AssertUnwindSafe(|| app.apply(index, &command)));
+                let response = catch_unwind(AssertUnwindSafe(|| app.machine.apply(index, &command)));
                 let response = response.map_err(|_| {
                     io::Error::other(format!("the application panicked at entry {index}"))
                 })?;
@@ -82,19 +87,20 @@ impl Machine {
             }
             Payload::Membership(membership) => {
                 let joint = is_joint(&membership);
-                self.app.lock().set_members(&members(&membership, |_| None), joint);
+                app.machine.set_members(&members(&membership, |_| None), joint);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 None
             }
         };
         self.applied = Some(entry.log_id);
+        app.reach(Some(index));
         Ok(response)
     }
 
     fn snapshot_builder(&self) -> Builder {
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        let state = Mutex::new(Some(self.app.lock().snapshot()));
+        let state = Mutex::new(Some(self.app.lock().machine.snapshot()));
         Builder { meta, state, snapshots: self.snapshots.clone() }
     }
 }
@@ -143,7 +149,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         // First the state, then the file. openraft relies on neither before this returns. An error
         // in between stops the node, which restarts from the old file.
         let install = move || -> io::Result<()> {
-            app.lock().restore(&mut body(&snapshot.file).map_err(io::Error::other)?)?;
+            let mut app = app.lock();
+            app.machine.restore(&mut body(&snapshot.file).map_err(io::Error::other)?)?;
+            app.reach(meta.last_log_id.map(|id| id.index));
+            drop(app);
             snapshots.install(&meta, snapshot)
         };
         let result = self.snapshots.blocking().run(install).await.map_err(io::Error::other)?;

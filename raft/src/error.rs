@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::divergence::Divergence;
 use crate::machine::Unsupported;
 use crate::options::Identity;
 use crate::storage::Cause;
@@ -171,6 +172,9 @@ pub enum Failure {
     /// A write to the disk has been pending for too long.
     #[error("a write to the log has not completed after {waited_ms} ms")]
     Stalled { waited_ms: u64 },
+    /// The node differs from the majority. Its next start discards its state, and it gets that of the leader.
+    #[error(transparent)]
+    Diverged(Divergence),
     /// The leader has sent something that needs a later version of the application.
     #[error(transparent)]
     Unsupported(Unsupported),

@@ -13,6 +13,8 @@
 
 mod apply;
 mod config;
+mod digest;
+mod divergence;
 mod error;
 mod log;
 mod machine;
@@ -20,6 +22,7 @@ mod member;
 mod metrics;
 mod node;
 mod options;
+mod planted;
 mod snapshot;
 mod space;
 mod status;
@@ -27,6 +30,7 @@ mod storage;
 mod transport;
 mod wire;
 
+pub use divergence::Divergence;
 pub use error::{
     DecodeError, Error, Failure, Leader, MemberError, ReadError, SnapshotError, WriteError,
 };
@@ -36,6 +40,8 @@ pub use machine::{Response, SnapshotWriter, StateMachine, Unsupported};
 pub use member::{Member, Role};
 pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Identity, Options, Timing};
+#[cfg(feature = "planted")]
+pub use planted::IGNORES_FORKS;
 pub use status::{Leadership, Status};
 pub use storage::{Change, DiskLatency, Entries, Records, Storage};
 pub use torus_dial::{MEMBER, PeekedStream};

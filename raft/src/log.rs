@@ -10,6 +10,7 @@
 //! | `raft_meta`   | `purged`             | `LogId`, the last entry that was purged          |
 //! | `raft_meta`   | `committed`          | `LogId`, an entry known to be committed          |
 //! | `raft_meta`   | `lost`               | `LogId`: the node does not vote without the log up to it |
+//! | `raft_meta`   | `diverged`           | `Divergence`: the next start discards the log    |
 //!
 //! RocksDB protects each record of its write-ahead log and each block with a CRC-32C. Both column
 //! families share the write-ahead log, so a crash always leaves a prefix of what was written.
@@ -22,6 +23,7 @@
 //! memory ([`tail`]) at least until they are on disk.
 
 mod database;
+mod excerpt;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 mod store;
@@ -31,6 +33,7 @@ mod wal;
 mod writer;
 
 pub(crate) use database::{Database, Origin};
+pub(crate) use excerpt::{Comparison, Excerpt};
 #[cfg(feature = "rocksdb")]
 pub use rocks::RocksStorage;
 pub(crate) use store::LogStore;

@@ -39,6 +39,12 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Captures the current state, cheaply. The returned function writes it later.
     fn snapshot(&self) -> SnapshotWriter;
 
+    /// Members with the same version and the same log must write the same [`snapshot`](Self::snapshot). They compare it
+    /// from time to time.
+    fn version(&self) -> String {
+        String::new()
+    }
+
     /// Replaces the state by one that [`snapshot`](Self::snapshot) wrote.
     ///
     /// An error stops the node, so a partly restored state is never used.

@@ -2,8 +2,11 @@
 //!
 //! [`recovery`] creates a new group from an old state, [`membership`] changes the group, [`reads`]
 //! batches linearizable reads, [`monitor`] detects a change of leader and a failed disk, and
-//! [`readmission`] takes back members that have lost a part of their log.
+//! [`readmission`] takes back members that have lost a part of their log. [`forks`] and [`comparison`]
+//! find members that differ from the majority.
 
+mod comparison;
+mod forks;
 mod membership;
 mod monitor;
 mod readmission;
@@ -17,11 +20,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::BasicNode;
 use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::apply::{Machine, Raft};
 use crate::config::{COMMAND_SIZE_MAX, Command, Metrics, TypeConfig, engine};
+use crate::digest::Digests;
+use crate::divergence::{self, Divergence};
 use crate::error::{Error, Failure, Leader, ReadError, WriteError};
 use crate::log::{Database, LogStore, Origin};
 use crate::machine::{Response, StateMachine};
@@ -33,6 +38,7 @@ use crate::status;
 use crate::status::{Leadership, Status};
 use crate::storage::{Blocking, Cause, Storage};
 use crate::transport::{Caution, Handler, Network, Transport};
+use comparison::Comparer;
 use monitor::DiskLimits;
 use reads::Reads;
 pub use recovery::{Position, RecoveredState};
@@ -47,6 +53,9 @@ const COMMAND_OVERHEAD: u32 = 256;
 /// slow.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Members of another history that may wait to be told so.
+const FORKS_MAX: usize = 8;
+
 /// One running member of a Raft group, within the caller's tokio runtime.
 ///
 /// Dropping it does not stop it: call [`shutdown`](Self::shutdown).
@@ -60,6 +69,9 @@ pub struct RaftNode {
     pending_size: Semaphore,
     network: Network,
     caution: Arc<Caution>,
+    digests: Digests,
+    undecided: watch::Receiver<Vec<u64>>,
+    discarded: Option<Divergence>,
     space: Arc<Space>,
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<Failure>>,
@@ -140,7 +152,7 @@ impl RaftNode {
         // The log is empty, so the group was never initialized and has no other members.
         if origin == Origin::Bootstrap && node.log.is_empty() {
             node.initialize().await?;
-        } else if node.is_sole_voter() {
+        } else if node.is_sole_voter() && !node.log.lacks_lost() {
             // There is no other voter, so the node need not wait for the election timeout.
             node.raft.trigger().elect(false).await.map_err(|err| start_error(err.into()))?;
         }
@@ -154,16 +166,28 @@ impl RaftNode {
 
     /// Serves the requests of other members.
     pub fn transport(&self) -> Transport {
-        let handler = Handler::new(
-            Arc::clone(&self.caution),
-            self.identity,
-            self.raft.clone(),
-            self.log.clone(),
-            self.snapshots.clone(),
-            self.space.clone(),
-            self.options.snapshot_size_max,
-        );
-        Transport::new(handler)
+        Transport::new(Handler {
+            caution: Arc::clone(&self.caution),
+            identity: self.identity,
+            raft: self.raft.clone(),
+            log: self.log.clone(),
+            network: self.network.clone(),
+            digests: self.digests.clone(),
+            snapshots: self.snapshots.clone(),
+            space: self.space.clone(),
+            snapshot_size_max: self.options.snapshot_size_max,
+            receiving: Semaphore::new(1),
+        })
+    }
+
+    /// Why the node has discarded its log and its state at this start, if it has.
+    pub fn discarded(&self) -> Option<Divergence> {
+        self.discarded
+    }
+
+    /// On the leader: the members whose states differ from each other, while no majority says which is right.
+    pub fn undecided(&self) -> Vec<u64> {
+        self.undecided.borrow().clone()
     }
 
     /// Proposes a command on the leader; returns the application's response once it is applied
@@ -286,17 +310,22 @@ impl RaftNode {
         let dir = snapshot_dir(&options.dir);
         let latency = options.storage.latency();
         let blocking = Blocking::of(&*options.storage);
-        let open = move || -> Result<(LogStore, Arc<SnapshotStore>), Error> {
+        let open = move || {
+            let discarded = divergence::discard(&database, &dir)?;
             let snapshots = SnapshotStore::open(&dir, identity.group, blocking)?;
             let log = LogStore::open(database, latency)?;
             check_no_gap(&log, &snapshots)?;
-            Ok((log, Arc::new(snapshots)))
+            Ok((log, Arc::new(snapshots), discarded))
         };
-        let (log, snapshots) = run_blocking(blocking, open).await?;
+        let (log, snapshots, discarded) = run_blocking(blocking, open).await?;
+        let engine = openraft::Config { enable_elect: !log.lacks_lost(), ..engine };
         let space = Space::of(Arc::clone(&options.storage), options.dir.clone());
         let machine = Machine::new(Box::new(app), snapshots.clone(), space.clone());
         let unsupported = Arc::clone(&machine.unsupported);
-        let network = Network::new(identity, options.dial.clone(), blocking).for_voter(log.clone());
+        let digests = machine.digests();
+        let (found, forks) = mpsc::channel(FORKS_MAX);
+        let network =
+            Network::new(identity, options.dial.clone(), blocking).for_voter(log.clone(), found);
         let raft =
             Raft::new(identity.node, Arc::new(engine), network.clone(), log.clone(), machine)
                 .await
@@ -305,13 +334,25 @@ impl RaftNode {
                     unsupported.map_or_else(|| start_error(err.into()), Error::Unsupported)
                 })?;
         let (leadership, leadership_task) = monitor::leadership(&raft, network.clone());
-        let (failure, failure_task) = monitor::failure(&raft, log.health(), unsupported, DiskLimits::default());
+        let stops = monitor::Stops { log: log.clone(), unsupported };
+        let (failure, failure_task) = monitor::failure(&raft, log.health(), stops, DiskLimits::default());
         let reads = Reads::start(raft.clone(), network.clone());
-        let readmission =
-            tokio::spawn(readmission::run(raft.clone(), network.clone(), log.clone()));
-        let tasks =
-            vec![leadership_task, failure_task, readmission, log.write_committed_periodically()];
-        let pending_size = Semaphore::new(PENDING_SIZE_MAX);
+        let comparer = Comparer {
+            raft: raft.clone(),
+            log: log.clone(),
+            network: network.clone(),
+            digests: digests.clone(),
+            undecided: watch::Sender::default(),
+        };
+        let undecided = comparer.undecided.subscribe();
+        let tasks = vec![
+            leadership_task,
+            failure_task,
+            tokio::spawn(readmission::run(raft.clone(), network.clone(), log.clone())),
+            tokio::spawn(forks::run(raft.clone(), log.clone(), forks)),
+            tokio::spawn(comparer.run(leadership.clone())),
+            log.write_committed_periodically(),
+        ];
         Ok(Self {
             caution: Arc::new(Caution::new(options.timing)),
             identity,
@@ -320,7 +361,10 @@ impl RaftNode {
             log,
             snapshots,
             reads,
-            pending_size,
+            pending_size: Semaphore::new(PENDING_SIZE_MAX),
+            digests,
+            undecided,
+            discarded,
             network,
             space,
             leadership,

@@ -4,6 +4,7 @@
 //! Every request names its target group and node, because an address may be reused by another node,
 //! which would answer from the wrong log.
 
+mod admission;
 mod appends;
 mod caution;
 mod confirmed;
@@ -14,6 +15,7 @@ mod link;
 mod network;
 mod server;
 
+pub(crate) use admission::Fork;
 pub(crate) use caution::Caution;
 pub use demux::demux;
 pub(crate) use link::{Link, Network};

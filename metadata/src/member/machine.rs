@@ -45,6 +45,10 @@ impl StateMachine for Applier {
         Box::new(move |to| image.write(to))
     }
 
+    fn version(&self) -> String {
+        format!("{} at level {}", env!("CARGO_PKG_VERSION"), self.level)
+    }
+
     fn restore(&mut self, reader: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         reader.read_to_end(&mut bytes)?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::RwLock;
 use prost::Message;
 
+use crate::config::LogId;
 use crate::error::{DecodeError, Error};
 use crate::options::Identity;
 use crate::storage::{Cause, Change, Records, Storage};
@@ -17,6 +18,7 @@ pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
 pub(super) const COMMITTED: &str = "committed";
 pub(super) const LOST: &str = "lost";
+pub(super) const DIVERGED: &str = "diverged";
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -97,6 +99,29 @@ impl Database {
         self.put_synced(IDENTITY, &stored.encode_to_vec())
     }
 
+    /// Why the log has to be discarded, if it has.
+    pub(crate) fn divergence(&self) -> Result<Option<proto::Divergence>, Error> {
+        self.with(|open| message(open, DIVERGED)).map_err(|source| self.unreadable(source))
+    }
+
+    /// Removes all entries; durable on return. The node does not vote until its log reaches `end`, or else its former end.
+    pub(crate) fn discard(&self, end: Option<LogId>) -> Result<(), Error> {
+        let discard = |open: &dyn Records| {
+            let mut batch =
+                Vec::from([PURGED, COMMITTED, DIVERGED].map(|name| Change::RemoveValue { name }));
+            let mut promised = log_id(open, PURGED)?.max(log_id(open, LOST)?);
+            if let Some((last, entry)) = open.last_entry()? {
+                let entry: proto::Entry = wire::decode(entry.as_slice())?;
+                promised = promised.max(entry.id.map(Into::into));
+                batch.push(Change::RemoveEntries { from: 0, last });
+            }
+            let lost = end.or(promised).map(|id| proto::LogId::from(id).encode_to_vec());
+            batch.extend(lost.as_deref().map(|value| Change::PutValue { name: LOST, value }));
+            open.write(&batch, true)
+        };
+        self.with(discard).map_err(|source| self.unreadable(source))
+    }
+
     /// Runs `action` on the open log; fails once it is closed.
     pub(super) fn with<T>(
         &self,
@@ -130,6 +155,18 @@ impl Database {
     pub(super) fn unreadable(&self, source: io::Error) -> Error {
         log_error(&self.dir, source.into())
     }
+}
+
+/// The value of this name, if there is one.
+pub(super) fn message<M: Message + Default>(
+    open: &dyn Records,
+    name: &str,
+) -> io::Result<Option<M>> {
+    Ok(open.value(name)?.map(|bytes| wire::decode(bytes.as_slice())).transpose()?)
+}
+
+pub(super) fn log_id(open: &dyn Records, name: &str) -> io::Result<Option<LogId>> {
+    Ok(message::<proto::LogId>(open, name)?.map(Into::into))
 }
 
 fn log_error(dir: &Path, source: Cause) -> Error {

@@ -11,13 +11,14 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, alias};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{SetOnce, oneshot};
 use tokio::task::JoinHandle;
 
-use super::database::{COMMITTED, Database, LOST, PURGED, VOTE};
+use super::database::{COMMITTED, DIVERGED, Database, LOST, PURGED, VOTE, log_id, message};
 use super::tail::Tail;
 use super::writer::{Health, Op, Sink, Writer};
 use crate::config::{APPEND_SIZE_MAX, Entry, LogId, TypeConfig, Vote};
+use crate::divergence::Divergence;
 use crate::error::Error;
 use crate::storage::{Blocking, Change, DiskLatency};
 use crate::wire::{self, proto, required};
@@ -36,6 +37,7 @@ struct Shared {
     state: Arc<Mutex<State>>,
     writer: Writer,
     blocking: Blocking,
+    diverged: SetOnce<Divergence>,
 }
 
 /// What the log contains once all queued writes are done.
@@ -59,16 +61,8 @@ struct State {
 impl State {
     fn load(database: &Database) -> io::Result<Self> {
         database.with(|open| {
-            let log_id = |key| -> io::Result<Option<LogId>> {
-                let Some(bytes) = open.value(key)? else { return Ok(None) };
-                let id: proto::LogId = wire::decode(bytes.as_slice())?;
-                Ok(Some(id.into()))
-            };
-            let vote = match open.value(VOTE)? {
-                None => None,
-                Some(bytes) => Some(wire::decode::<proto::Vote>(bytes.as_slice())?.into()),
-            };
-            let purged = log_id(PURGED)?;
+            let vote = message::<proto::Vote>(open, VOTE)?.map(Into::into);
+            let purged = log_id(open, PURGED)?;
             let next = purged.map_or(0, |id| id.index + 1);
             let first = open.entries(next)?.next().transpose()?.map_or(next, |(index, _)| index);
             let last = match open.last_entry()? {
@@ -80,7 +74,7 @@ impl State {
             };
             let end = last.map_or(0, |id| id.index + 1);
             let tail = Tail::new(end, TAIL_SIZE);
-            let (committed, lost) = (log_id(COMMITTED)?, log_id(LOST)?);
+            let (committed, lost) = (log_id(open, COMMITTED)?, log_id(open, LOST)?);
             let committed_is_due = false;
             Ok(Self { tail, first, last, purged, vote, committed, committed_is_due, lost })
         })
@@ -106,7 +100,7 @@ impl LogStore {
             None => Writer::start(sink).map_err(|source| database.unreadable(source))?,
             Some(latency) => Writer::simulate(sink, latency),
         };
-        Ok(Self(Arc::new(Shared { database, state, writer, blocking })))
+        Ok(Self(Arc::new(Shared { database, state, writer, blocking, diverged: SetOnce::new() })))
     }
 
     pub(crate) fn health(&self) -> Arc<Health> {
@@ -127,6 +121,30 @@ impl LogStore {
     /// The last entry.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.0.state.lock().last
+    }
+
+    /// The last entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        let state = self.0.state.lock();
+        state.committed.max(state.purged)
+    }
+
+    /// The newest vote that is on disk.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.0.state.lock().vote
+    }
+
+    /// Records durably that the next start has to discard the log.
+    pub(crate) async fn set_diverged(&self, divergence: proto::Divergence) -> io::Result<()> {
+        self.put(DIVERGED, divergence.encode_to_vec()).await?;
+        // The leader may say it twice.
+        let _ = self.0.diverged.set(divergence.into());
+        Ok(())
+    }
+
+    /// Waits until that is recorded.
+    pub(crate) async fn diverged(&self) -> Divergence {
+        *self.0.diverged.wait().await
     }
 
     /// Records durably that the node has lost entries that it had confirmed, up to `end` or before.

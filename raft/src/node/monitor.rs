@@ -11,7 +11,7 @@ use super::membership::successor;
 use crate::apply::Raft;
 use crate::config::Metrics;
 use crate::error::Failure;
-use crate::log::Health;
+use crate::log::{Health, LogStore};
 use crate::machine::Unsupported;
 use crate::metrics::Watcher;
 use crate::status::Leadership;
@@ -52,6 +52,8 @@ pub(super) fn leadership(
             if known.replace((settled, now.state)) != Some((settled, now.state)) {
                 rest_learners(&raft, &network, now, settled.is_some());
             }
+            // While it replays the log, it may be the only voter, who needs no vote to lead (`handle_tick_election`).
+            raft.runtime_config().elect(!network.abstains());
             Leadership::of(now)
         };
         while let Some(now) = metrics.read_next(&mut read).await {
@@ -72,17 +74,30 @@ fn rest_learners(raft: &Raft, network: &Network, now: &Metrics, is_settled: bool
     raft.runtime_config().tick(!(now.state.is_learner() && learners.contains(&now.id)));
 }
 
-/// Publishes the failure of openraft or of the disk, once.
+/// The reasons for which a node stops by itself.
+pub(super) struct Stops {
+    /// Knows whether the node has diverged.
+    pub(super) log: LogStore,
+    pub(super) unsupported: Arc<OnceLock<Unsupported>>,
+}
+
+/// Publishes the failure of openraft, of the disk or of the state, once.
 pub(super) fn failure(
     raft: &Raft,
     health: Arc<Health>,
-    unsupported: Arc<OnceLock<Unsupported>>,
+    Stops { log, unsupported }: Stops,
     limits: DiskLimits,
 ) -> (watch::Receiver<Option<Failure>>, JoinHandle<()>) {
     let (publish, published) = watch::channel(None);
     let raft = raft.clone();
     let follow = async move {
         let failure = tokio::select! {
+            biased;
+            divergence = log.diverged() => {
+                // At once, so that it neither leads nor answers with its state. An error means that it has stopped.
+                let _ = raft.shutdown().await;
+                Failure::Diverged(divergence)
+            }
             reason = fatal(&raft) => {
                 unsupported.get().cloned().map_or(Failure::Fatal { reason }, Failure::Unsupported)
             }
@@ -152,7 +167,8 @@ mod tests {
         let milliseconds = Duration::from_millis;
         let (check, slow) = (milliseconds(10), milliseconds(50));
         let limits = DiskLimits { check, slow, dead: milliseconds(5000) };
-        let (mut failure, task) = super::failure(&first.node.raft, health, Arc::default(), limits);
+        let stops = Stops { log: first.node.log.clone(), unsupported: Arc::default() };
+        let (mut failure, task) = super::failure(&first.node.raft, health, stops, limits);
         first
             .until("another leader", |now| now.leader.as_ref().is_some_and(|to| to.node != 1))
             .await;

@@ -105,10 +105,14 @@ async fn readmit(
             None => return Err(Obstacle::Silent { node: voter, address }),
         }
     }
-    // From now on openraft may learn that the entries are missing. It finds out which, once.
-    match raft.trigger().allow_next_revert(&node, true).await {
-        Ok(Ok(())) => network.confirmed().forget(node),
-        Ok(Err(_)) | Err(_) => return Err(Obstacle::Deposed),
+    if accept_loss(raft, network, node).await { Ok(()) } else { Err(Obstacle::Deposed) }
+}
+
+/// Lets openraft learn that `node` lacks entries. It finds out which, once. Returns whether this node still leads.
+pub(super) async fn accept_loss(raft: &Raft, network: &Network, node: u64) -> bool {
+    let is_allowed = matches!(raft.trigger().allow_next_revert(&node, true).await, Ok(Ok(())));
+    if is_allowed {
+        network.confirmed().forget(node);
     }
-    Ok(())
+    is_allowed
 }

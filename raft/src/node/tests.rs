@@ -1,6 +1,7 @@
 //! Real nodes in one process, over gRPC on loopback.
 
 mod concurrent;
+mod diverged;
 mod restored;
 
 use std::io::{self, Read};
@@ -332,10 +333,10 @@ async fn leadership_is_transferred_and_members_are_removed() {
     }
 }
 
-/// The network as node 9 of a group sees it.
+/// The network as a node of a group sees it that does not say its ID.
 fn network(cluster: [u8; 16]) -> crate::transport::Network {
     let (dial, blocking) = (torus_dial::Dial::default(), crate::storage::Blocking::Threads);
-    crate::transport::Network::new(Identity::first(cluster, 9), dial, blocking)
+    crate::transport::Network::new(Identity::first(cluster, 0), dial, blocking)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

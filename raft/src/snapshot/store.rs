@@ -93,6 +93,12 @@ impl SnapshotStore {
         })
     }
 
+    /// Removes the snapshots in `dir`, which must not be open; durable on return.
+    pub(crate) fn remove_all(dir: &Path) -> io::Result<()> {
+        clean_up(dir)?.iter().try_for_each(fs::remove_file)?;
+        File::open(dir)?.sync_all()
+    }
+
     /// The last entry in the current snapshot.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.current.lock().as_ref().and_then(|current| current.meta.last_log_id)

@@ -39,6 +39,11 @@ impl Confirmed {
         }
     }
 
+    /// Whether `node` has confirmed anything to `leader`. Then it has the same history.
+    pub(crate) fn follows(&self, node: u64, leader: LeaderId) -> bool {
+        self.followers.lock().get(&node).is_some_and(|known| known.leader == leader)
+    }
+
     /// The follower `node` does not have `entry`. Returns whether it had confirmed it.
     pub(super) fn miss(&self, node: u64, leader: LeaderId, entry: LogId) -> bool {
         let mut followers = self.followers.lock();

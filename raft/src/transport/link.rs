@@ -9,14 +9,16 @@ use std::time::Duration;
 use openraft::RPCTypes;
 use openraft::errors::{NetworkError, RPCError, Timeout, Unreachable};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::mpsc;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use torus_dial::Dial;
 
+use super::admission::Fork;
 use super::confirmed::Confirmed;
 use super::connection::Connection;
-use crate::config::TypeConfig;
+use crate::config::{TypeConfig, Vote};
 use crate::error::DecodeError;
 use crate::log::LogStore;
 use crate::options::Identity;
@@ -39,19 +41,19 @@ pub(crate) struct Network {
     /// New addresses of members. They go before those that the links were made with.
     moved: Arc<Mutex<BTreeMap<u64, String>>>,
     learners: Arc<Mutex<BTreeSet<u64>>>,
-    /// The log of the node, which says whether it may ask for votes.
-    log: Option<LogStore>,
+    /// The log of the node, which says whether it may ask for votes, and where it reports members of another history.
+    pub(super) voter: Option<(LogStore, mpsc::Sender<Fork>)>,
 }
 
 impl Network {
     pub(crate) fn new(from: Identity, dial: Dial, blocking: Blocking) -> Self {
         let (rejected, confirmed, moved, learners) = Default::default();
-        Self { from, blocking, dial, rejected, confirmed, moved, learners, log: None }
+        Self { from, blocking, dial, rejected, confirmed, moved, learners, voter: None }
     }
 
     /// As [`new`](Self::new), for a node that stands for election if its log allows it.
-    pub(crate) fn for_voter(self, log: LogStore) -> Self {
-        Self { log: Some(log), ..self }
+    pub(crate) fn for_voter(self, log: LogStore, forks: mpsc::Sender<Fork>) -> Self {
+        Self { voter: Some((log, forks)), ..self }
     }
 
     /// What the followers have confirmed.
@@ -60,8 +62,8 @@ impl Network {
     }
 
     /// Whether the node must not be elected.
-    pub(super) fn abstains(&self) -> bool {
-        self.log.as_ref().is_some_and(LogStore::lacks_lost)
+    pub(crate) fn abstains(&self) -> bool {
+        self.voter.as_ref().is_some_and(|(log, _)| log.lacks_lost())
     }
 
     /// Whether, since the last call, a member at the expected address had another ID or belonged to
@@ -89,7 +91,7 @@ impl Network {
 /// for appends, heartbeats, votes and snapshots, so they do not wait for each other.
 pub(crate) struct Link {
     pub(super) network: Network,
-    pub(super) target: u64,
+    pub(crate) target: u64,
     address: String,
     /// `None` before the first request, and while a request has no response.
     pub(super) connection: Option<Connection>,
@@ -108,8 +110,8 @@ impl Link {
     }
 
     pub(super) fn request(&self, call: Call) -> proto::Request {
-        let group = self.network.from.group.to_vec().into();
-        proto::Request { group, target: self.target, call: Some(call) }
+        let Identity { group, node: from, .. } = self.network.from;
+        proto::Request { group: group.to_vec().into(), target: self.target, from, call: Some(call) }
     }
 
     /// Sends over the kept connection, or over a new one.
@@ -120,25 +122,29 @@ impl Link {
     ) -> io::Result<Connection> {
         let mut connection = match kept.filter(Connection::is_usable) {
             Some(connection) => connection,
-            None => self.connect().await?,
+            None => self.connect(leader_vote(request)).await?,
         };
         connection.send(request).await?;
         Ok(connection)
     }
 
     /// Opens a connection. An attempt that takes longer than a request may take continues for the
-    /// next request.
-    async fn connect(&mut self) -> io::Result<Connection> {
+    /// next request. `vote` is that of this node, if it connects as the leader.
+    async fn connect(&mut self, vote: Option<Vote>) -> io::Result<Connection> {
         if let Some(new) =
             self.network.moved().get(&self.target).filter(|new| **new != self.address)
         {
             (self.address, self.connecting) = (new.clone(), None);
         }
         let connecting = self.connecting.get_or_insert_with(|| {
-            let (dial, address) = (self.network.dial.clone(), self.address.clone());
-            AbortOnDropHandle::new(tokio::spawn(
-                async move { Connection::open(&dial, &address).await },
-            ))
+            let link = self.network.link(self.target, &self.address);
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                let connection = Connection::open(&link.network.dial, &link.address).await?;
+                match vote.filter(|_| link.network.voter.is_some()) {
+                    Some(vote) => link.admit(connection, vote).await,
+                    None => Ok(connection),
+                }
+            }))
         });
         let connection = connecting.await.map_err(io::Error::other);
         self.connecting = None;
@@ -213,6 +219,16 @@ impl Link {
                 None
             }
         }
+    }
+}
+
+/// The vote of a request that replicates the log.
+fn leader_vote(request: &proto::Request) -> Option<Vote> {
+    match &request.call {
+        Some(Call::Append(proto::Append { vote, .. }) | Call::Snapshot(proto::Snapshot { vote, .. })) => {
+            vote.map(Into::into)
+        }
+        _ => None,
     }
 }
 

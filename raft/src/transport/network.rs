@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::appends::AppendResult;
 use super::link::{Link, Network, RpcError, unexpected};
 use crate::config::{LeaderId, LogId, TypeConfig, Vote};
+use crate::log::Comparison;
 use crate::snapshot::SnapshotFile;
 use crate::wire::proto;
 use crate::wire::proto::request::Call;
@@ -52,13 +53,22 @@ impl Link {
         if self.network.abstains() {
             return Err(self.unreachable("this node has to get lost entries first"));
         }
+        let candidate = request.vote.leader_id;
         let request = proto::VoteRequest {
             vote: Some(request.vote.into()),
             last: request.last_log_id.map(Into::into),
             leadership_transfer: request.leadership_transfer,
         };
         match self.call(RPCTypes::Vote, option.soft_ttl(), call(request)).await? {
-            Outcome::Voted(proto::response::Voted { vote: Some(vote), granted, last }) => {
+            Outcome::Voted(proto::response::Voted { vote: Some(vote), granted, last, excerpt }) => {
+                if let Some(excerpt) = excerpt
+                    && !matches!(
+                        self.network.compare(excerpt, candidate).await,
+                        Ok(Comparison::Compatible | Comparison::FalseTail(_))
+                    )
+                {
+                    return Err(self.unreachable("it has changes that this node does not know"));
+                }
                 let vote = VoteOf::<TypeConfig>::from(vote);
                 Ok(VoteResponse::new(vote, last.map(LogId::from), granted))
             }

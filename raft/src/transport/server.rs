@@ -14,12 +14,13 @@ use openraft::{LinearizerOption, ReadPolicy};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::Caution;
 use super::connection::{Connection, IDLE_TIMEOUT};
+use super::{Caution, Network};
 use crate::apply::Raft;
 use crate::config::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::digest::Digests;
 use crate::error::DecodeError;
-use crate::log::LogStore;
+use crate::log::{Excerpt, LogStore};
 use crate::metrics::Watcher;
 use crate::options::Identity;
 use crate::snapshot::{SnapshotFile, SnapshotStore, TempFile, read_meta};
@@ -55,36 +56,27 @@ impl Transport {
 }
 
 pub(crate) struct Handler {
-    caution: Arc<Caution>,
-    identity: Identity,
-    raft: Raft,
-    log: LogStore,
-    snapshots: Arc<SnapshotStore>,
-    space: Arc<Space>,
-    snapshot_size_max: u64,
-    // One snapshot at a time, because each may take all free space of the disk.
-    receiving: Semaphore,
+    pub(crate) caution: Arc<Caution>,
+    pub(crate) identity: Identity,
+    pub(crate) raft: Raft,
+    pub(crate) log: LogStore,
+    pub(crate) network: Network,
+    pub(crate) digests: Digests,
+    pub(crate) snapshots: Arc<SnapshotStore>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) snapshot_size_max: u64,
+    /// One snapshot at a time, because each may take all free space of the disk.
+    pub(crate) receiving: Semaphore,
 }
 
 impl Handler {
-    pub(crate) fn new(
-        caution: Arc<Caution>,
-        identity: Identity,
-        raft: Raft,
-        log: LogStore,
-        snapshots: Arc<SnapshotStore>,
-        space: Arc<Space>,
-        snapshot_size_max: u64,
-    ) -> Self {
-        let receiving = Semaphore::new(1);
-        Self { caution, identity, raft, log, snapshots, space, snapshot_size_max, receiving }
-    }
-
     async fn serve(&self, mut connection: Connection) -> io::Result<()> {
+        let mut is_examined = false;
         while let Ok(request) = timeout(IDLE_TIMEOUT, connection.receive()).await {
             let Some(request) = request? else { break };
-            let outcome = self.handle(request, &mut connection).await;
+            let outcome = self.handle(request, &mut connection, is_examined).await;
             let outcome = outcome.unwrap_or_else(Outcome::Refusal);
+            is_examined = matches!(outcome, Outcome::Excerpt(_) | Outcome::Digest(_));
             let is_over = matches!(&outcome, Outcome::Refusal(it) if it.reason() == Reason::Closed);
             connection.send(&proto::Response { outcome: Some(outcome) }).await?;
             if is_over {
@@ -94,10 +86,12 @@ impl Handler {
         Ok(())
     }
 
+    /// `is_examined`: the last response on this connection has shown the log or the state.
     async fn handle(
         &self,
         request: proto::Request,
         connection: &mut Connection,
+        is_examined: bool,
     ) -> Result<Outcome, Refusal> {
         if request.group.as_ref() != self.identity.group {
             return Err(refusal(Reason::OtherNode, "this node belongs to another group"));
@@ -124,10 +118,10 @@ impl Handler {
                 timeout(APPEND_TIMEOUT, self.append(append)).await.map_err(closed)?
             }
             Call::Vote(request) => {
-                self.raft.vote(vote_request(request)?).await.map(voted).map_err(closed)
+                self.voted(self.raft.vote(vote_request(request)?).await.map_err(closed)?).await
             }
             Call::PreVote(request) => {
-                self.raft.pre_vote(vote_request(request)?).await.map(voted).map_err(closed)
+                self.voted(self.raft.pre_vote(vote_request(request)?).await.map_err(closed)?).await
             }
             Call::TransferLeader(transfer) => {
                 let (from, last) = (leader_vote(transfer.from)?, transfer.last.map(LogId::from));
@@ -137,17 +131,44 @@ impl Handler {
                     Err(error) => Err(refusal(Reason::Unavailable, error)),
                 }
             }
-            Call::ReadIndex(timeout_ms) => {
-                let limit = Duration::from_millis(timeout_ms).min(READ_TIMEOUT_MAX);
-                let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit);
-                match self.raft.get_read_linearizer(option).await {
-                    Ok(linearizer) => Ok(Outcome::ReadIndex(linearizer.read_log_id().index())),
-                    Err(error) => Err(refusal(Reason::Unavailable, error)),
-                }
-            }
+            Call::ReadIndex(timeout_ms) => self.read_index(request.from, timeout_ms).await,
             Call::Snapshot(start) => self.receive_snapshot(start, connection).await,
             Call::Readmission(readmission) => self.readmit(readmission).await,
+            Call::Excerpt(_) => Ok(Outcome::Excerpt(self.excerpt().await?)),
+            Call::Digest(index) => {
+                let digest = self.digests.at(index).await.map(Outcome::Digest);
+                digest.ok_or_else(|| refusal(Reason::Unavailable, "this node is at another entry"))
+            }
+            Call::Discard(divergence) if is_examined => {
+                self.log.set_diverged(divergence).await.map_err(closed)?;
+                Ok(Outcome::Done(Done {}))
+            }
+            // It may be meant for an earlier process.
+            Call::Discard(_) => Err(invalid("discard")),
         }
+    }
+
+    async fn excerpt(&self) -> Result<proto::Excerpt, Refusal> {
+        Excerpt::of(&self.log).await.map(Into::into).map_err(closed)
+    }
+
+    async fn voted(&self, reply: VoteResponse<TypeConfig>) -> Result<Outcome, Refusal> {
+        let (vote, last) = (Some(reply.vote.into()), reply.last_log_id.map(Into::into));
+        let excerpt = if reply.vote_granted { Some(self.excerpt().await?) } else { None };
+        Ok(Outcome::Voted(Voted { vote, granted: reply.vote_granted, last, excerpt }))
+    }
+
+    /// A member of another history would take its own state for the one at the index, so it gets none.
+    async fn read_index(&self, from: u64, timeout_ms: u64) -> Result<Outcome, Refusal> {
+        let limit = Duration::from_millis(timeout_ms).min(READ_TIMEOUT_MAX);
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit);
+        let linearizer = self.raft.get_read_linearizer(option).await;
+        let linearizer = linearizer.map_err(|error| refusal(Reason::Unavailable, error))?;
+        let id = linearizer.read_log_id().log_id();
+        if from != 0 && !self.network.confirmed().follows(from, id.leader_id) {
+            return Err(refusal(Reason::Unavailable, "the member has confirmed no entry yet"));
+        }
+        Ok(Outcome::ReadIndex(id.index))
     }
 
     /// The leader says that this node has lost entries. From now on it does not vote without them.
@@ -306,11 +327,6 @@ fn vote_request(request: proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, 
     let mut decoded = VoteRequest::new(vote, last);
     decoded.leadership_transfer = request.leadership_transfer;
     Ok(decoded)
-}
-
-fn voted(reply: VoteResponse<TypeConfig>) -> Outcome {
-    let (vote, last) = (Some(reply.vote.into()), reply.last_log_id.map(Into::into));
-    Outcome::Voted(Voted { vote, granted: reply.vote_granted, last })
 }
 
 fn append_request(request: proto::Append) -> Result<AppendEntriesRequest<TypeConfig>, Refusal> {

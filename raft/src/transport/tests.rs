@@ -106,7 +106,7 @@ async fn refusal(connection: &mut Connection) -> String {
 }
 
 fn request(call: Call) -> Request {
-    Request { group: CLUSTER.to_vec().into(), target: 2, call: Some(call) }
+    Request { group: CLUSTER.to_vec().into(), target: 2, from: 0, call: Some(call) }
 }
 
 fn append() -> Append {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 
 /// A copy of the folder of a stopped member.
-fn copy(dir: &TempDir) -> Arc<TempDir> {
+pub(super) fn copy(dir: &TempDir) -> Arc<TempDir> {
     fn copy_all(from: &Path, to: &Path) {
         for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
             let to = to.join(entry.file_name());

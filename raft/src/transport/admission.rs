@@ -1,0 +1,117 @@
+//! Keeps members of another history apart: a leader sends them nothing, and their votes do not count.
+//!
+//! A leader [compares the logs](crate::log::Excerpt) on each new connection. No disk is restored while a connection lasts.
+
+use std::io;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft::RPCTypes;
+
+use super::connection::Connection;
+use super::link::{Link, Network};
+use crate::config::{LeaderId, LogId, Vote};
+use crate::log::{Comparison, Excerpt};
+use crate::wire::proto;
+use crate::wire::proto::request::Call;
+use crate::wire::proto::response::Outcome;
+
+/// Time for the member to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A member that has committed entries which `leader` lacks, with the connection on which it has shown them.
+pub(crate) struct Fork {
+    pub(crate) link: Link,
+    pub(crate) leader: LeaderId,
+}
+
+impl Network {
+    /// Compares another member's log with that of this node.
+    pub(super) async fn compare(
+        &self,
+        excerpt: proto::Excerpt,
+        leader: LeaderId,
+    ) -> io::Result<Comparison> {
+        let Some((log, _)) = &self.voter else { return Ok(Comparison::Compatible) };
+        let comparison = Excerpt::try_from(excerpt)?.compare(log, leader).await?;
+        // Another leader may have changed the log meanwhile.
+        let is_deposed = log.vote().is_some_and(|vote| vote.leader_id > leader);
+        if is_deposed && comparison != Comparison::Compatible {
+            return Err(io::Error::other("there is a newer leader"));
+        }
+        Ok(comparison)
+    }
+}
+
+impl Link {
+    /// Returns a new connection if the leader with `vote` may use it.
+    pub(super) fn admit(
+        mut self,
+        mut connection: Connection,
+        vote: Vote,
+    ) -> BoxFuture<'static, io::Result<Connection>> {
+        let admit = async move {
+            let request = self.request(Call::Excerpt(proto::Blank {}));
+            let ask = async {
+                connection.send(&request).await?;
+                connection.response().await
+            };
+            let excerpt = match tokio::time::timeout(TIMEOUT, ask).await??.outcome {
+                Some(Outcome::Excerpt(excerpt)) => excerpt,
+                // An older version, or another node, which will refuse the next request too.
+                Some(Outcome::Refusal(it)) if it.is_final() => return Ok(connection),
+                _ => return Err(io::Error::other("it cannot show its log")),
+            };
+            self.connection = Some(connection);
+            let leader = vote.leader_id;
+            match self.network.compare(excerpt, leader).await? {
+                Comparison::Compatible => {}
+                Comparison::FalseTail(index) => self.truncate(vote, index).await?,
+                Comparison::Forked => {
+                    if let Some((_, forks)) = self.network.voter.clone() {
+                        // If too many wait, the next connection finds it again.
+                        drop(forks.try_send(Fork { link: self, leader }));
+                    }
+                    return Err(io::Error::other("it has changes that this leader does not know"));
+                }
+            }
+            self.connection.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
+        };
+        // Boxed, because its calls could connect again.
+        admit.boxed()
+    }
+
+    /// Makes the member delete its entries from `index` on, as it does when the previous entry of an append is another one.
+    async fn truncate(&mut self, vote: Vote, index: u64) -> io::Result<()> {
+        let previous = Some(LogId::new(LeaderId { term: 0, node_id: 0 }, index).into());
+        let append = proto::Append { vote: Some(vote.into()), previous, ..Default::default() };
+        match self.call(RPCTypes::AppendEntries, TIMEOUT, Call::Append(append)).await {
+            // With a newer vote it takes no entries either, and openraft has to hear of that.
+            Ok(Outcome::Conflict(_) | Outcome::Vote(_)) => Ok(()),
+            Ok(_) => Err(io::Error::other("it has committed entries meanwhile")),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    /// The digest of the member's state after the entry `index`, if it has one in time.
+    pub(crate) async fn digest(&mut self, index: u64, limit: Duration) -> Option<proto::Digest> {
+        match self.call(RPCTypes::Vote, limit, Call::Digest(index)).await {
+            Ok(Outcome::Digest(digest)) => Some(digest),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Tells the member that it has diverged, as its last answer on this link has shown. Returns whether it has heard.
+    pub(crate) async fn discard(&mut self, divergence: proto::Divergence) -> bool {
+        let outcome = self.call(RPCTypes::Vote, TIMEOUT, Call::Discard(divergence)).await;
+        matches!(outcome, Ok(Outcome::Done(_)))
+    }
+}
+
+impl proto::Refusal {
+    /// Whether the member would never do it.
+    fn is_final(&self) -> bool {
+        matches!(self.reason(), proto::refusal::Reason::Invalid | proto::refusal::Reason::OtherNode)
+    }
+}
