@@ -58,8 +58,8 @@ pub use clock::now_ms;
 pub use machine::backup::{Backup, BackupError, BackupInfo};
 #[cfg(feature = "member")]
 pub use member::{
-    Change, DiskLatency, Diverged, Entries, FormerGeneration, Member, MemberOptions, MemberState, Observer,
-    PeekedStream, Records, StartError, Storage, Timing, Tuning,
+    Change, DiskLatency, Diverged, Entries, FormerGeneration, Member, MemberOptions, MemberState,
+    Observer, PeekedStream, Records, StartError, Storage, Timing, Tuning,
 };
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};

@@ -76,7 +76,8 @@ impl Machine {
             Payload::Blank => None,
             Payload::Normal(Command(command)) => {
                 // A panic would end openraft's worker but not its core. An error stops both.
-                let response = catch_unwind(AssertUnwindSafe(|| app.machine.apply(index, &command)));
+                let response =
+                    catch_unwind(AssertUnwindSafe(|| app.machine.apply(index, &command)));
                 let response = response.map_err(|_| {
                     io::Error::other(format!("the application panicked at entry {index}"))
                 })?;

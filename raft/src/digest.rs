@@ -96,7 +96,8 @@ impl Verdict {
     /// Versions may write the same state differently, so only digests of one version are compared.
     pub(crate) fn of(digests: &BTreeMap<u64, Digest>, voters: &BTreeSet<u64>) -> Self {
         let differ = |one: &Digest, other: &Digest| one.version == other.version && one != other;
-        let votes = |it: &Digest| voters.iter().filter(|node| digests.get(node) == Some(it)).count();
+        let votes =
+            |it: &Digest| voters.iter().filter(|node| digests.get(node) == Some(it)).count();
         let members = |is_named: &dyn Fn(&Digest) -> bool| {
             digests.iter().filter(|(_, own)| is_named(own)).map(|(node, _)| *node).collect()
         };

@@ -335,7 +335,8 @@ impl RaftNode {
                 })?;
         let (leadership, leadership_task) = monitor::leadership(&raft, network.clone());
         let stops = monitor::Stops { log: log.clone(), unsupported };
-        let (failure, failure_task) = monitor::failure(&raft, log.health(), stops, DiskLimits::default());
+        let (failure, failure_task) =
+            monitor::failure(&raft, log.health(), stops, DiskLimits::default());
         let reads = Reads::start(raft.clone(), network.clone());
         let comparer = Comparer {
             raft: raft.clone(),

@@ -47,8 +47,9 @@ pub(super) async fn report(core: Arc<Core>, divergence: Divergence) {
         Divergence::History => "changes-lost",
         Divergence::State => "metadata-differed",
     };
-    let mut message =
-        format!("the peer at {address} has replaced its metadata by that of the others: {divergence}");
+    let mut message = format!(
+        "the peer at {address} has replaced its metadata by that of the others: {divergence}"
+    );
     if path.exists() {
         message += &format!("; {} is a backup of what it had", path.display());
     }

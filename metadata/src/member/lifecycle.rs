@@ -14,7 +14,8 @@ use torus_raft::{Identity, RaftNode};
 use super::core::Core;
 use super::operator::{Answer, OperatorRequest};
 use super::{
-    MemberState, backup, connectivity, divergence, group, healing, leadership, level, moving, sessions,
+    MemberState, backup, connectivity, divergence, group, healing, leadership, level, moving,
+    sessions,
 };
 use crate::client::admin::AdminClient;
 use crate::machine::backup::Backup;

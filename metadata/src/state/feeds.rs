@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use torus_blockstore::{BlockIndex, VolumeId};
 
 use super::checks::{check_size, in_use};
-use super::snapshots::{add_snapshot, release_checkpoint};
 use super::floor::{Floor, lift};
+use super::snapshots::{add_snapshot, release_checkpoint};
 use super::{Change, State, requests};
 use crate::model::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
 

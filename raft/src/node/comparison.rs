@@ -82,7 +82,10 @@ impl Comparer {
             }
             Verdict::Undecided(nodes) => {
                 if !nodes.is_empty() && self.undecided.send_replace(nodes.clone()) != nodes {
-                    tracing::error!(?nodes, "members have different metadata, and no majority decides between them");
+                    tracing::error!(
+                        ?nodes,
+                        "members have different metadata, and no majority decides between them"
+                    );
                 }
                 false
             }

@@ -26,7 +26,10 @@ pub(super) async fn run(raft: Raft, log: LogStore, mut forks: mpsc::Receiver<For
         let confirmed = raft.get_read_linearizer(option).await;
         if !confirmed.is_ok_and(|it| it.read_log_id().log_id().leader_id == leader) {
             if reported.insert(node) {
-                tracing::warn!(node, "a member has changes that this leader lacks, and no majority decides between them");
+                tracing::warn!(
+                    node,
+                    "a member has changes that this leader lacks, and no majority decides between them"
+                );
             }
         } else if let Some(end) = log.last()
             && link.discard(proto::Divergence { end: Some(end.into()) }).await

@@ -225,9 +225,9 @@ impl Link {
 /// The vote of a request that replicates the log.
 fn leader_vote(request: &proto::Request) -> Option<Vote> {
     match &request.call {
-        Some(Call::Append(proto::Append { vote, .. }) | Call::Snapshot(proto::Snapshot { vote, .. })) => {
-            vote.map(Into::into)
-        }
+        Some(
+            Call::Append(proto::Append { vote, .. }) | Call::Snapshot(proto::Snapshot { vote, .. }),
+        ) => vote.map(Into::into),
         _ => None,
     }
 }

@@ -188,8 +188,7 @@ fn lock_step(lock: &LockState, input: &Input, output: Option<&Output>) -> Option
         }
         (Input::AddUnder { epoch, count }, Some(Output::First(_)) | None) => {
             let fits = output.is_none_or(|first| *first == Output::First(lock.value + 1));
-            (is_current(epoch) && fits)
-                .then(|| LockState { value: lock.value + count, ..same() })
+            (is_current(epoch) && fits).then(|| LockState { value: lock.value + count, ..same() })
         }
         (
             Input::Unlock { epoch }

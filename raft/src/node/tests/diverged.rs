@@ -44,7 +44,8 @@ async fn a_member_from_a_later_backup_gets_the_history_of_the_majority() {
         let stopped = stop_all(members).await;
         let older = [0, 1].map(|at| (copy(&stopped[at].0), stopped[at].1.clone()));
         let started = stopped.into_iter().map(|it| open(it, snapshot_after));
-        let members: [Member; 3] = futures::future::join_all(started).await.try_into().ok().unwrap();
+        let members: [Member; 3] =
+            futures::future::join_all(started).await.try_into().ok().unwrap();
         write(&members.each_ref(), "lost", lost).await;
         let later = stop_all(members).await.pop().unwrap();
 

@@ -6,7 +6,8 @@
 //! clock and carries the connections. [`disk`] loses unsynced data in a crash. [`entropy`] makes
 //! the rest of the process deterministic. [`client`] is the workload, [`nemesis`] injects faults,
 //! and [`linear`] checks that the results are linearizable. [`replace`] changes the members, and
-//! [`single`] checks that one fault alone does not interrupt the service.
+//! [`single`] checks that one fault alone does not interrupt the service. [`upgrade`] mixes versions, and [`rollback`]
+//! restores all hosts from backups.
 #![expect(clippy::print_stdout, reason = "a command line program")]
 
 mod client;
@@ -22,9 +23,11 @@ mod network;
 mod operator;
 mod replace;
 mod restore;
+mod rollback;
 mod run;
 mod single;
 mod swarm;
+mod upgrade;
 mod world;
 
 use std::process::ExitCode;

@@ -11,8 +11,8 @@ use tonic::transport::Server;
 use torus_base::chain;
 use torus_blockstore::PeerId;
 use torus_metadata::{
-    Command, Member, MemberOptions, MemberState, MetadataService, Peer, Revision, Site, Tuning,
-    WatchItem,
+    Command, Diverged, FeatureLevel, Member, MemberOptions, MemberState, MetadataService, Peer,
+    Revision, Site, Tuning, WatchItem,
 };
 use uuid::Uuid;
 
@@ -42,8 +42,9 @@ pub(crate) fn addresses(world: &World) -> Vec<String> {
     (0..world.swarm.members).map(address).collect()
 }
 
-fn tuning(world: &World, number: usize) -> Tuning {
+fn tuning(world: &World, number: usize, level: FeatureLevel) -> Tuning {
     Tuning {
+        level,
         snapshot_after: world.swarm.snapshot_after,
         keep_entries: world.swarm.keep_entries,
         dial: dial(),
@@ -53,7 +54,8 @@ fn tuning(world: &World, number: usize) -> Tuning {
 
 /// Runs until the process is killed.
 pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended {
-    world.trace.note_text(&format!("{} starts", name(number)));
+    let level = world.upgrade.start(&world, number);
+    world.trace.note_text(&format!("{} starts at level {level}", name(number)));
     let options = MemberOptions {
         has_moved: false,
         dir,
@@ -66,7 +68,7 @@ pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended
     };
     let peer = options.peer;
     let incoming = listen().await?;
-    let member = match Member::start_with(options, tuning(&world, number)).await {
+    let member = match Member::start_with(options, tuning(&world, number, level)).await {
         Ok(member) => Arc::new(member),
         Err(error) => {
             world.trace.violation(format!("{} cannot start: {}", name(number), chain(&error)));
@@ -82,9 +84,22 @@ pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended
     let incoming = member.demux(incoming);
     tokio::spawn(async move { server.serve_with_incoming(incoming).await });
     tokio::spawn(follow(Arc::clone(&world), number, member.own_service()));
-    tokio::spawn(register(Arc::clone(&world), number, peer, member.state(), member.service()));
+    tokio::spawn(register(
+        Arc::clone(&world),
+        number,
+        peer,
+        level,
+        member.state(),
+        member.service(),
+    ));
     let mut state = member.state();
-    state.wait_for(|state| matches!(state, MemberState::Failed(_))).await?;
+    let failed = state.wait_for(|state| matches!(state, MemberState::Failed(_))).await?.clone();
+    if matches!(failed, MemberState::Failed(error) if error.is::<Diverged>()) {
+        world.trace.sometimes("a member discarded its history");
+        if !world.is_rolled_back() {
+            world.trace.violation(format!("{} differs from the majority", name(number)));
+        }
+    }
     world.trace.note_text(&format!("{} has failed", name(number)));
     world.member_failed(number);
     // The nemesis restarts the process, as a supervisor would.
@@ -96,6 +111,7 @@ async fn register(
     world: Arc<World>,
     number: usize,
     id: PeerId,
+    level: FeatureLevel,
     mut state: watch::Receiver<MemberState>,
     service: Arc<dyn MetadataService>,
 ) {
@@ -105,7 +121,7 @@ async fn register(
     let (zone, machine) = world.swarm.layout.place(number);
     let register = Command::RegisterPeer(Peer::new(id, address(number), zone, 100));
     let describe = Command::DescribePeer { peer: id, site: Site { machine, ..Site::default() } };
-    for command in [register, describe] {
+    for command in [register, describe].into_iter().filter(|command| command.level() <= level) {
         while service.execute(command.clone()).await.is_err() {
             world.trace.note_text(&format!("{} is not registered yet", name(number)));
             tokio::time::sleep(Duration::from_millis(100)).await;

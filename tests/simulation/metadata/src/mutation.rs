@@ -22,6 +22,10 @@ pub(crate) enum Mutation {
     OddVoters,
     /// Votes are given without regard to machines and zones.
     VotesByPeer,
+    /// Only a member that knows that it leads checks the feature level of a command.
+    LevelUnchecked,
+    /// A leader does not compare its log with those of its followers.
+    ForksIgnored,
 }
 
 impl PlantedBug for Mutation {
@@ -34,6 +38,8 @@ impl PlantedBug for Mutation {
         Self::NoRelay,
         Self::OddVoters,
         Self::VotesByPeer,
+        Self::LevelUnchecked,
+        Self::ForksIgnored,
     ];
 
     fn name(self) -> &'static str {
@@ -46,6 +52,8 @@ impl PlantedBug for Mutation {
             Self::NoRelay => "M25",
             Self::OddVoters => "M22",
             Self::VotesByPeer => "M28",
+            Self::LevelUnchecked => "M50",
+            Self::ForksIgnored => "M51",
         }
     }
 
@@ -70,6 +78,8 @@ impl Mutation {
                 Self::NoRelay => InjectedBug::NoRelay,
                 Self::OddVoters => InjectedBug::OddVoters,
                 Self::VotesByPeer => InjectedBug::VotesByPeer,
+                Self::LevelUnchecked => InjectedBug::LevelUnchecked,
+                Self::ForksIgnored => InjectedBug::ForksIgnored,
             });
         }
     }

@@ -13,6 +13,7 @@ use turmoil::Sim;
 use crate::disk::{DiskMode, NEARLY_FULL};
 use crate::member::name;
 use crate::restore::{Restorer, Task};
+use crate::rollback::Backups;
 use crate::run::folder;
 use crate::world::World;
 
@@ -25,6 +26,7 @@ pub(crate) struct Nemesis {
     /// Members that are down.
     down: Vec<usize>,
     restorer: Restorer,
+    backups: Backups,
 }
 
 /// How a fault is repaired.
@@ -61,8 +63,9 @@ impl Nemesis {
         let rng = Chance::new(world.seed, "nemesis");
         let world = Arc::clone(world);
         let restorer = Restorer::new(&world);
+        let backups = Backups::new(&world);
         let (next, repairs, down) = (Duration::ZERO, Vec::new(), Vec::new());
-        Self { world, rng, next, repairs, down, restorer }
+        Self { world, rng, next, repairs, down, restorer, backups }
     }
 
     /// Injects and repairs the faults that are due.
@@ -83,6 +86,9 @@ impl Nemesis {
         let voted = self.world.take_voted();
         if self.world.faults_are_over() || !self.world.is_formed() {
             return;
+        }
+        if let Err(error) = self.backups.make(&self.world, now) {
+            self.world.trace.violation(format!("cannot copy a disk: {error}"));
         }
         let has_faults = !self.repairs.is_empty();
         match self.restorer.next(&self.world, now, has_faults) {
@@ -112,8 +118,24 @@ impl Nemesis {
         }
     }
 
-    /// Repairs all faults at once.
+    /// Restores all hosts from their backups.
+    pub(crate) fn roll_back(&mut self, sim: &mut Sim<'_>) {
+        self.world.set_rolled_back();
+        for member in 0..self.world.swarm.members {
+            self.kill(sim, member, sim.elapsed() + self.backups.downtime());
+        }
+        if let Err(error) = self.backups.restore(&self.world) {
+            self.world.trace.violation(format!("cannot restore a disk: {error}"));
+        }
+    }
+
+    /// Repairs all faults at once, and finishes the upgrade.
     pub(crate) fn repair_all(&mut self, sim: &mut Sim<'_>) {
+        for member in 0..self.world.swarm.members {
+            if self.world.upgrade.is_old(member) {
+                self.kill(sim, member, sim.elapsed());
+            }
+        }
         for (_, repair) in std::mem::take(&mut self.repairs) {
             self.repair(sim, repair);
         }

@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -15,9 +16,9 @@ use crate::client::Caller;
 use crate::history::REPLICATION;
 use crate::member::{address, addresses};
 use crate::network::dial;
-use crate::replace;
 use crate::single::survive;
 use crate::world::World;
+use crate::{replace, rollback, upgrade};
 
 type Ended = Result<(), Box<dyn Error>>;
 
@@ -48,23 +49,36 @@ pub(crate) async fn run(world: Arc<World>) -> Ended {
     world.trace.note_text("the group is formed");
     world.set_formed();
     tokio::spawn(follow_leader(Arc::clone(&world)));
-    tokio::spawn(watch(Arc::clone(&world), client.clone()));
+    let watching = tokio::spawn(watch(Arc::clone(&world), client.clone()));
     if world.swarm.transfers {
         tokio::spawn(transfer_leadership(Arc::clone(&world)));
     }
     if world.swarm.replaces {
         tokio::spawn(replace::run(Arc::clone(&world)));
     }
-    while world.idle.load(std::sync::atomic::Ordering::Relaxed) < world.swarm.clients {
+    while world.idle.load(Ordering::Relaxed) < world.swarm.clients {
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
     final_reads(&world).await;
     world.set_verified();
-    wait_for_voters(&world, &AdminClient::over(dial(), addresses(&world))).await;
+    let admin = AdminClient::over(dial(), addresses(&world));
+    wait_for_voters(&world, &admin).await;
+    upgrade::finished(&admin).await;
     if let Some(fault) = world.swarm.single_fault {
         survive(&world, fault).await;
     }
+    let before = loop {
+        if let Some(volumes) = rollback::volumes(&client).await {
+            break volumes;
+        }
+    };
     world.set_survived();
+    while !world.is_rolled_back() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+    watching.abort();
+    rollback::check(&world, &before).await;
+    world.is_finished.store(true, Ordering::Relaxed);
     std::future::pending().await
 }
 

@@ -49,7 +49,7 @@ enum Step {
 }
 
 /// What a member had.
-struct OldDisk {
+pub(crate) struct OldDisk {
     member: usize,
     log: Image,
     /// The folder with its snapshots.
@@ -78,7 +78,7 @@ impl Restorer {
             Step::Copy(at) if now >= at => {
                 let members = world.swarm.members as u64;
                 let member = usize::try_from(self.rng.within(0..members)).unwrap_or(0);
-                let copy = OldDisk::of(world, member)?;
+                let copy = OldDisk::of(world, member, "copy")?;
                 (Step::Use(copy, now + self.rng.millis(1000..6000)), Task::None)
             }
             Step::Use(copy, at) if now >= at => (Step::Settle(copy, now), Task::Wait),
@@ -100,21 +100,27 @@ impl Restorer {
         let step = std::mem::replace(&mut self.step, Step::Used(now + CAUGHT_UP));
         let Step::Settle(copy, _) = step else { return Ok(()) };
         world.trace.sometimes("a disk was restored from an older copy");
-        world.trace.note_text(&format!("the disk of {} is restored", name(copy.member)));
-        world.disks[copy.member].restore(copy.log);
-        let folder = folder().join(name(copy.member));
-        fs::remove_dir_all(&folder)?;
-        fs::rename(copy.folder, folder)
+        copy.restore(world)
     }
 }
 
 impl OldDisk {
-    fn of(world: &World, member: usize) -> io::Result<Self> {
+    /// `kind` tells the copies of one member apart.
+    pub(crate) fn of(world: &World, member: usize, kind: &str) -> io::Result<Self> {
         world.trace.note_text(&format!("the disk of {} is copied", name(member)));
         let from = folder().join(name(member));
-        let to = from.with_extension("copy");
+        let to = from.with_extension(kind);
         copy_all(&from, &to)?;
         Ok(Self { member, log: world.disks[member].copy(), folder: to })
+    }
+
+    /// Replaces the disk of its member, which is stopped.
+    pub(crate) fn restore(self, world: &World) -> io::Result<()> {
+        world.trace.note_text(&format!("the disk of {} is restored", name(self.member)));
+        world.disks[self.member].restore(self.log);
+        let folder = folder().join(name(self.member));
+        fs::remove_dir_all(&folder)?;
+        fs::rename(self.folder, folder)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use torus_simulation::Report;
@@ -59,51 +60,62 @@ pub(crate) fn folder() -> PathBuf {
     parent.join(format!("torus-simulate-metadata-{}", std::process::id()))
 }
 
-fn run(world: &Arc<World>, folder: &Path) -> Result<(), String> {
-    let mut sim = build(world, folder);
-    let mut nemesis = Nemesis::new(world);
-    let mut until = |sim: &mut Sim<'_>, end: Duration, done: &mut dyn FnMut() -> bool| {
-        loop {
-            if world.trace.has_failed() || done() {
-                return Ok::<_, String>(true);
-            }
+/// The hosts, and their faults.
+struct Run<'a> {
+    world: &'a World,
+    sim: Sim<'a>,
+    nemesis: Nemesis,
+}
+
+impl Run<'_> {
+    /// Runs until `done`, a violation, or the end of `time`. Returns whether it was not the last.
+    fn until(&mut self, time: Duration, done: impl Fn(&World) -> bool) -> Result<bool, String> {
+        let Self { world, sim, nemesis } = self;
+        let end = sim.elapsed() + time;
+        while !(world.trace.has_failed() || done(world)) {
             if sim.elapsed() >= end {
                 return Ok(false);
             }
             sim.step().map_err(|error| format!("a host ended: {error}"))?;
             entropy::set_clock(sim.elapsed());
             nemesis.act(sim);
-            if world.faults_are_over() {
+            if world.faults_are_over() && !world.is_rolled_back() {
                 nemesis.repair_all(sim);
             }
         }
-    };
-    if !until(&mut sim, FORMING_TIMEOUT, &mut || world.is_formed())? {
-        return Err("the group was not formed".to_owned());
+        Ok(true)
     }
-    let end = sim.elapsed() + world.swarm.fault_time;
-    until(&mut sim, end, &mut || false)?;
+
+    /// As [`until`](Self::until), but the end of `time` is the error `otherwise`.
+    fn expect(
+        &mut self,
+        time: Duration,
+        done: impl Fn(&World) -> bool,
+        otherwise: &str,
+    ) -> Result<(), String> {
+        if self.until(time, done)? { Ok(()) } else { Err(otherwise.to_owned()) }
+    }
+}
+
+fn run(world: &Arc<World>, folder: &Path) -> Result<(), String> {
+    let mut run = Run { world, sim: build(world, folder), nemesis: Nemesis::new(world) };
+    run.expect(FORMING_TIMEOUT, World::is_formed, "the group was not formed")?;
+    run.until(world.swarm.fault_time, |_| false)?;
     world.trace.note_text("all faults are repaired");
     world.end_faults();
-    let end = sim.elapsed() + RECOVERY_TIMEOUT;
-    let verified = until(&mut sim, end, &mut || world.is_verified())?;
-    let end = sim.elapsed() + SINGLE_FAULT_TIMEOUT;
-    let survived = verified && until(&mut sim, end, &mut || world.has_survived())?;
-    let end = sim.elapsed() + RECOVERY_TIMEOUT;
-    let equal = until(&mut sim, end, &mut || are_equal(world))?;
+    run.expect(RECOVERY_TIMEOUT, World::is_verified, "the service did not recover")?;
+    run.expect(SINGLE_FAULT_TIMEOUT, World::has_survived, "the group was not complete again")?;
+    run.expect(RECOVERY_TIMEOUT, are_equal, "the members did not reach the same state")?;
     if world.trace.has_failed() {
         return Ok(());
     }
-    if !verified {
-        return Err("the service did not recover".to_owned());
-    }
-    if !survived {
-        return Err("the group was not complete again".to_owned());
-    }
-    if !equal {
-        return Err("the members did not reach the same state".to_owned());
-    }
     world.history.check(world);
+    if world.swarm.rolls_back {
+        run.nemesis.roll_back(&mut run.sim);
+        let is_finished = |world: &World| world.is_finished.load(Ordering::Relaxed);
+        run.expect(RECOVERY_TIMEOUT, is_finished, "the restored hosts did not recover")?;
+        run.expect(RECOVERY_TIMEOUT, are_equal, "the restored members differ for good")?;
+    }
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use torus_metadata::FeatureLevel;
 use torus_simulation::Chance;
 
 use crate::hosts::Layout;
@@ -32,6 +33,10 @@ pub(crate) struct Swarm {
     /// Whether the disk of a member is restored from an older copy, unless members are replaced: both
     /// at once could lose the only two copies of an entry.
     pub(crate) restores: bool,
+    /// The feature level that the members begin with, if they are upgraded.
+    pub(crate) upgrades_from: Option<FeatureLevel>,
+    /// Whether all hosts are restored from backups at the end.
+    pub(crate) rolls_back: bool,
     /// A fault at the end that the service must survive alone.
     pub(crate) single_fault: Option<SingleFault>,
 }
@@ -61,6 +66,13 @@ impl Swarm {
             swarm.layout = Layout::draw(&rng);
             swarm.members = swarm.layout.members();
             swarm.single_fault = Some(SingleFault::HostLoss);
+        }
+        // Both need the same members from beginning to end. Before level 9, no member knows its machine.
+        let rng = Chance::new(seed, "accidents");
+        if !swarm.replaces && swarm.single_fault != Some(SingleFault::HostLoss) && rng.percent(40) {
+            swarm.upgrades_from = Some(FeatureLevel(*rng.pick(&[8, 8, 9])));
+        } else {
+            swarm.rolls_back = !swarm.replaces && rng.percent(70);
         }
         swarm
     }
@@ -106,6 +118,8 @@ impl Swarm {
                 Some(SingleFault::FullDisk),
             ]),
             restores: rng.percent(50),
+            upgrades_from: None,
+            rolls_back: false,
         }
     }
 }

@@ -14,10 +14,12 @@ use crate::entropy;
 use crate::history::History;
 use crate::mutation::Mutation;
 use crate::swarm::Swarm;
+use crate::upgrade::Upgrade;
 
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) swarm: Swarm,
+    pub(crate) upgrade: Upgrade,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) trace: Trace,
     pub(crate) history: History,
@@ -38,6 +40,9 @@ pub(crate) struct World {
     faults_over: AtomicBool,
     verified: AtomicBool,
     survived: AtomicBool,
+    rolled_back: AtomicBool,
+    /// Whether the checks after the rollback are done.
+    pub(crate) is_finished: AtomicBool,
     /// Number of clients that have finished.
     pub(crate) idle: AtomicUsize,
     processes: AtomicUsize,
@@ -58,6 +63,7 @@ impl World {
             disks: (0..swarm.members)
                 .map(|member| Arc::new(Disk::new(world.clone(), seed, member)))
                 .collect(),
+            upgrade: Upgrade::new(seed, &swarm),
             swarm,
             mutation,
             trace: Trace::new(entropy::now, is_verbose),
@@ -73,6 +79,8 @@ impl World {
             faults_over: AtomicBool::new(false),
             verified: AtomicBool::new(false),
             survived: AtomicBool::new(false),
+            rolled_back: AtomicBool::new(false),
+            is_finished: AtomicBool::new(false),
             idle: AtomicUsize::new(0),
             processes: AtomicUsize::new(0),
         })
@@ -120,6 +128,15 @@ impl World {
         self.survived.store(true, Ordering::Relaxed);
     }
 
+    /// Whether all hosts were restored from backups.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.rolled_back.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_rolled_back(&self) {
+        self.rolled_back.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_member(&self, number: usize, member: &Arc<Member>) {
         lock(&self.members).insert(number, Arc::downgrade(member));
     }
@@ -155,6 +172,9 @@ impl World {
 
     /// Records the events of a revision. All hosts must receive the same ones.
     pub(crate) fn record_events(&self, who: &str, revision: Revision, events: String) {
+        if self.is_rolled_back() {
+            return;
+        }
         let mut revisions = lock(&self.revisions);
         match revisions.get(&revision) {
             Some(known) if *known != events => {
