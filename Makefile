@@ -75,11 +75,13 @@ test-stores: build
 	@tests/scripts/stores-minio
 	@tests/scripts/stores-ransom
 
-# The last release. OLD=folder uses its programs instead of building them.
-RELEASED := ea92ea9
+# The last release, and the one before it. OLD=folder uses the programs in that folder instead of building them.
+RELEASED := 642fb0d
+RELEASED_BEFORE := ea92ea9
 test-upgrade: build
 	@tests/setup test
 	@tests/scripts/upgrade $(or $(OLD),$$(bench/binaries-of $(RELEASED)))
+	@$(if $(OLD),,tests/scripts/upgrade $$(bench/binaries-of $(RELEASED_BEFORE)))
 
 test-csi: build
 	@tests/setup test-csi
