@@ -93,3 +93,58 @@ fn a_peer_that_was_restored_from_an_older_snapshot_catches_up_and_votes_again() 
     cluster.kill9(1);
     cluster.create_volume("last", "16MiB");
 }
+
+/// Writes 2 MiB of one letter, under a new epoch.
+#[track_caller]
+fn overwrite(cluster: &mut Cluster, volume: &str, letter: u8) {
+    let server = cluster.serve(volume);
+    server.connect().unwrap().write_through(0, &vec![letter; 2 << 20]).unwrap();
+    server.stop();
+}
+
+#[test]
+fn hosts_from_backups_of_different_times_agree_on_metadata_and_data() {
+    let options = ClusterOptions { replication: 3, size: "256MiB", ..Default::default() };
+    let mut cluster = Cluster::start(&options);
+    cluster.fill("kept", 2, "a");
+    wait_for_equal_members(&cluster);
+    cluster.kill9_all();
+    let backups = [0, 1].map(|index| cluster.folder().join(format!("backup{index}")));
+    for (index, backup) in backups.iter().enumerate() {
+        run(Path::new("/bin/cp"), [Path::new("-a"), &cluster.data_dir(index), backup], BOUND).success();
+    }
+    cluster.restart_all();
+    cluster.wait_for_health(0);
+    cluster.fill("lost", 2, "b");
+    for _ in 0..3 {
+        overwrite(&mut cluster, "kept", b'b');
+    }
+    wait_for_equal_members(&cluster);
+
+    // The third host keeps the later state, with its blocks and its fences. The new volume gets the ID of the lost one.
+    cluster.kill9_all();
+    for (index, backup) in backups.iter().enumerate() {
+        fs::remove_dir_all(cluster.data_dir(index)).unwrap();
+        fs::rename(backup, cluster.data_dir(index)).unwrap();
+        cluster.restart(index);
+    }
+    cluster.fill("new", 2, "c");
+    cluster.restart(2);
+    wait_until("the loss is an event", BOUND, || {
+        let events = cluster.ctl(&["events"]);
+        if events.stdout.contains("has replaced its metadata") { Ok(()) } else { Err(events) }
+    });
+    let saved = cluster.data_dir(2).join("metadata.discarded");
+    let dump = cluster.ctl(&["metadata", "dump", "--from", saved.to_str().unwrap()]).success();
+    assert!(dump.stdout.contains(r#""lost""#), "{dump}");
+    cluster.assert_filled("kept", 2, "a");
+    overwrite(&mut cluster, "kept", b'd');
+    cluster.ctl_within(BOUND, &["wait", "--healthy"]).success();
+
+    // It leads, and a majority needs it.
+    cluster.ctl(&["member", "transfer-leader", &cluster.address(2)]).success();
+    cluster.kill9(0);
+    assert_eq!(cluster.volumes(), ["kept", "new"]);
+    cluster.assert_filled("kept", 2, "d");
+    cluster.assert_filled("new", 2, "c");
+}
