@@ -22,6 +22,7 @@ mod place;
 mod port;
 mod privacy;
 mod registration;
+mod restart;
 mod run;
 mod site;
 mod size;

@@ -68,7 +68,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     if let Some(data) = Arc::into_inner(data) {
         data.shutdown(DRAIN_TIMEOUT / 3);
     }
-    result.map_err(advice::with_advice)
+    result.map_err(advice::with_advice).map_err(crate::restart::unless_mended)
 }
 
 async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Result<(), Failure> {
