@@ -153,6 +153,7 @@ pub(crate) fn group_status() -> GroupStatus {
         known_level: FeatureLevel::OWN,
         version: "0.1.0".to_owned(),
         clock_ms: 0,
+        undecided: Vec::new(),
         certificates: [].into(),
     }
 }

@@ -111,7 +111,8 @@ fn hosts_from_backups_of_different_times_agree_on_metadata_and_data() {
     cluster.kill9_all();
     let backups = [0, 1].map(|index| cluster.folder().join(format!("backup{index}")));
     for (index, backup) in backups.iter().enumerate() {
-        run(Path::new("/bin/cp"), [Path::new("-a"), &cluster.data_dir(index), backup], BOUND).success();
+        run(Path::new("/bin/cp"), [Path::new("-a"), &cluster.data_dir(index), backup], BOUND)
+            .success();
     }
     cluster.restart_all();
     cluster.wait_for_health(0);

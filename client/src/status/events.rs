@@ -57,9 +57,10 @@ impl Events {
 /// Incidents are stored with their kind alone, also by older versions.
 fn severity(kind: &str) -> Severity {
     match kind {
-        "data-lost" | "full" => Severity::Critical,
+        "data-lost" | "changes-lost" | "full" => Severity::Critical,
         "peer-lost"
         | "majority-lost"
+        | "metadata-differed"
         | "copies-missing"
         | "damage-found"
         | "nearly-full"

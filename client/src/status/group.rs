@@ -68,6 +68,9 @@ pub struct Member {
     /// The clock of its host.
     #[serde(skip)]
     pub clock_ms: Option<u64>,
+    /// Its metadata differs from that of others, and no majority says which is right.
+    #[serde(skip)]
+    pub differs: bool,
     /// The certificates that it shows to browsers and NBD clients, by their names.
     #[serde(skip)]
     pub certificates: BTreeMap<String, Lifetime>,
@@ -233,6 +236,7 @@ impl Member {
             feature_level: own.map(|own| own.known_level.0),
             version: own.map(|own| own.version.clone()).filter(|version| !version.is_empty()),
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
+            differs: status.undecided.contains(&member.node),
             certificates: own.map(|own| own.certificates.clone()).unwrap_or_default(),
         }
     }

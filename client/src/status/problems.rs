@@ -89,6 +89,8 @@ pub enum ProblemCode {
     SnapshotOverdue,
     /// A peer is far behind with the metadata.
     PeerBehind,
+    /// Peers have different metadata, and no majority says which is right.
+    MetadataDiffers,
     /// A scheduled snapshot, a backup, a restore, an import or a mirror fails, and is tried again.
     JobFailing,
     /// A peer cannot open a backup store that a schedule or a job needs.

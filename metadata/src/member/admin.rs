@@ -189,6 +189,7 @@ impl Admin {
             known_level: self.0.tuning.level,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
+            undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),
         })
     }

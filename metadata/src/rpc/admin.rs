@@ -138,6 +138,10 @@ pub struct GroupStatus {
     #[n(21)]
     #[cbor(default)]
     pub clock_ms: u64,
+    /// On the leader: members whose states differ from each other, while no majority says which is right.
+    #[n(22)]
+    #[cbor(default)]
+    pub undecided: Vec<NodeId>,
     /// The certificates that it shows to browsers and NBD clients, by their names.
     #[n(24)]
     #[cbor(default)]

@@ -54,6 +54,7 @@ impl Admin {
             voters_max: machine.state.group.voters_max,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
+            undecided: Vec::new(),
             certificates: torus_dial::expiry::served(),
         })
     }

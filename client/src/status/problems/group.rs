@@ -47,6 +47,18 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
                        that began it";
         add(ProblemCode::VotersChanging, message.to_owned());
     }
+    let differing = group.members.iter().filter(|member| member.differs);
+    let differing: Vec<_> = differing.map(|member| daemon(member).to_string()).collect();
+    if !differing.is_empty() {
+        let peers = differing.join(", ");
+        let task = "start the voters that are down, or add a third daemon";
+        add(
+            ProblemCode::MetadataDiffers,
+            format!(
+                "the peers {peers} have different metadata, and no majority says which is right: {task}"
+            ),
+        );
+    }
     let members = group.members.iter().map(|member| (&*member.address, member.role.votes()));
     if let Some(message) = no_spare_voter(members) {
         add(ProblemCode::NoSpareVoter, message);
