@@ -1,13 +1,17 @@
-//! Lets one request at a time replace or delete a block, while other blocks are not affected.
+//! Lets one request at a time replace or delete a block, while other blocks are not affected. Counts the blocks that
+//! repairs are adding, so that two of them do not both take the last room.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use parking_lot::{Condvar, Mutex};
 use torus_blockstore::BlockRef;
 
+use crate::Usage;
+
 #[derive(Default)]
 pub(super) struct Claims {
-    claimed: Mutex<BTreeSet<BlockRef>>,
+    /// With whether the request has taken room.
+    claimed: Mutex<BTreeMap<BlockRef, bool>>,
     released: Condvar,
 }
 
@@ -20,9 +24,24 @@ pub(super) struct Claim<'a> {
 impl Claims {
     /// Waits until no other request has the block.
     pub(super) fn claim(&self, block: BlockRef) -> Claim<'_> {
-        let is_taken = |claimed: &mut BTreeSet<BlockRef>| !claimed.insert(block);
-        self.released.wait_while(&mut self.claimed.lock(), is_taken);
+        let mut claimed = self.claimed.lock();
+        self.released.wait_while(&mut claimed, |claimed| claimed.contains_key(&block));
+        claimed.insert(block, false);
         Claim { claims: self, block }
+    }
+}
+
+impl Claim<'_> {
+    /// Takes room for one block, unless the store `is_full` with those that other requests are adding. One that is
+    /// stored already may count twice until its request is done.
+    pub(super) fn take_room(&self, usage: impl Fn() -> Usage, is_full: fn(&Usage) -> bool) -> bool {
+        let mut claimed = self.claims.claimed.lock();
+        // Under the lock, or a request could end in between and not count at all.
+        let mut usage = usage();
+        usage.used_blocks += claimed.values().filter(|has_room| **has_room).count() as u64;
+        let has_room = !is_full(&usage);
+        claimed.insert(self.block, has_room);
+        has_room
     }
 }
 

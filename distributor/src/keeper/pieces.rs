@@ -6,7 +6,7 @@ use torus_blockstore::{BlockRef, BlockState, Seal};
 use torus_metadata::RingVersion;
 
 use super::{Due, Keeper};
-use crate::{Refusal, Response};
+use crate::{Refusal, Response, Usage};
 
 impl Keeper {
     /// The names of the local copy and the local pieces of a block.
@@ -33,10 +33,8 @@ impl Keeper {
         may_use_reserve: bool,
         data: &[u8],
     ) -> Result<(Response, Due), Refusal> {
-        let _claim = self.claims.claim(name.whole());
-        let usage = self.usage();
-        let is_full =
-            if may_use_reserve { usage.is_half_of_reserve_used() } else { usage.is_full() };
+        let claim = self.claims.claim(name.whole());
+        let is_full = if may_use_reserve { Usage::is_half_of_reserve_used } else { Usage::is_full };
         let before = self.store.state(name);
         match before {
             Some(kept) if self.is_good(name) => {
@@ -45,7 +43,7 @@ impl Keeper {
                     .ok_or(Refusal::Sealed);
             }
             None if self.deleted.lock().contains(name.whole()) => return Err(Refusal::Deleted),
-            None if is_full => return Err(Refusal::Full),
+            None if !claim.take_room(|| self.usage(), is_full) => return Err(Refusal::Full),
             _ => {}
         }
         self.store.put_piece(name, seal, data).map_err(|error| self.refuse(error))?;

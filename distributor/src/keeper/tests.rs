@@ -232,6 +232,28 @@ fn only_writers_can_use_the_reserve() {
 }
 
 #[test]
+fn two_repairs_at_once_do_not_both_take_the_last_room() {
+    let store = FaultyStore::new(8);
+    let keeper = Keeper::new(Arc::clone(&store) as _, Arc::new(FenceTable::in_memory()));
+    for index in 1..=5 {
+        check(&keeper, put_at(index, 0), expect!["Done AfterSync"]);
+    }
+    let (done, results) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        let slow_disk = store.put_lock.lock();
+        for index in [6, 7] {
+            let (keeper, done) = (&keeper, done.clone());
+            scope.spawn(move || done.send(keeper.execute(put_at(index, 0)).map(drop)));
+        }
+        let first = results.recv_timeout(std::time::Duration::from_secs(30));
+        drop(slow_disk);
+        assert_eq!(first, Ok(Err(crate::Refusal::Full)));
+    });
+    assert_eq!(results.recv(), Ok(Ok(())));
+    assert_eq!(keeper.usage().free_blocks(), 2);
+}
+
+#[test]
 fn the_last_quarter_of_the_reserve_is_for_checkpoints() {
     // Ten of forty blocks are the reserve. Two are its last quarter.
     let store = FaultyStore::new(40);

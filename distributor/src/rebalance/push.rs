@@ -9,7 +9,7 @@ use torus_metadata::Healing;
 use super::context::Context;
 use super::plan::Step;
 use crate::keeper::REPAIR_EPOCH;
-use crate::{PeerError, Refusal, Request, Usage};
+use crate::{PeerError, Peers, Refusal, Request, Response, Usage};
 
 /// How long a peer gets no pieces after its disk has refused one, perhaps because their table cannot grow.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
@@ -53,19 +53,36 @@ pub(super) async fn move_one(
     step: Step,
     urgency: Urgency,
 ) -> bool {
-    let send =
-        |peer| paced(&context, seal.length.into(), urgency, send_now(&context, block, seal, peer));
+    let block_size = context.keeper.usage().geometry.block_size;
+    let send = |peer| send_now(&context, block, seal, peer);
+    let bytes = seal.length.into();
     match step {
         Step::Push(peer) if !urgency.fits(context.peers.usage(peer)) => {
             tracing::debug!(%block, %peer, "cannot push a block to a full peer");
             false
         }
-        Step::Push(peer) => send(peer).await,
+        Step::Push(peer) => {
+            let fits = still_fits(&*context.peers, peer, urgency, block_size);
+            paced(&context, bytes, urgency, async { fits.await && send(peer).await }).await
+        }
         Step::Settle(peer) => {
             let seal_request = Request::Seal { block, epoch: REPAIR_EPOCH, seal };
             // The peer already has a copy, so it needs no additional space.
-            context.peers.request(peer, seal_request).await.is_ok() || send(peer).await
+            context.peers.request(peer, seal_request).await.is_ok()
+                || paced(&context, bytes, urgency, send(peer)).await
         }
+    }
+}
+
+/// Whether a peer has room for a move now. It defends only its reserve itself, and its last report lacks what other peers
+/// have sent since. So it takes at most the moves in flight beyond the limit of one that can wait.
+async fn still_fits(peers: &dyn Peers, peer: PeerId, urgency: Urgency, block_size: u32) -> bool {
+    if !matches!(urgency, Urgency::Cooling | Urgency::CanWait) {
+        return true;
+    }
+    match peers.request(peer, Request::Status).await {
+        Ok(Response::Status(status)) => urgency.fits(Some(Usage::of(&status, block_size))),
+        _ => false,
     }
 }
 
@@ -148,6 +165,32 @@ pub(super) async fn deliver(
                 context.refusing.lock().insert(peer, Instant::now() + REFUSAL_BACKOFF);
             }
             false
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::BlockStore;
+
+    use super::*;
+    use crate::TcpPeers;
+    use crate::testing::{BLOCK_SIZE, CLUSTER, Cluster, block, eventually, peer};
+
+    #[tokio::test]
+    async fn a_move_that_can_wait_sees_what_others_have_just_sent() {
+        // Two of eight blocks are the reserve, so four make it nearly full.
+        let cluster = Cluster::with_capacity(1, 1, 1, 8).await;
+        let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, None, cluster.view.peers());
+        eventually("the peer is up", || peers.is_up(peer(1))).await;
+        for index in 0..4 {
+            assert!(still_fits(&peers, peer(1), Urgency::Cooling, BLOCK_SIZE).await);
+            cluster.nodes[0].store.put(block(index), b"x").unwrap();
+        }
+        for (urgency, fits) in
+            [(Urgency::Cooling, false), (Urgency::CanWait, false), (Urgency::Normal, true)]
+        {
+            assert_eq!(still_fits(&peers, peer(1), urgency, BLOCK_SIZE).await, fits);
         }
     }
 }
