@@ -267,9 +267,23 @@ impl Ring {
             return Ok(());
         };
         // A dead host must not prevent new volumes. Their data keeps its copies until it is back.
+        self.with_all_present().check_code(&coding)
+    }
+
+    /// The same for a new volume, from feature level 10 on. A dead disk must not prevent it: like the other volumes of its
+    /// class, it has fewer copies until the disk is back or replaced.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn check_new_classes(&self, classes: &Classes, copies: u32) -> Result<(), Refusal> {
+        let check = |ring: &Self| ring.check_classes(classes, copies, None);
+        check(self).or_else(|_| check(&self.with_all_present()))
+    }
+
+    fn with_all_present(&self) -> Self {
         let mut whole = self.clone();
         whole.members.iter_mut().for_each(|member| member.is_away = false);
-        whole.check_code(&coding)
+        whole
     }
 
     /// Checks that the class of a layout has as many peers and hosts for its copies as the whole ring has.

@@ -83,7 +83,7 @@ fn of_mixture(Metadata { ring, volumes, .. }: &Metadata) -> Option<Problem> {
 }
 
 fn of_defaults(Metadata { ring, defaults, .. }: &Metadata) -> Option<Problem> {
-    let refusal = ring.check_classes(&defaults.classes, ring.replication, None).err()?;
+    let refusal = ring.check_new_classes(&defaults.classes, ring.replication).err()?;
     Some(ProblemCode::DefaultsUnusable.problem(format!("new volumes cannot get the defaults, because {refusal}: add disks, or change them with 'torusctl cluster set'")))
 }
 
