@@ -114,9 +114,14 @@ impl Device {
         self.is_outdated.load(Ordering::Relaxed) || self.volume.is_lost()
     }
 
-    /// Where the next process can [resume](crate::Devices::resume) it; `None` if it [is lost](Self::is_lost).
+    /// Waits until the volume is taken from this process, so that none of its users can go on.
+    pub async fn taken(&self) {
+        self.volume.taken().await;
+    }
+
+    /// Where the next process can [resume](crate::Devices::resume) it; `None` if its user is outdated.
     pub fn position(&self) -> Option<Position> {
-        let tenure = self.volume.tenure().filter(|_| !self.is_lost())?;
+        let tenure = self.volume.tenure().filter(|_| !self.is_outdated.load(Ordering::Relaxed))?;
         Some(Position { volume: self.id, tenure })
     }
 

@@ -138,23 +138,23 @@ impl Opener {
         }
     }
 
-    /// Opens a volume that has failed, if its users can go on.
+    /// Opens a volume that has failed, if its users can go on. Otherwise returns the content of [`State::Lost`].
     async fn open_again(
         &self,
         name: &str,
         failed: &Volume,
         was_handed_over: bool,
-    ) -> Option<Volume> {
+    ) -> Result<Volume, Option<Tenure>> {
         // Without a journal, acknowledged writes may be lost. A snapshot fails only when it is deleted.
         if self.options.journal.is_none() || failed.is_snapshot() {
-            return None;
+            return Err(None);
         }
         let (mut last, began) = (String::new(), Instant::now());
         loop {
             let handed_over = was_handed_over.then(|| failed.epoch());
             let options = Options { handed_over, must_be_whole: false, ..self.options.clone() };
             let error = match open_again(self.services.clone(), failed, options).await {
-                Ok(volume) => return Some(volume),
+                Ok(volume) => return Ok(volume),
                 Err(error) => error,
             };
             if self.options.is_shared
@@ -171,7 +171,8 @@ impl Opener {
                     error = line,
                     "cannot continue; clients must reconnect"
                 );
-                return None;
+                let tenure = handed_over.map_or(Tenure::Writer(failed.epoch()), Tenure::HandedOver);
+                return Err((!matches!(error, OpenError::Outdated { .. })).then_some(tenure));
             }
             if line != last {
                 tracing::warn!(volume = name, error = line, "cannot open the volume again yet");
@@ -205,8 +206,8 @@ enum State {
     Open(Arc<Volume>),
     /// It was handed to another client, in this epoch.
     HandedOver(Epoch),
-    /// Its users cannot go on.
-    Lost,
+    /// Its users cannot go on. With a tenure, they may in a process that has, for example, valid credentials.
+    Lost(Option<Tenure>),
 }
 
 /// An open volume. It is closed in the background if it is dropped.
@@ -228,7 +229,7 @@ impl ReopeningVolume {
     pub(crate) fn volume(&self) -> Option<Arc<Volume>> {
         match &*self.state.borrow() {
             State::Open(volume) => Some(Arc::clone(volume)),
-            State::HandedOver(_) | State::Lost => None,
+            State::HandedOver(_) | State::Lost(_) => None,
         }
     }
 
@@ -239,7 +240,7 @@ impl ReopeningVolume {
             match &*state.borrow_and_update() {
                 State::Open(volume) => return Some(Arc::clone(volume)),
                 State::HandedOver(_) => self.is_needed.send_replace(true),
-                State::Lost => return None,
+                State::Lost(_) => return None,
             };
             state.changed().await.ok()?;
         }
@@ -247,10 +248,17 @@ impl ReopeningVolume {
 
     /// Whether its users cannot go on.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*self.state.borrow(), State::Lost)
+        matches!(*self.state.borrow(), State::Lost(_))
     }
 
-    /// `None` if its users cannot go on.
+    /// Waits until it has no [tenure](Self::tenure).
+    pub(crate) async fn taken(&self) {
+        if self.state.clone().wait_for(|state| matches!(state, State::Lost(None))).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// `None` if its users cannot go on in any process.
     pub(crate) fn tenure(&self) -> Option<Tenure> {
         match &*self.state.borrow() {
             State::Open(volume) => Some(match volume.taken_ms() {
@@ -258,7 +266,7 @@ impl ReopeningVolume {
                 None => Tenure::Writer(volume.epoch()),
             }),
             State::HandedOver(epoch) => Some(Tenure::HandedOver(*epoch)),
-            State::Lost => None,
+            State::Lost(tenure) => *tenure,
         }
     }
 
@@ -368,15 +376,18 @@ async fn keep(
             if closed.is_ok() {
                 handover::step_back(view, volume.id()).await;
                 if let Some(again) = opener.idle(&volume, is_needed.subscribe()).await {
-                    return Some(again);
+                    return Ok(again);
                 }
             }
             opener.open_again(&name, &volume, closed.is_ok()).await
         };
         let Some(again) = closing.run_until_cancelled(opening).await else { return closed };
-        let Some(again) = again else {
-            state.send_replace(State::Lost);
-            return closed;
+        let again = match again {
+            Ok(again) => again,
+            Err(tenure) => {
+                state.send_replace(State::Lost(tenure));
+                return closed;
+            }
         };
         if closed.is_err() {
             tracing::info!(volume = name, "opened again; its users go on");

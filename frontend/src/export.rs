@@ -38,6 +38,21 @@ impl VolumeExport {
         }
         &self.device
     }
+
+    /// NBD states the size only in the handshake, and QEMU refuses to grow a disk beyond it (`nbd_co_truncate` in its `block/nbd.c`).
+    async fn grown(&self) {
+        if !self.reconnects_on_grow {
+            return std::future::pending().await;
+        }
+        self.device.grown_beyond(self.info.size).await;
+        tracing::info!(
+            volume = self.device.name(),
+            "the volume has grown, so its client must connect again"
+        );
+        if let Some(client) = &self.remembered {
+            client.expect_back();
+        }
+    }
 }
 
 pub(crate) async fn release(device: &Device) {
@@ -140,18 +155,16 @@ impl Export for VolumeExport {
         }
     }
 
-    /// NBD states the size only in the handshake, and QEMU refuses to grow a disk beyond it (`nbd_co_truncate` in its `block/nbd.c`).
     async fn outdated(&self) {
-        if !self.reconnects_on_grow {
-            return std::future::pending().await;
-        }
-        self.device.grown_beyond(self.info.size).await;
-        tracing::info!(
-            volume = self.device.name(),
-            "the volume has grown, so its client must connect again"
-        );
-        if let Some(client) = &self.remembered {
-            client.expect_back();
+        let watching = async {
+            if let Some(user) = &self.user {
+                user.note_when_taken(&self.device).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = watching => {}
+            () = self.grown() => {}
         }
     }
 

@@ -187,6 +187,19 @@ impl User {
         });
     }
 
+    /// Waits until the volume is taken from this server. The client's requests fail then, and must not succeed on a new connection.
+    pub(crate) async fn note_when_taken(&self, device: &Device) {
+        device.taken().await;
+        if let Some(client @ Client::Process(_)) = self.joined.get().copied() {
+            self.losses.change(device.id(), |users| users.outdated.insert(client));
+            tracing::warn!(
+                volume = device.name(),
+                ?client,
+                "a client has lost its volume; restart it"
+            );
+        }
+    }
+
     pub(crate) fn disconnected(&self) {
         self.has_disconnected.store(true, Ordering::Relaxed);
     }

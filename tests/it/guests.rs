@@ -247,6 +247,21 @@ fn only_the_guest_that_has_lost_writes_gets_errors() {
 }
 
 #[test]
+fn a_guest_that_has_lost_its_volume_gets_errors_after_a_crash_too() {
+    let mut cluster = single();
+    cluster.create_volume("vm", "1MiB");
+    let (mut server, mut old) = (serve_guests(&mut cluster), Qemu::connect(&cluster));
+    assert!(old.run("write -P 7 0 4k"));
+    cluster.ctl_line("volume evict vm").success();
+    wait_for_line(&server, "a client has lost its volume");
+    let mut new = Qemu::start(&cluster, "new", "reconnect-delay=20");
+    assert!(new.run("write -P 8 0 4k"));
+    server.kill9();
+    let _server = serve_guests(&mut cluster);
+    assert!(!old.run("read 0 4k") && new.run("read -P 8 0 4k"));
+}
+
+#[test]
 fn a_restart_does_not_undo_the_eviction_of_an_idle_guest() {
     let mut cluster = single();
     cluster.create_volume("vm", "1MiB");
