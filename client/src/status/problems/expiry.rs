@@ -97,8 +97,25 @@ mod tests {
     #[test]
     fn an_end_is_announced_before_and_after_it() {
         check(75, expect![""]);
-        check(76, expect![""]);
-        check(90, expect![""]);
-        check(104, expect![""]);
+        check(
+            76,
+            expect![[r#"
+            certificate-expiring: the certificate http-tls/server-cert.pem of peer 2 (127.0.0.1:40002) will expire at 1970-04-01T00:00:00Z
+            credentials-expiring: the credentials of operator/ann will expire at 1970-04-01T00:00:00Z
+        "#]],
+        );
+        check(
+            90,
+            expect![[r#"
+            certificate-expired: the certificate http-tls/server-cert.pem of peer 2 (127.0.0.1:40002) expired at 1970-04-01T00:00:00Z
+            credentials-expired: the credentials of operator/ann expired at 1970-04-01T00:00:00Z
+        "#]],
+        );
+        check(
+            104,
+            expect![[r#"
+            certificate-expired: the certificate http-tls/server-cert.pem of peer 2 (127.0.0.1:40002) expired at 1970-04-01T00:00:00Z
+        "#]],
+        );
     }
 }

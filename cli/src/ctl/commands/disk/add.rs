@@ -326,7 +326,9 @@ mod tests {
             dir: "/srv/a".into(),
             mount: Some(mount(2)),
             keys: None,
+            identity: None,
             peer: None,
+            displaced: None,
         };
         let found = check_place(Path::new(dir), &mount(device), &mount(1), &[&other], is_shared);
         expected.assert_eq(&found.err().unwrap_or_else(|| "accepted".to_owned()));

@@ -39,11 +39,11 @@ pub(super) struct Disk {
     /// The keys of the cluster in the directory.
     pub(super) keys: Option<String>,
     /// The peer that the directory names.
-    identity: Option<PeerId>,
+    pub(super) identity: Option<PeerId>,
     /// `None`: it is not in the cluster.
     pub(super) peer: Option<Daemon>,
     /// The peer that the configuration is for, if the directory has the data of another.
-    displaced: Option<Daemon>,
+    pub(super) displaced: Option<Daemon>,
 }
 
 impl Host {

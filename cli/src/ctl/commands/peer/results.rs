@@ -110,8 +110,8 @@ mod tests {
             };
             removed(result).text.lines().last().unwrap().to_owned()
         };
-        expect![""].assert_eq(&advice(Vec::new()));
-        expect![""].assert_eq(&advice(metadata(&[1, 2]).daemons().split_off(2)));
+        expect!["To do: stop its daemon, and keep its data directory until 'torusctl status' says that the cluster is healthy"].assert_eq(&advice(Vec::new()));
+        expect!["To do: keep its daemon running until then, as it may have the last writes to those volumes"].assert_eq(&advice(metadata(&[1, 2]).daemons().split_off(2)));
     }
 
     #[test]
