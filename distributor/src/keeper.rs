@@ -360,7 +360,7 @@ impl Keeper {
 
     fn put(&self, block: BlockRef, epoch: Epoch, data: &Bytes) -> Result<(Response, Due), Refusal> {
         let _admitted = self.admit(block.volume, epoch)?;
-        let _claim = self.claims.claim(block);
+        let claim = self.claims.claim(block);
         if data.len() > self.store.geometry().block_size as usize {
             return Err(Refusal::Invalid);
         }
@@ -378,7 +378,9 @@ impl Keeper {
             None if epoch == REPAIR_EPOCH && self.deleted.lock().contains(block) => {
                 return Err(Refusal::Deleted);
             }
-            None if epoch == REPAIR_EPOCH && self.usage().is_full() => return Err(Refusal::Full),
+            None if epoch == REPAIR_EPOCH && !claim.take_room(|| self.usage(), Usage::is_full) => {
+                return Err(Refusal::Full);
+            }
             _ => {}
         }
         self.deleted.lock().remove(block);
