@@ -3,20 +3,19 @@
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::chain;
-use torus_client::Failure;
 use torus_client::address::Address;
-use torus_metadata::{AdminClient, AdminError, GroupMember, MetadataService, NodeId, Queries};
+use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus, NodeId};
 use torus_raft::{RaftNode, Response, SnapshotWriter, StateMachine};
 use uuid::Uuid;
 
 use crate::metadata_disk::METADATA_DIR;
 use crate::options::Options;
-use crate::registration::{RETRY, answered};
+use crate::registration::RETRY;
 
 /// Time for another daemon to answer at an address of this one.
 const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,6 +81,7 @@ pub(crate) struct Place {
     pub(crate) listen: Option<Address>,
     pub(crate) fit: Fit,
     dir: PathBuf,
+    join: Vec<Address>,
     membership: Option<Membership>,
 }
 
@@ -112,7 +112,14 @@ impl Place {
                 }
             }
         };
-        Self { address, listen, fit, dir: options.data_dir.clone(), membership }
+        Self {
+            address,
+            listen,
+            fit,
+            dir: options.data_dir.clone(),
+            join: options.join.clone(),
+            membership,
+        }
     }
 
     /// Whether the size and the class in the configuration are meant for another disk.
@@ -122,9 +129,7 @@ impl Place {
 
     /// Fails if this peer runs already, or if it is configured as a peer of another host.
     pub(crate) async fn check_identity(&self) -> Result<(), PlaceError> {
-        let Some(own) = self.membership.as_ref().filter(|_| self.fit != Fit::Own) else {
-            return Ok(());
-        };
+        let Some(own) = &self.membership else { return Ok(()) };
         if self.who_is_at(&own.address).await == Answer::SamePeer {
             return Err(self.copy_of(&own.address));
         }
@@ -153,31 +158,46 @@ impl Place {
     }
 
     /// After a move, waits until the group has the new address. The peer must not register before, as the group may refuse.
-    pub(crate) async fn settle(&self, metadata: &Arc<dyn MetadataService>) -> Result<(), Failure> {
+    /// The members are asked directly, because a refused one gets no entries, and so answers no queries.
+    pub(crate) async fn settle(&self) -> Result<(), PlaceError> {
         let Some(own) = self.membership.as_ref().filter(|_| self.fit == Fit::Moved) else {
             return Ok(());
         };
         let mut taken_since = None;
         loop {
-            let members = answered(async || metadata.group().await).await?.members;
-            let is_here = |member: &&GroupMember| member.address == self.address.as_str();
-            match members.iter().find(is_here).map(|member| member.node) {
-                Some(node) if node == own.node => return Ok(()),
-                _ if members.iter().all(|member| member.node != own.node) => {
-                    return Err(
-                        PlaceError::Removed { dir: self.dir.clone(), node: own.node }.into()
-                    );
-                }
-                Some(owner) => {
-                    if taken_since.get_or_insert_with(Instant::now).elapsed() > TAKEN_TIMEOUT {
-                        return Err(self.taken_by(own, owner).into());
+            if let Some(GroupStatus { node: witness, members, .. }) = self.newest_status(own).await
+            {
+                let is_here = |member: &&GroupMember| member.address == self.address.as_str();
+                match members.iter().find(is_here).map(|member| member.node) {
+                    Some(node) if node == own.node => return Ok(()),
+                    // What only this member knows may be outdated.
+                    _ if witness == own.node => {}
+                    _ if members.iter().all(|member| member.node != own.node) => {
+                        return Err(PlaceError::Removed { dir: self.dir.clone(), node: own.node });
                     }
+                    Some(owner) => {
+                        if taken_since.get_or_insert_with(Instant::now).elapsed() > TAKEN_TIMEOUT {
+                            return Err(self.taken_by(own, owner));
+                        }
+                    }
+                    // The member says in the log why it waits.
+                    None => {}
                 }
-                // The member says in the log why it waits.
-                None => {}
             }
             sleep(RETRY).await;
         }
+    }
+
+    /// The status of the member that has applied most, and preferably not of this one.
+    async fn newest_status(&self, own: &Membership) -> Option<GroupStatus> {
+        let others = own.others.iter().map(|(_, address)| address);
+        let ask = |at: &Address| {
+            let at = at.to_string();
+            async move { timeout(OTHER_TIMEOUT, AdminClient::own_status(&at)).await.ok()?.ok() }
+        };
+        let answers = join_all(others.chain(&self.join).chain([&self.address]).map(ask)).await;
+        let answers = answers.into_iter().flatten().filter(|it| it.cluster == own.cluster);
+        answers.max_by_key(|it| (it.applied, it.node != own.node))
     }
 
     async fn who_is_at(&self, address: &Address) -> Answer {

@@ -94,7 +94,7 @@ impl PeerOptions {
 }
 
 /// Calls the metadata service until it answers.
-pub(crate) async fn answered<T>(
+async fn answered<T>(
     mut call: impl AsyncFnMut() -> Result<T, MetadataError>,
 ) -> Result<T, Refusal> {
     loop {

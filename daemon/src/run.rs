@@ -271,7 +271,7 @@ async fn run_member(
             MemberState::Running { cluster, .. } => {
                 if let Some(options) = options.take() {
                     let open = async {
-                        place.settle(&member.service()).await?;
+                        place.settle().await?;
                         storage.open(options, cluster, member.own_service(), &data.next()).await
                     };
                     tokio::select! {

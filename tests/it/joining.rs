@@ -107,6 +107,12 @@ fn cloned_hosts_do_not_replace_each_other() {
     let mut moved = start_copy(&original, "moved", &["--moved-from", &cluster.address(0)]);
     assert_eq!(moved.wait(BOUND), FAILURE, "{}", moved.log());
     assert!(moved.log().contains("is the same peer as this one"), "{}", moved.log());
+    // Without --peer-address, it would use the address of the original.
+    let mut command = Command::new(binary("torusd"));
+    command.arg("--data-dir").arg(original.with_file_name("copy")).args(["--size", "64MiB"]);
+    let mut plain = Process::start("plain", &mut command, &cluster.folder().join("plain.log"));
+    assert_eq!(plain.wait(BOUND), FAILURE, "{}", plain.log());
+    assert!(plain.log().contains("is the same peer as this one"), "{}", plain.log());
     assert_alone(&cluster);
     cluster.serve("disk").stop();
     assert_eq!(cluster.ctl(&["health"]).code, 0);

@@ -114,7 +114,7 @@ fn a_move_to_the_address_of_another_peer_is_refused_and_leaves_no_trace() {
     cluster.set_size("64MiB");
     cluster.restart(2);
     cluster.restart(elsewhere);
-    cluster.wait_for_health(0);
+    cluster.wait_for_peers(4);
     // The store would not open with its former size if it had grown.
     assert_eq!(registrations(&cluster), before);
     // The peer that has tried to move votes for its host, so now the metadata needs it.

@@ -192,7 +192,7 @@ mod tests {
     const HEAD: &str = "# Metrics
 
 What `/metrics` of each daemon has. [Monitoring](monitoring.md) says how to use it. This table comes from the code:
-`UPDATE_EXPECT=1 cargo test --release -p torus-cli metrics` writes it.
+`UPDATE_EXPECT=1 cargo test --release -p torus-daemon --lib metrics` writes it.
 
 All daemons show the same `cluster`, `class`, `peer`, `credentials`, `volume` and `mirror` metrics, so take their `max`, and no `sum`.
 The others are about the daemon that answers.
