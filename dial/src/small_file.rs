@@ -26,6 +26,18 @@ pub fn text_from(source: impl Read) -> io::Result<String> {
     decode(&bytes_from(source, SIZE_MAX)?)
 }
 
+/// Like [`read_text`], for a PEM file, which may have any bytes around its sections.
+///
+/// # Errors
+/// If it cannot be read, or is larger.
+pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    read(path, SIZE_MAX).map(decode_pem)
+}
+
+fn decode_pem(bytes: Vec<u8>) -> Vec<u8> {
+    decode(&bytes).map_or(bytes, String::into_bytes)
+}
+
 /// The text in UTF-8, or in UTF-16 with a byte order mark, as programs of Windows save it. The mark is no part of the text.
 /// Line endings stay as they are.
 ///
@@ -86,6 +98,12 @@ mod tests {
         for bytes in [&b"\xe4"[..], b"\xff\xfea", b"\xff\xfe\0\xd8"] {
             assert_eq!(text_from(bytes).unwrap_err().kind(), ErrorKind::InvalidData);
         }
+    }
+
+    #[test]
+    fn a_pem_file_may_have_comments_in_any_encoding() {
+        assert_eq!(decode_pem(b"M\xfcller\n-----".to_vec()), b"M\xfcller\n-----");
+        assert_eq!(decode_pem(b"\xff\xfe-\0".to_vec()), b"-");
     }
 
     #[test]
