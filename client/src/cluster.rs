@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::address::Address;
 use crate::advice::{denied, failed, refused};
-use crate::connection::{Connection, find_member, warning_about};
+use crate::connection::{Connection, Reached, find_member};
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
 use crate::name::id_in;
@@ -44,8 +44,8 @@ const OTHER_CLUSTER: &str = "the addresses belong to another cluster now";
 /// How to reach the cluster.
 pub struct Cluster {
     pub addresses: Vec<Address>,
-    /// Set once a daemon has accepted a connection, to the addresses at which other clusters have answered.
-    reached: OnceCell<Vec<String>>,
+    /// Set once a daemon has accepted a connection.
+    reached: OnceCell<Reached>,
     client: Client,
     /// `None`: calls are those of this process.
     user: Option<Dial>,
@@ -83,7 +83,7 @@ impl Cluster {
         Self {
             client,
             user: Some(user),
-            reached: Vec::new().into(),
+            reached: Reached::default().into(),
             ..Self::new(std::slice::from_ref(address))
         }
     }
@@ -103,10 +103,9 @@ impl Cluster {
         }
     }
 
-    /// Says which of the addresses were found to belong to other clusters, if any.
+    /// Says which of the addresses seem to belong to another cluster, if any.
     pub fn warning(&self) -> Option<String> {
-        let strangers = self.reached.get().filter(|strangers| !strangers.is_empty())?;
-        Some(warning_about(strangers))
+        self.reached.get()?.warning.clone()
     }
 
     /// Whether a daemon of another cluster is at this address. For requests that are no calls of the metadata.
@@ -167,9 +166,9 @@ impl Cluster {
         self.reached.get_or_try_init(|| self.connect_to_any()).await.map(drop)
     }
 
-    async fn connect_to_any(&self) -> Result<Vec<String>, Failure> {
-        if let Some(strangers) = find_member(&self.admin, &self.client).await? {
-            return Ok(strangers);
+    async fn connect_to_any(&self) -> Result<Reached, Failure> {
+        if let Some(reached) = find_member(&self.admin, &self.client).await? {
+            return Ok(reached);
         }
         check_plain(self.addresses.iter().map(Address::as_str)).await?;
         // One that listens may only be slow, or wait for a cluster.
@@ -181,7 +180,7 @@ impl Cluster {
         let mut reason = String::new();
         while let Some(attempt) = attempts.next().await {
             match attempt {
-                Ok(()) => return Ok(Vec::new()),
+                Ok(()) => return Ok(Reached::default()),
                 // Starting a daemon would not help: this user needs other credentials.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     return Err(Failure::new(Code::Forbidden, chain(&error)));

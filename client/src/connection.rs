@@ -62,28 +62,28 @@ impl Connection {
     }
 }
 
-/// Settles which cluster the addresses of `admin` stand for, and has `client` begin with a member that answers. Returns the
-/// addresses of other clusters; `None` if no member answers.
+/// Settles which cluster the addresses of `admin` stand for, and has `client` begin with a member that answers. `None` if
+/// none does.
 pub(crate) async fn find_member(
     admin: &AdminClient,
     client: &Client,
-) -> Result<Option<Vec<String>>, Failure> {
+) -> Result<Option<Reached>, Failure> {
     match admin.survey().await {
-        Ok((address, _, strangers)) => {
+        Ok((address, _, warning)) => {
             client.prefer(&address);
-            if !strangers.is_empty() {
-                tracing::warn!("{}", warning_about(&strangers));
-            }
-            Ok(Some(strangers))
+            warning.iter().for_each(|warning| tracing::warn!("{warning}"));
+            Ok(Some(Reached { warning }))
         }
         Err(error @ AdminError::SeveralClusters { .. }) => Err(Failure::usage(error)),
         Err(_) => Ok(None),
     }
 }
 
-pub(crate) fn warning_about(strangers: &[String]) -> String {
-    let strangers = strangers.join(", ");
-    format!("ignoring another cluster at {strangers}; correct the addresses in -C or TORUS_CLUSTER")
+/// A daemon has accepted a connection.
+#[derive(Clone, Default)]
+pub(crate) struct Reached {
+    /// About addresses that seem to belong to another cluster.
+    pub(crate) warning: Option<String>,
 }
 
 /// Describes this process to other clients that find a volume in use.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use torus_tests::{Cluster, ClusterOptions, Process, binary, run, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Process, binary, free_port, run, wait_until};
 
 use super::{BOUND, alone, small, wait_for_voters};
 use crate::refused::{USAGE, assert_refused};
@@ -52,8 +52,6 @@ fn check_programs_stay(is_insecure: bool) {
     };
     let listed = ctl(&["volume", "list"]);
     assert!(listed.stdout.contains("through"), "{listed}");
-    let warning = format!("ignoring another cluster at {}", cluster.address(gone));
-    assert!(listed.stderr.contains(&warning), "{listed}");
     if !is_insecure {
         let authority = |token: &str| token.split('-').nth(1).unwrap().to_owned();
         let own = alone(&cluster, (gone + 1) % 3, &["token", "create"]).success().stdout;
@@ -82,4 +80,9 @@ fn addresses_of_two_unrelated_clusters_are_refused() {
     let served = run(&binary("torusblk"), ["-C", &both, "nbdserve", "db"], BOUND);
     assert!(served.code == USAGE && served.stderr.contains("several clusters"), "{served}");
     assert!(clusters.iter().all(|cluster| cluster.volumes().is_empty()));
+
+    // The cluster that was meant may be the one that is down.
+    let one_down = format!("{},127.0.0.1:{}", clusters[0].address(0), free_port());
+    let listed = run(&binary("torusctl"), ["-C", &one_down, "volume", "list"], BOUND).success();
+    assert!(listed.stderr.contains("which has no member at"), "{listed}");
 }

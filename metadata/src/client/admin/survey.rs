@@ -13,7 +13,7 @@ use crate::client::attempts::{AttemptError, Round};
 use crate::rpc::admin::{AdminError, GroupStatus};
 use crate::rpc::link::Links;
 
-/// How long to wait for an address that is no member's, once the cluster is certain. Its answer only adds a warning.
+/// How long to wait for further answers once it is clear which cluster is meant.
 const STRANGER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A daemon that has answered.
@@ -24,18 +24,24 @@ struct Answer {
     members: BTreeSet<String>,
 }
 
+impl Answer {
+    fn has_all(&self, addresses: &[String]) -> bool {
+        addresses.iter().all(|address| self.members.contains(address))
+    }
+}
+
 impl AdminClient {
     /// The group as the first member sees it that answers, and the address of this member. All are
     /// asked at once.
     ///
-    /// If the addresses belong to several clusters, it is the one with more than half of them, or else the one whose
-    /// members have had them all.
+    /// If several clusters answer, it is the one with more than half of the addresses, or else the one whose
+    /// members have had them all. If only one answers, it is that one.
     pub async fn first_status(&self) -> Result<(String, GroupStatus), AdminError> {
         self.survey().await.map(|(address, status, _)| (address, status))
     }
 
-    /// The same, and the addresses at which daemons of other clusters have answered.
-    pub async fn survey(&self) -> Result<(String, GroupStatus, Vec<String>), AdminError> {
+    /// The same, and a warning if some addresses seem not to belong to that cluster.
+    pub async fn survey(&self) -> Result<(String, GroupStatus, Option<String>), AdminError> {
         let any = &Links::to_any_cluster(&self.links.dial);
         let ask = |address| async move { (address, status_of(any, address, None).await) };
         let asked = self.addresses.iter().map(String::as_str).map(ask);
@@ -45,6 +51,9 @@ impl AdminClient {
         let (mut round, mut denied) = (Round::default(), None);
         loop {
             let next = match self.certain(&answers) {
+                None if answers.iter().any(|it: &Answer| it.has_all(&self.addresses)) => {
+                    timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None)
+                }
                 None => asked.next().await,
                 Some(_) if self.cluster().is_some() => None,
                 Some(own) if silent.iter().all(|it| own.members.contains(*it)) => None,
@@ -70,12 +79,12 @@ impl AdminClient {
         }
         let chosen = self.cluster().map_or_else(|| choose(&answers, self.addresses.len()), Ok)?;
         let chosen = self.links.cluster.as_ref().map_or(chosen, |it| *it.get_or_init(|| chosen));
-        let others = answers.iter().filter(|it| it.cluster != chosen);
-        let others: Vec<String> = others.map(|it| it.address.clone()).collect();
+        let warning = warning(&answers, chosen, &round.tried);
+        let found = strangers(&answers, chosen);
         let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
         match own.rev().max_by_key(|(answer, _)| answer.members.len()) {
-            Some((answer, status)) => Ok((answer.address, status, others)),
-            None => Err(AdminError::OnlyOtherClusters { own: chosen, found: others.join(", ") }),
+            Some((answer, status)) => Ok((answer.address, status, warning)),
+            None => Err(AdminError::OnlyOtherClusters { own: chosen, found }),
         }
     }
 
@@ -92,6 +101,31 @@ impl AdminClient {
 fn majority(answers: &[Answer], asked: usize) -> Option<Uuid> {
     let count = |cluster| answers.iter().filter(|it| it.cluster == cluster).count();
     answers.iter().map(|it| it.cluster).find(|cluster| count(*cluster) * 2 > asked)
+}
+
+fn strangers(answers: &[Answer], own: Uuid) -> String {
+    let others = answers.iter().filter(|it| it.cluster != own);
+    others.map(|it| it.address.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// A cluster that knows none of the addresses that are `down` may have taken over one of the cluster that was meant. But it
+/// may also have shrunk, so it is not refused.
+fn warning(answers: &[Answer], own: Uuid, down: &[String]) -> Option<String> {
+    let advice = "check the addresses in -C or TORUS_CLUSTER";
+    let strangers = strangers(answers, own);
+    if !strangers.is_empty() {
+        return Some(format!("ignoring another cluster at {strangers}; {advice}"));
+    }
+    // By their number too, as the user may name members otherwise than they do.
+    let may_have_them = |it: &Answer| {
+        it.members.len() >= answers.len() + down.len()
+            || down.iter().any(|address| it.members.contains(address))
+    };
+    let first = answers.first()?;
+    (down.len() >= answers.len() && !answers.iter().any(may_have_them)).then(|| {
+        let (address, down) = (&first.address, down.join(", "));
+        format!("using cluster {own} at {address}, which has no member at {down}; {advice}")
+    })
 }
 
 fn choose(answers: &[Answer], asked: usize) -> Result<Uuid, AdminError> {
@@ -113,14 +147,18 @@ mod tests {
     use super::*;
 
     /// Each answer is like `a1abc`: the daemon at `a` belongs to cluster 1, whose members are at `a`, `b` and `c`.
-    #[track_caller]
-    fn check(asked: usize, answers: &str, expected: Option<u128>) {
+    fn parse(answers: &str) -> Vec<Answer> {
         let parse = |answer: &str| Answer {
             address: answer[..1].to_owned(),
             cluster: Uuid::from_u128(answer[1..2].parse().unwrap()),
             members: answer[2..].chars().map(String::from).collect(),
         };
-        let mut answers: Vec<_> = answers.split(' ').map(parse).collect();
+        answers.split(' ').map(parse).collect()
+    }
+
+    #[track_caller]
+    fn check(asked: usize, answers: &str, expected: Option<u128>) {
+        let mut answers = parse(answers);
         for _ in 0..2 {
             assert_eq!(choose(&answers, asked).ok(), expected.map(Uuid::from_u128));
             answers.reverse();
@@ -138,6 +176,19 @@ mod tests {
     fn otherwise_the_cluster_decides_that_has_had_all_addresses() {
         check(3, "a2a b1abc", Some(1));
         check(2, "a2axyz b1ab", Some(1));
+    }
+
+    #[test]
+    fn addresses_that_do_not_fit_the_cluster_are_reported() {
+        let warning = |answers, down: &str| {
+            let down: Vec<_> = down.chars().map(String::from).collect();
+            warning(&parse(answers), Uuid::from_u128(1), &down)
+        };
+        assert!(warning("a2a b1abc", "").unwrap().starts_with("ignoring another cluster at a;"));
+        assert!(warning("a1a", "bc").unwrap().contains("at a, which has no member at b, c;"));
+        for (answers, down) in [("a1a", ""), ("a1ab", "bc"), ("a1xyz", "bc"), ("a1ab b1ab", "c")] {
+            assert_eq!(warning(answers, down), None, "{answers}");
+        }
     }
 
     #[test]
