@@ -121,10 +121,17 @@ impl Sides {
         services: &Services,
         volume: &Volume,
     ) -> Result<Option<Missing>, Failure> {
+        // A volume is often deleted because it is broken. What no peer has of it is no reason to keep one.
+        let all = [&self.staying[..], &self.leaving[..]].concat();
+        let may_be_broken =
+            volume.trashed.is_some() && all.iter().all(|peer| self.status(peer).is_some());
         let Ok(Some((blocks, log))) = timeout(LIST_TIMEOUT, needed(services, volume)).await else {
-            return Ok(Some(Missing::List));
+            return Ok((!may_be_broken).then_some(Missing::List));
         };
         let mut lost = missing(&self.path, &self.staying, blocks.clone()).await;
+        if may_be_broken {
+            lost = &lost - &missing(&self.path, &all, lost.clone()).await;
+        }
         // What a job has yet to store is no last copy, unless a leaving peer shows one.
         if let Some(unfilled) = unfilled(cluster, services, volume).await? {
             let unfilled = lost.iter().filter(|block| unfilled.contains(block)).copied().collect();
@@ -142,8 +149,10 @@ impl Sides {
     fn show_end(&self, volume: &Volume, peers: &[PeerId]) -> bool {
         let answers = |peer: &&Peer| self.status(peer).is_some_and(|it| !it.is_unchecked);
         let left = self.staying.iter().filter(|peer| peers.contains(&peer.id)).filter(answers);
-        // Peers that have gone back in time show it only all together.
-        left.clone().any(|peer| !peer.is_behind_with(volume)) || left.count() == peers.len().max(1)
+        // Peers that have gone back in time show it only all together. Nobody waits for one that was given up.
+        let registered =
+            self.staying.iter().chain(&self.leaving).filter(|it| peers.contains(&it.id));
+        left.clone().any(|peer| !peer.is_behind_with(volume)) || left.count() == registered.count()
     }
 
     /// Those of the blocks that the staying peers have only in damaged form, unless the leaving ones are known to be no better.
