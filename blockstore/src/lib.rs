@@ -5,6 +5,7 @@
 //! returns the bytes that were sealed, unless the disk corrupts them.
 
 mod code;
+mod damage;
 mod disk;
 mod encoding;
 mod error;

@@ -342,6 +342,14 @@ impl BlockStore for Mfile {
         position.save(&self.identity)
     }
 
+    fn saved_damage(&self) -> Vec<BlockRef> {
+        crate::damage::load(&self.identity)
+    }
+
+    fn save_damage(&self, names: &[BlockRef]) -> Result<(), Error> {
+        crate::damage::save(&self.identity, names)
+    }
+
     fn first_stamp(&self) -> u64 {
         self.first_stamp
     }

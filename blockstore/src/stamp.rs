@@ -21,8 +21,17 @@ pub(crate) fn load(identity: &PeerIdentity) -> Result<u64, Error> {
     }))
 }
 
+/// Overwrites the file if possible, which needs no free space. It is less than a sector, so no crash tears it.
 pub(crate) fn save(identity: &PeerIdentity, stamp: u64) -> Result<(), Error> {
-    replace_file(&**identity.disk(), &identity.block_dir().join(NAME), &FILE.encode(&stamp))
+    let (disk, path) = (&**identity.disk(), identity.block_dir().join(NAME));
+    let bytes = FILE.encode(&stamp);
+    match disk.open(&path) {
+        Ok(file) if file.length().is_ok_and(|length| length == bytes.len() as u64) => {
+            file.write_at(0, &bytes).map_err(Error::io("write", &path))?;
+            file.sync().map_err(Error::io("sync", &path))
+        }
+        _ => replace_file(disk, &path, &bytes),
+    }
 }
 
 #[cfg(test)]
@@ -41,6 +50,7 @@ mod tests {
         let identity = open(&disk);
         disk.create_dir(&identity.block_dir()).unwrap();
         assert_eq!(load(&identity).unwrap(), 0);
+        save(&identity, 6).unwrap();
         save(&identity, 7).unwrap();
         assert_eq!(disk.content(path)[..20], *b"TORUSSTP\x01\0\0\0\x07\0\0\0\0\0\0\0");
         assert_eq!(load(&open(&disk.after_crash(0))).unwrap(), 7);

@@ -193,6 +193,15 @@ pub trait BlockStore: Send + Sync + 'static {
         Ok(())
     }
 
+    /// What was last passed to [`save_damage`](Self::save_damage), if the store outlasts its process.
+    fn saved_damage(&self) -> Vec<BlockRef> {
+        Vec::new()
+    }
+
+    fn save_damage(&self, _: &[BlockRef]) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// What was last passed to [`save_stamp`](Self::save_stamp) before the store was opened, or 0.
     fn first_stamp(&self) -> u64 {
         0

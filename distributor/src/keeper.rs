@@ -93,6 +93,7 @@ impl Keeper {
     pub fn new(store: Arc<dyn BlockStore>, fences: Arc<FenceTable>) -> Self {
         Self {
             standing: Standing::new(store.first_stamp()),
+            damaged: Mutex::new(damage::saved(&*store)),
             store,
             fences,
             claims: Claims::default(),
@@ -100,7 +101,6 @@ impl Keeper {
             ring: RwLock::default(),
             suspects: Mutex::default(),
             suspected: Notify::new(),
-            damaged: Mutex::default(),
             progress: Mutex::default(),
             growth: Mutex::default(),
             failure: OnceLock::new(),

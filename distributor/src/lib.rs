@@ -8,7 +8,7 @@
 //! - Data that was acknowledged as durable is on the disks of all requested peers (`write`,
 //!   `server`).
 //! - After a fence is acknowledged, the peer accepts no writes of older epochs (`keeper`).
-//! - A store that has gone back in time is noticed before it serves writers or recoveries (`stamp`).
+//! - A store that has gone back in time past its last stamp is noticed before it serves writers or recoveries (`stamp`).
 //! - A read fails only after all peers that may have the block were tried (`pool`).
 //! - No copy is deleted because a peer did not answer (`rebalance`).
 //! - The copies of a cold block are dropped only when all its pieces are verified (`rebalance::coding`).

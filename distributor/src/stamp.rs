@@ -67,7 +67,7 @@ pub(crate) struct Stamper<'a> {
 }
 
 impl Stamper<'_> {
-    /// Checks the store, and then raises its stamp whenever that is due. It never returns.
+    /// Checks the store, and then raises its stamp whenever that is due. Returns if it needs another check.
     pub(crate) async fn run(&self) {
         let standing = &self.keeper.standing;
         let mut stamp = standing.stamp.load(Ordering::Acquire);
@@ -82,9 +82,13 @@ impl Stamper<'_> {
         // The first one is for promises that the last session has left without a stamp.
         loop {
             stamp += 1;
-            persist(|| (self.attempt)(Attempt::Stamp(stamp))).await;
+            // The keeper logs each error.
+            until_ok(INTERVAL, || (self.attempt)(Attempt::Stamp(stamp)), drop).await;
             standing.stamp.store(stamp, Ordering::Release);
-            persist(|| self.record(stamp)).await;
+            if persist(|| self.record(stamp)).await > stamp {
+                // The process has gone back together with its store, and the session has outlasted that.
+                return standing.set_checked(false);
+            }
             paid_until = paid_until.max(Instant::now()) + INTERVAL;
             let debt = paid_until.saturating_duration_since(Instant::now());
             sleep(debt.saturating_sub(INTERVAL * BURST).max(PAUSE)).await;

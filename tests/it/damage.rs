@@ -170,6 +170,12 @@ fn the_last_intact_copy_is_not_given_up_even_if_its_volume_is_in_the_trash() {
     assert!(scrubbed.stdout.contains("intact copy of"), "{scrubbed}");
     let status = cluster.ctl(&["status"]);
     assert!(status.stdout.contains("is down") && !status.stdout.contains("--force"), "{status}");
+    // The finding outlasts the daemon.
+    let saved = cluster.data_dir(1).join("damaged");
+    wait_until("the damage is saved", BOUND, || saved.metadata());
+    cluster.kill9(1);
+    cluster.restart(1);
+    cluster.wait_for_peers(2);
     let remove = ["peer", "remove", &last, "--force"];
     assert_refused(&cluster.ctl_within(BOUND, &remove), FAILURE, "of volume disk (");
     cluster.ctl(&["volume", "delete", "disk"]).success();

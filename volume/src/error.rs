@@ -96,6 +96,12 @@ pub enum OpenError {
         list(.peers)
     )]
     EndUnknown { name: String, peers: Vec<PeerId> },
+    /// The volume was opened only to [maintain](crate::Options::keeps_writer) it, and that must not give up writes.
+    #[error(
+        "only peers that have returned with an earlier state of their disks have the last writes to volume {name:?}; put the \
+         newer disks back, or open the volume to give up what they lack"
+    )]
+    WentBack { name: String },
     /// A volume needs a little space when it is opened for the first time, and the rest is kept for what frees
     /// space.
     #[error("the cluster is full, and volume {name:?} has no data yet; delete data or add peers")]

@@ -154,7 +154,7 @@ async fn lock_and_start(
     cluster.forwardings = Forwardings::of(&volume, None);
     let budget = (volume.format == VolumeFormat::New).then(|| options.patch_budget());
     let Recovered { map, replayed, mut tail } =
-        recover(&cluster, &volume, budget, deadline).await?;
+        recover(&cluster, &volume, budget, options.keeps_writer, deadline).await?;
     let raised = settle_format(&cluster, options, &followed, &map, tail.as_mut());
     timeout_at(deadline, raised).await.map_err(|_| OpenError::TimedOut)??;
     let has_writes = journal.as_ref().is_some_and(|journal| !journal.is_empty());

@@ -13,11 +13,11 @@ use torus_metadata::{Peer, Queries, Snapshot, Volume};
 use torus_volume::{LogNeeds, Services, log_needs, needed_blocks};
 
 use super::probe::{Statuses, data_path, statuses};
-use crate::Failure;
 use crate::cluster::Cluster;
-use crate::metadata::Metadata;
+use crate::metadata::{Daemon, Metadata};
 use crate::scrub::not_intact;
 use crate::text::count;
+use crate::{Code, Failure};
 
 /// Time for reading the list of a volume's blocks. Such a read waits if its block has no copy.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -82,8 +82,8 @@ struct Sides {
     staying: Vec<Peer>,
     leaving: Vec<Peer>,
     statuses: Statuses,
-    /// The blocks of which a staying peer has a part that it could not repair. `None`: one does not say which they are.
-    damage: Option<BTreeSet<BlockRef>>,
+    /// The blocks of which a staying peer has a part that it could not repair.
+    damage: BTreeSet<BlockRef>,
 }
 
 impl Sides {
@@ -98,15 +98,21 @@ impl Sides {
         let (leaving, staying): (Vec<_>, Vec<_>) =
             storing.partition(|peer| without.contains(&peer.id));
         let path = data_path(&metadata.global, &metadata.peers);
-        let ask = async |peer: &Peer| match statuses.get(&peer.id) {
-            Some(Ok(status)) => {
-                let listed = damage_of(&path, peer.id).await;
-                listed.or_else(|| (status.damaged_blocks == 0).then(BTreeSet::new))
+        let mut damage = BTreeSet::new();
+        for peer in &staying {
+            let Some(Ok(status)) = statuses.get(&peer.id) else { continue };
+            match damage_of(&path, peer.id).await {
+                Some(mut blocks) => damage.append(&mut blocks),
+                None if status.damaged_blocks == 0 => {}
+                None => {
+                    let message = format!(
+                        "peer {} has damaged blocks, and does not say which",
+                        Daemon::from(peer)
+                    );
+                    return Err(Failure::new(Code::Unsafe, message).with_hint("upgrade it first"));
+                }
             }
-            _ => Some(BTreeSet::new()),
-        };
-        let damage: Option<Vec<_>> = join_all(staying.iter().map(ask)).await.into_iter().collect();
-        let damage = damage.map(|all| all.into_iter().flatten().collect());
+        }
         Ok(Self { path, staying, leaving, statuses, damage })
     }
 
@@ -121,10 +127,13 @@ impl Sides {
         services: &Services,
         volume: &Volume,
     ) -> Result<Option<Missing>, Failure> {
+        if volume.trashed.is_some() && volume.is_incomplete {
+            return Ok(None);
+        }
         // A volume is often deleted because it is broken. What no peer has of it is no reason to keep one.
         let all = [&self.staying[..], &self.leaving[..]].concat();
         let may_be_broken =
-            volume.trashed.is_some() && all.iter().all(|peer| self.status(peer).is_some());
+            volume.trashed.is_some() && self.leaving.iter().all(|peer| self.status(peer).is_some());
         let Ok(Some((blocks, log))) = timeout(LIST_TIMEOUT, needed(services, volume)).await else {
             return Ok((!may_be_broken).then_some(Missing::List));
         };
@@ -157,7 +166,7 @@ impl Sides {
 
     /// Those of the blocks that the staying peers have only in damaged form, unless the leaving ones are known to be no better.
     async fn damaged(&self, blocks: BTreeSet<BlockRef>) -> BTreeSet<BlockRef> {
-        let doubtful = self.damage.as_ref().map_or(blocks.clone(), |damage| damage & &blocks);
+        let doubtful = &self.damage & &blocks;
         let absent = missing(&self.path, &self.staying, doubtful.clone()).await;
         let ids = |peers: &[Peer]| peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
         let damaged = not_intact(&self.path, &ids(&self.staying), &doubtful - &absent).await;

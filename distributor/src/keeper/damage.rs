@@ -1,8 +1,8 @@
 //! The blocks that may be corrupt, and those that could not be repaired.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{BlockRef, BlockState};
+use torus_blockstore::{BlockRef, BlockState, BlockStore};
 
 use super::Keeper;
 use crate::Refusal;
@@ -21,7 +21,17 @@ pub(crate) enum Damage {
     Everywhere,
 }
 
+/// What was damaged before the start. The first pass tries to repair it again.
+pub(super) fn saved(store: &dyn BlockStore) -> BTreeMap<BlockRef, Damage> {
+    store.saved_damage().into_iter().map(|name| (name, Damage::Here)).collect()
+}
+
 impl Keeper {
+    /// The copies and pieces that could not be repaired.
+    pub(crate) fn damaged_names(&self) -> Vec<BlockRef> {
+        self.damaged.lock().keys().copied().collect()
+    }
+
     /// Schedules the verification of a block.
     pub(crate) fn suspect(&self, block: BlockRef) {
         let mut suspects = self.suspects.lock();

@@ -20,6 +20,9 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
 /// its usage.
 const FULL_BACKOFF: Duration = Duration::from_secs(1);
 
+/// How long a peer gets no new blocks after it had not checked its store yet.
+const CHECK_BACKOFF: Duration = Duration::from_secs(2);
+
 impl Shared {
     /// Places no new blocks on a peer for a while if the error is likely to repeat.
     pub(super) fn record_failure(&self, peer: PeerId, error: &PeerError) {
@@ -28,6 +31,7 @@ impl Shared {
                 (&self.unhealthy, FAILURE_BACKOFF)
             }
             PeerError::Refused(Refusal::Full) => (&self.full, FULL_BACKOFF),
+            PeerError::Refused(Refusal::Unchecked) => (&self.unhealthy, CHECK_BACKOFF),
             _ => return,
         };
         peers.lock().insert(peer, Instant::now() + time);

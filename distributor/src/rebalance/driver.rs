@@ -126,9 +126,20 @@ async fn follow_ring(context: Context) {
 }
 
 async fn repair_suspects(context: Context) {
+    let mut saved = context.keeper.damaged_names();
     loop {
         for block in context.keeper.suspects().await {
             repair(&context, block).await;
+        }
+        let damaged = context.keeper.damaged_names();
+        if damaged != saved {
+            let save =
+                move |keeper: &Keeper| keeper.store().save_damage(&damaged).map(|()| damaged);
+            match context.run_blocking(save).await {
+                Some(Ok(damaged)) => saved = damaged,
+                Some(Err(error)) => tracing::warn!(%error, "cannot save which blocks are damaged"),
+                None => {}
+            }
         }
     }
 }

@@ -80,7 +80,7 @@ fn a_host_from_a_snapshot_counts_as_absent_until_the_other_is_given_up() {
     client.flush().unwrap();
     drop(client);
     hosts.go_back(1, server);
-    hosts.wait_for_problem("open safe with the key");
+    hosts.wait_for_problem(NOTICE);
     hosts.cluster.kill9(1);
     hosts.cluster.restart(1);
     hosts.cluster.wait_for_peers(3);

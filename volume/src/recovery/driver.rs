@@ -94,6 +94,7 @@ pub(crate) async fn recover(
     cluster: &Cluster,
     volume: &Volume,
     budget: Option<Budget>,
+    is_maintenance: bool,
     deadline: Instant,
 ) -> Result<Recovered, OpenError> {
     let Some(head) = &volume.head else {
@@ -101,7 +102,8 @@ pub(crate) async fn recover(
         let map = Map::new(volume.id, volume.block_spec.clone());
         return Ok(Recovered { map, replayed: false, tail: None });
     };
-    let recovery = Recovery { cluster, volume, head, deadline, fenced: Mutex::default() };
+    let recovery =
+        Recovery { cluster, volume, head, is_maintenance, deadline, fenced: Mutex::default() };
     let mut map = recovery.load().await?;
     budget.inspect(|budget| map.allow_patches(*budget));
     recovery.replay(map).await
@@ -111,6 +113,8 @@ struct Recovery<'a> {
     cluster: &'a Cluster,
     volume: &'a Volume,
     head: &'a Head,
+    /// Whether no user has asked for the volume.
+    is_maintenance: bool,
     deadline: Instant,
     /// Peers that reject the former writer.
     fenced: Mutex<BTreeSet<PeerId>>,
@@ -349,11 +353,11 @@ impl Recovery<'_> {
             let late = match &best {
                 _ if is_whole => Vec::new(),
                 _ if self.is_anywhere(located) => {
-                    self.late_holders(located, &copies, &mut rounds).await
+                    self.late_holders(located, &copies, &mut rounds).await?
                 }
                 best => {
                     let length = best.as_ref().map_or(0, |(_, records)| records.length);
-                    self.late_peers(located, epoch, &copies, length).await
+                    self.late_peers(located, epoch, &copies, length).await?
                 }
             };
             if late.is_empty() {
@@ -387,25 +391,28 @@ impl Recovery<'_> {
         located: &Located,
         copies: &Copies,
         rounds: &mut u32,
-    ) -> Vec<PeerId> {
+    ) -> Result<Vec<PeerId>, OpenError> {
         let registered = Registered::query(self.cluster, self.volume).await;
         if registered.given_up.is_empty() && !registered.has_forgetful {
-            return located.peers.clone();
+            return Ok(located.peers.clone());
         }
         let silent = registered.storing.iter().filter(|peer| !copies.contains_key(peer));
         let silent: Vec<PeerId> = silent.copied().collect();
         if !silent.is_empty() {
-            return silent;
+            return Ok(silent);
         }
         *rounds += 1;
         if *rounds < ROUNDS {
-            return located.peers.clone();
+            return Ok(located.peers.clone());
+        }
+        if registered.has_forgetful {
+            self.accept_past()?;
         }
         tracing::warn!(
             volume = %self.volume.name, block = %located.block, given_up = ?registered.given_up,
             "the log ends here; what followed was only on peers that were given up or have gone back in time"
         );
-        Vec::new()
+        Ok(Vec::new())
     }
 
     /// The peers that have not answered yet and may have flushed records after the first `length`
@@ -420,29 +427,43 @@ impl Recovery<'_> {
         epoch: Epoch,
         copies: &Copies,
         length: u32,
-    ) -> Vec<PeerId> {
+    ) -> Result<Vec<PeerId>, OpenError> {
         if copies.is_empty() {
-            return located.peers.clone();
+            return Ok(located.peers.clone());
         }
         let is_end = |copy: &&Option<(BlockState, Bytes)>| {
             copy.as_ref().is_none_or(|copy| shows_end(located.block, epoch, &view(copy), length))
         };
-        let are_all = located.peers.iter().all(|peer| copies.contains_key(peer));
-        let forgetful = if are_all { Some(Vec::new()) } else { self.forgetful(located).await };
-        let is_reliable = |peer: &PeerId| forgetful.as_ref().is_some_and(|it| !it.contains(peer));
-        let reliable = copies.iter().filter(|(peer, _)| is_reliable(peer));
+        let Some(forgetful) = self.forgetful(located).await else {
+            return Ok(located.peers.clone());
+        };
+        let reliable = copies.iter().filter(|(peer, _)| !forgetful.contains(peer));
         let reliable: Vec<_> = reliable.map(|(_, copy)| copy).collect();
         if reliable.len() >= 2 || reliable.iter().any(is_end) || is_planted(InjectedBug::LogEnd) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         let given_up = Registered::query(self.cluster, self.volume).await.given_up;
         let is_late = |peer: &PeerId| !copies.contains_key(peer) && !given_up.contains(peer);
         let late: Vec<PeerId> = located.peers.iter().copied().filter(is_late).collect();
-        if late.is_empty() {
+        if late.is_empty() && reliable.is_empty() {
+            self.accept_past()?;
+        } else if late.is_empty() {
             let block = located.block;
-            tracing::warn!(%block, length, "the log may have been longer: the copy of its end is damaged or old, and there is no other");
+            tracing::warn!(%block, length, "the log ends with an unreadable record, and there is no other copy");
         }
-        late
+        Ok(late)
+    }
+
+    /// Lets the log end as peers have it that have gone back in time. Maintenance must not: the newer disks may still return.
+    fn accept_past(&self) -> Result<(), OpenError> {
+        if self.is_maintenance {
+            return Err(OpenError::WentBack { name: self.volume.name.clone() });
+        }
+        tracing::warn!(
+            volume = %self.volume.name,
+            "only peers that have gone back in time have the end of the log; later writes are lost"
+        );
+        Ok(())
     }
 
     /// The peers that may have forgotten writes to a block. `None` if the metadata does not answer. A peer shows its copies

@@ -1,6 +1,6 @@
 //! Volumes whose last writes have too few copies.
 
-use torus_metadata::{Peer, Volume};
+use torus_metadata::Peer;
 
 use super::classes::names;
 use super::{Problem, ProblemCode};
@@ -35,15 +35,11 @@ pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
 fn of_past(store: &Store, peer: &Peer) -> Option<Problem> {
     let behind = || store.metadata.volumes.iter().filter(|volume| peer.is_behind_with(volume));
     behind().next()?;
-    let needs_key = |volume: &&Volume| volume.lock.is_none() && volume.key.is_some();
-    let task = match behind().any(|volume| needs_key(&volume)) {
-        true => format!("then open {} with the key", names(behind().filter(needs_key))),
-        false => "it catches up by itself; if this persists, see its log".to_owned(),
-    };
     let daemon = Daemon::from(peer);
     let message = format!(
         "peer {daemon} has returned with an earlier state of its disk, so it may lack the last writes to {}: keep the \
-         other peers running, and start those that are down; {task}",
+         other peers running, and start those that are down; if this persists, open these volumes, which gives up \
+         the writes that no peer has",
         names(behind()),
     );
     Some(ProblemCode::WritesExposed.problem(message).about(daemon.handle()))

@@ -123,6 +123,11 @@ async fn all_hosts(writer: Writer<'_>) -> Result<Writer<'_>, String> {
     writer.client.kill();
     cluster.context.trace.sometimes("all hosts went back in time");
     let nodes: Vec<_> = backups.into_iter().flat_map(Backup::restore).collect();
+    if chance.percent(50) {
+        nodes.iter().for_each(|node| _ = node.start(&cluster.nodes));
+        sleep(NOTICED).await;
+        writer.check_not_maintained().await?;
+    }
     let starts = async {
         for node in nodes {
             node.start(&cluster.nodes);
@@ -172,6 +177,22 @@ impl<'a> Writer<'a> {
     async fn flush_in_vain(&self) -> Result<(), String> {
         write_some(&self.open, &self.volume.name, &self.generation, self.chance).await?;
         step(&self.volume.name, "flush", self.open.flush()).await
+    }
+
+    /// If all peers have gone back, only a user may give up what they lack.
+    async fn check_not_maintained(&self) -> Result<(), String> {
+        let peers = self.cluster.metadata.service.peers().await.map_err(|it| super::chain(&it))?;
+        let present = self.cluster.present(self.volume).await.ok_or("the volume is gone")?;
+        if peers.iter().all(|peer| peer.is_behind_with(&present)) {
+            let maintainer = self.cluster.maintainer(self.volume.host + 1);
+            if self.cluster.open(&maintainer, self.volume).await.is_ok() {
+                return Err(format!(
+                    "maintenance has given up the last writes to {}",
+                    present.name
+                ));
+            }
+        }
+        Ok(())
     }
 
     async fn check_caught_up(&self) -> Result<(), String> {
