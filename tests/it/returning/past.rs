@@ -5,7 +5,7 @@ use std::path::Path;
 
 use torus_tests::{NbdServer, Outcome, run, tool, wait_until};
 
-use super::{BOUND, TwoHosts};
+use super::{BOUND, TwoHosts, WAIT};
 use crate::refused::{FAILURE, assert_refused};
 
 const NOTICE: &str = "has returned with an earlier state of its disk";
@@ -24,6 +24,8 @@ impl TwoHosts {
         self.cluster.pause(host);
         run(&tool("cp"), ["-a", &text(&dir), &text(&copy)], BOUND).success();
         self.cluster.resume(host);
+        // The writer may have left the host meanwhile.
+        self.cluster.ctl_within(BOUND, WAIT).success();
         // The metadata has each stamp before the store gets the next one.
         wait_until("the metadata has a later stamp", BOUND, || {
             self.write(&server);

@@ -49,7 +49,7 @@ impl Backup {
 /// Lets one host or all go back while a volume is open. The volume must be closed, and is so afterwards.
 pub(crate) async fn check_restores(cluster: &Arc<Cluster>, volume: &Tracked) -> Result<(), String> {
     let swarm = &cluster.context.swarm;
-    if !swarm.pasts || !is_intact(cluster) {
+    if !is_intact(cluster) {
         return Ok(());
     }
     let chance = Chance::new(cluster.context.seed, &format!("past of {}", volume.name));

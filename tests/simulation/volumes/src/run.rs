@@ -154,11 +154,17 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
         snapshots::check_all(cluster, &volume).await?;
         restores::restore_again(cluster, &volume).await?;
         idle::check_returns(cluster, &volume).await?;
-        past::check_restores(cluster, &volume).await?;
         compaction::abandon(cluster, &volume).await;
         check::check_space(cluster, &volume).await?;
     }
     groups::check_groups(cluster)?;
+    // No volume has an open log any more, which would keep copies from their places.
+    for volume in cluster.tracked() {
+        if cluster.context.swarm.pasts && cluster.present(&volume).await.is_some() {
+            past::check_restores(cluster, &volume).await?;
+            check::check_space(cluster, &volume).await?;
+        }
+    }
     lost_metadata::check_restore(cluster).await?;
     let settled = timeout(Duration::from_secs(900), check::wait_for_copies(cluster)).await;
     settled.unwrap_or_else(|_| Err("the copies do not get into place".to_owned()))
