@@ -47,6 +47,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
 pub(crate) use self::floor::Floor;
+pub use self::floor::SKIP;
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     Incident, IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,

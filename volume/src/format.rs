@@ -47,7 +47,8 @@ pub(crate) fn wanted_format(
 ) -> Option<VolumeFormat> {
     // After a restore of older metadata, the log may have had compressed records that the format does not allow.
     let has_compressed = present.has_compressed_tail || map.table.totals().saved() > 0;
-    let may_have_company = options.is_shared && epoch > Epoch(1) && open_for < SHARED_DELAY;
+    let is_first_writer = epoch.0 % torus_metadata::SKIP == 1;
+    let may_have_company = options.is_shared && !is_first_writer && open_for < SHARED_DELAY;
     let is_large = map.index().live_bytes() >= options.aging.patched_from_bytes;
     let wanted = if has_compressed {
         Some(VolumeFormat::New)

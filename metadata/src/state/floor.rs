@@ -11,6 +11,9 @@ use torus_blockstore::INodeIndex;
 use super::generation::{NAMES, seconds};
 use crate::model::Volume;
 
+/// Epochs and INode indexes skip ahead by multiples of this, so their remainders go on counting.
+pub const SKIP: u64 = 1 << NAMES.rate;
+
 /// The least epoch or INode index that is assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
@@ -23,9 +26,9 @@ impl Floor {
     }
 }
 
-/// The value that a counter continues from. Its low bits go on counting.
+/// The value that a counter continues from.
 pub(super) fn lift(counter: u64, floor: Option<Floor>) -> u64 {
-    floor.map_or(counter, |Floor(floor)| counter.max(floor + counter % (1 << NAMES.rate)))
+    floor.map_or(counter, |Floor(floor)| counter.max(floor + counter % SKIP))
 }
 
 impl Volume {
