@@ -190,6 +190,7 @@ impl Member {
         let (requests, receiver) = mpsc::channel(16);
         let core = Arc::new(Core::new(options.clone(), tuning, requests));
         if identity.is_some() {
+            let incident = divergence::prepare(&core).await.map_err(failed)?;
             let node = RaftNode::open(core.raft_options(), core.machine()).await.map_err(failed)?;
             if let Some(known) = changed_address(&node, &options.address).await
                 && !options.has_moved
@@ -198,6 +199,9 @@ impl Member {
                 return Err(StartError::Address { known, given: options.address });
             }
             lifecycle::install(&core, node);
+            if let Some(incident) = incident {
+                core.spawn(divergence::report(Arc::clone(&core), incident));
+            }
             core.set_running();
         }
         let targets = core.targets();

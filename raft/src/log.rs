@@ -11,6 +11,7 @@
 //! | `raft_meta`   | `committed`          | `LogId`, an entry known to be committed          |
 //! | `raft_meta`   | `lost`               | `LogId`: the node does not vote without the log up to it |
 //! | `raft_meta`   | `diverged`           | `Divergence`: the next start discards the log    |
+//! | `raft_meta`   | `landmarks`          | `Landmarks`, for [comparisons](excerpt) below `purged` |
 //!
 //! RocksDB protects each record of its write-ahead log and each block with a CRC-32C. Both column
 //! families share the write-ahead log, so a crash always leaves a prefix of what was written.

@@ -71,7 +71,6 @@ pub struct RaftNode {
     caution: Arc<Caution>,
     digests: Digests,
     undecided: watch::Receiver<Vec<u64>>,
-    discarded: Option<Divergence>,
     space: Arc<Space>,
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<Failure>>,
@@ -92,6 +91,12 @@ impl RaftNode {
         dir: impl AsRef<Path>,
     ) -> Result<Option<Identity>, Error> {
         Database::peek_identity(storage, &log_dir(dir.as_ref()))
+    }
+
+    /// Why the next start will discard the log and the state in the folder of `options`, if it will.
+    pub fn divergence_of(options: &Options) -> Result<Option<Divergence>, Error> {
+        let log = Database::peek(&*options.storage, &log_dir(&options.dir))?;
+        Ok(log.map(|log| log.divergence()).transpose()?.flatten().map(Into::into))
     }
 
     /// Creates a group of which this node, node 1, is the only member, in a pristine folder.
@@ -178,11 +183,6 @@ impl RaftNode {
             snapshot_size_max: self.options.snapshot_size_max,
             receiving: Semaphore::new(1),
         })
-    }
-
-    /// Why the node has discarded its log and its state at this start, if it has.
-    pub fn discarded(&self) -> Option<Divergence> {
-        self.discarded
     }
 
     /// On the leader: the members whose states differ from each other, while no majority says which is right.
@@ -311,13 +311,13 @@ impl RaftNode {
         let latency = options.storage.latency();
         let blocking = Blocking::of(&*options.storage);
         let open = move || {
-            let discarded = divergence::discard(&database, &dir)?;
+            divergence::discard(&database, &dir)?;
             let snapshots = SnapshotStore::open(&dir, identity.group, blocking)?;
             let log = LogStore::open(database, latency)?;
             check_no_gap(&log, &snapshots)?;
-            Ok((log, Arc::new(snapshots), discarded))
+            Ok((log, Arc::new(snapshots)))
         };
-        let (log, snapshots, discarded) = run_blocking(blocking, open).await?;
+        let (log, snapshots) = run_blocking(blocking, open).await?;
         let engine = openraft::Config { enable_elect: !log.lacks_lost(), ..engine };
         let space = Space::of(Arc::clone(&options.storage), options.dir.clone());
         let machine = Machine::new(Box::new(app), snapshots.clone(), space.clone());
@@ -365,7 +365,6 @@ impl RaftNode {
             pending_size: Semaphore::new(PENDING_SIZE_MAX),
             digests,
             undecided,
-            discarded,
             network,
             space,
             leadership,

@@ -131,12 +131,12 @@ fn hosts_from_backups_of_different_times_agree_on_metadata_and_data() {
     }
     cluster.fill("new", 2, "c");
     cluster.restart(2);
-    wait_until("the loss is an event", BOUND, || {
+    let saved = wait_until("an event names the backup", BOUND, || {
         let events = cluster.ctl(&["events"]);
-        if events.stdout.contains("has replaced its metadata") { Ok(()) } else { Err(events) }
+        let saved = events.stdout.split(' ').find(|word| word.contains("metadata.discarded"));
+        saved.map(str::to_owned).ok_or(events)
     });
-    let saved = cluster.data_dir(2).join("metadata.discarded");
-    let dump = cluster.ctl(&["metadata", "dump", "--from", saved.to_str().unwrap()]).success();
+    let dump = cluster.ctl(&["metadata", "dump", "--from", &saved]).success();
     assert!(dump.stdout.contains(r#""lost""#), "{dump}");
     cluster.assert_filled("kept", 2, "a");
     overwrite(&mut cluster, "kept", b'd');

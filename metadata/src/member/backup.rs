@@ -26,7 +26,11 @@ const CHUNKS: usize = 4;
 pub(super) async fn create(core: &Core) -> Result<mpsc::Receiver<Vec<u8>>, Denied> {
     let node = core.member()?;
     linearize(&node).await?;
-    let (info, image) = capture(core, &node).ok_or(Failure::NotInitialised)?;
+    let image = Image::of(&core.replica.read()).without_secrets();
+    // Read after the state, so it is not older.
+    let status = node.status();
+    let last = Position { term: status.term, index: status.applied.unwrap_or(0) };
+    let info = info(&image, last).ok_or(Failure::NotInitialised)?;
     let (chunks, receiver) = mpsc::channel(CHUNKS);
     tokio::task::spawn_blocking(move || {
         let mut to = Chunks { to: chunks, buffer: Vec::with_capacity(CHUNK) };
@@ -38,22 +42,17 @@ pub(super) async fn create(core: &Core) -> Result<mpsc::Receiver<Vec<u8>>, Denie
     Ok(receiver)
 }
 
-/// The content of a backup of this member; `None` before `init`.
-pub(super) fn capture(core: &Core, node: &RaftNode) -> Option<(BackupInfo, Image)> {
-    let image = Image::of(&core.replica.read()).without_secrets();
-    // Read after the state, so it is not older.
-    let status = node.status();
-    let global = image.state.global.as_ref()?;
-    let info = BackupInfo {
-        cluster: global.cluster,
+/// Describes a backup of `image`, made now. `None` before `init`.
+pub(super) fn info(image: &Image, Position { term, index }: Position) -> Option<BackupInfo> {
+    Some(BackupInfo {
+        cluster: image.state.global.as_ref()?.cluster,
         generation: image.state.generation,
         revision: image.state.revision(),
-        term: status.term,
-        index: status.applied.unwrap_or(0),
+        term,
+        index,
         created_ms: now_ms(),
         level: image.state.level(),
-    };
-    Some((info, image))
+    })
 }
 
 /// Splits the written data into chunks.

@@ -14,7 +14,7 @@ use torus_raft::{Identity, RaftNode};
 use super::core::Core;
 use super::operator::{Answer, OperatorRequest};
 use super::{
-    MemberState, backup, connectivity, divergence, group, healing, leadership, level, moving,
+    Diverged, MemberState, backup, connectivity, group, healing, leadership, level, moving,
     sessions,
 };
 use crate::client::admin::AdminClient;
@@ -169,13 +169,10 @@ pub(super) fn install(core: &Arc<Core>, node: RaftNode) {
     core.spawn(healing::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(moving::announce(Arc::clone(core), Arc::clone(&node)));
     core.spawn(connectivity::run(Arc::clone(core), Arc::clone(&node)));
-    if let Some(divergence) = node.discarded() {
-        core.spawn(divergence::report(Arc::clone(core), divergence));
-    }
     let core = Arc::clone(core);
     Arc::clone(&core).spawn(async move {
         core.set_state(MemberState::Failed(match node.failed().await {
-            torus_raft::Failure::Diverged(why) => Arc::new(divergence::save(&core, &node, why)),
+            torus_raft::Failure::Diverged(why) => Arc::new(Diverged(why)),
             failure => Arc::new(failure),
         }));
     });

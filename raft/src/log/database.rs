@@ -19,6 +19,7 @@ pub(super) const PURGED: &str = "purged";
 pub(super) const COMMITTED: &str = "committed";
 pub(super) const LOST: &str = "lost";
 pub(super) const DIVERGED: &str = "diverged";
+pub(super) const LANDMARKS: &str = "landmarks";
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -51,16 +52,21 @@ impl Database {
         Ok(this)
     }
 
-    /// Reads the identity in `dir` without the lock that a running node holds. `None` if there is
-    /// no log or no identity in it.
-    pub(crate) fn peek_identity(
-        storage: &dyn Storage,
-        dir: &Path,
-    ) -> Result<Option<Identity>, Error> {
+    /// Opens the log in `dir` for reading, without the lock that a running node holds. `None` if there is none.
+    pub(crate) fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Self>, Error> {
         let records = storage.peek(dir).map_err(|source| log_error(dir, source))?;
         let Some(records) = records else { return Ok(None) };
         let this = Self { dir: dir.to_owned(), records: RwLock::new(Some(records)) };
         this.has_format()?;
+        Ok(Some(this))
+    }
+
+    /// Reads the identity in `dir` in the same way.
+    pub(crate) fn peek_identity(
+        storage: &dyn Storage,
+        dir: &Path,
+    ) -> Result<Option<Identity>, Error> {
+        let Some(this) = Self::peek(storage, dir)? else { return Ok(None) };
         Ok(this.identity()?.map(|(identity, _)| identity))
     }
 
@@ -107,8 +113,9 @@ impl Database {
     /// Removes all entries; durable on return. The node does not vote until its log reaches `end`, or else its former end.
     pub(crate) fn discard(&self, end: Option<LogId>) -> Result<(), Error> {
         let discard = |open: &dyn Records| {
-            let mut batch =
-                Vec::from([PURGED, COMMITTED, DIVERGED].map(|name| Change::RemoveValue { name }));
+            let mut batch = Vec::from(
+                [PURGED, COMMITTED, LANDMARKS, DIVERGED].map(|name| Change::RemoveValue { name }),
+            );
             let mut promised = log_id(open, PURGED)?.max(log_id(open, LOST)?);
             if let Some((last, entry)) = open.last_entry()? {
                 let entry: proto::Entry = wire::decode(entry.as_slice())?;

@@ -6,13 +6,14 @@
 //!
 //! So a leader or a candidate compares the entries around the other member's commit index with its own, by ID and by
 //! content. Commands contain random numbers, so logs that have the same ones there also have the same history.
+//! Of purged entries it knows only some IDs, its *landmarks*. In one history, IDs and indexes have the same order.
 
 use std::io;
 
 use openraft::storage::RaftLogReader;
 
 use super::LogStore;
-use crate::config::{Entry, LeaderId, LogId, Payload};
+use crate::config::{Entry, LeaderId, LogId, Payload, Vote};
 use crate::error::DecodeError;
 use crate::planted::ignores_forks;
 use crate::wire::{proto, required};
@@ -25,6 +26,7 @@ const RADIUS: u64 = 8;
 pub(crate) struct Excerpt {
     committed: Option<LogId>,
     entries: Vec<Summary>,
+    vote: Option<Vote>,
 }
 
 /// An entry, with the checksum of its command.
@@ -44,7 +46,7 @@ pub(crate) enum Comparison {
 impl Excerpt {
     pub(crate) async fn of(log: &LogStore) -> io::Result<Self> {
         let committed = log.committed();
-        Ok(Self { committed, entries: around(log, committed).await? })
+        Ok(Self { committed, entries: around(log, committed).await?, vote: log.vote() })
     }
 
     /// Compares it with the log of this node, which is or wants to be `leader`.
@@ -54,13 +56,22 @@ impl Excerpt {
         if purged != log.purged() {
             return Err(io::Error::other("the log was purged while it was compared"));
         }
-        Ok(if ignores_forks() { Comparison::Compatible } else { self.judge(&own, purged, leader) })
+        let mut landmarks = log.landmarks();
+        landmarks.retain(|id| Some(*id) < purged);
+        landmarks.extend(purged);
+        Ok(if ignores_forks() {
+            Comparison::Compatible
+        } else {
+            self.judge(&own, &landmarks, leader)
+        })
     }
 
-    fn judge(&self, own: &[Summary], purged: Option<LogId>, leader: LeaderId) -> Comparison {
-        // Of purged entries, only the order of their IDs is known.
-        let is_purged =
-            |id: LogId| purged.is_some_and(|it| id == it || (id < it && id.index < it.index));
+    /// The last of the `landmarks` is the last entry that was purged.
+    fn judge(&self, own: &[Summary], landmarks: &[LogId], leader: LeaderId) -> Comparison {
+        let is_purged = |id: LogId| {
+            landmarks.last().is_some_and(|last| id.index <= last.index)
+                && landmarks.iter().all(|it| id.cmp(it) == id.index.cmp(&it.index))
+        };
         let checksum = |id: LogId| own.iter().find(|it| it.0 == id).map(|it| it.1);
         if self.committed.is_some_and(|id| checksum(id).is_none() && !is_purged(id)) {
             return Comparison::Forked;
@@ -93,7 +104,8 @@ impl From<Excerpt> for proto::Excerpt {
         let entry =
             |(id, checksum): Summary| proto::excerpt::Entry { id: Some(id.into()), checksum };
         let entries = excerpt.entries.into_iter().map(entry).collect();
-        Self { committed: excerpt.committed.map(Into::into), entries }
+        let vote = excerpt.vote.map(Into::into);
+        Self { committed: excerpt.committed.map(Into::into), entries, vote }
     }
 }
 
@@ -103,7 +115,8 @@ impl TryFrom<proto::Excerpt> for Excerpt {
     fn try_from(excerpt: proto::Excerpt) -> Result<Self, DecodeError> {
         let entry = |it: proto::excerpt::Entry| Ok((required(it.id, "id")?.into(), it.checksum));
         let entries = excerpt.entries.into_iter().map(entry).collect::<Result<_, _>>()?;
-        Ok(Self { committed: excerpt.committed.map(Into::into), entries })
+        let vote = excerpt.vote.map(Into::into);
+        Ok(Self { committed: excerpt.committed.map(Into::into), entries, vote })
     }
 }
 
@@ -134,8 +147,10 @@ mod tests {
     #[track_caller]
     fn check(other: &str, own: &str, expected: Comparison) {
         let ((committed, entries), (purged, mut own)) = (parse(other), parse(own));
-        own.retain(|(id, _)| Some(*id) > purged);
-        assert_eq!(Excerpt { committed, entries }.judge(&own, purged, leader(5)), expected);
+        let purged = own.extract_if(.., |(id, _)| Some(*id) <= purged);
+        let landmarks: Vec<_> = purged.map(|(id, _)| id).collect();
+        let excerpt = Excerpt { committed, entries, vote: None };
+        assert_eq!(excerpt.judge(&own, &landmarks, leader(5)), expected);
     }
 
     #[test]
@@ -153,6 +168,7 @@ mod tests {
         check("1a 1b 1c |", "1a 5d 5e 5f", Forked);
         check("1a 7b |", "1a 5c 5d | 5e", Forked);
         check("1a 1b |", "1a 5c | 5d", Forked);
+        check("1a 2b |", "1a 1c 1d 4e | 5f", Forked);
     }
 
     #[test]

@@ -14,7 +14,9 @@ use prost::Message;
 use tokio::sync::{SetOnce, oneshot};
 use tokio::task::JoinHandle;
 
-use super::database::{COMMITTED, DIVERGED, Database, LOST, PURGED, VOTE, log_id, message};
+use super::database::{
+    COMMITTED, DIVERGED, Database, LANDMARKS, LOST, PURGED, VOTE, log_id, message,
+};
 use super::tail::Tail;
 use super::writer::{Health, Op, Sink, Writer};
 use crate::config::{APPEND_SIZE_MAX, Entry, LogId, TypeConfig, Vote};
@@ -27,6 +29,9 @@ use crate::wire::{self, proto, required};
 const TAIL_SIZE: usize = 2 << 20;
 /// How often the committed ID is written while no entry is appended.
 const COMMITTED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Two for each leader.
+const LANDMARKS_MAX: usize = 512;
 
 /// The log of one node; clones share it.
 #[derive(Clone)]
@@ -56,6 +61,8 @@ struct State {
     /// The node has lost entries that it had confirmed, and this is the end of the log that the
     /// leader had when it noticed.
     lost: Option<LogId>,
+    /// Committed entries on either side of the last changes of the leader.
+    landmarks: Vec<LogId>,
 }
 
 impl State {
@@ -75,8 +82,20 @@ impl State {
             let end = last.map_or(0, |id| id.index + 1);
             let tail = Tail::new(end, TAIL_SIZE);
             let (committed, lost) = (log_id(open, COMMITTED)?, log_id(open, LOST)?);
+            let landmarks = message::<proto::Landmarks>(open, LANDMARKS)?.unwrap_or_default();
+            let landmarks = landmarks.ids.into_iter().map(Into::into).collect();
             let committed_is_due = false;
-            Ok(Self { tail, first, last, purged, vote, committed, committed_is_due, lost })
+            Ok(Self {
+                tail,
+                first,
+                last,
+                purged,
+                vote,
+                committed,
+                committed_is_due,
+                lost,
+                landmarks,
+            })
         })
     }
 
@@ -127,6 +146,22 @@ impl LogStore {
     pub(crate) fn committed(&self) -> Option<LogId> {
         let state = self.0.state.lock();
         state.committed.max(state.purged)
+    }
+
+    pub(super) fn landmarks(&self) -> Vec<LogId> {
+        self.0.state.lock().landmarks.clone()
+    }
+
+    /// Changes the landmarks. Nothing waits until they are on disk, as missing ones only make comparisons less exact.
+    fn change_landmarks(&self, change: impl FnOnce(&mut Vec<LogId>)) -> io::Result<()> {
+        let mut state = self.0.state.lock();
+        change(&mut state.landmarks);
+        let excess = state.landmarks.len().saturating_sub(LANDMARKS_MAX);
+        state.landmarks.drain(..excess);
+        state.committed_is_due = true;
+        let ids = state.landmarks.iter().map(|id| (*id).into()).collect();
+        let (value, done) = (proto::Landmarks { ids }.encode_to_vec(), oneshot::channel().0);
+        self.0.writer.submit(Op::Put { name: LANDMARKS, value, done })
     }
 
     /// The newest vote that is on disk.
@@ -374,10 +409,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let mut state = self.0.state.lock();
-        state.committed = committed;
-        state.committed_is_due = true;
-        Ok(())
+        let former = {
+            let mut state = self.0.state.lock();
+            state.committed_is_due = true;
+            std::mem::replace(&mut state.committed, committed)
+        };
+        match former.zip(committed).filter(|(former, now)| former.leader_id != now.leader_id) {
+            Some((former, now)) => self.change_landmarks(|all| all.extend([former, now])),
+            None => Ok(()),
+        }
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -438,6 +478,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, id: LogId) -> io::Result<()> {
+        // The leader's snapshot replaces the whole log, which may have been of another history.
+        if self.last().is_none_or(|last| last.index < id.index) {
+            self.change_landmarks(Vec::clear)?;
+        }
         let op = {
             let mut state = self.0.state.lock();
             if state.purged.is_some_and(|purged| purged.index >= id.index) {

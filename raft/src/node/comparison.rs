@@ -12,11 +12,12 @@ use tokio::time::{sleep, timeout};
 
 use super::readmission::accept_loss;
 use crate::apply::Raft;
+use crate::config::Metrics;
 use crate::digest::{Digests, Verdict};
 use crate::divergence::Divergence;
 use crate::log::LogStore;
 use crate::metrics::Watcher;
-use crate::status::Leadership;
+use crate::status::{Leadership, is_joint};
 use crate::transport::{Link, Network};
 use crate::wire::proto;
 
@@ -74,10 +75,15 @@ impl Comparer {
         let (own, others) = join(self.digests.at(index), join_all(asked)).await;
         let own = own.map(|digest| (metrics.id, digest));
         let digests: BTreeMap<_, _> = others.into_iter().flatten().chain(own).collect();
+        // During a change of the voters, the group may need the vote of the odd one.
+        let now = Watcher::of(&self.raft).now();
+        if is_joint(members) || now.committed_membership_config != metrics.membership_config {
+            return false;
+        }
         match Verdict::of(&digests, &members.voter_ids().collect()) {
             Verdict::Odd(odd) => {
                 self.undecided.send_replace(Vec::new());
-                self.discard(&odd, links).await;
+                self.discard(&odd, links, &metrics).await;
                 odd.is_empty() && digests.len() == members.nodes().count()
             }
             Verdict::Undecided(nodes) => {
@@ -92,11 +98,11 @@ impl Comparer {
         }
     }
 
-    async fn discard(&self, odd: &[u64], links: Vec<Link>) {
+    async fn discard(&self, odd: &[u64], links: Vec<Link>, metrics: &Metrics) {
         let divergence = proto::Divergence { end: None };
         for mut link in links.into_iter().filter(|link| odd.contains(&link.target)) {
             let node = link.target;
-            if link.discard(divergence).await {
+            if link.discard(divergence, metrics).await {
                 tracing::warn!(node, why = %Divergence::State, "a member discards its metadata");
                 // It keeps its vote, so no other voter has to be asked.
                 accept_loss(&self.raft, &self.network, node).await;

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use openraft::raft::AppendEntriesRequest;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::sync::mpsc;
 
 use crate::apply::Raft;
+use crate::config::{LeaderId, Vote};
 use crate::divergence::Divergence;
 use crate::log::LogStore;
+use crate::metrics::Watcher;
 use crate::transport::Fork;
 use crate::wire::proto;
 
@@ -18,24 +21,39 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until the node stops.
 pub(super) async fn run(raft: Raft, log: LogStore, mut forks: mpsc::Receiver<Fork>) {
     let mut reported = BTreeSet::new();
-    while let Some(Fork { mut link, leader }) = forks.recv().await {
+    while let Some(Fork { mut link, leader, vote }) = forks.recv().await {
         let node = link.target;
-        // A leader that a majority still follows has all entries that were ever committed in its history. Any other may
-        // just be late, or be the one that was restored.
-        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(TIMEOUT);
-        let confirmed = raft.get_read_linearizer(option).await;
-        if !confirmed.is_ok_and(|it| it.read_log_id().log_id().leader_id == leader) {
-            if reported.insert(node) {
-                tracing::warn!(
-                    node,
-                    "a member has changes that this leader lacks, and no majority decides between them"
-                );
+        if is_confirmed(&raft, leader).await {
+            let divergence = proto::Divergence { end: log.last().map(Into::into) };
+            if link.discard(divergence, &Watcher::of(&raft).now()).await {
+                tracing::warn!(node, why = %Divergence::History, "a member discards its metadata");
+                // Its other connections may still be waiting here.
+                reported.insert(node);
             }
-        } else if let Some(end) = log.last()
-            && link.discard(proto::Divergence { end: Some(end.into()) }).await
-        {
-            reported.remove(&node);
-            tracing::warn!(node, why = %Divergence::History, "a member discards its metadata");
+        } else if let Some(vote) = vote.filter(|it| it.leader_id > leader) {
+            follow(&raft, vote).await;
+            continue;
         }
+        if reported.insert(node) {
+            tracing::warn!(node, "a member has changes that this leader lacks, and keeps them");
+        }
+    }
+}
+
+/// A leader that a majority still follows has all entries that were ever committed in its history. Any other may just be
+/// late, or be the one that was restored.
+async fn is_confirmed(raft: &Raft, leader: LeaderId) -> bool {
+    let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(TIMEOUT);
+    let confirmed = raft.get_read_linearizer(option).await;
+    confirmed.is_ok_and(|it| it.read_log_id().log_id().leader_id == leader)
+}
+
+/// Steps down for a newer leader. openraft has not heard of it, as it could not use the connection.
+async fn follow(raft: &Raft, vote: Vote) {
+    if vote.committed && vote.leader_id.node_id != *raft.node_id() {
+        let (prev_log_id, entries, leader_commit) = (None, Vec::new(), None);
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+        // An error means that the node has stopped.
+        drop(raft.append_entries(heartbeat).await);
     }
 }

@@ -11,7 +11,7 @@ use openraft::RPCTypes;
 
 use super::connection::Connection;
 use super::link::{Link, Network};
-use crate::config::{LeaderId, LogId, Vote};
+use crate::config::{LeaderId, LogId, Metrics, Vote};
 use crate::log::{Comparison, Excerpt};
 use crate::wire::proto;
 use crate::wire::proto::request::Call;
@@ -24,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Fork {
     pub(crate) link: Link,
     pub(crate) leader: LeaderId,
+    /// The newest vote of the member.
+    pub(crate) vote: Option<Vote>,
 }
 
 impl Network {
@@ -64,14 +66,14 @@ impl Link {
                 _ => return Err(io::Error::other("it cannot show its log")),
             };
             self.connection = Some(connection);
-            let leader = vote.leader_id;
+            let (leader, theirs) = (vote.leader_id, excerpt.vote.map(Into::into));
             match self.network.compare(excerpt, leader).await? {
                 Comparison::Compatible => {}
                 Comparison::FalseTail(index) => self.truncate(vote, index).await?,
                 Comparison::Forked => {
                     if let Some((_, forks)) = self.network.voter.clone() {
                         // If too many wait, the next connection finds it again.
-                        drop(forks.try_send(Fork { link: self, leader }));
+                        drop(forks.try_send(Fork { link: self, leader, vote: theirs }));
                     }
                     return Err(io::Error::other("it has changes that this leader does not know"));
                 }
@@ -102,9 +104,22 @@ impl Link {
         }
     }
 
-    /// Tells the member that it has diverged, as its last answer on this link has shown. Returns whether it has heard.
-    pub(crate) async fn discard(&mut self, divergence: proto::Divergence) -> bool {
-        let outcome = self.call(RPCTypes::Vote, TIMEOUT, Call::Discard(divergence)).await;
+    /// Tells the member that it has diverged, as its last answer on this link has shown. Returns whether it agrees.
+    /// `metrics` are those of this node, as the leader.
+    pub(crate) async fn discard(
+        &mut self,
+        divergence: proto::Divergence,
+        metrics: &Metrics,
+    ) -> bool {
+        let (members, leader) = (&metrics.membership_config, metrics.vote.leader_id);
+        let follows =
+            |node: &u64| *node == metrics.id || self.network.confirmed().follows(*node, leader);
+        let discard = proto::Discard {
+            divergence: Some(divergence),
+            followers: members.nodes().map(|(node, _)| *node).filter(follows).collect(),
+            membership: members.log_id().map_or(0, |id| id.index),
+        };
+        let outcome = self.call(RPCTypes::Vote, TIMEOUT, Call::Discard(discard)).await;
         matches!(outcome, Ok(Outcome::Done(_)))
     }
 }

@@ -19,6 +19,7 @@ use super::{Caution, Network};
 use crate::apply::Raft;
 use crate::config::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::digest::Digests;
+use crate::divergence::yields;
 use crate::error::DecodeError;
 use crate::log::{Excerpt, LogStore};
 use crate::metrics::Watcher;
@@ -139,13 +140,19 @@ impl Handler {
                 let digest = self.digests.at(index).await.map(Outcome::Digest);
                 digest.ok_or_else(|| refusal(Reason::Unavailable, "this node is at another entry"))
             }
-            Call::Discard(divergence) if is_examined => {
-                self.log.set_diverged(divergence).await.map_err(closed)?;
-                Ok(Outcome::Done(Done {}))
-            }
+            Call::Discard(discard) if is_examined => self.discard(discard).await,
             // It may be meant for an earlier process.
             Call::Discard(_) => Err(invalid("discard")),
         }
+    }
+
+    async fn discard(&self, discard: proto::Discard) -> Result<Outcome, Refusal> {
+        if !yields(&Watcher::of(&self.raft).now().membership_config, &discard) {
+            return Err(refusal(Reason::Unavailable, "this node knows other voters"));
+        }
+        let divergence = required(discard.divergence, "divergence")?;
+        self.log.set_diverged(divergence).await.map_err(closed)?;
+        Ok(Outcome::Done(Done {}))
     }
 
     async fn excerpt(&self) -> Result<proto::Excerpt, Refusal> {

@@ -51,7 +51,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     let differing: Vec<_> = differing.map(|member| daemon(member).to_string()).collect();
     if !differing.is_empty() {
         let peers = differing.join(", ");
-        let task = "start the voters that are down, or add a third daemon";
+        let task = "start the voters that are down; if there are none, compare their volumes, and see 'torusctl recover --help'";
         add(
             ProblemCode::MetadataDiffers,
             format!(

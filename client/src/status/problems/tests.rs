@@ -187,7 +187,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
     expect![[r#"
         no-quorum: the leader has not reached a majority for 7 s: check the network and the other peers
         voters-changing: a change of the voters is not finished: wait a few seconds, or repeat the command that began it
-        metadata-differs: the peers 1 (127.0.0.1:40001), 2 (127.0.0.1:40002) have different metadata, and no majority says which is right: start the voters that are down, or add a third daemon
+        metadata-differs: the peers 1 (127.0.0.1:40001), 2 (127.0.0.1:40002) have different metadata, and no majority says which is right: start the voters that are down; if there are none, compare their volumes, and see 'torusctl recover --help'
         metadata-disk-full: the metadata disk of peer 1 (127.0.0.1:40001) is full, so it accepts no changes: free some space there
         snapshot-overdue: peer 2 (127.0.0.1:40002) has written no snapshot of the metadata for 250000 log entries: check its disk and its log
         peer-behind: peer 2 (127.0.0.1:40002) is 5000 log entries behind: check its disk and its network

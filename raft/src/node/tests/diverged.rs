@@ -29,8 +29,11 @@ async fn write(members: &[&Member], name: &str, count: usize) {
 async fn restart(member: Member, expected: Divergence, snapshot_after: u64) -> Member {
     let failure = tokio::time::timeout(TIMEOUT, member.node.failed()).await.expect("it stops");
     assert!(matches!(failure, Failure::Diverged(found) if found == expected), "{failure:?}");
-    let member = open(member.stop().await, snapshot_after).await;
-    assert_eq!(member.node.discarded(), Some(expected));
+    let stopped = member.stop().await;
+    let options = options(&stopped.0, "", snapshot_after);
+    assert_eq!(RaftNode::divergence_of(&options).unwrap(), Some(expected));
+    let member = open(stopped, snapshot_after).await;
+    assert_eq!(RaftNode::divergence_of(&options).unwrap(), None);
     member.node.linearize(TIMEOUT).await.unwrap();
     member
 }
@@ -112,4 +115,30 @@ async fn a_founder_does_not_elect_itself_while_it_gets_the_log_again() {
     assert_eq!((first.node.status().term, first.list.lines().len()), (term, 3000));
     first.stop().await;
     second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_from_before_the_others_voted_yields_to_them() {
+    let first = Member::start(Start::Bootstrap, 1000).await.unwrap();
+    let second = Member::start(Start::Join(2), 1000).await.unwrap();
+    let third = Member::start(Start::Join(3), 1000).await.unwrap();
+    first.node.add_learner(2, &second.address).await.unwrap();
+    first.node.add_learner(3, &third.address).await.unwrap();
+    let stopped = first.stop().await;
+    let older = (copy(&stopped.0), stopped.1.clone());
+    let first = open(stopped, 1000).await;
+    first.wait_for_leadership().await;
+    first.node.set_voters([1, 2, 3].into()).await.unwrap();
+    write(&[&first, &second, &third], "line", 3).await;
+    let others = stop_all([first, second, third]).await.split_off(1);
+
+    // It elects itself, and has a majority of the voters that it knows.
+    let first = open(older, 1000).await;
+    write(&[&first], "alone", 1).await;
+    let [second, third] = [0, 1].map(|at| open(others[at].clone(), 1000));
+    let (second, third) = (second.await, third.await);
+    let first = restart(first, Divergence::History, 1000).await;
+    assert_eq!(first.list.lines(), ["line 0", "line 1", "line 2"]);
+    assert_eq!(first.list.lines(), second.list.lines());
+    stop_all([first, second, third]).await;
 }
