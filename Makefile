@@ -8,7 +8,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-upgrade \
 	test-api test-libvirt test-proxmox test-from-ceph \
-	test-csi test-kubernetes test-package bench metadata-load many-blocks aging-model soak-metadata simulate simulate-selftest \
+	test-csi test-kubernetes test-package test-package-guests bench metadata-load many-blocks aging-model soak-metadata simulate simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
 
 build:
@@ -189,6 +189,11 @@ image: build
 test-package: package
 	@tests/setup test-package
 	@tests/scripts/package $(CARGO_TARGET_DIR)/package/torus_*.deb
+
+# Version 0.2.0 is the last one that cannot pass its connections on. OLD=folder uses its programs instead of building them.
+test-package-guests: package
+	@tests/setup test-libvirt
+	@tests/scripts/package-guests $(CARGO_TARGET_DIR)/package/torus_*.deb $(or $(OLD),$$(bench/binaries-of 642fb0d))
 
 lint:
 	@tests/setup build lint
