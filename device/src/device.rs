@@ -125,6 +125,11 @@ impl Device {
         Some(Position { volume: self.id, tenure })
     }
 
+    /// See [`torus_volume::Volume::whole_since`].
+    pub(crate) fn whole_since(&self) -> torus_blockstore::Epoch {
+        self.volume.whole_since
+    }
+
     /// Whether other hosts take turns with the volume.
     pub fn is_shared(&self) -> bool {
         self.volume.is_shared()

@@ -25,11 +25,17 @@ pub enum Tenure {
 }
 
 impl Devices {
-    /// Opens the device that was at this position under the name `name`. Its volume may have been renamed.
+    /// Opens the device that was at this position under the name `name`. Its volume may have been renamed. `opened` gets
+    /// the device also if it is refused afterwards.
     ///
     /// # Errors
     /// [`OpenError::Outdated`] if the volume was deleted, restored, or taken from this host.
-    pub async fn resume(&self, name: &str, position: Position) -> Result<Device, OpenError> {
+    pub async fn resume(
+        &self,
+        name: &str,
+        position: Position,
+        opened: impl FnOnce(&Device),
+    ) -> Result<Device, OpenError> {
         let outdated = || OpenError::Outdated { name: name.to_owned() };
         let before = self.find(position.volume).await?.ok_or_else(outdated)?;
         let mut opener = self.opener.clone();
@@ -44,8 +50,9 @@ impl Devices {
             Err(OpenError::NoSuchVolume { .. } | OpenError::NoSuchSnapshot { .. }) => {
                 return Err(outdated());
             }
-            opened => opened?,
+            result => result?,
         };
+        opened(&device);
         let error = match self.continues(&device, position).await {
             Ok(true) => return Ok(device),
             Ok(false) => outdated(),
@@ -59,6 +66,8 @@ impl Devices {
     async fn continues(&self, device: &Device, position: Position) -> Result<bool, OpenError> {
         let is_unbroken = match position.tenure {
             Tenure::Snapshot { taken_ms } => device.taken_ms() == Some(taken_ms),
+            // Somebody else may have opened it here, without asking whether it is whole.
+            Tenure::Writer(epoch) if epoch < device.whole_since() => false,
             Tenure::Writer(epoch) | Tenure::HandedOver(epoch) => {
                 let now = self.find(position.volume).await?;
                 now.is_some_and(|now| now.continuous_since <= Some(epoch))

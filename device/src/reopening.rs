@@ -76,6 +76,7 @@ impl Opener {
                 is_needed,
                 shared,
                 has_unreported_loss,
+                whole_since: volume.whole_since(),
                 keeper,
                 closing: closing.drop_guard(),
             },
@@ -220,6 +221,8 @@ pub(crate) struct ReopeningVolume {
     shared: Option<Followed>,
     /// Whether writes were lost that a former process had acknowledged to a client of the shared volume.
     has_unreported_loss: AtomicBool,
+    /// That of the first opening. Later ones continue it.
+    pub(crate) whole_since: Epoch,
     keeper: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     closing: DropGuard,
 }

@@ -174,7 +174,7 @@ impl Export for VolumeExport {
 
     async fn close(&self) {
         if let Some(user) = &self.user {
-            user.end(&self.device);
+            user.end(self.device.id());
         }
         if let Some(client) = &self.remembered {
             client.end(&self.device).await;

@@ -190,8 +190,11 @@ impl User {
     /// Waits until the volume is taken from this server. The client's requests fail then, and must not succeed on a new connection.
     pub(crate) async fn note_when_taken(&self, device: &Device) {
         device.taken().await;
-        if let Some(client @ Client::Process(_)) = self.joined.get().copied() {
-            self.losses.change(device.id(), |users| users.outdated.insert(client));
+        let Some(client) = self.process.get().copied().map(Client::Process) else { return };
+        // It may have sent its requests to an earlier server.
+        let mark =
+            |users: &mut Users| users.present.contains(&client) && users.outdated.insert(client);
+        if self.losses.change(device.id(), mark) {
             tracing::warn!(
                 volume = device.name(),
                 ?client,
@@ -200,14 +203,25 @@ impl User {
         }
     }
 
+    /// The requests of this connection fail from its start, and must not succeed on a new one.
+    pub(crate) fn refuse(&self, volume: VolumeId) {
+        if let Some(client) = self.process.get().copied().map(Client::Process) {
+            self.joined.get_or_init(|| client);
+            self.losses.change(volume, |users| {
+                users.join(client);
+                users.outdated.insert(client);
+            });
+        }
+    }
+
     pub(crate) fn disconnected(&self) {
         self.has_disconnected.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn end(&self, device: &Device) {
+    pub(crate) fn end(&self, volume: VolumeId) {
         if let Some(&client) = self.joined.get() {
             let has_disconnected = self.has_disconnected.load(Ordering::Relaxed);
-            self.losses.change(device.id(), |users| users.leave(client, has_disconnected));
+            self.losses.change(volume, |users| users.leave(client, has_disconnected));
         }
     }
 }

@@ -133,13 +133,10 @@ async fn lock_and_start(
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
     let deadline = Instant::now() + options.attach_timeout;
-    let (epoch, mut journal) = match &options.journal {
-        Some(directory) => {
-            let (epoch, journal) = lock_again(services, found, session, directory, options).await?;
-            (epoch, Some(journal))
-        }
-        None if options.keeps_writer => (stand_in(services, found, session).await?, None),
-        None => (lock(services, found, session, None).await?, None),
+    let Locked { epoch, mut journal, whole_since } = match &options.journal {
+        Some(directory) => lock_again(services, found, session, directory, options).await?,
+        None if options.keeps_writer => stand_in(services, found, session).await?.into(),
+        None => lock(services, found, session, None).await?.into(),
     };
     let held = Held::Lock { volume: found.id, epoch };
     let lost = keep(&services.meta, options, session, held, lease.clone());
@@ -188,6 +185,7 @@ async fn lock_and_start(
     });
     let mut volume = Volume::new(found, sender, status, None);
     (volume.epoch, volume.has_lost_writes) = (epoch, has_lost_writes);
+    volume.whole_since = whole_since;
     volume.lease = options.is_shared.then_some(lease);
     if is_map_ahead {
         // The new generation takes effect when the head moves. Until then, another recovery would
@@ -296,6 +294,21 @@ fn open_journal(at: &JournalDirectory, volume: &Metadata) -> Result<Journal, Ope
     }
 }
 
+/// The lock of a writer.
+struct Locked {
+    epoch: Epoch,
+    journal: Option<Journal>,
+    /// See [`Volume::whole_since`].
+    whole_since: Epoch,
+}
+
+/// That of a writer without a journal.
+impl From<Epoch> for Locked {
+    fn from(epoch: Epoch) -> Self {
+        Self { epoch, journal: None, whole_since: Epoch(0) }
+    }
+}
+
 /// Takes the lock for a writer with a journal, at once if its former process had it.
 async fn lock_again(
     services: &Services,
@@ -303,7 +316,7 @@ async fn lock_again(
     session: SessionId,
     directory: &JournalDirectory,
     options: &Options,
-) -> Result<(Epoch, Journal), OpenError> {
+) -> Result<Locked, OpenError> {
     let mut journal = open_journal(directory, found)?;
     loop {
         let now = refresh(services, found).await?;
@@ -340,7 +353,13 @@ async fn lock_again(
                 }
                 journal.set_holder(options.holder);
                 journal.shared_in = options.is_shared.then_some(epoch);
-                return Ok((epoch, journal));
+                let whole_since = match (is_whole, now.windows.is_empty()) {
+                    (true, _) => Epoch(0),
+                    // The last writer has closed it, and needs no journal.
+                    (false, true) => now.epoch,
+                    (false, false) => epoch,
+                };
+                return Ok(Locked { epoch, journal: Some(journal), whole_since });
             }
         }
     }

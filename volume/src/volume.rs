@@ -30,6 +30,7 @@ pub struct Volume {
     is_encrypted: bool,
     pub(crate) epoch: Epoch,
     pub(crate) has_lost_writes: bool,
+    pub(crate) whole_since: Epoch,
     /// Of the lock of a shared volume.
     pub(crate) lease: Option<Lease>,
 }
@@ -50,6 +51,7 @@ impl Volume {
             is_encrypted,
             epoch: Epoch(0),
             has_lost_writes: false,
+            whole_since: Epoch(0),
             lease: None,
         }
     }
@@ -67,6 +69,11 @@ impl Volume {
     /// Whether a former process of this host had acknowledged writes that are lost, as another client has used the volume.
     pub fn has_lost_writes(&self) -> bool {
         self.has_lost_writes
+    }
+
+    /// The clients of earlier writers than that of this epoch may have lost writes, or missed those of another host.
+    pub fn whole_since(&self) -> Epoch {
+        self.whole_since
     }
 
     /// The current size in bytes.

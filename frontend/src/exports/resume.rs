@@ -11,6 +11,7 @@ use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, OpenError, ReadP
 use torus_volume::OpenError as VolumeError;
 
 use super::VolumeExports;
+use crate::losses::User;
 
 /// The token of a parked connection. Later versions must be able to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -70,10 +71,15 @@ impl VolumeExports {
         contexts: &[String],
         token: &[u8],
     ) -> Result<Arc<dyn Export>, OpenError> {
-        let token: Token = minicbor::decode(token).map_err(|it| OpenError::Failed(Box::new(it)))?;
-        let outdated = Arc::new(Outdated(Token { standing: Standing::Outdated, ..token }));
+        let token: Token = minicbor::decode(token).map_err(|_| OpenError::Unknown)?;
+        let outdated = Arc::new(Outdated {
+            token: Token { standing: Standing::Outdated, ..token },
+            volume: VolumeId::new(token.volume).ok_or(OpenError::Unknown)?,
+            user: User::new(self.losses.clone()),
+        });
         let Some(position) = token.position() else { return Ok(outdated) };
-        let device = match self.devices.resume(name, position).await {
+        let opened = |device: &Device| self.losses.opened(device);
+        let device = match self.devices.resume(name, position, opened).await {
             Ok(device) => device,
             Err(VolumeError::Outdated { .. }) => {
                 tracing::error!(
@@ -84,7 +90,6 @@ impl VolumeExports {
             }
             Err(error) => return Err(OpenError::Failed(Box::new(error))),
         };
-        self.losses.opened(&device);
         match self.export(device, contexts).await {
             Ok(mut export) => {
                 export.info.size = token.size;
@@ -97,7 +102,11 @@ impl VolumeExports {
 }
 
 /// Refuses all requests. If the connection were closed instead, QEMU would connect again and go on with what it has cached.
-struct Outdated(Token);
+struct Outdated {
+    token: Token,
+    volume: VolumeId,
+    user: User,
+}
 
 fn refusal<T>() -> Result<T, ExportError> {
     Err(Errno::ShuttingDown.into())
@@ -106,7 +115,7 @@ fn refusal<T>() -> Result<T, ExportError> {
 #[async_trait]
 impl Export for Outdated {
     fn info(&self) -> ExportInfo {
-        ExportInfo::new(self.0.size)
+        ExportInfo::new(self.token.size)
     }
 
     async fn read(&self, _: u64, _: u32) -> Result<Vec<ReadPiece>, ExportError> {
@@ -133,11 +142,22 @@ impl Export for Outdated {
         refusal()
     }
 
-    fn park(&self) -> Option<Vec<u8>> {
-        Some(self.0.to_bytes())
+    fn connected_from(&self, process: u32) {
+        self.user.identify(process);
+        self.user.refuse(self.volume);
     }
 
-    async fn close(&self) {}
+    fn disconnected(&self) {
+        self.user.disconnected();
+    }
+
+    fn park(&self) -> Option<Vec<u8>> {
+        Some(self.token.to_bytes())
+    }
+
+    async fn close(&self) {
+        self.user.end(self.volume);
+    }
 }
 
 #[cfg(test)]

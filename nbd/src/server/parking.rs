@@ -58,6 +58,10 @@ impl ConnectionContext {
     async fn reopen(&self, state: &State) -> Option<Arc<dyn Export>> {
         let State { name, contexts, token, .. } = state;
         while !self.shutdown.is_cancelled() {
+            // The requests of a client that has ended may be older than what others have written since.
+            if self.socket.is_some_and(is_closed) {
+                return None;
+            }
             let mut opening = self.exports.resume(name, contexts, token);
             match self.shutdown.run_until_cancelled(&mut opening).await {
                 Some(Ok(export)) => return Some(export),
@@ -65,7 +69,6 @@ impl ConnectionContext {
                     warn!(name, "closing a parked connection: its export is no longer served");
                     return None;
                 }
-                Some(Err(_)) if self.socket.is_some_and(is_closed) => return None,
                 Some(Err(error)) => {
                     warn!(name, error = %chain(&error), "cannot resume a connection yet");
                     self.shutdown.run_until_cancelled(sleep(RETRY)).await;

@@ -105,6 +105,42 @@ fn a_guest_gets_errors_for_good_if_its_volume_was_changed_meanwhile() {
 }
 
 #[test]
+fn a_client_gets_errors_if_another_host_has_written_to_its_named_volume_meanwhile() {
+    let mut cluster = single();
+    cluster.create_volume("vm", "4MiB");
+    let clients = cluster.folder().join("clients").display().to_string();
+    let options = ["vm", "--keep-connections", "2m", "--remember-clients", &clients];
+    let server = cluster.serve_all(&options);
+    let mut client = server.connect().unwrap();
+    client.write(0, &[7; PAGE]).unwrap();
+    server.stop();
+    cluster.use_other_host();
+    let other = cluster.serve("vm");
+    other.connect().unwrap().write(0, &[8; PAGE]).unwrap();
+    other.stop();
+    cluster.use_other_host();
+    let _server = cluster.serve_all(&options);
+    client.read(0, 512).unwrap_err();
+}
+
+#[test]
+fn a_guest_that_was_refused_after_a_restart_is_refused_when_it_connects_again() {
+    let mut cluster = single();
+    cluster.create_volume("vm", "4MiB");
+    let server = serve_guests_with(&mut cluster, KEEP);
+    let mut guest = Qemu::connect(&cluster);
+    assert!(guest.run("write 0 4k"));
+    cluster.snapshot(&["vm@old"]);
+    stop(server);
+    cluster.ctl_line("snapshot restore vm@old").success();
+    let mut server = serve_guests_with(&mut cluster, KEEP);
+    assert!(!guest.run("read 0 4k"));
+    server.kill9();
+    let _server = serve_guests_with(&mut cluster, KEEP);
+    assert!(!guest.run("write 0 4k"));
+}
+
+#[test]
 fn a_restart_does_not_undo_an_eviction() {
     let (mut cluster, mut server, mut guest) = start();
     cluster.ctl_line("volume evict vm").success();
