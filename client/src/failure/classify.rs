@@ -113,6 +113,7 @@ fn of_opening(error: &OpenError) -> Option<Code> {
         OpenError::InUse { .. } => Code::InUse,
         OpenError::Outdated { .. } | OpenError::TakenOver { .. } => Code::Conflict,
         OpenError::TimedOut | OpenError::EndUnknown { .. } => Code::Unavailable,
+        OpenError::WentBack { .. } => Code::Unsafe,
         OpenError::NoSpace { .. } => Code::NoSpace,
         _ => return None,
     })
