@@ -45,7 +45,8 @@ impl File {
 
     /// `None` if the dates cannot be read. Loading the file says whether it can be used nevertheless.
     fn lifetime(self, directory: &Path) -> Option<Lifetime> {
-        let all = Lifetime::of_pem(&small_file::read_text(&directory.join(self.name())).ok()?);
+        let pem = small_file::read_pem(&directory.join(self.name())).ok()?;
+        let all = Lifetime::of_pem(&String::from_utf8_lossy(&pem));
         match self {
             // A chain may end with an expired certificate that clients skip.
             Self::Server => all.first().copied(),

@@ -43,8 +43,7 @@ impl NbdSecurity {
 }
 
 fn load(directory: &Path) -> Result<Tls, Failure> {
-    let read = |path: &Path| small_file::read_text(path).map(String::into_bytes);
-    Ok(Tls::from_directory_with(directory, read)?.on_client(check_client))
+    Ok(Tls::from_directory_with(directory, small_file::read_pem)?.on_client(check_client))
 }
 
 /// After the end of its certificate, the failed handshake of a client says why.
