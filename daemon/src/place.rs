@@ -175,13 +175,14 @@ impl Place {
                     _ if members.iter().all(|member| member.node != own.node) => {
                         return Err(PlaceError::Removed { dir: self.dir.clone(), node: own.node });
                     }
-                    Some(owner) => {
-                        if taken_since.get_or_insert_with(Instant::now).elapsed() > TAKEN_TIMEOUT {
-                            return Err(self.taken_by(own, owner));
-                        }
+                    Some(owner)
+                        if taken_since.get_or_insert_with(Instant::now).elapsed()
+                            > TAKEN_TIMEOUT =>
+                    {
+                        return Err(self.taken_by(own, owner));
                     }
                     // The member says in the log why it waits.
-                    None => {}
+                    _ => {}
                 }
             }
             sleep(RETRY).await;

@@ -29,8 +29,8 @@ use crate::registration::PeerOptions;
 use crate::storage::{Storage, StorageOptions};
 use crate::threads::DataThreads;
 use crate::{
-    access, advice, backups, clocks, dev, http, listen, metadata_disk, nbd, port, privacy, site,
-    size, threads,
+    access, advice, backups, clocks, dev, http, listen, metadata_disk, nbd, port, privacy, restart,
+    site, size, threads,
 };
 
 /// Time for open connections to end at shutdown.
@@ -68,7 +68,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     if let Some(data) = Arc::into_inner(data) {
         data.shutdown(DRAIN_TIMEOUT / 3);
     }
-    result.map_err(advice::with_advice).map_err(crate::restart::unless_mended)
+    result.map_err(advice::with_advice).map_err(restart::unless_mended)
 }
 
 async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Result<(), Failure> {
@@ -111,13 +111,8 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let (data_threads, calls) = (Arc::clone(data), calls.clone());
     let backends = Backends { storage: Arc::clone(&storage), data: data_threads, calls, access };
     let close = CancellationToken::new();
-    let accepting = listen::start(
-        listeners,
-        routes,
-        |connections| member.demux(connections),
-        backends,
-        close.clone(),
-    );
+    let demux = |connections| member.demux(connections);
+    let accepting = listen::start(listeners, routes, demux, backends, close.clone());
     access::announce(identity.dir(), address);
     sd_notify::notify(&[NotifyState::Ready])?;
 

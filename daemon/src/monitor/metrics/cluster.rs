@@ -7,7 +7,6 @@ use torus_client::status::problems::Severity;
 
 use super::{Metrics, Sample, Value};
 
-#[expect(clippy::too_many_lines, reason = "a table of the metrics")]
 pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
     let (store, group) =
         (sample.and_then(Sample::store), sample.and_then(|it| Some(&it.overview.as_ref()?.group)));
