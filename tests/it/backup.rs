@@ -233,7 +233,7 @@ fn backups_come_from_any_member_and_bad_ones_are_refused() {
     assert_refused(&waits, FAILURE, "not part of a cluster");
     cluster.ctl(&["metadata", "restore", &file]).success();
     assert_eq!(cluster.volumes(), ["disk"]);
-    let twice = cluster.ctl(&["metadata", "restore", &file]);
+    let twice = shell(&cluster, &format!("$bin -C {daemon} metadata restore {file}"));
     assert_refused(&twice, FAILURE, "belongs to cluster");
 }
 
