@@ -171,15 +171,17 @@ impl Kind {
 
     /// The kind of a file that begins with text. Other text than this may be the content of a disk.
     fn of_text(head: &[u8]) -> Option<Self> {
-        let (is_marked, text) = match head {
-            [0xef, 0xbb, 0xbf, rest @ ..] => (true, rest.to_vec()),
-            // UTF-16, of which only ASCII matters here.
-            [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => {
-                (true, rest.iter().copied().filter(|byte| *byte != 0).collect())
-            }
-            _ => (false, head.to_vec()),
+        let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+            let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+            String::from_utf16_lossy(&units)
         };
-        let text = String::from_utf8_lossy(&text).to_ascii_lowercase();
+        let (is_marked, text) = match head {
+            [0xef, 0xbb, 0xbf, rest @ ..] => (true, String::from_utf8_lossy(rest).into_owned()),
+            [0xff, 0xfe, rest @ ..] => (true, utf16(rest, u16::from_le_bytes)),
+            [0xfe, 0xff, rest @ ..] => (true, utf16(rest, u16::from_be_bytes)),
+            _ => (false, String::from_utf8_lossy(head).into_owned()),
+        };
+        let text = text.to_ascii_lowercase();
         // The first page of an image at an address is filled up with zeros.
         let text = text.trim_end_matches('\0').trim_start();
         if text.contains(|it: char| it.is_ascii_control() && !it.is_ascii_whitespace()) {
