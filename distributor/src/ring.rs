@@ -45,27 +45,12 @@ pub struct Placer {
 }
 
 impl Placer {
-    /// Prepares lookups in `ring`. For ketama this computes a sorted table.
+    /// Prepares lookups in `ring`. For ketama this computes a sorted table, unless another placer has it.
     pub fn new(ring: &Ring) -> Self {
         let points = match ring.kind {
-            RingKind::Ketama => ketama::Points::new(&ring.members),
-            RingKind::Empty | RingKind::Single | RingKind::Mod => ketama::Points::default(),
+            RingKind::Ketama => ketama::Points::of(&ring.members),
+            RingKind::Empty | RingKind::Single | RingKind::Mod => Arc::default(),
         };
-        Self::with_points(ring, Arc::new(points))
-    }
-
-    /// The same for a later ring. This takes no time if only marks of absent members have changed, or copies.
-    pub(crate) fn next(&self, ring: &Ring) -> Self {
-        let weights = |ring: &Ring| -> Vec<_> {
-            ring.members.iter().map(|member| (member.peer, member.weight)).collect()
-        };
-        if ring.kind == self.ring.kind && weights(ring) == weights(&self.ring) {
-            return Self::with_points(ring, Arc::clone(&self.points));
-        }
-        Self::new(ring)
-    }
-
-    fn with_points(ring: &Ring, points: Arc<ketama::Points>) -> Self {
         Self {
             ring: ring.clone(),
             domains: Domains::of(ring),

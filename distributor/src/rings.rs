@@ -23,11 +23,10 @@ impl Rings {
     /// The ring of the view.
     pub(crate) fn current(&self) -> Option<Arc<Placer>> {
         let ring = self.view.read().ring.clone()?;
-        let placer = Arc::new(match self.current.load_full() {
-            Some(last) if last.version() == ring.version => return Some(last),
-            Some(last) => last.next(&ring),
-            None => Placer::new(&ring),
-        });
+        if let Some(last) = self.current.load_full().filter(|it| it.version() == ring.version) {
+            return Some(last);
+        }
+        let placer = Arc::new(Placer::new(&ring));
         self.current.store(Some(Arc::clone(&placer)));
         Some(placer)
     }

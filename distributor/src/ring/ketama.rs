@@ -14,30 +14,54 @@
 //!
 //! Source: libketama and CoreOS Torus, `ring/ketama.go`, which has 120 points of 32 bits a member.
 
+use std::sync::{Arc, Weak};
+
 use md5::{Digest, Md5};
-use torus_blockstore::BlockRef;
+use parking_lot::Mutex;
+use torus_blockstore::{BlockRef, PeerId};
 use torus_metadata::RingMember;
 
 /// Number of points of a member of average weight.
 const POINTS_PER_MEMBER: u128 = 2048;
 
-/// The circle: sorted points with the index of their member.
+/// The circles that this process uses. One takes a fifth of a millisecond for each member to compute, and most rings
+/// have the same: they differ in marks of absent members, or in copies.
+static IN_USE: Mutex<Vec<Weak<Points>>> = Mutex::new(Vec::new());
+
+/// The circle.
 #[derive(Debug, Default)]
-pub(super) struct Points(Vec<(u64, u32)>);
+pub(super) struct Points {
+    /// All that it depends on.
+    weights: Vec<(PeerId, u64)>,
+    /// Each with the index of its member.
+    sorted: Vec<(u64, u32)>,
+}
 
 impl Points {
-    pub(super) fn new(members: &[RingMember]) -> Self {
-        let total: u128 = members.iter().map(|member| u128::from(member.weight)).sum();
-        let all_points = POINTS_PER_MEMBER * members.len() as u128;
-        let mut points = Vec::new();
-        for (at, member) in (0_u32..).zip(members) {
-            let share = all_points * u128::from(member.weight);
-            let count = share.checked_div(total).and_then(|count| u32::try_from(count).ok());
-            points.extend((0..count.unwrap_or_default()).map(|j| (point(member, j), at)));
+    pub(super) fn of(members: &[RingMember]) -> Arc<Self> {
+        let weights: Vec<_> = members.iter().map(|member| (member.peer, member.weight)).collect();
+        let known = IN_USE.lock().iter().filter_map(Weak::upgrade).find(|it| it.weights == weights);
+        known.unwrap_or_else(|| {
+            let points = Arc::new(Self::compute(weights));
+            let mut in_use = IN_USE.lock();
+            in_use.retain(|it| it.strong_count() > 0);
+            in_use.push(Arc::downgrade(&points));
+            points
+        })
+    }
+
+    fn compute(weights: Vec<(PeerId, u64)>) -> Self {
+        let total: u128 = weights.iter().map(|(_, weight)| u128::from(*weight)).sum();
+        let all_points = POINTS_PER_MEMBER * weights.len() as u128;
+        let mut sorted = Vec::new();
+        for (at, (peer, weight)) in (0_u32..).zip(&weights) {
+            let share = all_points * u128::from(*weight);
+            let count = share.checked_div(total).and_then(|count| usize::try_from(count).ok());
+            sorted.extend(points(*peer).take(count.unwrap_or_default()).map(|point| (point, at)));
         }
         // Equal points are ordered by member.
-        points.sort_unstable();
-        Self(points)
+        sorted.sort_unstable();
+        Self { weights, sorted }
     }
 
     /// The indexes of all members, in the order in which their points follow that of the block.
@@ -47,8 +71,9 @@ impl Points {
         members: usize,
     ) -> impl Iterator<Item = usize> + use<'_> {
         let key = halves(Md5::digest(block.encode()).into())[0];
-        let start = self.0.partition_point(|&(point, _)| point <= key);
-        let circle = self.0[start..].iter().chain(&self.0[..start]).map(|&(_, at)| at as usize);
+        let start = self.sorted.partition_point(|&(point, _)| point <= key);
+        let (before, after) = self.sorted.split_at(start);
+        let circle = after.iter().chain(before).map(|&(_, at)| at as usize);
         let mut seen = vec![false; members];
         // The last ones have no points.
         circle
@@ -58,9 +83,11 @@ impl Points {
     }
 }
 
-fn point(member: &RingMember, j: u32) -> u64 {
-    let digest = Md5::new().chain_update(member.peer.encode()).chain_update((j / 2).to_le_bytes());
-    halves(digest.finalize().into())[(j % 2) as usize]
+fn points(peer: PeerId) -> impl Iterator<Item = u64> {
+    (0_u32..).flat_map(move |pair| {
+        let digest = Md5::new().chain_update(peer.encode()).chain_update(pair.to_le_bytes());
+        halves(digest.finalize().into())
+    })
 }
 
 fn halves(digest: [u8; 16]) -> [u64; 2] {

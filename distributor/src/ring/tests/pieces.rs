@@ -59,7 +59,7 @@ proptest! {
         let mut ring = ring_of(&paths.join(" "));
         let whole = Placer::new(&ring);
         ring.members.iter_mut().zip(&members).for_each(|(member, (_, is_away))| member.is_away = *is_away);
-        let (before, mut after) = (places(&whole, code, index), places(&whole.next(&ring), code, index));
+        let (before, mut after) = (places(&whole, code, index), places(&Placer::new(&ring), code, index));
         for (before, after) in before.iter().zip(&after).filter(|(before, _)| **before > 0) {
             prop_assert_eq!(before != after, members[before - 1].1);
         }
