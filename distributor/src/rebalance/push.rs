@@ -76,7 +76,12 @@ pub(super) async fn move_one(
 
 /// Whether a peer has room for a move now. It defends only its reserve itself, and its last report lacks what other peers
 /// have sent since. So it takes at most the moves in flight beyond the limit of one that can wait.
-async fn still_fits(peers: &dyn Peers, peer: PeerId, urgency: Urgency, block_size: u32) -> bool {
+pub(super) async fn still_fits(
+    peers: &dyn Peers,
+    peer: PeerId,
+    urgency: Urgency,
+    block_size: u32,
+) -> bool {
     if !matches!(urgency, Urgency::Cooling | Urgency::CanWait) {
         return true;
     }

@@ -9,7 +9,7 @@ use crate::erasure::cut;
 use crate::keeper::REPAIR_EPOCH;
 use crate::parts::{Part, assemble, fetch_piece};
 use crate::rebalance::context::Context;
-use crate::rebalance::push::{Urgency, deliver};
+use crate::rebalance::push::{Urgency, deliver, still_fits};
 
 /// The bytes of each of `wanted`: copies, or pieces of one code. `None` if the intact `sources` are too few.
 pub(in crate::rebalance) async fn contents(
@@ -57,6 +57,11 @@ pub(in crate::rebalance) fn put(part: Part, seal: Seal, data: Bytes, urgency: Ur
 impl super::plan::Job {
     /// Returns whether all parts were stored.
     pub(super) async fn make_parts(&self, context: &Context) -> bool {
+        let block_size = context.keeper.usage().geometry.block_size;
+        let fits = |part: &Part| still_fits(&*context.peers, part.peer, self.urgency, block_size);
+        if join_all(self.make.iter().map(fits)).await.contains(&false) {
+            return false;
+        }
         let Some(contents) = contents(context, self.seal, &self.sources, &self.make).await else {
             // The repair reports the block if it is damaged everywhere.
             self.sources
