@@ -44,17 +44,43 @@ fn decode_pem(bytes: Vec<u8>) -> Vec<u8> {
 /// # Errors
 /// If it is neither.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks();
-        let units: Vec<u16> = units.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
+    let text = match split_mark(bytes) {
+        (Some(Mark::Utf16(unit)), rest) => {
+            String::from_utf16(&units(rest, unit)).ok().filter(|_| rest.len().is_multiple_of(2))
+        }
+        (_, rest) => str::from_utf8(rest).ok().map(str::to_owned),
     };
     text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
+}
+
+/// Like [`decode`], for bytes that may be no text, or end within a character. Also says whether they have a mark.
+pub fn decode_lossy(bytes: &[u8]) -> (String, bool) {
+    let (mark, rest) = split_mark(bytes);
+    let text = match mark {
+        Some(Mark::Utf16(unit)) => String::from_utf16_lossy(&units(rest, unit)),
+        _ => String::from_utf8_lossy(rest).into_owned(),
+    };
+    (text, mark.is_some())
+}
+
+/// What a byte order mark announces.
+#[derive(Clone, Copy)]
+enum Mark {
+    Utf8,
+    Utf16(fn([u8; 2]) -> u16),
+}
+
+fn split_mark(bytes: &[u8]) -> (Option<Mark>, &[u8]) {
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => (Some(Mark::Utf16(u16::from_le_bytes)), rest),
+        [0xfe, 0xff, rest @ ..] => (Some(Mark::Utf16(u16::from_be_bytes)), rest),
+        [0xef, 0xbb, 0xbf, rest @ ..] => (Some(Mark::Utf8), rest),
+        _ => (None, bytes),
+    }
+}
+
+fn units(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u16> {
+    bytes.as_chunks().0.iter().copied().map(unit).collect()
 }
 
 /// Reads a file of up to `limit` bytes, which is a multiple of 1 KiB.

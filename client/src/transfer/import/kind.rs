@@ -4,6 +4,8 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
+use torus_dial::small_file;
+
 use crate::stream::has_magic;
 
 /// The magic bytes stand within so many bytes from the beginning.
@@ -72,7 +74,7 @@ const MARKED_VMDK: Kind =
 const MARKUP: [&str; 9] =
     ["<!doctype", "<html", "<head", "<body", "<title", "<h1", "<!--", "<?xml", "<error"];
 
-/// Offset, magic bytes and what they stand for.
+/// Offset, magic bytes and what they stand for. Those without a source are known to file(1) 5.44, or to qemu-img.
 const MAGIC: &[(usize, &[u8], Kind)] = &[
     (0, b"QFI\xfb\0\0\0\x01", disk("qcow", "qcow")),
     (0, b"QFI\xfb", QCOW2),
@@ -90,6 +92,8 @@ const MAGIC: &[(usize, &[u8], Kind)] = &[
     (0, b"\x1f\x8b\x08", Kind::Compressed { program: "zcat" }),
     (0, b"\xfd7zXZ\0", Kind::Compressed { program: "xzcat" }),
     (0, b"\x28\xb5\x2f\xfd", Kind::Compressed { program: "zstdcat" }),
+    // pzstd begins with a skippable frame: RFC 8878, section 3.1.2.
+    (0, b"\x50\x2a\x4d\x18", Kind::Compressed { program: "zstdcat" }),
     (0, b"BZh", Kind::Compressed { program: "bzcat" }),
     // The frame format of LZ4, and its legacy frames.
     (0, b"\x04\x22\x4d\x18", LZ4),
@@ -133,6 +137,7 @@ const MAGIC: &[(usize, &[u8], Kind)] = &[
         b"SnAp\x01\0\0\0\x01\0\0\0",
         no_disk("only the changes of an LVM snapshot", "import the device of the snapshot"),
     ),
+    // IMAGE_MAGIC in Partclone's partclone.h.
     (0, b"partclone-image", no_disk("an image of Partclone", "restore it to a raw file")),
     (
         0,
@@ -140,6 +145,7 @@ const MAGIC: &[(usize, &[u8], Kind)] = &[
         no_disk("a sparse image of Android", "convert it with simg2img"),
     ),
     (0, b"EVF\t\r\n\xff\0", no_disk("an EWF image", "convert it with ewfexport")),
+    // docs/spec.md of Git LFS.
     (0, b"version https://git-lfs", no_disk("a pointer of Git LFS", "run 'git lfs pull'")),
     (0, b"d8:announce", no_disk("a torrent file", "download the image that it describes")),
 ];
@@ -171,16 +177,7 @@ impl Kind {
 
     /// The kind of a file that begins with text. Other text than this may be the content of a disk.
     fn of_text(head: &[u8]) -> Option<Self> {
-        let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-            let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-            String::from_utf16_lossy(&units)
-        };
-        let (is_marked, text) = match head {
-            [0xef, 0xbb, 0xbf, rest @ ..] => (true, String::from_utf8_lossy(rest).into_owned()),
-            [0xff, 0xfe, rest @ ..] => (true, utf16(rest, u16::from_le_bytes)),
-            [0xfe, 0xff, rest @ ..] => (true, utf16(rest, u16::from_be_bytes)),
-            _ => (false, String::from_utf8_lossy(head).into_owned()),
-        };
+        let (text, is_marked) = small_file::decode_lossy(head);
         let text = text.to_ascii_lowercase();
         // The first page of an image at an address is filled up with zeros.
         let text = text.trim_end_matches('\0').trim_start();
@@ -234,6 +231,7 @@ mod tests {
         check(b"QFI\xfb\0\0\0\x03", QCOW2);
         check(b"\x1f\x8b\x08\x00", compressed("zcat"));
         check(b"\x28\xb5\x2f\xfd\x04", compressed("zstdcat"));
+        check(b"\x50\x2a\x4d\x18\x04\0\0\0", compressed("zstdcat"));
         check(&[&[b'<'; 64][..], b"\x7f\x10\xda\xbe"].concat(), disk("VDI", "vdi"));
         check(&[&[1; 4096][..], b"conectix", &[0; 504]].concat(), VHD);
         check(&[&[b'a'; 257][..], b"ustar\x0000"].concat(), archive("a tar archive", "tar"));
