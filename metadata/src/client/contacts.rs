@@ -26,8 +26,6 @@ pub(super) struct Contacts {
     preferred: Option<String>,
     /// The member of the last watch, unless that failed.
     pub(super) watched: Option<String>,
-    /// Watches in a row that had to look for a member.
-    new_watches: usize,
     channels: BTreeMap<String, Link>,
     /// Rotates the order, so that an unresponsive member is not always tried first.
     rotation: usize,
@@ -45,7 +43,6 @@ impl Contacts {
             preferred: None,
             watched: None,
             relay_until: None,
-            new_watches: 0,
             channels: BTreeMap::new(),
             rotation: 0,
             links: Links { dial, cluster: None },
@@ -89,16 +86,8 @@ impl Contacts {
     }
 
     /// The members to watch. Any can serve a watch, so the leader comes last. A watch that only gets another filter
-    /// stays with its member, as the next one may hang. After several failures the leader comes first, as it may be the only one.
+    /// stays with its member, as the next one may hang.
     pub(super) fn watch_order(&mut self) -> Vec<String> {
-        self.new_watches = if self.watched.is_some() { 0 } else { self.new_watches + 1 };
-        let order = self.order();
-        // Without a leader, the rotation reaches all.
-        let has_leader = self.leader.is_some() || self.preferred.is_some();
-        if has_leader && self.new_watches >= order.len() {
-            self.new_watches = 0;
-            return order;
-        }
         if self.watched.is_none() {
             self.rotate();
         }
@@ -191,14 +180,6 @@ mod tests {
         contacts.not_leader("a:2");
         let first: Vec<_> = (0..6).map(|_| contacts.watch_order().remove(0)).collect();
         assert_eq!(first, ["a:1", "b:1", "c:1", "a:2", "b:2", "a:3"]);
-    }
-
-    #[test]
-    fn the_leader_is_watched_when_the_others_have_failed() {
-        let mut contacts = Contacts::new(["a:1", "b:1"].map(str::to_owned), Dial::default());
-        contacts.set_leader("a:1");
-        let first: Vec<_> = (0..4).map(|_| contacts.watch_order().remove(0)).collect();
-        assert_eq!(first, ["b:1", "a:1", "b:1", "a:1"]);
     }
 
     #[tokio::test]

@@ -202,29 +202,18 @@ async fn compacted_is_returned_only_if_no_member_has_the_changes() {
     let client = Client::new([whole.clone(), late.clone(), later.clone(), gone.clone()]);
     // The leader is tried last, but it is tried.
     client.contacts(|contacts| contacts.set_leader(&whole));
-    let mut answered = 0;
-    for _ in 0..8 {
-        match client.watch(Some(Revision(3)), vec![].into()).next().await.unwrap() {
-            Ok(item) => {
-                assert!(matches!(item, WatchItem::Progress(Revision(9))), "{item:?}");
-                answered += 1;
-            }
-            Err(Error::Unavailable { tried, .. }) => assert_eq!(tried, gone),
-            Err(error) => panic!("{error}"),
-        }
+    // Each watch begins with another member.
+    for _ in 0..4 {
+        client.contacts(|contacts| contacts.watched = None);
+        let first = client.watch(Some(Revision(3)), vec![].into()).next().await.unwrap();
+        assert!(matches!(first, Ok(WatchItem::Progress(Revision(9)))), "{first:?}");
     }
-    assert!(answered >= 4, "{answered} of 8 watches began");
 
-    let client = Client::new([late, later, gone.clone()]);
-    let mut compacted = 0;
-    for _ in 0..6 {
-        match client.watch(Some(Revision(3)), vec![].into()).next().await.unwrap() {
-            Err(Error::Compacted { compacted: Revision(5) }) => compacted += 1,
-            Err(Error::Unavailable { tried, .. }) => assert_eq!(tried, gone),
-            other => panic!("{other:?}"),
-        }
+    let client = Client::new([late, later, gone]);
+    for _ in 0..3 {
+        let first = client.watch(Some(Revision(3)), vec![].into()).next().await.unwrap();
+        assert!(matches!(first, Err(Error::Compacted { compacted: Revision(5) })), "{first:?}");
     }
-    assert!(compacted >= 4, "{compacted} of 6 watches were told");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use crate::rpc::{WatchReply, WatchRequest, call_failed, metadata_stub};
 use crate::service::error::Error;
 use crate::service::{Filter, WatchItem};
 
-/// Watches a member until that is interrupted. Then the next watch starts with another member.
+/// Watches the first member that answers, until that is interrupted. Then the next watch starts with another member.
 ///
 /// How far back a member's history goes depends on when it was started. So `Compacted` is returned
 /// only if no member that answers has the requested changes.
@@ -25,6 +25,7 @@ pub(super) fn watch(
     stream! {
         let order = client.contacts(|contacts| contacts.watch_order());
         let mut all_compacted: Option<Revision> = None;
+        let mut failure = Error::Unavailable { tried: String::new(), source: None };
         for address in order {
             // There is already a result, so an unresponsive member should not delay it for long.
             let timeout = if all_compacted.is_some() { WATCH_TIMEOUT / 2 } else { WATCH_TIMEOUT };
@@ -43,6 +44,7 @@ pub(super) fn watch(
                     }
                     // An unreachable member might have the changes, but may never come back.
                     Err(_) if !has_started && all_compacted.is_some() => {}
+                    Err(error @ Error::Unavailable { .. }) if !has_started => failure = error,
                     Err(error) => {
                         yield Err(error);
                         return;
@@ -50,10 +52,7 @@ pub(super) fn watch(
                 }
             }
         }
-        yield Err(match all_compacted {
-            Some(compacted) => Error::Compacted { compacted },
-            None => Error::Unavailable { tried: String::new(), source: None },
-        });
+        yield Err(all_compacted.map_or(failure, |compacted| Error::Compacted { compacted }));
     }
 }
 
