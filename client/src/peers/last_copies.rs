@@ -13,11 +13,11 @@ use torus_metadata::{Peer, Queries, Snapshot, Volume};
 use torus_volume::{LogNeeds, Services, log_needs, needed_blocks};
 
 use super::probe::{Statuses, data_path, statuses};
+use crate::Failure;
 use crate::cluster::Cluster;
-use crate::metadata::{Daemon, Metadata};
+use crate::metadata::Metadata;
 use crate::scrub::not_intact;
 use crate::text::count;
-use crate::{Code, Failure};
 
 /// Time for reading the list of a volume's blocks. Such a read waits if its block has no copy.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -84,6 +84,8 @@ struct Sides {
     statuses: Statuses,
     /// The blocks of which a staying peer has a part that it could not repair.
     damage: BTreeSet<BlockRef>,
+    /// The staying peers that have such parts and do not say which, as those before level 10.
+    vague: BTreeSet<PeerId>,
 }
 
 impl Sides {
@@ -98,22 +100,15 @@ impl Sides {
         let (leaving, staying): (Vec<_>, Vec<_>) =
             storing.partition(|peer| without.contains(&peer.id));
         let path = data_path(&metadata.global, &metadata.peers);
-        let mut damage = BTreeSet::new();
+        let (mut damage, mut vague) = (BTreeSet::new(), BTreeSet::new());
         for peer in &staying {
             let Some(Ok(status)) = statuses.get(&peer.id) else { continue };
             match damage_of(&path, peer.id).await {
                 Some(mut blocks) => damage.append(&mut blocks),
-                None if status.damaged_blocks == 0 => {}
-                None => {
-                    let message = format!(
-                        "peer {} has damaged blocks, and does not say which",
-                        Daemon::from(peer)
-                    );
-                    return Err(Failure::new(Code::Unsafe, message).with_hint("upgrade it first"));
-                }
+                None => vague.extend((status.damaged_blocks > 0).then_some(peer.id)),
             }
         }
-        Ok(Self { path, staying, leaving, statuses, damage })
+        Ok(Self { path, staying, leaving, statuses, damage, vague })
     }
 
     fn status(&self, peer: &Peer) -> Option<&Status> {
@@ -127,18 +122,16 @@ impl Sides {
         services: &Services,
         volume: &Volume,
     ) -> Result<Option<Missing>, Failure> {
-        if volume.trashed.is_some() && volume.is_incomplete {
-            return Ok(None);
-        }
         // A volume is often deleted because it is broken. What no peer has of it is no reason to keep one.
         let all = [&self.staying[..], &self.leaving[..]].concat();
-        let may_be_broken =
-            volume.trashed.is_some() && self.leaving.iter().all(|peer| self.status(peer).is_some());
+        let is_broken_despite = |peers: &[Peer]| {
+            volume.trashed.is_some() && peers.iter().all(|peer| self.status(peer).is_some())
+        };
         let Ok(Some((blocks, log))) = timeout(LIST_TIMEOUT, needed(services, volume)).await else {
-            return Ok((!may_be_broken).then_some(Missing::List));
+            return Ok((!is_broken_despite(&all)).then_some(Missing::List));
         };
         let mut lost = missing(&self.path, &self.staying, blocks.clone()).await;
-        if may_be_broken {
+        if is_broken_despite(&self.leaving) {
             lost = &lost - &missing(&self.path, &all, lost.clone()).await;
         }
         // What a job has yet to store is no last copy, unless a leaving peer shows one.
@@ -166,7 +159,12 @@ impl Sides {
 
     /// Those of the blocks that the staying peers have only in damaged form, unless the leaving ones are known to be no better.
     async fn damaged(&self, blocks: BTreeSet<BlockRef>) -> BTreeSet<BlockRef> {
-        let doubtful = &self.damage & &blocks;
+        let mut doubtful = &self.damage & &blocks;
+        if !self.vague.is_empty() {
+            let others = self.staying.iter().filter(|peer| !self.vague.contains(&peer.id));
+            let others: Vec<_> = others.cloned().collect();
+            doubtful.append(&mut missing(&self.path, &others, blocks).await);
+        }
         let absent = missing(&self.path, &self.staying, doubtful.clone()).await;
         let ids = |peers: &[Peer]| peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
         let damaged = not_intact(&self.path, &ids(&self.staying), &doubtful - &absent).await;
