@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 use crate::process::run;
 use crate::tools::binary;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between two looks grows with the time waited. Most looks start a program, which takes the cores from the
+/// work that the test waits for.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// Measures how long something takes.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +54,7 @@ pub fn wait_until<T, S: Display>(
             Err(seen) if watch.elapsed() > bound => {
                 panic!("timed out after {bound:?} waiting until {what}; last state: {seen}")
             }
-            Err(_) => thread::sleep(POLL_INTERVAL),
+            Err(_) => thread::sleep((watch.elapsed() / 3).clamp(PAUSE_MIN, PAUSE_MAX)),
         }
     }
 }
