@@ -303,12 +303,16 @@ impl Cluster {
         &self,
         needed: FeatureLevel,
     ) -> Result<Result<(), Refusal>, Failure> {
+        Ok(self.level(needed).await?.require(needed))
+    }
+
+    /// The feature level, or an earlier one that is at least `enough`.
+    pub(crate) async fn level(&self, enough: FeatureLevel) -> Result<FeatureLevel, Failure> {
         // The level never falls.
-        if self.level.load(Ordering::Relaxed) < needed.0 {
+        if self.level.load(Ordering::Relaxed) < enough.0 {
             self.level.store(self.query(Queries::level).await?.0, Ordering::Relaxed);
         }
-        let present = FeatureLevel(self.level.load(Ordering::Relaxed));
-        Ok(if present < needed { Err(Refusal::Level { needed, present }) } else { Ok(()) })
+        Ok(FeatureLevel(self.level.load(Ordering::Relaxed)))
     }
 
     /// Fails while some peers are too old for events and counters.

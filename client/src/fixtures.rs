@@ -109,6 +109,7 @@ pub fn metadata(ring: &[u16]) -> Metadata {
         healing: Healing::default(),
         ring: self::ring(ring),
         former_rings: vec![],
+        level: torus_metadata::FeatureLevel::OWN,
         defaults: Default::default(),
         group: Members { members: peers.iter().map(place).collect(), ..Members::default() },
         peers,

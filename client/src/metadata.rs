@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{
-    Coding, GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal, Ring, Volume,
-    VolumeDefaults, host_of, layouts,
+    Coding, FeatureLevel, GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal,
+    Ring, Volume, VolumeDefaults, host_of, layouts,
 };
 use uuid::Uuid;
 
@@ -32,6 +32,7 @@ pub struct Metadata {
     /// In the order of their IDs.
     pub volumes: Vec<Volume>,
     pub defaults: VolumeDefaults,
+    pub level: FeatureLevel,
 }
 
 /// A daemon: a registered peer, a member of the Raft group, or both.
@@ -79,7 +80,8 @@ impl Metadata {
         let (mut ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
         // The ring learns of a new class only when a volume depends on it.
         ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
-        Ok(Self { defaults, global, healing, ring, former_rings, peers, group, volumes })
+        let level = cluster.level(FeatureLevel::OWN).await?;
+        Ok(Self { defaults, global, healing, ring, former_rings, peers, group, volumes, level })
     }
 
     /// All daemons by ID, then those without one.

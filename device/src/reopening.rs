@@ -24,7 +24,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use torus_base::chain;
 use torus_blockstore::Epoch;
 use torus_client::name::{SnapshotName, Source};
-use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries, Refusal};
+use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries};
 use torus_volume::{
     Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot, share,
 };
@@ -87,10 +87,7 @@ impl Opener {
     /// Fails if the holder of the lock does not share the volume.
     async fn open_shared(&self, name: &str) -> Result<(Volume, Followed), OpenError> {
         let Services { meta, view, .. } = &self.services;
-        let (needed, present) = (FeatureLevel::CSI, meta.level().await?);
-        if present < needed {
-            return Err(MetadataError::from(Refusal::Level { needed, present }).into());
-        }
+        meta.level().await?.require(FeatureLevel::CSI).map_err(MetadataError::from)?;
         let found = meta.volume_by_name(name).await?;
         let id = found.ok_or_else(|| OpenError::NoSuchVolume { name: name.to_owned() })?.id;
         let followed = view.follow(id).await?;

@@ -71,11 +71,10 @@ impl Proposal {
     /// Refuses an entry that some member of a group at level `present` may not know.
     #[cfg(feature = "member")]
     pub(crate) fn check_level(&self, present: FeatureLevel) -> Result<(), crate::Refusal> {
-        match self.level() {
+        match self {
             // The leader has asked all members.
-            _ if matches!(self, Self::RaiseLevel(_)) => Ok(()),
-            needed if needed > present => Err(crate::Refusal::Level { needed, present }),
-            _ => Ok(()),
+            Self::RaiseLevel(_) => Ok(()),
+            _ => present.require(self.level()),
         }
     }
 }

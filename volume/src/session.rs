@@ -56,10 +56,7 @@ pub async fn share(
     // It is also closed if `until` ends while the answer to `ShareVolume` is on its way.
     let opened = Mutex::new(None);
     let register = || async {
-        let (needed, present) = (FeatureLevel::OWNERS, meta.level().await?);
-        if present < needed {
-            return Err(MetadataError::from(Refusal::Level { needed, present }));
-        }
+        meta.level().await?.require(FeatureLevel::OWNERS)?;
         let session = open_session(&meta, &options).await?;
         *opened.lock() = Some(session);
         meta.execute(Command::ShareVolume { volume, session }).await.map(|_| session)

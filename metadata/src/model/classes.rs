@@ -13,7 +13,10 @@ use torus_blockstore::{
     BlockIndex, BlockKind, BlockRef, DiskClass, ErasureCode, INodeIndex, Layout, PeerId,
 };
 
-use super::{Coding, Domains, Feed, Forwarding, Peer, Refusal, Ring, RingMember, Volume, Window};
+use super::{
+    Coding, Domains, FeatureLevel, Feed, Forwarding, Peer, Refusal, Ring, RingMember, Volume,
+    Window,
+};
 use crate::planted::{InjectedBug, is_planted};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -270,13 +273,23 @@ impl Ring {
         self.with_all_present().check_code(&coding)
     }
 
-    /// The same for a new volume, from feature level 10 on. A dead disk must not prevent it: like the other volumes of its
-    /// class, it has fewer copies until the disk is back or replaced.
+    /// The same for a new volume. A dead disk must not prevent one that can be written: like the other volumes of its class,
+    /// it has fewer copies until the disk is back or replaced.
     ///
     /// # Errors
     /// The same.
-    pub fn check_new_classes(&self, classes: &Classes, copies: u32) -> Result<(), Refusal> {
+    pub fn check_new_classes(
+        &self,
+        classes: &Classes,
+        copies: u32,
+        level: FeatureLevel,
+    ) -> Result<(), Refusal> {
         let check = |ring: &Self| ring.check_classes(classes, copies, None);
+        let writable = self.present_in(&Layout { class: classes.class.clone(), copies });
+        // Below that level, the log must give the results that older members have got.
+        if level < FeatureLevel(10) || !Domains::of(self).suffice(&writable, copies as usize) {
+            return check(self);
+        }
         check(self).or_else(|_| check(&self.with_all_present()))
     }
 

@@ -24,7 +24,7 @@ use std::fmt;
 
 use crate::model::command::Command;
 use crate::model::healing::Healing;
-use crate::model::{Classes, FeatureLevel, Table, VolumeEdit, VolumeSetting};
+use crate::model::{Classes, FeatureLevel, Refusal, Table, VolumeEdit, VolumeSetting};
 
 impl FeatureLevel {
     /// The level of this version.
@@ -53,6 +53,14 @@ impl FeatureLevel {
     pub const MONITORING: Self = Self(6);
     /// From this level on, the metadata notices a store that has gone back in time.
     pub const STAMPS: Self = Self(10);
+
+    /// Checks that a cluster of this level can use what came with `needed`.
+    ///
+    /// # Errors
+    /// [`Refusal::Level`] if it cannot.
+    pub fn require(self, needed: Self) -> Result<(), Refusal> {
+        if needed > self { Err(Refusal::Level { needed, present: self }) } else { Ok(()) }
+    }
 }
 
 impl Default for FeatureLevel {

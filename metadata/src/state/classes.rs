@@ -5,9 +5,7 @@
 use std::time::Duration;
 
 use super::{Change, State};
-use crate::model::{
-    Command, Cooling, Event, FeatureLevel, Refusal, Ring, RingVersion, Volume, VolumeFormat,
-};
+use crate::model::{Command, Cooling, Event, Refusal, Ring, RingVersion, Volume, VolumeFormat};
 use crate::planted::{InjectedBug, is_planted};
 
 /// The marks of a volume in one period. Its data is cold at most one such part late.
@@ -22,12 +20,7 @@ impl State {
     pub(super) fn place_new(&self, volume: &mut Volume) -> Result<(), Refusal> {
         if volume.has_own_layout() {
             let ring = self.ring_with_classes()?;
-            let copies = volume.copies(&ring);
-            // Below that level, the log must give the results that older members have got.
-            match self.level >= FeatureLevel(10) {
-                true => ring.check_new_classes(&volume.classes, copies)?,
-                false => ring.check_classes(&volume.classes, copies, None)?,
-            }
+            ring.check_new_classes(&volume.classes, volume.copies(&ring), self.level)?;
             (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
         }
         Ok(())

@@ -82,8 +82,8 @@ fn of_mixture(Metadata { ring, volumes, .. }: &Metadata) -> Option<Problem> {
     )))
 }
 
-fn of_defaults(Metadata { ring, defaults, .. }: &Metadata) -> Option<Problem> {
-    let refusal = ring.check_new_classes(&defaults.classes, ring.replication).err()?;
+fn of_defaults(Metadata { ring, defaults, level, .. }: &Metadata) -> Option<Problem> {
+    let refusal = ring.check_new_classes(&defaults.classes, ring.replication, *level).err()?;
     Some(ProblemCode::DefaultsUnusable.problem(format!("new volumes cannot get the defaults, because {refusal}: add disks, or change them with 'torusctl cluster set'")))
 }
 

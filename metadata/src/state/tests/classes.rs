@@ -268,15 +268,18 @@ fn a_code_needs_a_place_for_each_piece_and_renews_the_ring() {
 
 #[test]
 fn a_peer_that_is_away_prevents_no_new_volume_of_its_class_from_level_10_on() {
-    let create = |level, class: &str| {
+    let create = |level, class: &str, away: usize| {
         let mut state = State { level: FeatureLevel(level), ..state() };
-        state.rings.get_mut(&state.ring).unwrap().members[0].is_away = true;
+        let members = &mut state.rings.get_mut(&state.ring).unwrap().members;
+        members[..away].iter_mut().for_each(|member| member.is_away = true);
         state.defaults.classes.class = class.parse().ok();
         state.apply(fixtures::create("new")).0.map(drop).map_err(|refusal| refusal.to_string())
     };
-    assert_eq!(create(9, "ssd").unwrap_err(), "the class ssd has 1 peer, too few for 2 copies");
-    assert_eq!(create(10, "ssd"), Ok(()));
-    assert_eq!(create(10, "tape").unwrap_err(), "no peer that stores blocks has the class tape");
+    assert_eq!(create(9, "ssd", 1).unwrap_err(), "the class ssd has 1 peer, too few for 2 copies");
+    assert_eq!(create(10, "ssd", 1), Ok(()));
+    // It could not be written.
+    assert_eq!(create(10, "ssd", 2).unwrap_err(), "no peer that stores blocks has the class ssd");
+    assert_eq!(create(10, "tape", 1).unwrap_err(), "no peer that stores blocks has the class tape");
 }
 
 #[test]
