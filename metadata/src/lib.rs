@@ -87,5 +87,5 @@ pub use service::follow::follow;
 pub use service::queries::Queries;
 pub use service::view::{Followed, Known, PeerMap, Scope, View};
 pub use service::{Filter, MetadataService, Watch, WatchItem};
-pub use state::{BLOCK_SIZE_MAX, SKIP, State, block_size_is_valid};
+pub use state::{BLOCK_SIZE_MAX, State, block_size_is_valid};
 pub use temp::TempService;

@@ -47,7 +47,6 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
 pub(crate) use self::floor::Floor;
-pub use self::floor::SKIP;
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     Incident, IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
@@ -271,8 +270,7 @@ impl State {
 
     /// Refuses a command that some members may not know.
     pub(crate) fn check_level(&self, command: &Command) -> Result<(), Refusal> {
-        let (needed, present) = (command.level(), self.level);
-        if needed > present { Err(Refusal::Level { needed, present }) } else { Ok(()) }
+        self.level.require(command.level())
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use torus_blockstore::Epoch;
 use torus_metadata::{Command, FeatureLevel, Queries, Volume, VolumeFormat};
 
 use crate::cluster::Cluster;
@@ -42,12 +41,11 @@ pub(crate) fn wanted_format(
     options: &Options,
     present: Present,
     map: &Map,
-    epoch: Epoch,
+    is_first_writer: bool,
     open_for: Duration,
 ) -> Option<VolumeFormat> {
     // After a restore of older metadata, the log may have had compressed records that the format does not allow.
     let has_compressed = present.has_compressed_tail || map.table.totals().saved() > 0;
-    let is_first_writer = epoch.0 % torus_metadata::SKIP == 1;
     let may_have_company = options.is_shared && !is_first_writer && open_for < SHARED_DELAY;
     let is_large = map.index().live_bytes() >= options.aging.patched_from_bytes;
     let wanted = if has_compressed {

@@ -133,10 +133,12 @@ async fn lock_and_start(
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
     let deadline = Instant::now() + options.attach_timeout;
-    let Locked { epoch, mut journal, whole_since } = match &options.journal {
+    let Locked { epoch, mut journal, whole_since, is_first_writer } = match &options.journal {
         Some(directory) => lock_again(services, found, session, directory, options).await?,
-        None if options.keeps_writer => stand_in(services, found, session).await?.into(),
-        None => lock(services, found, session, None).await?.into(),
+        None if options.keeps_writer => {
+            Locked::new(stand_in(services, found, session).await?, found)
+        }
+        None => Locked::new(lock(services, found, session, None).await?, found),
     };
     let held = Held::Lock { volume: found.id, epoch };
     let lost = keep(&services.meta, options, session, held, lease.clone());
@@ -152,7 +154,7 @@ async fn lock_and_start(
     let budget = (volume.format == VolumeFormat::New).then(|| options.patch_budget());
     let Recovered { map, replayed, mut tail } =
         recover(&cluster, &volume, budget, options.keeps_writer, deadline).await?;
-    let raised = settle_format(&cluster, options, &followed, &map, tail.as_mut());
+    let raised = settle_format(&cluster, options, is_first_writer, &followed, &map, tail.as_mut());
     timeout_at(deadline, raised).await.map_err(|_| OpenError::TimedOut)??;
     let has_writes = journal.as_ref().is_some_and(|journal| !journal.is_empty());
     let is_map_ahead = replayed || tail.is_some() || has_writes || volume.head.is_none();
@@ -167,6 +169,7 @@ async fn lock_and_start(
         map,
         head,
         is_map_ahead,
+        is_first_writer,
         tail,
         journal,
         window,
@@ -207,6 +210,7 @@ async fn lock_and_start(
 async fn settle_format(
     cluster: &Cluster,
     options: &Options,
+    is_first_writer: bool,
     followed: &Followed,
     map: &Map,
     tail: Option<&mut Tail>,
@@ -214,9 +218,7 @@ async fn settle_format(
     let headers = tail.map_or(&mut [][..], |it| &mut it.headers);
     let mut present = Present::of(&followed.newest.borrow().1);
     present.has_compressed_tail = headers.iter().any(|it| it.frame.is_some());
-    if let Some(format) =
-        wanted_format(options, present, map, cluster.identity.epoch, Duration::ZERO)
-    {
+    if let Some(format) = wanted_format(options, present, map, is_first_writer, Duration::ZERO) {
         cluster.clone().raise_format(format).await?;
     }
     if followed.newest.borrow().1.format != VolumeFormat::New {
@@ -300,12 +302,14 @@ struct Locked {
     journal: Option<Journal>,
     /// See [`Volume::whole_since`].
     whole_since: Epoch,
+    is_first_writer: bool,
 }
 
-/// That of a writer without a journal.
-impl From<Epoch> for Locked {
-    fn from(epoch: Epoch) -> Self {
-        Self { epoch, journal: None, whole_since: Epoch(0) }
+impl Locked {
+    /// That of a writer without a journal. `before`: the volume before it was locked.
+    fn new(epoch: Epoch, before: &Metadata) -> Self {
+        let is_first_writer = before.epoch == Epoch(0);
+        Self { epoch, journal: None, whole_since: Epoch(0), is_first_writer }
     }
 }
 
@@ -359,7 +363,8 @@ async fn lock_again(
                     (false, true) => now.epoch,
                     (false, false) => epoch,
                 };
-                return Ok(Locked { epoch, journal: Some(journal), whole_since });
+                let journal = Some(journal);
+                return Ok(Locked { journal, whole_since, ..Locked::new(epoch, &now) });
             }
         }
     }

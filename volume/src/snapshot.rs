@@ -86,6 +86,7 @@ async fn pin_and_start(
         map,
         head,
         is_map_ahead: false,
+        is_first_writer: false,
         tail: None,
         journal: None,
         window: WindowBlocks::default(),

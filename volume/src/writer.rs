@@ -92,6 +92,8 @@ pub(crate) struct Start {
     pub(crate) head: Head,
     /// Whether the map has data that the head's checkpoint lacks.
     pub(crate) is_map_ahead: bool,
+    /// Whether the volume was never opened before.
+    pub(crate) is_first_writer: bool,
     /// The unsealed end of the recovered log. It must be written again before anything else.
     pub(crate) tail: Option<Tail>,
     pub(crate) journal: Option<Journal>,
@@ -123,6 +125,7 @@ pub(crate) struct Writer {
     scans: scans::Scans,
     options: Options,
     format: Present,
+    is_first_writer: bool,
     is_raising_format: bool,
     /// How long the volume has been open.
     ticks: u32,
@@ -182,6 +185,7 @@ impl Writer {
             scans: scans::Scans::default(),
             options: options.clone(),
             format: Present::of(&start.metadata),
+            is_first_writer: start.is_first_writer,
             is_raising_format: false,
             ticks: 0,
             awaits_sweep: true,
@@ -343,7 +347,7 @@ impl Writer {
             &self.options,
             self.format,
             &self.map,
-            self.cluster.identity.epoch,
+            self.is_first_writer,
             TICK * self.ticks,
         );
         if let Some(format) = wanted.filter(|_| !self.is_raising_format) {

@@ -12,7 +12,7 @@ use super::generation::{NAMES, seconds};
 use crate::model::Volume;
 
 /// Epochs and INode indexes skip ahead by multiples of this, so their remainders go on counting.
-pub const SKIP: u64 = 1 << NAMES.rate;
+const SKIP: u64 = 1 << NAMES.rate;
 
 /// The least epoch or INode index that is assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -29,6 +29,7 @@ async fn writer(services: Services, metadata: Volume) -> Writer {
         map: Map::new(metadata.id, metadata.block_spec.clone()),
         head,
         is_map_ahead: false,
+        is_first_writer: false,
         tail: None,
         journal: None,
         window,
