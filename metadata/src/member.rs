@@ -186,11 +186,14 @@ impl Member {
     /// As [`start`](Self::start), with other settings.
     pub async fn start_with(options: MemberOptions, tuning: Tuning) -> Result<Self, StartError> {
         let failed = |source| StartError::Raft { dir: options.dir.clone(), source };
-        let identity = RaftNode::identity_of(&*tuning.storage, &options.dir).map_err(failed)?;
+        let found = RaftNode::peek(&*tuning.storage, &options.dir).map_err(failed)?;
         let (requests, receiver) = mpsc::channel(16);
         let core = Arc::new(Core::new(options.clone(), tuning, requests));
-        if identity.is_some() {
-            let incident = divergence::prepare(&core).await.map_err(failed)?;
+        if let Some(found) = found {
+            let incident = match found.divergence {
+                Some(why) => Some(divergence::prepare(&core, why).await.map_err(failed)?),
+                None => None,
+            };
             let node = RaftNode::open(core.raft_options(), core.machine()).await.map_err(failed)?;
             if let Some(known) = changed_address(&node, &options.address).await
                 && !options.has_moved
@@ -205,7 +208,7 @@ impl Member {
             core.set_running();
         }
         let targets = core.targets();
-        if identity.is_none() && !targets.is_empty() {
+        if found.is_none() && !targets.is_empty() {
             core.set_state(MemberState::Joining { members: targets });
         }
         core.spawn(lifecycle::run(Arc::clone(&core), receiver));

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use openraft::alias::{SnapshotMetaOf, StoredMembershipOf};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{BasicNode, EntryPayload};
 
 use crate::error::Error;
@@ -54,6 +55,11 @@ pub(crate) const COMMAND_SIZE_MAX: usize = 1 << 20;
 pub(crate) const APPEND_SIZE_MAX: usize = 1 << 20;
 /// Largest message of the transport. Far above what an append or a snapshot chunk needs.
 pub(crate) const MESSAGE_SIZE_MAX: usize = 16 << 20;
+
+/// An empty append. It makes a node follow the leader with this vote, durably.
+pub(crate) fn heartbeat(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
+}
 
 /// The openraft configuration for these options.
 pub(crate) fn engine(options: &Options) -> Result<openraft::Config, Error> {

@@ -34,6 +34,7 @@ pub use divergence::Divergence;
 pub use error::{
     DecodeError, Error, Failure, Leader, MemberError, ReadError, SnapshotError, WriteError,
 };
+pub use log::Peeked;
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
 pub use machine::{Response, SnapshotWriter, StateMachine, Unsupported};

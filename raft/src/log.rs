@@ -33,6 +33,7 @@ mod tail;
 mod wal;
 mod writer;
 
+pub use database::Peeked;
 pub(crate) use database::{Database, Origin};
 pub(crate) use excerpt::{Comparison, Excerpt};
 #[cfg(feature = "rocksdb")]

@@ -26,9 +26,9 @@ use tokio::task::JoinHandle;
 use crate::apply::{Machine, Raft};
 use crate::config::{COMMAND_SIZE_MAX, Command, Metrics, TypeConfig, engine};
 use crate::digest::Digests;
-use crate::divergence::{self, Divergence};
+use crate::divergence;
 use crate::error::{Error, Failure, Leader, ReadError, WriteError};
-use crate::log::{Database, LogStore, Origin};
+use crate::log::{Database, LogStore, Origin, Peeked};
 use crate::machine::{Response, StateMachine};
 use crate::metrics::Watcher;
 use crate::options::{Identity, Options};
@@ -90,13 +90,12 @@ impl RaftNode {
         storage: &dyn Storage,
         dir: impl AsRef<Path>,
     ) -> Result<Option<Identity>, Error> {
-        Database::peek_identity(storage, &log_dir(dir.as_ref()))
+        Ok(Self::peek(storage, dir.as_ref())?.map(|found| found.identity))
     }
 
-    /// Why the next start will discard the log and the state in the folder of `options`, if it will.
-    pub fn divergence_of(options: &Options) -> Result<Option<Divergence>, Error> {
-        let log = Database::peek(&*options.storage, &log_dir(&options.dir))?;
-        Ok(log.map(|log| log.divergence()).transpose()?.flatten().map(Into::into))
+    /// Like [`identity_of`](Self::identity_of), with all that matters before a start.
+    pub fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Peeked>, Error> {
+        Database::peek(storage, &log_dir(dir))
     }
 
     /// Creates a group of which this node, node 1, is the only member, in a pristine folder.

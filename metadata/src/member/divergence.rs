@@ -26,10 +26,19 @@ const RETRY: Duration = Duration::from_secs(1);
 #[error("this member has to get the metadata again")]
 pub struct Diverged(#[source] pub(super) Divergence);
 
-/// If the start of the node will discard its state, saves that as a backup. Returns the incident to [`report`] then.
-pub(super) async fn prepare(core: &Core) -> Result<Option<Incident>, torus_raft::Error> {
+impl Diverged {
+    /// Whether its log has shown that, and not the digest of its state.
+    pub fn is_fork(&self) -> bool {
+        self.0 == Divergence::History
+    }
+}
+
+/// Saves the state as a backup, before the start of the node discards it. Returns the incident to [`report`] then.
+pub(super) async fn prepare(
+    core: &Core,
+    divergence: Divergence,
+) -> Result<Incident, torus_raft::Error> {
     let (options, address) = (core.raft_options(), &core.options.address);
-    let Some(divergence) = RaftNode::divergence_of(&options)? else { return Ok(None) };
     let mut message = format!(
         "the peer at {address} has replaced its metadata by that of the others: {divergence}"
     );
@@ -42,16 +51,21 @@ pub(super) async fn prepare(core: &Core) -> Result<Option<Incident>, torus_raft:
                 .map_err(|source| torus_raft::Error::Io { path: path.clone(), source })?;
             message += &format!("; {} is a backup of what it had", path.display());
         }
-        Ok(None) => {}
-        // An earlier start may have saved it, and was interrupted while it discarded it.
-        Err(error) => message += &format!("; what it had cannot be read: {}", chain(&error)),
+        // It had nothing, or an earlier start has saved it, and was interrupted while it discarded it.
+        Ok(None)
+        | Err(torus_raft::Error::SnapshotMissing { .. } | torus_raft::Error::Empty { .. }) => {}
+        // The majority has the same entries.
+        Err(error) if divergence == Divergence::State => {
+            message += &format!("; what it had cannot be read: {}", chain(&error));
+        }
+        Err(error) => return Err(error),
     }
     tracing::warn!("{message}");
     let kind = match divergence {
         Divergence::History => "changes-lost",
         Divergence::State => "metadata-differed",
     };
-    Ok(Some(Incident { at_ms: now_ms(), kind: kind.to_owned(), subject: address.clone(), message }))
+    Ok(Incident { at_ms: now_ms(), kind: kind.to_owned(), subject: address.clone(), message })
 }
 
 /// Writes a backup; durable on return, and atomic.

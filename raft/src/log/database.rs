@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 use prost::Message;
 
 use crate::config::LogId;
+use crate::divergence::Divergence;
 use crate::error::{DecodeError, Error};
 use crate::options::Identity;
 use crate::storage::{Cause, Change, Records, Storage};
@@ -22,6 +23,14 @@ pub(super) const DIVERGED: &str = "diverged";
 pub(super) const LANDMARKS: &str = "landmarks";
 
 const FORMAT_VERSION: u32 = 1;
+
+/// What the folder of a node says before its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peeked {
+    pub identity: Identity,
+    /// Why the start will discard the log and the state, if it will.
+    pub divergence: Option<Divergence>,
+}
 
 /// How a node was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,22 +61,14 @@ impl Database {
         Ok(this)
     }
 
-    /// Opens the log in `dir` for reading, without the lock that a running node holds. `None` if there is none.
-    pub(crate) fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Self>, Error> {
+    /// Reads the log in `dir` without the lock that a running node holds. `None` if there is none, or it has no identity.
+    pub(crate) fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Peeked>, Error> {
         let records = storage.peek(dir).map_err(|source| log_error(dir, source))?;
         let Some(records) = records else { return Ok(None) };
         let this = Self { dir: dir.to_owned(), records: RwLock::new(Some(records)) };
         this.has_format()?;
-        Ok(Some(this))
-    }
-
-    /// Reads the identity in `dir` in the same way.
-    pub(crate) fn peek_identity(
-        storage: &dyn Storage,
-        dir: &Path,
-    ) -> Result<Option<Identity>, Error> {
-        let Some(this) = Self::peek(storage, dir)? else { return Ok(None) };
-        Ok(this.identity()?.map(|(identity, _)| identity))
+        let Some((identity, _)) = this.identity()? else { return Ok(None) };
+        Ok(Some(Peeked { identity, divergence: this.divergence()?.map(Into::into) }))
     }
 
     /// Whether nothing but the format was ever written.

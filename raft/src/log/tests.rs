@@ -14,7 +14,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use tempfile::TempDir;
 
-use super::{Database, LogStore, Origin, RocksStorage};
+use super::{Comparison, Database, Excerpt, LogStore, Origin, RocksStorage};
 use crate::apply::Machine;
 use crate::config::{Command, Entry, LeaderId, LogId, Payload, TypeConfig, Vote};
 use crate::error::Error;
@@ -80,6 +80,32 @@ async fn indices(log: &mut LogStore) -> Vec<u64> {
 #[test]
 fn openraft_suite() {
     TypeConfig::run(async { Suite::test_all(Builder).await.unwrap() });
+}
+
+#[tokio::test]
+async fn a_fork_among_purged_entries_is_found_after_reopening() {
+    let log_of = async |dir: &Path, terms: [u64; 3]| {
+        let mut log = open(dir).unwrap();
+        let term_at = |index: u64| terms[usize::try_from(index / 20).unwrap()];
+        log.blocking_append((0..60).map(|index| entry(term_at(index), index, 3))).await.unwrap();
+        log
+    };
+    let dirs = [(); 3].map(|()| TempDir::new().unwrap());
+    let mut own = log_of(dirs[0].path(), [1, 3, 4]).await;
+    for committed in [id(1, 19), id(3, 20), id(3, 39), id(4, 59)] {
+        own.save_committed(Some(committed)).await.unwrap();
+    }
+    own.purge(id(4, 55)).await.unwrap();
+    own.close();
+    let own = open(dirs[0].path()).unwrap();
+    for (dir, term, expected) in [(1, 2, Comparison::Forked), (2, 3, Comparison::Compatible)] {
+        let mut other = log_of(dirs[dir].path(), [1, term, term]).await;
+        other.save_committed(Some(id(term, 30))).await.unwrap();
+        let excerpt = Excerpt::of(&other).await.unwrap();
+        assert_eq!(excerpt.compare(&own, id(5, 0).leader_id).await.unwrap(), expected);
+        other.close();
+    }
+    own.close();
 }
 
 #[tokio::test]
@@ -195,14 +221,14 @@ async fn a_truncated_entry_is_never_read_again() {
 fn the_identity_can_be_read_while_the_log_is_open() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("log");
-    assert_eq!(Database::peek_identity(&RocksStorage, &path).unwrap(), None);
+    assert_eq!(Database::peek(&RocksStorage, &path).unwrap(), None);
     let database = Database::open(&RocksStorage, &path).unwrap();
-    assert_eq!(Database::peek_identity(&RocksStorage, &path).unwrap(), None);
+    assert_eq!(Database::peek(&RocksStorage, &path).unwrap(), None);
     assert!(database.is_pristine().unwrap());
     let identity = Identity::first([9; 16], 5);
     database.set_identity(identity, Origin::Join).unwrap();
     assert!(!database.is_pristine().unwrap());
-    assert_eq!(Database::peek_identity(&RocksStorage, &path).unwrap(), Some(identity));
+    assert_eq!(Database::peek(&RocksStorage, &path).unwrap().unwrap().identity, identity);
     assert_eq!(database.identity().unwrap(), Some((identity, Origin::Join)));
 }
 
@@ -215,7 +241,7 @@ fn a_log_of_a_later_format_is_rejected() {
     database.close();
     let refused = Database::open(&RocksStorage, dir.path()).err().expect("a refusal").to_string();
     assert!(refused.contains("has format 2; this version supports 1"), "{refused}");
-    let peeked = Database::peek_identity(&RocksStorage, dir.path()).unwrap_err().to_string();
+    let peeked = Database::peek(&RocksStorage, dir.path()).unwrap_err().to_string();
     assert_eq!(peeked, refused);
 }
 

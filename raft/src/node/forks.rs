@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesRequest;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::sync::mpsc;
 
 use crate::apply::Raft;
-use crate::config::{LeaderId, Vote};
+use crate::config::{LeaderId, Vote, heartbeat};
 use crate::divergence::Divergence;
 use crate::log::LogStore;
 use crate::metrics::Watcher;
@@ -51,9 +50,7 @@ async fn is_confirmed(raft: &Raft, leader: LeaderId) -> bool {
 /// Steps down for a newer leader. openraft has not heard of it, as it could not use the connection.
 async fn follow(raft: &Raft, vote: Vote) {
     if vote.committed && vote.leader_id.node_id != *raft.node_id() {
-        let (prev_log_id, entries, leader_commit) = (None, Vec::new(), None);
-        let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
         // An error means that the node has stopped.
-        drop(raft.append_entries(heartbeat).await);
+        drop(raft.append_entries(heartbeat(vote)).await);
     }
 }

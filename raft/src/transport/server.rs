@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::connection::{Connection, IDLE_TIMEOUT};
 use super::{Caution, Network};
 use crate::apply::Raft;
-use crate::config::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::config::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, heartbeat};
 use crate::digest::Digests;
 use crate::divergence::yields;
 use crate::error::DecodeError;
@@ -192,10 +192,7 @@ impl Handler {
                  it gets everything from the leader again, and does not vote until then"
             );
         }
-        // An empty append is a heartbeat: it makes the vote for this leader durable.
-        let (prev_log_id, entries, leader_commit) = (None, Vec::new(), None);
-        let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-        match self.raft.append_entries(heartbeat).await.map_err(closed)? {
+        match self.raft.append_entries(heartbeat(vote)).await.map_err(closed)? {
             AppendEntriesResponse::HigherVote(vote) => Ok(Outcome::Vote(vote.into())),
             _ => Ok(Outcome::Done(Done {})),
         }

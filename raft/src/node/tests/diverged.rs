@@ -31,9 +31,10 @@ async fn restart(member: Member, expected: Divergence, snapshot_after: u64) -> M
     assert!(matches!(failure, Failure::Diverged(found) if found == expected), "{failure:?}");
     let stopped = member.stop().await;
     let options = options(&stopped.0, "", snapshot_after);
-    assert_eq!(RaftNode::divergence_of(&options).unwrap(), Some(expected));
+    let stored = || RaftNode::peek(&*options.storage, &options.dir).unwrap().unwrap().divergence;
+    assert_eq!(stored(), Some(expected));
     let member = open(stopped, snapshot_after).await;
-    assert_eq!(RaftNode::divergence_of(&options).unwrap(), None);
+    assert_eq!(stored(), None);
     member.node.linearize(TIMEOUT).await.unwrap();
     member
 }
