@@ -37,7 +37,7 @@ pub(super) async fn maintain_level(core: &Core, node: &RaftNode) {
 }
 
 /// This leader could not set the floor when it was elected, and may have been restored from before the upgrade.
-async fn set_floor(core: &Core, node: &RaftNode) {
+pub(super) async fn set_floor(core: &Core, node: &RaftNode) {
     let tenure = {
         let machine = core.replica.read();
         // A new cluster has assigned nothing.

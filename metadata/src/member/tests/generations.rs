@@ -124,6 +124,19 @@ async fn the_feature_level_follows_the_oldest_member_and_does_not_fall() {
     new.kill().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_that_raises_the_level_sets_the_floor() {
+    let old = Daemon::start_as(1, &[], Tuning { level: FeatureLevel(9), ..tuning() }).await;
+    old.admin().init(options()).await.unwrap();
+    wait_for_level(&old, 9).await;
+    old.client().execute(create("v")).await.unwrap();
+    let (number, address, dir) = old.kill().await;
+    let new = Daemon::start_on(number, &address, dir, Vec::new()).await;
+    let floor = async || new.member.core.replica.read().state.floor;
+    wait_until("the floor", floor, Option::is_some).await;
+    new.kill().await;
+}
+
 async fn wait_for_level(daemon: &Daemon, level: u32) {
     let is = |status: &Result<GroupStatus, AdminError>| {
         status.as_ref().is_ok_and(|status| status.level == FeatureLevel(level))
