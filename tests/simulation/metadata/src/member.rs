@@ -94,9 +94,12 @@ pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended
     ));
     let mut state = member.state();
     let failed = state.wait_for(|state| matches!(state, MemberState::Failed(_))).await?.clone();
-    if matches!(failed, MemberState::Failed(error) if error.is::<Diverged>()) {
+    if let MemberState::Failed(error) = failed
+        && let Some(diverged) = error.downcast_ref::<Diverged>()
+    {
         world.trace.sometimes("a member discarded its history");
-        if !world.is_rolled_back() {
+        // The digests must not be what finds a fork.
+        if !(diverged.is_fork() && world.is_rolled_back()) {
             world.trace.violation(format!("{} differs from the majority", name(number)));
         }
     }

@@ -71,9 +71,8 @@ impl Swarm {
         let rng = Chance::new(seed, "accidents");
         if !swarm.replaces && swarm.single_fault != Some(SingleFault::HostLoss) && rng.percent(40) {
             swarm.upgrades_from = Some(FeatureLevel(*rng.pick(&[8, 8, 9])));
-        } else {
-            swarm.rolls_back = !swarm.replaces && rng.percent(70);
         }
+        swarm.rolls_back = !swarm.replaces && rng.percent(70);
         swarm
     }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::SimDisk;
-use torus_metadata::Queries;
+use torus_metadata::{Peer, Queries, RingVersion};
 use torus_simulation::Chance;
-use torus_volume::Volume;
+use torus_volume::{OpenError, Volume};
 
 use super::check::{
     open_at_last, read_at_last, step, wait_for_copies, write_and_flush, write_some,
@@ -74,9 +74,13 @@ async fn one_host(writer: Writer<'_>) -> Result<Writer<'_>, String> {
     writer.flush_some().await?;
     sleep(STAMPED).await;
     if chance.percent(30) {
+        let (must_notice, before) = (backup.would_be_noticed(), writer.last_step_back().await?);
         backup.restore().for_each(|node| _ = node.start(&cluster.nodes));
         sleep(NOTICED).await;
         trace.sometimes("a host went back under an idle writer");
+        if must_notice && writer.last_step_back().await? == before {
+            return Err("nobody has noticed that a host went back".to_owned());
+        }
         writer.check_caught_up().await?;
         return writer.replace().await;
     }
@@ -179,24 +183,32 @@ impl<'a> Writer<'a> {
         step(&self.volume.name, "flush", self.open.flush()).await
     }
 
+    async fn peers(&self) -> Result<Vec<Peer>, String> {
+        self.cluster.metadata.service.peers().await.map_err(|it| super::chain(&it))
+    }
+
+    async fn last_step_back(&self) -> Result<Option<RingVersion>, String> {
+        Ok(self.peers().await?.iter().filter_map(|peer| peer.went_back).max())
+    }
+
     /// If all peers have gone back, only a user may give up what they lack.
     async fn check_not_maintained(&self) -> Result<(), String> {
-        let peers = self.cluster.metadata.service.peers().await.map_err(|it| super::chain(&it))?;
+        let peers = self.peers().await?;
         let present = self.cluster.present(self.volume).await.ok_or("the volume is gone")?;
         if peers.iter().all(|peer| peer.is_behind_with(&present)) {
             let maintainer = self.cluster.maintainer(self.volume.host + 1);
-            if self.cluster.open(&maintainer, self.volume).await.is_ok() {
-                return Err(format!(
-                    "maintenance has given up the last writes to {}",
-                    present.name
-                ));
+            match self.cluster.open(&maintainer, self.volume).await.map(drop) {
+                Err(OpenError::WentBack { .. }) => {
+                    self.cluster.context.trace.sometimes("maintenance did not accept the past");
+                }
+                other => return Err(format!("maintenance of {} got {other:?}", present.name)),
             }
         }
         Ok(())
     }
 
     async fn check_caught_up(&self) -> Result<(), String> {
-        let peers = self.cluster.metadata.service.peers().await.map_err(|it| super::chain(&it))?;
+        let peers = self.peers().await?;
         let present = self.cluster.present(self.volume).await;
         match present.iter().any(|volume| peers.iter().any(|peer| peer.is_behind_with(volume))) {
             true => Err(format!("a peer does not catch up with {}", self.volume.name)),
