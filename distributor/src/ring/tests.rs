@@ -3,6 +3,7 @@
 mod pieces;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use expect_test::{Expect, expect};
 use proptest::prelude::*;
@@ -200,17 +201,15 @@ fn a_member_without_weight_comes_last() {
 }
 
 #[test]
-fn a_later_ring_gives_the_same_places_as_a_new_one() {
+fn rings_with_the_same_weights_share_their_points() {
     let first = ring(RingKind::Ketama, 2, &[(10, ""), (20, ""), (10, "")]);
     let mut away = first.clone();
     away.members[1].is_away = true;
     let mut heavier = away.clone();
     heavier.members[0].weight = 50;
-    let placer = Placer::new(&first);
-    for later in [away, heavier] {
-        let (next, new) = (placer.next(&later), Placer::new(&later));
-        assert_eq!(first_places(&next, 1000), first_places(&new, 1000));
-    }
+    let [first, away, heavier] = [first, away, heavier].map(|ring| Placer::new(&ring));
+    assert!(Arc::ptr_eq(&first.points, &away.points));
+    assert!(!Arc::ptr_eq(&first.points, &heavier.points));
 }
 
 fn first_places(placer: &Placer, blocks: u64) -> Vec<Vec<PeerId>> {
