@@ -75,6 +75,7 @@ pub(crate) async fn find_member(
             Ok(Some(Reached { warning }))
         }
         Err(error @ AdminError::SeveralClusters { .. }) => Err(Failure::usage(error)),
+        Err(error @ AdminError::UnrelatedCluster { .. }) => Err(error.into()),
         Err(_) => Ok(None),
     }
 }

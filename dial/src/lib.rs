@@ -30,8 +30,8 @@ pub use identity::{Access, Caller, Duty, Identity, Name, Quota, Role, User};
 pub use names::{is_own_address, is_own_socket};
 pub use peeked::{MEMBER, PeekedStream};
 pub use security::{
-    Halves, Security, ask_for_credentials, authority_at, connect_for_data, is_plain,
-    newest_authority_at, secure_process,
+    Halves, Security, ask_for_credentials, authority_at, connect_for_data, has_several_clusters,
+    is_plain, newest_authority_at, secure_process,
 };
 pub use tls::{Protocol, TlsClient, TlsReader, TlsServer, TlsStream, TlsWriter, peer_tls};
 pub use web::WebTls;

@@ -36,6 +36,11 @@ pub fn is_plain() -> bool {
     matches!(*SECURITY.read(), Security::Plain)
 }
 
+/// Whether this process has a user's credentials for more than one cluster.
+pub fn has_several_clusters() -> bool {
+    matches!(&*SECURITY.read(), Security::Tls(client) if client.has_several_clusters)
+}
+
 fn security() -> io::Result<Option<TlsClient>> {
     match SECURITY.read().clone() {
         Security::Plain => Ok(None),

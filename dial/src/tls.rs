@@ -89,7 +89,11 @@ impl Protocol {
 
 /// The client's side of TLS.
 #[derive(Clone)]
-pub struct TlsClient(Arc<ClientConfig>);
+pub struct TlsClient {
+    config: Arc<ClientConfig>,
+    /// Whether it has a user's credentials for more than one cluster.
+    pub(crate) has_several_clusters: bool,
+}
 
 /// The server's side of TLS.
 #[derive(Clone)]
@@ -173,9 +177,12 @@ impl TlsClient {
     /// If some cannot be used.
     pub fn for_user(credentials: Vec<Credentials>) -> Result<Self, CredentialsError> {
         let roots = roots(credentials.iter().map(|it| &it.authority))?;
+        let has_several_clusters =
+            credentials.windows(2).any(|it| it[0].authority != it[1].authority);
         let own = credentials.into_iter().map(|it| Ok((subject(&it.authority)?, certified(it)?)));
         let own = UserCertificates(own.collect::<Result<_, Error>>()?);
-        Self::new(Accepted::known(Arc::new(roots))?, Arc::new(own))
+        let client = Self::new(Accepted::known(Arc::new(roots))?, Arc::new(own))?;
+        Ok(Self { has_several_clusters, ..client })
     }
 
     /// For someone without credentials, who may only ask for some. With `authority`, its fingerprint, only
@@ -199,7 +206,7 @@ impl TlsClient {
         let config = config.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = config.with_client_cert_resolver(own);
         config.resumption = Resumption::disabled();
-        Ok(Self(Arc::new(config)))
+        Ok(Self { config: Arc::new(config), has_several_clusters: false })
     }
 
     /// Performs the handshake. The server must be a peer with this DNS name.
@@ -214,7 +221,7 @@ impl TlsClient {
     ) -> io::Result<ClientStream> {
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let protocols = vec![protocol.name().to_vec()];
-        let config = Arc::clone(&self.0);
+        let config = Arc::clone(&self.config);
         let connection = UnbufferedClientConnection::new_with_alpn(config, name, protocols);
         let connection = connection.map_err(io::Error::other)?;
         stream::open(connection, stream, protocol.read_ahead()).await.map_err(explain)

@@ -196,7 +196,7 @@ fn the_first_message_is_short_with_any_number_of_clusters() {
         let credentials = (0..clusters).map(|_| admin(&new_authority())).collect();
         let client = TlsClient::for_user(credentials).unwrap();
         let name = ServerName::try_from(ANY_PEER).unwrap();
-        let mut connection = rustls::ClientConnection::new(client.0, name).unwrap();
+        let mut connection = rustls::ClientConnection::new(client.config, name).unwrap();
         let mut first = Vec::new();
         connection.write_tls(&mut first).unwrap();
         assert!(first.len() <= 4096, "{} bytes with {clusters} clusters", first.len());
@@ -209,7 +209,7 @@ fn the_protocol_is_known_from_the_first_message() {
     for protocol in Protocol::ALL {
         let name = ServerName::try_from(ANY_PEER).unwrap();
         let alpn = vec![protocol.name().to_vec()];
-        let config = Arc::clone(&client.0);
+        let config = Arc::clone(&client.config);
         let mut connection = rustls::ClientConnection::new_with_alpn(config, name, alpn).unwrap();
         let mut hello = Vec::new();
         connection.write_tls(&mut hello).unwrap();

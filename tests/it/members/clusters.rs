@@ -85,4 +85,10 @@ fn addresses_of_two_unrelated_clusters_are_refused() {
     let one_down = format!("{},127.0.0.1:{}", clusters[0].address(0), free_port());
     let listed = run(&binary("torusctl"), ["-C", &one_down, "volume", "list"], BOUND).success();
     assert!(listed.stderr.contains("which has no member at"), "{listed}");
+    let two_down = format!("{one_down},127.0.0.1:{}", free_port());
+    let created =
+        run(&binary("torusctl"), ["-C", &two_down, "volume", "create", "db", "16MiB"], BOUND);
+    assert_refused(&created, crate::refused::FAILURE, "so it may be another one");
+    let served = run(&binary("torusblk"), ["-C", &two_down, "nbdserve", "db"], BOUND);
+    assert!(served.stderr.contains("so it may be another one"), "{served}");
 }

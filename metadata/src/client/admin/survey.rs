@@ -35,7 +35,8 @@ impl AdminClient {
     /// asked at once.
     ///
     /// If several clusters answer, it is the one with more than half of the addresses, or else the one whose
-    /// members have had them all. If only one answers, it is that one.
+    /// members have had them all. If only one answers, it is that one, unless it knows nothing of most addresses
+    /// and the user has credentials for others.
     pub async fn first_status(&self) -> Result<(String, GroupStatus), AdminError> {
         self.survey().await.map(|(address, status, _)| (address, status))
     }
@@ -77,9 +78,18 @@ impl AdminClient {
         if answers.is_empty() {
             return Err(denied.unwrap_or_else(|| round.unavailable().into()));
         }
+        let down = &round.tried;
+        if let Some(Answer { address, cluster, .. }) = unrelated(&answers, down)
+            && down.len() > answers.len()
+            && self.cluster().is_none()
+            && torus_dial::has_several_clusters()
+        {
+            let (found, address, down) = (*cluster, address.clone(), down.join(", "));
+            return Err(AdminError::UnrelatedCluster { found, address, down });
+        }
         let chosen = self.cluster().map_or_else(|| choose(&answers, self.addresses.len()), Ok)?;
         let chosen = self.links.cluster.as_ref().map_or(chosen, |it| *it.get_or_init(|| chosen));
-        let warning = warning(&answers, chosen, &round.tried);
+        let warning = warning(&answers, chosen, down);
         let found = strangers(&answers, chosen);
         let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
         match own.rev().max_by_key(|(answer, _)| answer.members.len()) {
@@ -108,24 +118,25 @@ fn strangers(answers: &[Answer], own: Uuid) -> String {
     others.map(|it| it.address.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// A cluster that knows none of the addresses that are `down` may have taken over one of the cluster that was meant. But it
-/// may also have shrunk, so it is not refused.
+/// An answer, if no cluster that has answered knows an address that is `down`. Such a one may have taken over an address of the
+/// cluster that was meant. But it may also have shrunk.
+fn unrelated<'a>(answers: &'a [Answer], down: &[String]) -> Option<&'a Answer> {
+    let may_have_them = |it: &Answer| {
+        let is_named_otherwise = !it.members.contains(&it.address);
+        down.iter().any(|address| it.members.contains(address))
+            || (is_named_otherwise && it.members.len() >= answers.len() + down.len())
+    };
+    answers.first().filter(|_| down.len() >= answers.len() && !answers.iter().any(may_have_them))
+}
+
 fn warning(answers: &[Answer], own: Uuid, down: &[String]) -> Option<String> {
     let advice = "check the addresses in -C or TORUS_CLUSTER";
     let strangers = strangers(answers, own);
     if !strangers.is_empty() {
         return Some(format!("ignoring another cluster at {strangers}; {advice}"));
     }
-    // By their number too, as the user may name members otherwise than they do.
-    let may_have_them = |it: &Answer| {
-        it.members.len() >= answers.len() + down.len()
-            || down.iter().any(|address| it.members.contains(address))
-    };
-    let first = answers.first()?;
-    (down.len() >= answers.len() && !answers.iter().any(may_have_them)).then(|| {
-        let (address, down) = (&first.address, down.join(", "));
-        format!("using cluster {own} at {address}, which has no member at {down}; {advice}")
-    })
+    let (address, down) = (&unrelated(answers, down)?.address, down.join(", "));
+    Some(format!("using cluster {own} at {address}, which has no member at {down}; {advice}"))
 }
 
 fn choose(answers: &[Answer], asked: usize) -> Result<Uuid, AdminError> {
@@ -185,7 +196,9 @@ mod tests {
             warning(&parse(answers), Uuid::from_u128(1), &down)
         };
         assert!(warning("a2a b1abc", "").unwrap().starts_with("ignoring another cluster at a;"));
-        assert!(warning("a1a", "bc").unwrap().contains("at a, which has no member at b, c;"));
+        for answers in ["a1a", "a1ayz"] {
+            assert!(warning(answers, "bc").unwrap().contains("at a, which has no member at b, c;"));
+        }
         for (answers, down) in [("a1a", ""), ("a1ab", "bc"), ("a1xyz", "bc"), ("a1ab b1ab", "c")] {
             assert_eq!(warning(answers, down), None, "{answers}");
         }

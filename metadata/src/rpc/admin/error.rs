@@ -98,6 +98,11 @@ pub enum AdminError {
     #[error("no daemon of cluster {own} answers; another cluster has {found} now")]
     OnlyOtherClusters { own: Uuid, found: String },
     #[error(
+        "nothing answers at {down}, and cluster {found} at {address} has no member there, so it may be another one: \
+         if it is the right one, correct -C or TORUS_CLUSTER, or name its credentials with --credentials"
+    )]
+    UnrelatedCluster { found: Uuid, address: String, down: String },
+    #[error(
         "the joining daemon supports feature level {known}, but the cluster requires {needed}: \
          install a newer version of Torus there"
     )]
