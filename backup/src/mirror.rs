@@ -206,6 +206,13 @@ impl Mirror {
         Ok(Self { role: Role::Primary, term, incoming: None, ..self.clone() })
     }
 
+    /// Whether the sides have lost their common point, because one has gone back in time.
+    fn has_parted_from(&self, other: &Self) -> bool {
+        let had_one = self.common.is_some() || other.common.is_some();
+        let has_one = self.points().any(|point| other.points().any(|it| it == point));
+        had_one && !has_one && !other.is_removed
+    }
+
     /// Whether the other side may still write, because it has not learnt that this one was promoted.
     fn must_shut_out(&self, other: &Self) -> bool {
         other.term < self.term && other.role == Role::Primary

@@ -48,6 +48,7 @@ impl World {
         };
         for _ in 0..300 {
             self.act(below(2), actions[below(actions.len())], below(2) * below(12));
+            assert!(!self.now(0).has_parted_from(&self.now(1)));
             check([self.now(0), self.now(1)]);
         }
     }
@@ -85,4 +86,21 @@ fn after_force_the_sides_find_a_common_point() {
         world.run(seed, b"ssssssssddpf", drop);
         world.assert_recovers(seed);
     }
+}
+
+#[test]
+fn a_side_that_has_gone_back_either_catches_up_or_says_that_it_cannot() {
+    let mut parted = 0;
+    for (side, age) in (0..2).flat_map(|side| (1..12).map(move |age| (side, age))) {
+        let mut world = World::new();
+        [0, 1].repeat(60).into_iter().for_each(|side| world.act(side, b's', 0));
+        let kept = world.sides[side].len() - age;
+        world.sides[side].truncate(kept);
+        let before = world.points;
+        [0, 1].repeat(20).into_iter().for_each(|side| world.act(side, b's', 0));
+        let has_parted = world.now(0).has_parted_from(&world.now(1));
+        assert_ne!(has_parted, world.now(1).common.unwrap().at_ms > before, "{side} by {age}");
+        parted += u32::from(has_parted);
+    }
+    assert!(parted > 0);
 }
