@@ -1,6 +1,7 @@
 //! The cluster as the client that has a volume open uses it. Operations are retried until they
 //! succeed or another client has taken over the volume.
 
+mod past;
 mod windows;
 
 use std::collections::BTreeSet;
@@ -18,12 +19,13 @@ use torus_metadata::{
     Snapshot, View, Volume,
 };
 
+use self::past::LastCheckpoint;
 pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::forwarding::Forwardings;
 use crate::groups::Groups;
 use crate::key::VolumeKey;
-use crate::log::{BlockContent, Identity};
+use crate::log::{BlockContent, Identity, Witness};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 use crate::{Error, Options, PageCache};
 
@@ -55,6 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) forwardings: Forwardings,
     /// Memory for a map, in bytes.
     pub(crate) map_bytes: usize,
+    pub(crate) last_checkpoint: LastCheckpoint,
 }
 
 impl Cluster {
@@ -76,6 +79,7 @@ impl Cluster {
             cache: options.cache.clone(),
             forwardings: Forwardings::of(volume, None),
             map_bytes: options.map_bytes,
+            last_checkpoint: LastCheckpoint::default(),
         }
     }
 
@@ -101,32 +105,46 @@ impl Cluster {
         self.replicas().div_ceil(2)
     }
 
-    /// Stores an INode on full sets of peers, then moves the head to it.
+    /// Stores an INode on full sets of peers, then moves the head to it. `sealed`: the end of its log.
     pub(crate) async fn store(
         &self,
         inode: INodeRef,
         stream: Bytes,
         head: Head,
+        sealed: Option<Witness>,
     ) -> Result<(), Error> {
-        self.store_inode(inode, stream).await?;
-        self.commit_head(head).await
+        let peers = self.store_inode(inode, stream.clone()).await?;
+        let log = head.position.block;
+        self.check_past(sealed.as_ref()).await?;
+        self.commit_head(head).await?;
+        let witness = Witness::new(inode_block(inode, BlockIndex(0)), peers, 0, &stream);
+        self.last_checkpoint.set(witness, log);
+        Ok(())
     }
 
-    pub(crate) async fn store_inode(&self, inode: INodeRef, bytes: Bytes) -> Result<(), Error> {
+    /// Returns the peers of its first block.
+    pub(crate) async fn store_inode(
+        &self,
+        inode: INodeRef,
+        bytes: Bytes,
+    ) -> Result<Vec<PeerId>, Error> {
         let block_size = self.pool.block_size() as usize;
         let store = |index: usize| {
             let data = bytes.slice(index * block_size..bytes.len().min((index + 1) * block_size));
             self.store_new(inode_block(inode, BlockIndex(index as u64)), data)
         };
-        stream::iter(0..bytes.len().div_ceil(block_size))
-            .map(store)
-            .buffered(INODE_STORES)
-            .try_collect()
-            .await
+        let stored =
+            stream::iter(0..bytes.len().div_ceil(block_size)).map(store).buffered(INODE_STORES);
+        let peers: Vec<_> = stored.try_collect().await?;
+        Ok(peers.into_iter().next().unwrap_or_default())
     }
 
-    /// Stores a block that no peer has yet.
-    pub(crate) async fn store_new(&self, block: BlockRef, data: Bytes) -> Result<(), Error> {
+    /// Stores a block that no peer has yet, and returns its peers.
+    pub(crate) async fn store_new(
+        &self,
+        block: BlockRef,
+        data: Bytes,
+    ) -> Result<Vec<PeerId>, Error> {
         let content =
             BlockContent { block, peers: Vec::new(), seal: Seal::of(&data), data: vec![data] };
         self.store_block(&content, &mut BTreeSet::new()).await
@@ -295,12 +313,12 @@ impl Cluster {
 
     /// Stores and seals a block on a full set of peers, or on fewer if that many are enough. Peers
     /// that fail are added to `avoid`. Before fewer copies are accepted, the peers in it are tried
-    /// once more, as they may be back.
+    /// once more, as they may be back. Returns the peers that have it.
     pub(crate) async fn store_block(
         &self,
         block: &BlockContent,
         avoid: &mut BTreeSet<PeerId>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<PeerId>, Error> {
         let mut tried_again = false;
         loop {
             let placement = self.place(Some(block.block), avoid).await;
@@ -324,7 +342,7 @@ impl Cluster {
             wanted.dedup();
             let failed = self.seal_on(block, &wanted).await?;
             if failed.is_empty() {
-                return Ok(());
+                return Ok(wanted);
             }
             avoid.extend(failed);
         }

@@ -18,6 +18,12 @@ pub enum Error {
     /// Another client has taken over the volume. Writes that were not flushed may be lost.
     #[error("the volume was taken over by another client (epoch {newest})")]
     TakenOver { newest: Epoch },
+    /// The cluster has forgotten flushed writes of this writer. The volume stays as the cluster has it.
+    #[error(
+        "the cluster has forgotten writes of this program, as if its disks were restored from older copies; restart \
+         whatever uses the volume"
+    )]
+    WentBack,
     /// The metadata service refuses this writer.
     #[error("the metadata service refused the writer")]
     Refused(#[source] Refusal),

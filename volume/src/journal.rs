@@ -209,6 +209,13 @@ impl Journal {
         start < end
     }
 
+    /// Writes were lost that these build on. So nobody replays them, and their clients cannot continue.
+    pub(crate) fn give_up(&mut self, new: WriterId) {
+        self.ring.set_has_lost(true);
+        self.restart(new, self.holder());
+        self.entries.clear();
+    }
+
     /// Keeps the operation with this number; `data` is `None` for zeroes. Returns `false` if the next process
     /// would not find it, for example as there is no memory for it. Then it must be durable before it is
     /// acknowledged.

@@ -49,6 +49,24 @@ pub(crate) struct OpenBlock {
     /// Set when the block is closed for new records.
     seal: Option<Seal>,
     sealed: bool,
+    /// The offset of the last record.
+    last_record: u32,
+}
+
+/// Some bytes of a block that these peers have sealed. They show whether the peers still have it.
+#[derive(Clone, Debug)]
+pub(crate) struct Witness {
+    pub(crate) block: BlockRef,
+    pub(crate) peers: Vec<PeerId>,
+    pub(crate) offset: u32,
+    pub(crate) bytes: Bytes,
+}
+
+impl Witness {
+    /// `header` stands at `offset`. Its beginning differs from all that was there before.
+    pub(crate) fn new(block: BlockRef, peers: Vec<PeerId>, offset: u32, header: &[u8]) -> Self {
+        Self { block, peers, offset, bytes: header.iter().take(64).copied().collect() }
+    }
 }
 
 /// The full content of a closed block, to be sealed on peers.
@@ -111,6 +129,8 @@ pub(crate) struct Log {
     unacknowledged: usize,
     /// Bytes of all records since the log was opened.
     written: u64,
+    /// Of the last block that has left `open`.
+    last_sealed: Option<Witness>,
 }
 
 impl Log {
@@ -126,6 +146,7 @@ impl Log {
             durable: 0,
             unacknowledged: 0,
             written: 0,
+            last_sealed: None,
         }
     }
 
@@ -186,6 +207,11 @@ impl Log {
     /// End of the last record: block and offset.
     pub(crate) fn end(&self) -> Option<(BlockIndex, u32)> {
         self.last
+    }
+
+    /// The last block that is sealed, like all before it.
+    pub(crate) fn last_sealed(&self) -> Option<Witness> {
+        self.last_sealed.clone()
     }
 
     /// Sequence number of the last record.
@@ -375,7 +401,7 @@ impl Log {
             if !block.sealed {
                 break;
             }
-            self.open.pop_front();
+            self.last_sealed = self.open.pop_front().and_then(OpenBlock::into_witness);
         }
     }
 }
@@ -396,12 +422,14 @@ impl OpenBlock {
             records: VecDeque::new(),
             seal: None,
             sealed: false,
+            last_record: 0,
         }
     }
 
     /// Adds a record and appends its bytes to `pieces`.
     fn add_record(&mut self, sequence: u64, record: Encoded, batch: Batch, pieces: &mut Payload) {
         let Encoded { header, crcs, first } = record;
+        self.last_record = self.length;
         self.saved += first.saved(batch.pages as u32);
         for piece in std::iter::once(&header).chain(&batch.data) {
             self.pieces.insert(self.length, piece.clone());
@@ -423,6 +451,11 @@ impl OpenBlock {
         self.seal = Some(seal);
         map.table.sealed(self.number, seal);
         PoolOp::Seal { peers: self.peers.clone(), block: self.block, seal }
+    }
+
+    fn into_witness(self) -> Option<Witness> {
+        let header = self.pieces.get(&self.last_record)?;
+        Some(Witness::new(self.block, self.peers, self.last_record, header))
     }
 
     fn content(&self) -> Option<BlockContent> {

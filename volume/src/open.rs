@@ -279,7 +279,7 @@ fn unexpected(what: &'static str) -> OpenError {
     MetadataError::Protocol { what }.into()
 }
 
-fn new_writer() -> WriterId {
+pub(crate) fn new_writer() -> WriterId {
     WriterId(uuid::Uuid::new_v4().as_u64_pair().0)
 }
 

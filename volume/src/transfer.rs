@@ -85,5 +85,5 @@ async fn store(cluster: &Cluster, block: BlockRef, data: Bytes) -> Result<(), Er
         return Err(Error::NoSpace);
     }
     let stored = timeout(STORE_TIMEOUT, cluster.store_new(block, data)).await;
-    stored.map_err(|_| Error::NotStored { block })?
+    stored.map_err(|_| Error::NotStored { block })?.map(drop)
 }

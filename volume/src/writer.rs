@@ -249,6 +249,10 @@ impl Writer {
                 // The head moves behind all windows, so that the next writer has nothing to recover.
                 let Identity { volume, inode, epoch, .. } = self.cluster.identity;
                 let position = LogPosition { inode, block: self.windows.end, offset: 0 };
+                if let Err(error) = self.cluster.check_past(None).await {
+                    self.fail(error.clone());
+                    return Err(error);
+                }
                 self.cluster.commit_head(Head { position, epoch, ..self.checkpoints.head }).await?;
                 let swept_snapshots = self.reclaimer.swept_snapshots();
                 let unlock = Command::UnlockVolume { volume, epoch, swept_snapshots };
@@ -388,7 +392,17 @@ impl Writer {
     /// The volume can take no more changes. All requests that wait are dropped, and so fail with
     /// this error.
     fn fail(&mut self, error: Error) {
+        let error = match error {
+            // The metadata has forgotten this writer.
+            Error::TakenOver { newest } if newest < self.cluster.identity.epoch => Error::WentBack,
+            other => other,
+        };
         tracing::error!(volume = %self.cluster.identity.volume, %error, "the volume failed");
+        if let (Error::WentBack, None, Some(journal)) =
+            (&error, &self.stopped, &mut self.buffer.journal)
+        {
+            journal.give_up(crate::open::new_writer());
+        }
         if matches!(self.stopped, None | Some(Error::ReadOnly)) {
             self.status.fail(error.clone());
             self.stopped = Some(error.clone());

@@ -89,6 +89,7 @@ fn of_administration(error: &AdminError) -> Option<Code> {
         | OutcomeUnknown { .. }
         | Unreachable { .. }
         | NotReady(_)
+        | UnrelatedCluster { .. }
         | OnlyOtherClusters { .. } => Code::Unavailable,
         NotInitialised { .. } => Code::NotInitialised,
         Level { .. } => Code::UpgradeNeeded,
@@ -121,9 +122,10 @@ fn of_opening(error: &OpenError) -> Option<Code> {
 
 fn of_volume(error: &VolumeError) -> Option<Code> {
     Some(match error {
-        VolumeError::TakenOver { .. } | VolumeError::Busy | VolumeError::Scattered => {
-            Code::Conflict
-        }
+        VolumeError::TakenOver { .. }
+        | VolumeError::WentBack
+        | VolumeError::Busy
+        | VolumeError::Scattered => Code::Conflict,
         VolumeError::Forbidden { .. } => Code::Forbidden,
         VolumeError::Peers { .. } | VolumeError::NotStored { .. } => Code::Unavailable,
         VolumeError::Damaged { .. } => Code::Damaged,

@@ -490,9 +490,8 @@ impl Recovery<'_> {
                 }
                 let mut avoid = BTreeSet::new();
                 let stored = self.cluster.store_block(&content, &mut avoid);
-                return Ok(timeout_at(self.deadline, stored)
-                    .await
-                    .map_err(|_| OpenError::TimedOut)??);
+                timeout_at(self.deadline, stored).await.map_err(|_| OpenError::TimedOut)??;
+                return Ok(());
             }
             let source = PoolError::Unavailable { block, silent: failed };
             self.wait(Error::Read { block, source }.into()).await?;

@@ -44,6 +44,7 @@ pub(super) enum Event {
     PeersCounted(Protection),
     /// The highest epoch that the peers of a block have seen, if all have answered.
     FencesRead(Option<Epoch>, Reply<bool>),
+    PastChecked(Result<(), Error>),
     WindowCommitted(Result<WindowBlocks, Error>),
     /// These closed blocks have all their copies again, or this head covers them. The log goes on in the window.
     LogMoved(Vec<BlockIndex>, Option<Head>, Result<WindowBlocks, Error>),
@@ -111,6 +112,7 @@ impl Writer {
         tracing::trace!(volume = %self.cluster.identity.volume, event = <&str>::from(&event));
         match event {
             Event::LockLost(error)
+            | Event::PastChecked(Err(error))
             | Event::WindowCommitted(Err(error))
             | Event::LogMoved(.., Err(error))
             | Event::INodesReserved(Err(error))
@@ -123,6 +125,7 @@ impl Writer {
             Event::MetadataChanged(newest) => self.metadata_changed(newest.0, newest.1),
             Event::Tick => self.tick(),
             Event::Yielded => self.buffer.is_yielding = false,
+            Event::PastChecked(Ok(())) => self.windows.is_checking_past = false,
             Event::Reported => {}
             Event::LingerOver => self.buffer.end_linger(),
             Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,

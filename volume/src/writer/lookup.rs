@@ -13,7 +13,7 @@ impl Writer {
         let (page, count) = request.pages();
         let error = match &self.stopped {
             // The new writer may have changed the pages since.
-            Some(error @ Error::TakenOver { .. }) => Some(error.clone()),
+            Some(error @ (Error::TakenOver { .. } | Error::WentBack)) => Some(error.clone()),
             _ => self.paging.error(page, count),
         };
         if let Some(error) = error {
@@ -39,7 +39,7 @@ impl Writer {
 
     pub(super) fn skip_holes(&self, page: u64) -> Result<Option<u64>, Error> {
         match &self.stopped {
-            Some(error @ Error::TakenOver { .. }) => Err(error.clone()),
+            Some(error @ (Error::TakenOver { .. } | Error::WentBack)) => Err(error.clone()),
             _ => Ok(self
                 .buffer
                 .writes

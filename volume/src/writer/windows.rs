@@ -21,6 +21,8 @@
 //! - when peers have returned and blocks can have more copies, or copies on more hosts: otherwise the loss of the
 //!   others would make the end of the log unreadable, although a healthy peer is there,
 //! - when a peer of the open block is down, or was restarted and may have lost the end of the block.
+//!
+//! Without an open block, it checks that the peers still have its last checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -55,6 +57,7 @@ pub(super) struct Windows {
     /// The least protection that one of these windows gives.
     protection: Protection,
     next: Next,
+    pub(super) is_checking_past: bool,
 }
 
 /// The window that is being committed.
@@ -71,7 +74,13 @@ enum Next {
 
 impl Windows {
     pub(super) fn new(first: &WindowBlocks) -> Self {
-        Self { end: first.end(), ring: first.ring, protection: first.protection, next: Next::None }
+        Self {
+            end: first.end(),
+            ring: first.ring,
+            protection: first.protection,
+            next: Next::None,
+            is_checking_past: false,
+        }
     }
 
     /// Whether no window is being committed.
@@ -163,6 +172,13 @@ impl Writer {
         }
         if let Some(probe) = self.log.probe() {
             self.send(probe);
+        } else if self.log.open_blocks() == 0 && !self.windows.is_checking_past {
+            self.windows.is_checking_past = true;
+            let (cluster, sealed) = (self.cluster.clone(), self.log.last_sealed());
+            self.start(
+                async move { cluster.check_past(sealed.as_ref()).await },
+                Event::PastChecked,
+            );
         }
     }
 
@@ -225,7 +241,8 @@ impl Writer {
         let first = plan.first;
         let head = head
             .map(|head| Head { position: LogPosition { block: first, ..head.position }, ..head });
-        let moved = self.cluster.clone().move_log(blocks, head.clone(), plan);
+        let moved =
+            self.cluster.clone().move_log(self.log.last_sealed(), blocks, head.clone(), plan);
         self.start(moved, |window| Event::LogMoved(closed, head, window));
     }
 

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use torus_blockstore::SimDisk;
 use torus_metadata::{Peer, Queries, RingVersion};
 use torus_simulation::Chance;
-use torus_volume::{OpenError, Volume};
+use torus_volume::{Error, OpenError, Volume};
 
 use super::check::{
     open_at_last, read_at_last, step, wait_for_copies, write_and_flush, write_some,
@@ -124,10 +124,14 @@ async fn all_hosts(writer: Writer<'_>) -> Result<Writer<'_>, String> {
     if head().await != before {
         return Ok(writer);
     }
-    writer.client.kill();
+    // Otherwise it may miss that a block before its last one is on no disk.
+    let outlives = has_all_blocks && chance.percent(50);
+    if !outlives {
+        writer.client.kill();
+    }
     cluster.context.trace.sometimes("all hosts went back in time");
     let nodes: Vec<_> = backups.into_iter().flat_map(Backup::restore).collect();
-    if chance.percent(50) {
+    if !outlives && chance.percent(50) {
         nodes.iter().for_each(|node| _ = node.start(&cluster.nodes));
         sleep(NOTICED).await;
         writer.check_not_maintained().await?;
@@ -138,7 +142,13 @@ async fn all_hosts(writer: Writer<'_>) -> Result<Writer<'_>, String> {
             sleep(chance.millis(0..8000)).await;
         }
     };
-    tokio::join!(writer.replace(), starts).0
+    let replaced = async {
+        if outlives {
+            writer.close_or_stop().await?;
+        }
+        writer.replace().await
+    };
+    tokio::join!(replaced, starts).0
 }
 
 /// A client with its volume.
@@ -181,6 +191,20 @@ impl<'a> Writer<'a> {
     async fn flush_in_vain(&self) -> Result<(), String> {
         write_some(&self.open, &self.volume.name, &self.generation, self.chance).await?;
         step(&self.volume.name, "flush", self.open.flush()).await
+    }
+
+    /// Closes the volume, unless its writer finds that blocks are gone.
+    async fn close_or_stop(&self) -> Result<(), String> {
+        let closed = async {
+            match self.open.checkpoint().await.and(self.open.close().await) {
+                Err(Error::WentBack) => {
+                    self.cluster.context.trace.sometimes("a writer outlived a restore and stopped");
+                    Ok(())
+                }
+                other => other,
+            }
+        };
+        step(&self.volume.name, "close after a restore", closed).await
     }
 
     async fn peers(&self) -> Result<Vec<Peer>, String> {
