@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use torus_base::chain;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{Parts, PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::{Command, Head, Peer, Report, Scrub, Snapshot, Volume, VolumeFormat};
+use torus_metadata::{Command, Head, Peer, Report, Scrub, Volume, VolumeFormat};
 use torus_volume::{PAGE, needed_blocks, stored_pages};
 
 use crate::clock::now_ms;
@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, wait_for};
 use crate::metadata::{Daemon, Metadata};
 use crate::observer::Observer;
 use crate::peer_name::PeerName;
-use crate::peers::last_copies::missing;
+use crate::peers::last_copies::{Lack, lacks, missing};
 use crate::peers::probe::{data_path, statuses};
 use crate::text::count;
 use crate::{Code, Failure};
@@ -105,15 +105,18 @@ pub async fn run(
     damaged.retain(|_, blocks| !blocks.is_empty());
     result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
     let volumes = || metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
-    // Too few pieces are a loss only if a volume needs their block. Otherwise a peer has missed a deletion.
-    if statuses.values().all(Result::is_ok)
-        && statuses.values().flatten().any(|status| status.redundancy.unreadable > 0)
-    {
-        let is_filled = |volume: &Volume| volume.snapshots.iter().all(Snapshot::keeps_data);
-        for volume in
-            volumes().filter(|volume| volume.format == VolumeFormat::New && is_filled(volume))
-        {
-            result.lost.extend(not_stored(cluster, &path, &metadata.peers, volume.id).await?);
+    // No peer misses a block that all of them lack.
+    if names.is_empty() && silent.is_empty() {
+        for (volume, lack) in lacks(cluster, metadata, &[], volumes().cloned()).await? {
+            match lack {
+                Lack::Blocks(mut blocks) => result.lost.append(&mut blocks),
+                Lack::List(Some(block)) => _ = result.lost.insert(block),
+                Lack::List(None) => observer.warn(&format!(
+                    "cannot tell whether all blocks of volume {} exist: their list cannot be read",
+                    volume.name
+                )),
+                Lack::LastWrites => {}
+            }
         }
     }
     forget_compacted(cluster, &mut result.lost).await?;
