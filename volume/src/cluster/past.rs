@@ -4,16 +4,23 @@
 //! of the state that was restored. Nothing else tells the writer, as the metadata may have gone back too. So before the head or
 //! the log moves, it reads a few bytes of the last things that it has stored.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join;
 use parking_lot::Mutex;
-use torus_blockstore::{BlockIndex, ByteRange, PeerId, PoolError};
+use torus_base::Backoff;
+use torus_blockstore::{BlockIndex, BlockRef, BlockState, ByteRange, PeerId, Placement, PoolError};
 
 use super::Cluster;
 use crate::Error;
 use crate::log::Witness;
-use crate::retry::{MAX_MISSES, RETRY_DELAY};
+use crate::retry::RETRY_DELAY;
+
+const RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(3));
+/// Further attempts to find a block that no peer has. It may be moving between two.
+const MISSES_MAX: u32 = 4;
 
 /// The last checkpoint of a writer, and the first block of the log that it does not cover. Clones share it.
 #[derive(Clone, Default)]
@@ -52,7 +59,7 @@ impl Cluster {
     }
 
     async fn find_again(&self, current: impl Fn() -> Option<Witness>) -> Result<(), Error> {
-        let mut misses = 0;
+        let (mut misses, mut backoff) = (0, RETRY);
         while let Some(witness) = current()
             && let Finding::Forgotten { silent } = self.look_for(&witness).await
         {
@@ -61,43 +68,51 @@ impl Cluster {
             if newest != self.identity.epoch {
                 return Err(Error::TakenOver { newest });
             }
-            // It may be moving between two peers.
             misses += u32::from(silent.is_empty());
-            if misses > MAX_MISSES {
+            if misses > MISSES_MAX {
                 return Err(Error::WentBack);
             }
             let (volume, block) = (self.identity.volume, witness.block);
             tracing::warn!(%volume, %block, ?silent, "peers have forgotten a block; waiting for one that has it");
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(backoff.pause()).await;
         }
         Ok(())
     }
 
     async fn look_for(&self, witness: &Witness) -> Finding {
-        let range = ByteRange { offset: witness.offset, length: witness.bytes.len() as u32 };
-        // These have the block as it was while it was open.
-        let mut shorter = Vec::new();
-        let silent = loop {
-            match self.pool.read(witness.block, vec![range], shorter.clone()).await {
-                Ok((peer, bytes)) if bytes != witness.bytes && !shorter.contains(&peer) => {
-                    shorter.push(peer);
-                }
-                Err(PoolError::NoSuchBlock { .. }) => break Vec::new(),
-                Err(PoolError::Damaged { peers, .. })
-                    if peers.iter().all(|it| shorter.contains(it)) =>
-                {
-                    break Vec::new();
-                }
-                Err(PoolError::Unavailable { silent, .. }) => break silent,
-                _ => return Finding::Kept,
-            }
+        let Witness { block, offset, ref peers, ref bytes } = *witness;
+        let range = ByteRange { offset, length: bytes.len() as u32 };
+        let (silent, unreadable) = match self.pool.read(block, vec![range], Vec::new()).await {
+            Err(PoolError::NoSuchBlock { .. }) => Default::default(),
+            Err(PoolError::Unavailable { silent, .. }) => (silent, Vec::new()),
+            Err(PoolError::Damaged { peers, .. }) => (Vec::new(), peers),
+            _ => return Finding::Kept,
         };
-        // What a removed peer has taken with it, a user has given up.
-        let registered = self.pool.all_peers().await.unwrap_or_default();
-        let has_answered = |peer: &PeerId| registered.contains(peer) && !silent.contains(peer);
-        match witness.peers.iter().any(has_answered) {
-            true => Finding::Forgotten { silent },
-            false => Finding::Kept,
+        // A copy that cannot be read is damaged, or is from the time when the block was open.
+        let asked: BTreeSet<_> =
+            peers.iter().chain(&unreadable).filter(|it| !silent.contains(it)).collect();
+        let (places, mut is_forgotten) = (self.ring_places(block).await.unwrap_or_default(), false);
+        for peer in asked {
+            match self.pool.fetch(*peer, block).await {
+                Ok(Some((state, copy))) if is_whole(witness, state, &copy) => return Finding::Kept,
+                // Any other peer may have passed it on.
+                Ok(_) => is_forgotten |= peers.contains(peer) && places.contains(peer),
+                // What a removed peer has taken with it, a user has given up.
+                Err(_) => {}
+            }
         }
+        if is_forgotten { Finding::Forgotten { silent } } else { Finding::Kept }
     }
+
+    /// The peers that never drop their copies of the block.
+    async fn ring_places(&self, block: BlockRef) -> Result<Vec<PeerId>, PoolError> {
+        let placement = self.pool.placement_of(block).await?;
+        self.pool.peers_of(block, Placement { excluded: Vec::new(), ..placement }).await
+    }
+}
+
+/// Whether a copy was once complete. It is empty if its peer cannot tell.
+fn is_whole(witness: &Witness, state: BlockState, copy: &[u8]) -> bool {
+    let rest = copy.get(witness.offset as usize..).unwrap_or_default();
+    state.seal().is_some() || copy.is_empty() || rest.starts_with(&witness.bytes)
 }
