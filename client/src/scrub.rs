@@ -1,5 +1,7 @@
 //! Verifies the copies of blocks on peers now, and waits until damaged ones are repaired.
 
+mod gaps;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use tokio::time::timeout;
 use torus_base::chain;
 use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{Parts, PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::{Command, Head, Peer, Report, Scrub, Volume, VolumeFormat};
+use torus_metadata::{Head, Peer, Report, Scrub, Volume, VolumeFormat};
 use torus_volume::{PAGE, needed_blocks, stored_pages};
 
 use crate::clock::now_ms;
@@ -16,7 +18,6 @@ use crate::cluster::{Cluster, wait_for};
 use crate::metadata::{Daemon, Metadata};
 use crate::observer::Observer;
 use crate::peer_name::PeerName;
-use crate::peers::last_copies::{Lack, lacks, missing};
 use crate::peers::probe::{data_path, statuses};
 use crate::text::count;
 use crate::{Code, Failure};
@@ -104,30 +105,9 @@ pub async fn run(
     damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
     damaged.retain(|_, blocks| !blocks.is_empty());
     result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
-    let volumes = || metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
-    // No peer misses a block that all of them lack.
-    if names.is_empty() && silent.is_empty() {
-        for (volume, lack) in lacks(cluster, metadata, &[], volumes().cloned()).await? {
-            match lack {
-                Lack::Blocks(mut blocks) => result.lost.append(&mut blocks),
-                Lack::List(Some(block)) => _ = result.lost.insert(block),
-                Lack::List(None) => observer.warn(&format!(
-                    "cannot tell whether all blocks of volume {} exist: their list cannot be read",
-                    volume.name
-                )),
-                Lack::LastWrites => {}
-            }
-        }
-    }
     forget_compacted(cluster, &mut result.lost).await?;
-    // A cancelled restore or import has left blocks out. If none is needed any more, the volume counts as complete.
-    for incomplete in volumes().filter(|volume| volume.is_incomplete) {
-        let missing = not_stored(cluster, &path, &metadata.peers, incomplete.id).await?;
-        if missing.is_empty() {
-            cluster.execute(Command::MarkComplete(incomplete.id)).await?;
-        }
-        result.lost.extend(missing);
-    }
+    let volumes = metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
+    result.lost.append(&mut gaps::find(cluster, volumes, observer).await?);
     result.places = locate(cluster, metadata, &result.lost).await;
     result.silent = silent.into_iter().map(Daemon::from).collect();
     Ok(result)
@@ -155,19 +135,6 @@ async fn forget_compacted(cluster: &Cluster, lost: &mut BTreeSet<BlockRef>) -> R
         }
     }
     Ok(())
-}
-
-/// The blocks that a volume needs, and the peers do not have.
-async fn not_stored(
-    cluster: &Cluster,
-    path: &TcpPeers,
-    peers: &[Peer],
-    id: VolumeId,
-) -> Result<BTreeSet<BlockRef>, Failure> {
-    let Some(volume) = cluster.find_volume(id).await? else { return Ok(BTreeSet::new()) };
-    let needed = needed_blocks(&cluster.connect_for_blocks().await?.services, &volume).await?;
-    let storing: Vec<Peer> = peers.iter().filter(|peer| peer.stores_blocks()).cloned().collect();
-    Ok(missing(path, &storing, needed).await)
 }
 
 async fn record_end(cluster: &Cluster, peer: PeerId, observer: &dyn Observer) {

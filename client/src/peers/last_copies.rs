@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 use torus_backup::{Job, Work};
-use torus_blockstore::{BlockRef, BlockState, PeerId, PoolError, VolumeId};
+use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{Parts, Peers as _, Request, Response, StateQuery, Status, TcpPeers};
 use torus_metadata::{Peer, Queries, Snapshot, Volume};
-use torus_volume::{LoadError, LogNeeds, Services, log_needs, needed_blocks};
+use torus_volume::{LogNeeds, Services, log_needs, needed_blocks};
 
 use super::probe::{Statuses, data_path, statuses};
 use crate::Failure;
@@ -41,44 +41,16 @@ pub async fn only_on(
     metadata: &Metadata,
     without: &[PeerId],
 ) -> Result<BTreeMap<String, Missing>, Failure> {
-    let volumes = cluster.query(Queries::volumes).await?.volumes.into_values();
-    let found = lacks(cluster, metadata, without, volumes).await?.into_iter();
-    let missing = |lack| match lack {
-        Lack::Blocks(blocks) => Missing::Blocks(blocks.len() as u64),
-        Lack::List(_) => Missing::List,
-        Lack::LastWrites => Missing::LastWrites,
-    };
-    Ok(found.map(|(volume, lack)| (name_of(&volume), missing(lack))).collect())
-}
-
-/// [`Missing`] in detail.
-pub(crate) enum Lack {
-    Blocks(BTreeSet<BlockRef>),
-    /// With the block of it that no peer has, if that is why it cannot be read.
-    List(Option<BlockRef>),
-    LastWrites,
-}
-
-/// The same for these volumes.
-pub(crate) async fn lacks(
-    cluster: &Cluster,
-    metadata: &Metadata,
-    without: &[PeerId],
-    volumes: impl Iterator<Item = Volume>,
-) -> Result<Vec<(Volume, Lack)>, Failure> {
     let sides = Sides::ask(cluster, metadata, without).await?;
     let connection = cluster.connect_for_blocks().await?;
-    let mut found = Vec::new();
-    for mut volume in volumes {
+    let mut found = BTreeMap::new();
+    for mut volume in cluster.query(Queries::volumes).await?.volumes.into_values() {
         while let Some(lacking) = sides.lacking(cluster, &connection.services, &volume).await? {
-            // The writer may have deleted blocks that only an older head needs, or have moved its log. A compaction replaces them.
+            // The writer may have deleted blocks that only an older head needs, or have moved its log.
             let Some(now) = read_again(cluster, volume.id).await? else { break };
-            let state = |it: &Volume| {
-                let forwardings = it.compaction.forwardings.clone();
-                (it.head.clone(), it.snapshots.clone(), it.windows.clone(), forwardings)
-            };
+            let state = |it: &Volume| (it.head.clone(), it.snapshots.clone(), it.windows.clone());
             if state(&now) == state(&volume) {
-                found.push((now, lacking));
+                found.insert(name_of(&now), lacking);
                 break;
             }
             volume = now;
@@ -149,31 +121,31 @@ impl Sides {
         cluster: &Cluster,
         services: &Services,
         volume: &Volume,
-    ) -> Result<Option<Lack>, Failure> {
+    ) -> Result<Option<Missing>, Failure> {
         // A volume is often deleted because it is broken. What no peer has of it is no reason to keep one.
         let all = [&self.staying[..], &self.leaving[..]].concat();
         let is_broken_despite = |peers: &[Peer]| {
             volume.trashed.is_some() && peers.iter().all(|peer| self.status(peer).is_some())
         };
-        let listed = timeout(LIST_TIMEOUT, needed(services, volume)).await;
-        let (blocks, log) = match listed.unwrap_or(Err(None)) {
-            Ok(needed) => needed,
-            Err(gone) => return Ok((!is_broken_despite(&all)).then_some(Lack::List(gone))),
+        let Ok(Some((blocks, log))) = timeout(LIST_TIMEOUT, needed(services, volume)).await else {
+            return Ok((!is_broken_despite(&all)).then_some(Missing::List));
         };
+        // First, as the job goes on.
+        let unfilled = unfilled(cluster, services, volume).await?;
         let mut lost = missing(&self.path, &self.staying, blocks.clone()).await;
         if is_broken_despite(&self.leaving) {
             lost = &lost - &missing(&self.path, &all, lost.clone()).await;
         }
         // What a job has yet to store is no last copy, unless a leaving peer shows one.
-        if let Some(unfilled) = unfilled(cluster, services, volume).await? {
+        if let Some(unfilled) = unfilled {
             let unfilled = lost.iter().filter(|block| unfilled.contains(block)).copied().collect();
             lost = &lost - &missing(&self.path, &self.leaving, unfilled).await;
         }
         lost.append(&mut self.damaged(&blocks | &log.open).await);
-        Ok(match lost.len() {
+        Ok(match lost.len() as u64 {
             0 if log.peers.iter().all(|peers| self.show_end(volume, peers)) => None,
-            0 => Some(Lack::LastWrites),
-            _ => Some(Lack::Blocks(lost)),
+            0 => Some(Missing::LastWrites),
+            blocks => Some(Missing::Blocks(blocks)),
         })
     }
 
@@ -220,18 +192,12 @@ async fn damage_of(path: &TcpPeers, peer: PeerId) -> Option<BTreeSet<BlockRef>> 
     }
 }
 
-/// The complete blocks that a volume needs, and what its log needs besides. The error is that of [`Lack::List`].
-async fn needed(
-    services: &Services,
-    volume: &Volume,
-) -> Result<(BTreeSet<BlockRef>, LogNeeds), Option<BlockRef>> {
-    let mut blocks = needed_blocks(services, volume).await.map_err(|error| match error {
-        LoadError::Read { source: PoolError::NoSuchBlock { block }, .. } => Some(block),
-        _ => None,
-    })?;
-    let mut log = log_needs(services, volume).await.map_err(|_| None)?;
+/// The complete blocks that a volume needs, and what its log needs besides. `None` if that cannot be read.
+async fn needed(services: &Services, volume: &Volume) -> Option<(BTreeSet<BlockRef>, LogNeeds)> {
+    let mut blocks = needed_blocks(services, volume).await.ok()?;
+    let mut log = log_needs(services, volume).await.ok()?;
     blocks.append(&mut log.blocks);
-    Ok((blocks, log))
+    Some((blocks, log))
 }
 
 /// The blocks that the restore or import of a volume has yet to store.
