@@ -81,6 +81,8 @@ impl AdminClient {
         let down = &round.tried;
         if let Some(Answer { address, cluster, .. }) = unrelated(&answers, down)
             && down.len() > answers.len()
+            // A restore or a recovery has dropped members.
+            && statuses.iter().all(|status| status.generation <= 1)
             && self.cluster().is_none()
             && torus_dial::has_several_clusters()
         {
