@@ -158,7 +158,12 @@ impl RaftNode {
         let guard = [Precondition::LastMembershipLogId { last_membership_log_id }];
         let change = self.raft.change_membership_if(change, retain, guard);
         match tokio::time::timeout(TIMEOUT, change).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(done)) => {
+                // openraft answers before it publishes its metrics, on which the next change builds.
+                let shows_it = |now: &Metrics| now.last_applied >= Some(done.log_id);
+                let shown = Watcher::of(&self.raft).wait_for(shows_it).await;
+                shown.map(drop).ok_or(MemberError::Stopped)
+            }
             Ok(Err(err)) => Err(member_error(err)),
             Err(_) => Err(MemberError::Unknown),
         }
