@@ -406,12 +406,15 @@ fn the_hourly_sweep_reads_the_tables_of_old_snapshots_once() {
             volume.write(0, pattern(number + 1, 8), false).await.unwrap();
             volume.snapshot(&format!("s{number}"), 1).await.unwrap();
         }
-        let hour = async || {
+        let read_in = async |seconds| {
             world.pool.take_read();
-            tokio::time::sleep(Duration::from_secs(3700)).await;
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
             world.pool.take_read()
         };
-        [hour().await, hour().await]
+        let hours = [read_in(3700).await, read_in(3700).await];
+        // The writer also looks for its last checkpoint all the time.
+        let otherwise = 37 * read_in(100).await;
+        hours.map(|read| read - otherwise)
     });
     assert!(0 < second && 20 * second < first, "read {first} bytes, then {second}");
     world.run(volume.close()).unwrap();
