@@ -64,7 +64,9 @@ impl Search<'_> {
         let (mut suspects, mut unreadable) = (None, None);
         for _ in 0..LOOKS {
             let volume = self.cluster.find_volume(id).await?;
-            let Some(volume) = volume.filter(is_filled) else { return Ok(Ok(BTreeSet::new())) };
+            let Some(volume) = volume.filter(|it| it.is_incomplete || is_filled(it)) else {
+                return Ok(Ok(BTreeSet::new()));
+            };
             match needed_blocks(self.services, &volume).await {
                 Ok(needed) => {
                     let asked = suspects.as_ref().map(|suspects| suspects & &needed);
