@@ -83,9 +83,11 @@ pub enum OpenError {
     /// Another client has it open. The lock is freed at the latest when that client's session ends.
     #[error("volume {name:?} is in use by {owner}")]
     InUse { name: String, owner: String },
-    /// Another client has opened it since this host had it open, and
+    /// Another client has opened it since this host had it open, or the cluster [went back](Error::WentBack), and
     /// [`must_continue`](crate::Options::must_continue) is set.
-    #[error("another client has opened volume {name:?} since this host used it")]
+    #[error(
+        "another client has opened volume {name:?} since this host used it, or the cluster was restored"
+    )]
     Outdated { name: String },
     /// Another client opened it during the recovery.
     #[error("volume {name:?} was taken over by another client")]
