@@ -191,6 +191,20 @@ async fn an_incomplete_append_ends_the_stream() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_forgotten_vote_for_the_leader_itself_deposes_it() {
+    let Pair { mut link, mut accepted, .. } = Pair::new();
+    let follower = async {
+        let mut connection = accept(&mut accepted).await;
+        received(&mut connection).await;
+        respond(&mut connection, Outcome::Vote(Vote::new(9, 1).into())).await;
+        connection
+    };
+    let (result, _connection) = tokio::join!(link.append(request(4, 5, 0), BASE_TIMEOUT), follower);
+    let Ok(AppendEntriesResponse::HigherVote(vote)) = result else { panic!("{result:?}") };
+    assert_eq!(vote, Vote::new(10, 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_or_idle_connection_is_not_reused() {
     let Pair { mut link, mut accepted, .. } = Pair::new();
     // openraft may drop a stream at any time, here while a response is pending.
