@@ -209,8 +209,12 @@ impl Mirror {
     /// Whether the sides have lost their common point, because one has gone back in time.
     fn has_parted_from(&self, other: &Self) -> bool {
         let had_one = self.common.is_some() || other.common.is_some();
-        let has_one = self.points().any(|point| other.points().any(|it| it == point));
-        had_one && !has_one && !other.is_removed
+        had_one && self.shared_point(other).is_none() && !other.is_removed
+    }
+
+    /// The newest point that the other side has too.
+    fn shared_point(&self, other: &Self) -> Option<&Point> {
+        self.points().find(|point| other.points().any(|it| it == *point))
     }
 
     /// Whether the other side may still write, because it has not learnt that this one was promoted.
@@ -218,9 +222,9 @@ impl Mirror {
         other.term < self.term && other.role == Role::Primary
     }
 
-    /// A superseded side as the standby, at the newest point that the other has too.
+    /// A superseded side as the standby, at their shared point.
     fn rejoined(&self, other: &Self) -> Option<Self> {
-        let point = self.points().find(|point| other.points().any(|it| it == *point))?;
+        let point = self.shared_point(other)?;
         (other.term > self.term).then(|| self.following(other, Some(point)))
     }
 }
