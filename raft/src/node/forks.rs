@@ -48,7 +48,7 @@ async fn is_confirmed(raft: &Raft, leader: LeaderId) -> bool {
 }
 
 /// Steps down for a newer leader. openraft has not heard of it, as it could not use the connection.
-async fn follow(raft: &Raft, vote: Vote) {
+pub(super) async fn follow(raft: &Raft, vote: Vote) {
     if vote.committed && vote.leader_id.node_id != *raft.node_id() {
         // An error means that the node has stopped.
         drop(raft.append_entries(heartbeat(vote)).await);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
 use super::link::{Link, RpcError, unexpected};
-use crate::config::{LeaderId, LogId, TypeConfig, Vote};
+use crate::config::{LeaderId, LogId, TypeConfig};
 use crate::wire::proto;
 use crate::wire::proto::request::Call;
 use crate::wire::proto::response::Outcome;
@@ -62,11 +62,8 @@ impl Link {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let (confirmed, leader) = (self.network.confirmed(), request.leader);
         let response = match decode(outcome, request)? {
-            // This node was restored, and has forgotten that it asked for this vote. openraft steps down only for the vote
-            // of another node (`VoteHandler::update_internal_server_state`), so it would neither lead nor let others.
-            AppendEntriesResponse::HigherVote(vote) if vote.leader_id.node_id == leader.node_id => {
-                let term = vote.leader_id.term.saturating_add(1);
-                AppendEntriesResponse::HigherVote(Vote::new(term, self.target))
+            AppendEntriesResponse::HigherVote(vote) => {
+                AppendEntriesResponse::HigherVote(self.deposing(leader, vote))
             }
             response => response,
         };

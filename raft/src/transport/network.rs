@@ -104,6 +104,16 @@ impl Link {
         matches!(self.call(RPCTypes::Vote, limit, call).await, Ok(Outcome::Done(_)))
     }
 
+    /// The member's `vote`, in a form for which `leader` steps down if it is a later one.
+    pub(super) fn deposing(&self, leader: LeaderId, vote: Vote) -> Vote {
+        // This node was restored, and has forgotten that it asked for this vote. openraft steps down only for the vote
+        // of another node (`VoteHandler::update_internal_server_state`), so it would neither lead nor let others.
+        if vote.leader_id > leader && vote.leader_id.node_id == leader.node_id {
+            return Vote::new(vote.leader_id.term.saturating_add(1), self.target);
+        }
+        vote
+    }
+
     /// Sends a snapshot file. Each chunk may take `limit`, and so may the installation.
     async fn send_snapshot(
         &mut self,
@@ -127,7 +137,9 @@ impl Link {
         }
         let response = timeout(limit, connection.response()).await;
         match self.outcome(self.in_time(action, limit, response)?)? {
-            Outcome::Vote(vote) => Ok(SnapshotResponse::new(vote.into())),
+            Outcome::Vote(newest) => {
+                Ok(SnapshotResponse::new(self.deposing(vote.leader_id, newest.into())))
+            }
             _ => Err(unexpected()),
         }
     }

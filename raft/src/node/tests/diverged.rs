@@ -2,6 +2,8 @@
 
 use super::restored::copy;
 use super::*;
+use crate::config::Vote;
+use crate::node::forks::follow;
 use crate::{Divergence, Failure};
 
 type Stopped = (Arc<TempDir>, String);
@@ -142,4 +144,19 @@ async fn a_founder_from_before_the_others_voted_yields_to_them() {
     assert_eq!(first.list.lines(), ["line 0", "line 1", "line 2"]);
     assert_eq!(first.list.lines(), second.list.lines());
     stop_all([first, second, third]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_steps_down_only_for_the_leader_of_another_history_that_was_elected() {
+    let first = Member::start(Start::Bootstrap, 1000).await.unwrap();
+    first.write("a").await.unwrap();
+    let term = first.node.status().term;
+    for vote in [Vote::new(term + 5, 2), Vote::new_committed(term + 5, 1)] {
+        follow(&first.node.raft, vote).await;
+        first.write("b").await.unwrap();
+        assert_eq!(first.node.status().term, term);
+    }
+    follow(&first.node.raft, Vote::new_committed(term + 5, 2)).await;
+    first.until("a later term", |status| status.term >= term + 5).await;
+    first.stop().await;
 }

@@ -202,6 +202,8 @@ async fn a_forgotten_vote_for_the_leader_itself_deposes_it() {
     let (result, _connection) = tokio::join!(link.append(request(4, 5, 0), BASE_TIMEOUT), follower);
     let Ok(AppendEntriesResponse::HigherVote(vote)) = result else { panic!("{result:?}") };
     assert_eq!(vote, Vote::new(10, 2));
+    // The answer to a snapshot that was installed.
+    assert_eq!(link.deposing(LEADER, Vote::new_committed(1, 1)), Vote::new_committed(1, 1));
 }
 
 #[tokio::test(start_paused = true)]
