@@ -51,9 +51,9 @@ pub(crate) enum Proposal {
         #[n(1)]
         sessions: Vec<SessionId>,
     },
-    /// All members support the commands of this level.
+    /// All members support the commands of this level. The clock sets the floor, if the leader could not when it was elected.
     #[n(3)]
-    RaiseLevel(#[n(0)] FeatureLevel),
+    RaiseLevel(#[n(0)] FeatureLevel, #[n(1)] Option<u64>),
 }
 
 impl Proposal {
@@ -62,7 +62,7 @@ impl Proposal {
         match self {
             Self::Command { audit: Some(_), command, .. } => command.level().max(FeatureLevel(3)),
             Self::Command { command, .. } => command.level(),
-            Self::RaiseLevel(level) => *level,
+            Self::RaiseLevel(level, _) => *level,
             Self::BeginTenure(_, Some(_)) => FeatureLevel::FLOOR,
             Self::BeginTenure(_, None) | Self::Expire { .. } => FeatureLevel(1),
         }
@@ -73,7 +73,7 @@ impl Proposal {
     pub(crate) fn check_level(&self, present: FeatureLevel) -> Result<(), crate::Refusal> {
         match self {
             // The leader has asked all members.
-            Self::RaiseLevel(_) => Ok(()),
+            Self::RaiseLevel(..) => Ok(()),
             _ => present.require(self.level()),
         }
     }
@@ -126,8 +126,12 @@ impl Machine {
                 self.change(Command::ExpireSessions(sessions))
             }
             Proposal::Expire { .. } => self.done(),
-            Proposal::RaiseLevel(level) => {
+            Proposal::RaiseLevel(level, now_ms) => {
                 self.state.level = self.state.level.max(level);
+                // A new cluster has assigned nothing that a restore could have undone.
+                if self.state.floor.is_none() && self.state.last_volume_id > 0 {
+                    self.state.floor = now_ms.map(Floor::at);
+                }
                 self.done()
             }
         }

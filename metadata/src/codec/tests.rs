@@ -84,7 +84,8 @@ fn golden_log_entries() {
     check_golden(&Proposal::BeginTenure(Tenure(6), Some(7)), expect!["8201820607"]);
     let sessions = vec![SessionId(1), SessionId(2)];
     check_golden(&Proposal::Expire { tenure: Tenure(5), sessions }, expect!["82028205820102"]);
-    check_golden(&Proposal::RaiseLevel(FeatureLevel(2)), expect!["82038102"]);
+    check_golden(&Proposal::RaiseLevel(FeatureLevel(2), None), expect!["82038102"]);
+    check_golden(&Proposal::RaiseLevel(FeatureLevel(10), Some(7)), expect!["8203820a07"]);
 }
 
 /// A field with number 4, which this version does not have.
@@ -339,7 +340,7 @@ fn a_state_of_a_later_feature_level_is_rejected() {
     let text = format!("the state has feature level {later}; this version of Torus supports {own}");
     assert_eq!(refused.to_string(), text);
     // A member stops at a log entry of a higher level than its own.
-    assert!(Proposal::RaiseLevel(later).level() > FeatureLevel::OWN);
+    assert!(Proposal::RaiseLevel(later, None).level() > FeatureLevel::OWN);
 }
 
 fn info() -> BackupInfo {

@@ -27,24 +27,9 @@ pub(super) async fn maintain_level(core: &Core, node: &RaftNode) {
             }
         }
     }
+    let raise = Proposal::RaiseLevel(common, (common >= FeatureLevel::FLOOR).then(now_ms));
     // Members that join later must support it too: `join` waits for the change lock.
-    if common > present && core.propose(node, &Proposal::RaiseLevel(common)).await.is_ok() {
+    if common > present && core.propose(node, &raise).await.is_ok() {
         tracing::info!(level = %common, "raised the feature level of the cluster");
-        if present < FeatureLevel::FLOOR && common >= FeatureLevel::FLOOR {
-            set_floor(core, node).await;
-        }
-    }
-}
-
-/// This leader could not set the floor when it was elected, and may have been restored from before the upgrade.
-pub(super) async fn set_floor(core: &Core, node: &RaftNode) {
-    let tenure = {
-        let machine = core.replica.read();
-        // A new cluster has assigned nothing.
-        (machine.state.last_volume_id > 0).then_some(machine.tenure)
-    };
-    if let Some(tenure) = tenure {
-        // If this fails, the next leader does it.
-        drop(core.propose(node, &Proposal::BeginTenure(tenure, Some(now_ms()))).await);
     }
 }

@@ -47,11 +47,13 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
 async fn begin_tenure(core: &Core, node: &RaftNode) -> Option<Tenure> {
     let tenure = Tenure(rand::random_range(1..=u64::MAX));
     let knows_floor = || core.replica.read().state.level >= FeatureLevel::FLOOR;
-    let now_ms = knows_floor().then(now_ms);
-    core.propose(node, &Proposal::BeginTenure(tenure, now_ms)).await.ok()?.ok()?;
-    // The former leader has raised the level, and this one had not applied that.
-    if now_ms.is_none() && knows_floor() {
-        super::level::set_floor(core, node).await;
+    loop {
+        let now_ms = knows_floor().then(now_ms);
+        core.propose(node, &Proposal::BeginTenure(tenure, now_ms)).await.ok()?.ok()?;
+        // Otherwise the former leader has raised the level, and this one had not applied that.
+        if now_ms.is_some() == knows_floor() {
+            break;
+        }
     }
     let machine = core.replica.read();
     if machine.tenure != tenure {
