@@ -59,7 +59,10 @@ pub struct Cluster {
 impl Cluster {
     /// Does not connect yet. Once it has, it accepts only daemons of the same cluster.
     pub fn new(addresses: &[Address]) -> Self {
-        Self::of(&AdminClient::new([]).for_one_cluster(), addresses)
+        Self::of(
+            &AdminClient::new([]).for_one_cluster(torus_dial::has_several_clusters()),
+            addresses,
+        )
     }
 
     /// The cluster of `admin`, reached through these daemons.
@@ -303,16 +306,11 @@ impl Cluster {
         &self,
         needed: FeatureLevel,
     ) -> Result<Result<(), Refusal>, Failure> {
-        Ok(self.level(needed).await?.require(needed))
-    }
-
-    /// The feature level, or an earlier one that is at least `enough`.
-    pub(crate) async fn level(&self, enough: FeatureLevel) -> Result<FeatureLevel, Failure> {
         // The level never falls.
-        if self.level.load(Ordering::Relaxed) < enough.0 {
+        if self.level.load(Ordering::Relaxed) < needed.0 {
             self.level.store(self.query(Queries::level).await?.0, Ordering::Relaxed);
         }
-        Ok(FeatureLevel(self.level.load(Ordering::Relaxed)))
+        Ok(FeatureLevel(self.level.load(Ordering::Relaxed)).require(needed))
     }
 
     /// Fails while some peers are too old for events and counters.

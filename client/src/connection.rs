@@ -26,7 +26,8 @@ impl Connection {
     /// Connects to the cluster of the daemons at `addresses`. One that answers is enough. Later, only daemons of
     /// the same cluster are accepted.
     pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
-        let admin = AdminClient::new(addresses.clone()).for_one_cluster();
+        let admin =
+            AdminClient::new(addresses.clone()).for_one_cluster(torus_dial::has_several_clusters());
         let client = Client::new(addresses.clone()).in_cluster_of(&admin);
         find_member(&admin, &client).await?;
         Self::open_with(client, addresses).await

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{
-    Coding, FeatureLevel, GlobalMetadata, Group, Healing, NodeId, Peer, Presence, Queries, Refusal,
-    Ring, Volume, VolumeDefaults, host_of, layouts,
+    Answer, Coding, FeatureLevel, GlobalMetadata, Group, Healing, MetadataService, NodeId, Peer,
+    Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults, host_of, layouts,
 };
 use uuid::Uuid;
 
@@ -61,9 +61,11 @@ impl Metadata {
     }
 
     pub async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
-        let missing = || refused(&Refusal::NotInitialised);
-        let (global, healing, defaults) =
-            cluster.query(Queries::all_settings).await?.ok_or_else(missing)?;
+        let Answer::Cluster { global: Some(global), healing, defaults, level, .. } =
+            cluster.query(|meta| meta.query(Query::Cluster)).await?
+        else {
+            return Err(refused(&Refusal::NotInitialised));
+        };
         let mut peers = cluster.query(Queries::peers).await?;
         let mut group = cluster.query(Queries::group).await?;
         // Version 0.1 listed no members after 'torusctl recover' until the first one joined.
@@ -80,7 +82,6 @@ impl Metadata {
         let (mut ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
         // The ring learns of a new class only when a volume depends on it.
         ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
-        let level = cluster.level(FeatureLevel::OWN).await?;
         Ok(Self { defaults, global, healing, ring, former_rings, peers, group, volumes, level })
     }
 

@@ -36,6 +36,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct AdminClient {
     addresses: Vec<String>,
     pub(super) links: Links,
+    /// Whether the user has credentials for other clusters too.
+    has_other_clusters: bool,
 }
 
 impl AdminClient {
@@ -46,20 +48,23 @@ impl AdminClient {
 
     /// As [`new`](Self::new), but connects with `dial`.
     pub fn over(dial: Dial, addresses: impl IntoIterator<Item = String>) -> Self {
-        Self { addresses: addresses.into_iter().collect(), links: Links { dial, cluster: None } }
+        let links = Links { dial, cluster: None };
+        Self { addresses: addresses.into_iter().collect(), links, has_other_clusters: false }
     }
 
     /// The same client, but once it has reached a cluster, it and its clones accept only the daemons of that one.
+    /// `has_other_clusters`: the user's credentials would let it reach another one by mistake.
     #[must_use]
-    pub fn for_one_cluster(mut self) -> Self {
+    pub fn for_one_cluster(mut self, has_other_clusters: bool) -> Self {
         self.links.cluster = Some(OwnCluster::default());
+        self.has_other_clusters = has_other_clusters;
         self
     }
 
     /// A client of the same cluster that knows the daemons at these addresses.
     #[must_use]
     pub fn at(&self, addresses: impl IntoIterator<Item = String>) -> Self {
-        Self { addresses: addresses.into_iter().collect(), links: self.links.clone() }
+        Self { addresses: addresses.into_iter().collect(), ..self.clone() }
     }
 
     /// The only cluster that it accepts, if there is one yet.

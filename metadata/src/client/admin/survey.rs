@@ -84,7 +84,7 @@ impl AdminClient {
             // A restore or a recovery has dropped members.
             && statuses.iter().all(|status| status.generation <= 1)
             && self.cluster().is_none()
-            && torus_dial::has_several_clusters()
+            && self.has_other_clusters
         {
             let (found, address, down) = (*cluster, address.clone(), down.join(", "));
             return Err(AdminError::UnrelatedCluster { found, address, down });
