@@ -65,6 +65,7 @@ const LZ4: Kind = Kind::Compressed { program: "lz4cat" };
 const DOWNLOAD_AGAIN: &str = "check the address, and download the image again";
 const PAGE: Kind = no_disk("a web page or an XML document, not a disk", DOWNLOAD_AGAIN);
 const JSON: Kind = no_disk("a JSON document, not a disk", DOWNLOAD_AGAIN);
+const ERROR: Kind = no_disk("the error message of a web server, not a disk", DOWNLOAD_AGAIN);
 const OVF: Kind =
     no_disk("the OVF description of a machine", "import the disk images that it names");
 const MARKED_VMDK: Kind =
@@ -73,6 +74,9 @@ const MARKED_VMDK: Kind =
 /// How web pages and XML documents begin, in lower case.
 const MARKUP: [&str; 9] =
     ["<!doctype", "<html", "<head", "<body", "<title", "<h1", "<!--", "<?xml", "<error"];
+
+/// What web servers send as plain text in place of a file, in lower case.
+const ERRORS: [&str; 5] = ["not found", "forbidden", "unauthorized", "denied", "bad gateway"];
 
 /// Offset, magic bytes and what they stand for. Those without a source are known to file(1) 5.44, or to qemu-img.
 const MAGIC: &[(usize, &[u8], Kind)] = &[
@@ -189,6 +193,8 @@ impl Kind {
             Some(JSON)
         } else if text.starts_with("# disk descriptorfile") || text.contains("\ncreatetype") {
             Some(if is_marked { MARKED_VMDK } else { VMDK })
+        } else if text.len() < 100 && ERRORS.iter().any(|error| text.contains(error)) {
+            Some(ERROR)
         } else {
             None
         }
@@ -251,6 +257,7 @@ mod tests {
                 OVF,
             ),
             ("{\n  \"message\": \"Not Found\"\n}", JSON),
+            ("404: Not Found", ERROR),
             (descriptor, MARKED_VMDK),
         ] {
             let marked = format!("\u{feff}{text}");
