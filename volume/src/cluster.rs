@@ -19,7 +19,7 @@ use torus_metadata::{
     Snapshot, View, Volume,
 };
 
-use self::past::LastCheckpoint;
+use self::past::Past;
 pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::forwarding::Forwardings;
@@ -57,7 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) forwardings: Forwardings,
     /// Memory for a map, in bytes.
     pub(crate) map_bytes: usize,
-    pub(crate) last_checkpoint: LastCheckpoint,
+    pub(crate) past: Past,
 }
 
 impl Cluster {
@@ -79,7 +79,7 @@ impl Cluster {
             cache: options.cache.clone(),
             forwardings: Forwardings::of(volume, None),
             map_bytes: options.map_bytes,
-            last_checkpoint: LastCheckpoint::default(),
+            past: Past::default(),
         }
     }
 
@@ -105,29 +105,27 @@ impl Cluster {
         self.replicas().div_ceil(2)
     }
 
-    /// Stores an INode on full sets of peers, then moves the head to it. `sealed`: the end of its log.
+    /// Stores an INode on full sets of peers, then moves the head to it.
     pub(crate) async fn store(
         &self,
         inode: INodeRef,
         stream: Bytes,
         head: Head,
-        sealed: Option<Witness>,
     ) -> Result<(), Error> {
-        let peers = self.store_inode(inode, stream.clone()).await?;
+        let witness = self.store_inode(inode, stream).await?;
         let log = head.position.block;
-        self.check_past(sealed.as_ref()).await?;
+        self.check_past().await?;
         self.commit_head(head).await?;
-        let witness = Witness::new(inode_block(inode, BlockIndex(0)), peers, 0, &stream);
-        self.last_checkpoint.set(witness, log);
+        self.past.checkpoint_committed(witness, log);
         Ok(())
     }
 
-    /// Returns the peers of its first block.
+    /// Returns the witness of its first block.
     pub(crate) async fn store_inode(
         &self,
         inode: INodeRef,
         bytes: Bytes,
-    ) -> Result<Vec<PeerId>, Error> {
+    ) -> Result<Witness, Error> {
         let block_size = self.pool.block_size() as usize;
         let store = |index: usize| {
             let data = bytes.slice(index * block_size..bytes.len().min((index + 1) * block_size));
@@ -136,7 +134,8 @@ impl Cluster {
         let stored =
             stream::iter(0..bytes.len().div_ceil(block_size)).map(store).buffered(INODE_STORES);
         let peers: Vec<_> = stored.try_collect().await?;
-        Ok(peers.into_iter().next().unwrap_or_default())
+        let peers = peers.into_iter().next().unwrap_or_default();
+        Ok(Witness::new(inode_block(inode, BlockIndex(0)), peers, 0, &bytes))
     }
 
     /// Stores a block that no peer has yet, and returns its peers.

@@ -21,8 +21,16 @@ pub(crate) struct Present {
     pub(crate) is_compressed: bool,
     /// Whether the last writer may be an older client that returns to its journal.
     may_have_old_writer: bool,
-    /// Whether the end of the recovered log has compressed records. They are not in the map yet.
+}
+
+/// What only the writer knows.
+#[derive(Clone, Copy)]
+pub(crate) struct Writing {
+    /// Whether nobody has had the volume open before.
+    pub(crate) is_first: bool,
+    /// Whether the end of the recovered log has compressed records that are not in the map yet.
     pub(crate) has_compressed_tail: bool,
+    pub(crate) open_for: Duration,
 }
 
 impl Present {
@@ -31,7 +39,6 @@ impl Present {
             format: volume.format,
             is_compressed: volume.is_compressed,
             may_have_old_writer: volume.format == VolumeFormat::Old && volume.writer.is_some(),
-            has_compressed_tail: false,
         }
     }
 }
@@ -41,12 +48,11 @@ pub(crate) fn wanted_format(
     options: &Options,
     present: Present,
     map: &Map,
-    is_first_writer: bool,
-    open_for: Duration,
+    Writing { is_first, has_compressed_tail, open_for }: Writing,
 ) -> Option<VolumeFormat> {
     // After a restore of older metadata, the log may have had compressed records that the format does not allow.
-    let has_compressed = present.has_compressed_tail || map.table.totals().saved() > 0;
-    let may_have_company = options.is_shared && !is_first_writer && open_for < SHARED_DELAY;
+    let has_compressed = has_compressed_tail || map.table.totals().saved() > 0;
+    let may_have_company = options.is_shared && !is_first && open_for < SHARED_DELAY;
     let is_large = map.index().live_bytes() >= options.aging.patched_from_bytes;
     let wanted = if has_compressed {
         Some(VolumeFormat::New)

@@ -13,7 +13,7 @@ use torus_metadata::{
 };
 
 use crate::cluster::{Cluster, Services, WindowPlan};
-use crate::format::{Present, wanted_format};
+use crate::format::{Present, Writing, wanted_format};
 use crate::forwarding::Forwardings;
 use crate::journal::Journal;
 use crate::key::VolumeKey;
@@ -216,9 +216,13 @@ async fn settle_format(
     tail: Option<&mut Tail>,
 ) -> Result<(), Error> {
     let headers = tail.map_or(&mut [][..], |it| &mut it.headers);
-    let mut present = Present::of(&followed.newest.borrow().1);
-    present.has_compressed_tail = headers.iter().any(|it| it.frame.is_some());
-    if let Some(format) = wanted_format(options, present, map, is_first_writer, Duration::ZERO) {
+    let present = Present::of(&followed.newest.borrow().1);
+    let writing = Writing {
+        is_first: is_first_writer,
+        has_compressed_tail: headers.iter().any(|it| it.frame.is_some()),
+        open_for: Duration::ZERO,
+    };
+    if let Some(format) = wanted_format(options, present, map, writing) {
         cluster.clone().raise_format(format).await?;
     }
     if followed.newest.borrow().1.format != VolumeFormat::New {

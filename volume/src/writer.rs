@@ -66,7 +66,7 @@ use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
 
 use self::event::Event;
 use crate::cluster::Cluster;
-use crate::format::{Present, wanted_format};
+use crate::format::{Present, Writing, wanted_format};
 use crate::garbage::short_length;
 use crate::groups::Groups;
 use crate::journal::Journal;
@@ -249,7 +249,7 @@ impl Writer {
                 // The head moves behind all windows, so that the next writer has nothing to recover.
                 let Identity { volume, inode, epoch, .. } = self.cluster.identity;
                 let position = LogPosition { inode, block: self.windows.end, offset: 0 };
-                if let Err(error) = self.cluster.check_past(None).await {
+                if let Err(error) = self.cluster.check_past().await {
                     self.fail(error.clone());
                     return Err(error);
                 }
@@ -347,13 +347,12 @@ impl Writer {
     }
 
     fn raise_format(&mut self) {
-        let wanted = wanted_format(
-            &self.options,
-            self.format,
-            &self.map,
-            self.is_first_writer,
-            TICK * self.ticks,
-        );
+        let writing = Writing {
+            is_first: self.is_first_writer,
+            has_compressed_tail: false,
+            open_for: TICK * self.ticks,
+        };
+        let wanted = wanted_format(&self.options, self.format, &self.map, writing);
         if let Some(format) = wanted.filter(|_| !self.is_raising_format) {
             self.is_raising_format = true;
             // The writer learns of a lost lock in other ways.
