@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use torus_tests::{Cluster, ClusterOptions, binary, run, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Process, binary, run, wait_until};
 
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -130,6 +130,17 @@ fn hosts_from_backups_of_different_times_agree_on_metadata_and_data() {
         cluster.restart(index);
     }
     cluster.fill("new", 2, "c");
+    // It discards nothing that it cannot save.
+    let obstacle = cluster.data_dir(2).join("metadata.partial");
+    fs::create_dir(&obstacle).unwrap();
+    let log = cluster.folder().join("obstructed.log");
+    let mut obstructed = Process::start("torusd", &mut cluster.daemon_command(2), &log);
+    wait_until("the backup has failed", BOUND, || {
+        let log = obstructed.log();
+        if log.contains("Is a directory") { Ok(()) } else { Err(log) }
+    });
+    obstructed.kill9();
+    fs::remove_dir(obstacle).unwrap();
     cluster.restart(2);
     let saved = wait_until("an event names the backup", BOUND, || {
         let events = cluster.ctl(&["events"]);

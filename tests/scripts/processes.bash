@@ -24,11 +24,13 @@ finish() { # STATUS: ends all processes; after a failure prints the end of every
 
 # Repeats COMMAND until it succeeds, at most for SECONDS.
 wait_for() { # SECONDS COMMAND...
-  local end=$((SECONDS + $1))
+  local end=$((SECONDS + $1)) pause_ms=16
   shift
   until "$@" >/dev/null 2>&1; do
     [ "$SECONDS" -lt "$end" ] || fail "timed out waiting for: $*"
-    sleep 0.05
+    # Looking takes the cores from what it waits for.
+    sleep "${pause_ms}e-3"
+    [ "$pause_ms" -ge 256 ] || pause_ms=$((pause_ms * 2))
   done
 }
 

@@ -95,3 +95,22 @@ async fn a_handshake_outlasts_a_restart_and_a_server_that_cannot_open_its_export
     serve(parked.recv().await.unwrap(), Empty::default(), CancellationToken::new()).await;
     assert_eq!(client.read_u128().await.unwrap(), 0x6744_6698 << 96 | 9);
 }
+
+#[tokio::test]
+async fn the_requests_of_a_client_that_has_ended_meanwhile_are_dropped() {
+    let (sender, mut parked) = unbounded_channel();
+    let options = ServerOptions { parking: Some(sender), ..ServerOptions::default() };
+    let first = Serving::start(Arc::new(Empty::default()), options.clone()).await;
+    let mut client = first.connect().await;
+    client.write_all(&option(3, 1, b"disk")).await.unwrap();
+    client.read_exact(&mut [0; 10]).await.unwrap();
+    first.stop().await;
+    client.write_all(&request(3, 9, 0, 0)).await.unwrap();
+    client.shutdown().await.unwrap();
+
+    let listener = Listener::tcp("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let (parked, exports) = (vec![parked.try_recv().unwrap()], Arc::new(Empty::default()));
+    let stop = CancellationToken::new();
+    tokio::spawn(Server::serve_parked(listener, parked, exports, stop, options));
+    assert!(client.read_u8().await.is_err(), "the request was answered");
+}

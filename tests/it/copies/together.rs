@@ -247,6 +247,23 @@ fn a_missing_page_holds_up_only_its_own_write_and_a_cancelled_import_is_a_proble
 }
 
 #[test]
+fn the_last_copies_of_a_cancelled_import_count_in_the_trash_too() {
+    let mut cluster = Cluster::start(&ClusterOptions { replication: 1, ..options(3) });
+    let (_source, url) = nbd_server(&cluster, "nbdkit -f -r -i 127.0.0.1 random 64M");
+    json(&cluster, &format!("volume import {url} db --format raw --rate 64KiB"));
+    let server = cluster.serve("db");
+    overwrite(&mut server.connect().unwrap(), 32..64, 2).unwrap();
+    server.stop();
+    json(&cluster, "backup cancel db --force");
+    wait_for_text(&cluster, "status", "was cancelled");
+    json(&cluster, "volume delete db");
+    let third = cluster.address(2);
+    cluster.kill9(2);
+    wait_for_text(&cluster, "status", "peer-down");
+    refused(&cluster, &format!("peer remove {third} --force"), "db in the trash");
+}
+
+#[test]
 fn a_deleted_volume_joins_no_mirror() {
     let nas = Nas::new();
     let cluster = nas.cluster(1);
