@@ -124,7 +124,7 @@ pub fn log(criterion: &mut Criterion) {
                     PoolOp::Append { append, end, .. } => {
                         log.acknowledged(append.block.index, end, append.sync);
                     }
-                    PoolOp::Seal { block, .. } => _ = log.sealed(block.index),
+                    PoolOp::Seal { block, .. } => log.sealed(block.index),
                 }
             }
         });

@@ -19,7 +19,7 @@ use torus_metadata::{
     Snapshot, View, Volume,
 };
 
-use self::past::Past;
+use self::past::LastCheckpoint;
 pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::forwarding::Forwardings;
@@ -57,7 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) forwardings: Forwardings,
     /// Memory for a map, in bytes.
     pub(crate) map_bytes: usize,
-    pub(crate) past: Past,
+    pub(crate) last_checkpoint: LastCheckpoint,
 }
 
 impl Cluster {
@@ -79,7 +79,7 @@ impl Cluster {
             cache: options.cache.clone(),
             forwardings: Forwardings::of(volume, None),
             map_bytes: options.map_bytes,
-            past: Past::default(),
+            last_checkpoint: LastCheckpoint::default(),
         }
     }
 
@@ -105,18 +105,19 @@ impl Cluster {
         self.replicas().div_ceil(2)
     }
 
-    /// Stores an INode on full sets of peers, then moves the head to it.
+    /// Stores an INode on full sets of peers, then moves the head to it. `sealed`: the end of its log.
     pub(crate) async fn store(
         &self,
         inode: INodeRef,
         stream: Bytes,
         head: Head,
+        sealed: Option<Witness>,
     ) -> Result<(), Error> {
         let witness = self.store_inode(inode, stream).await?;
         let log = head.position.block;
-        self.check_past().await?;
+        self.check_past(sealed.as_ref()).await?;
         self.commit_head(head).await?;
-        self.past.checkpoint_committed(witness, log);
+        self.last_checkpoint.set(witness, log);
         Ok(())
     }
 

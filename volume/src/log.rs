@@ -129,6 +129,8 @@ pub(crate) struct Log {
     unacknowledged: usize,
     /// Bytes of all records since the log was opened.
     written: u64,
+    /// Of the last block that has left `open`.
+    last_sealed: Option<Witness>,
 }
 
 impl Log {
@@ -144,6 +146,7 @@ impl Log {
             durable: 0,
             unacknowledged: 0,
             written: 0,
+            last_sealed: None,
         }
     }
 
@@ -204,6 +207,11 @@ impl Log {
     /// End of the last record: block and offset.
     pub(crate) fn end(&self) -> Option<(BlockIndex, u32)> {
         self.last
+    }
+
+    /// The last block that is sealed, like all before it.
+    pub(crate) fn last_sealed(&self) -> Option<Witness> {
+        self.last_sealed.clone()
     }
 
     /// Sequence number of the last record.
@@ -301,15 +309,13 @@ impl Log {
         }
     }
 
-    /// The block is sealed and durable on all its peers. Returns the last block that is now sealed like all before it, if
-    /// that is a new one.
-    pub(crate) fn sealed(&mut self, index: BlockIndex) -> Option<Witness> {
-        let block = self.open_block(index)?;
-        block.sealed = true;
-        let end = block.length;
-        self.acknowledged(index, end, true);
-        let count = self.open.iter().take_while(|block| block.sealed).count();
-        self.open.drain(..count).next_back()?.into_witness()
+    /// The block is sealed and durable on all its peers.
+    pub(crate) fn sealed(&mut self, index: BlockIndex) {
+        if let Some(block) = self.open_block(index) {
+            block.sealed = true;
+            let end = block.length;
+            self.acknowledged(index, end, true);
+        }
     }
 
     /// Closes all unsealed blocks and returns their content, after a peer failed. They must be
@@ -383,8 +389,9 @@ impl Log {
         self.open.get_mut(position)
     }
 
+    /// Advances `durable` and drops sealed blocks from the front.
     fn advance_durable(&mut self) {
-        for block in &mut self.open {
+        while let Some(block) = self.open.front_mut() {
             while let Some((end, sequence)) = block.records.front()
                 && *end <= block.durable
             {
@@ -394,6 +401,7 @@ impl Log {
             if !block.sealed {
                 break;
             }
+            self.last_sealed = self.open.pop_front().and_then(OpenBlock::into_witness);
         }
     }
 }

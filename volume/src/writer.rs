@@ -249,7 +249,7 @@ impl Writer {
                 // The head moves behind all windows, so that the next writer has nothing to recover.
                 let Identity { volume, inode, epoch, .. } = self.cluster.identity;
                 let position = LogPosition { inode, block: self.windows.end, offset: 0 };
-                if let Err(error) = self.cluster.check_past().await {
+                if let Err(error) = self.cluster.check_past(None).await {
                     self.fail(error.clone());
                     return Err(error);
                 }

@@ -22,36 +22,22 @@ const RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(3));
 /// Further attempts to find a block that no peer has. It may be moving between two.
 const MISSES_MAX: u32 = 4;
 
-/// The last things that a writer has stored. Clones share them.
+/// The last checkpoint of a writer, and the first block of the log that it does not cover. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Past(Arc<Mutex<Witnesses>>);
+pub(crate) struct LastCheckpoint(Arc<Mutex<Option<(Witness, BlockIndex)>>>);
 
-#[derive(Default)]
-struct Witnesses {
-    checkpoint: Option<Witness>,
-    /// The first block of the log that the checkpoint does not cover. Earlier ones may be freed.
-    uncovered: BlockIndex,
-    /// The last block of the log that is sealed, like all before it.
-    sealed: Option<Witness>,
-}
-
-impl Past {
-    pub(crate) fn sealed(&self, block: Witness) {
-        self.0.lock().sealed = Some(block);
+impl LastCheckpoint {
+    pub(super) fn set(&self, inode: Witness, log: BlockIndex) {
+        *self.0.lock() = Some((inode, log));
     }
 
-    pub(super) fn checkpoint_committed(&self, inode: Witness, uncovered: BlockIndex) {
-        let mut witnesses = self.0.lock();
-        (witnesses.checkpoint, witnesses.uncovered) = (Some(inode), uncovered);
+    fn witness(&self) -> Option<Witness> {
+        self.0.lock().as_ref().map(|(inode, _)| inode.clone())
     }
 
-    fn checkpoint(&self) -> Option<Witness> {
-        self.0.lock().checkpoint.clone()
-    }
-
-    fn log(&self) -> Option<Witness> {
-        let witnesses = self.0.lock();
-        witnesses.sealed.clone().filter(|it| it.block.index >= witnesses.uncovered)
+    /// Whether the block of the log may be freed.
+    fn covers(&self, block: &Witness) -> bool {
+        self.0.lock().as_ref().is_some_and(|(_, log)| block.block.index < *log)
     }
 }
 
@@ -64,15 +50,18 @@ enum Finding {
 }
 
 impl Cluster {
-    /// Fails if the peers have forgotten the last checkpoint, or the last sealed block of the log.
-    pub(crate) async fn check_past(&self) -> Result<(), Error> {
-        try_join(self.find_again(Past::log), self.find_again(Past::checkpoint)).await.map(drop)
+    /// Fails if the peers have forgotten the last checkpoint, or the last block of the log that was `sealed` when the
+    /// operation began. A later block would not do, as it may have been written after the restore.
+    pub(crate) async fn check_past(&self, sealed: Option<&Witness>) -> Result<(), Error> {
+        // A checkpoint may be committed meanwhile, after which both may be freed.
+        let log = || sealed.filter(|it| !self.last_checkpoint.covers(it)).cloned();
+        let checkpoint = || self.last_checkpoint.witness();
+        try_join(self.find_again(log), self.find_again(checkpoint)).await.map(drop)
     }
 
-    /// Each attempt looks for the `current` witness, as a new checkpoint may free the former one.
-    async fn find_again(&self, current: fn(&Past) -> Option<Witness>) -> Result<(), Error> {
+    async fn find_again(&self, current: impl Fn() -> Option<Witness>) -> Result<(), Error> {
         let (mut misses, mut backoff) = (0, RETRY);
-        while let Some(witness) = current(&self.past)
+        while let Some(witness) = current()
             && let Finding::Forgotten { silent } = self.look_for(&witness).await
         {
             // A later writer may have freed it.

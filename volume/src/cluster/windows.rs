@@ -7,7 +7,7 @@ use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
 
 use super::Cluster;
 use crate::Error;
-use crate::log::{BlockContent, Identity, WindowBlocks};
+use crate::log::{BlockContent, Identity, WindowBlocks, Witness};
 use crate::retry::RETRY_DELAY;
 
 /// A window to be committed.
@@ -22,9 +22,10 @@ pub(crate) struct WindowPlan {
 
 impl Cluster {
     /// Stores the blocks with their full number of copies, or moves the head past all windows. Then
-    /// commits the next window.
+    /// commits the next window. `sealed`: the block before them.
     pub(crate) async fn move_log(
         self,
+        sealed: Option<Witness>,
         blocks: Vec<BlockContent>,
         head: Option<Head>,
         mut plan: WindowPlan,
@@ -32,7 +33,7 @@ impl Cluster {
         for block in &blocks {
             self.store_block(block, &mut plan.avoid).await?;
         }
-        self.check_past().await?;
+        self.check_past(sealed.as_ref()).await?;
         if let Some(head) = head {
             self.commit_head(head).await?;
         }

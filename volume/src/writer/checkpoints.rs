@@ -390,9 +390,9 @@ impl Writer {
         }
         let Some(prepared) = running.prepared.take() else { return };
         let (cluster, head) = (self.cluster.clone(), running.head.clone());
-        let snapshots = running.take_snapshots(&cluster);
+        let (snapshots, sealed) = (running.take_snapshots(&cluster), self.log.last_sealed());
         let stored = async move {
-            cluster.store(prepared.inode, prepared.stream.into(), head).await?;
+            cluster.store(prepared.inode, prepared.stream.into(), head, sealed).await?;
             Ok(snapshots.await)
         };
         self.start(stored, Event::CheckpointStored);

@@ -131,7 +131,7 @@ impl Writer {
             Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
             Event::PagesMerged(merged, write) => self.pages_merged(merged, write),
             Event::Appended(sent, Ok(())) => self.log.acknowledged(sent.index, sent.end, sent.sync),
-            Event::Sealed(index, Ok(())) => self.block_sealed(index),
+            Event::Sealed(index, Ok(())) => self.log.sealed(index),
             Event::PeersCounted(possible) => self.peers_counted(possible),
             Event::FencesRead(newest, reply) => self.fences_read(newest, reply),
             Event::WindowCommitted(Ok(window)) => self.window_committed(window),

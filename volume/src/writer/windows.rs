@@ -141,12 +141,6 @@ impl Writer {
         }
     }
 
-    pub(super) fn block_sealed(&mut self, index: BlockIndex) {
-        if let Some(witness) = self.log.sealed(index) {
-            self.cluster.past.sealed(witness);
-        }
-    }
-
     /// Peers of a block failed an append or a seal.
     pub(super) fn peers_lost(&mut self, index: BlockIndex, error: ReplicationError) {
         let lost = match error {
@@ -180,8 +174,11 @@ impl Writer {
             self.send(probe);
         } else if self.log.open_blocks() == 0 && !self.windows.is_checking_past {
             self.windows.is_checking_past = true;
-            let cluster = self.cluster.clone();
-            self.start(async move { cluster.check_past().await }, Event::PastChecked);
+            let (cluster, sealed) = (self.cluster.clone(), self.log.last_sealed());
+            self.start(
+                async move { cluster.check_past(sealed.as_ref()).await },
+                Event::PastChecked,
+            );
         }
     }
 
@@ -244,7 +241,8 @@ impl Writer {
         let first = plan.first;
         let head = head
             .map(|head| Head { position: LogPosition { block: first, ..head.position }, ..head });
-        let moved = self.cluster.clone().move_log(blocks, head.clone(), plan);
+        let moved =
+            self.cluster.clone().move_log(self.log.last_sealed(), blocks, head.clone(), plan);
         self.start(moved, |window| Event::LogMoved(closed, head, window));
     }
 
@@ -254,7 +252,7 @@ impl Writer {
         head: Option<Head>,
         window: WindowBlocks,
     ) {
-        closed.into_iter().for_each(|index| self.block_sealed(index));
+        closed.into_iter().for_each(|index| self.log.sealed(index));
         match head {
             Some(head) => {
                 self.checkpoints.head = head;
