@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use futures::future::pending;
+use openraft::network::RPCOption;
+use openraft::{RaftNetworkV2, Snapshot};
 use proto::response::{Done, Partial};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
@@ -14,6 +17,7 @@ use super::super::link::Network;
 use super::*;
 use crate::config::{Entry, LeaderId, Payload, Vote};
 use crate::options::Identity;
+use crate::snapshot::SnapshotFile;
 use crate::storage::Blocking;
 
 const BASE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -202,8 +206,25 @@ async fn a_forgotten_vote_for_the_leader_itself_deposes_it() {
     let (result, _connection) = tokio::join!(link.append(request(4, 5, 0), BASE_TIMEOUT), follower);
     let Ok(AppendEntriesResponse::HigherVote(vote)) = result else { panic!("{result:?}") };
     assert_eq!(vote, Vote::new(10, 2));
-    // The answer to a snapshot that was installed.
-    assert_eq!(link.deposing(LEADER, Vote::new_committed(1, 1)), Vote::new_committed(1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_answer_to_a_snapshot_deposes_it_too() {
+    let own = Vote::new_committed(1, 1);
+    for (answer, expected) in [(own, own), (Vote::new(9, 1), Vote::new(10, 2))] {
+        let Pair { mut link, mut accepted, .. } = Pair::new();
+        let follower = async {
+            let mut connection = accept(&mut accepted).await;
+            connection.receive::<proto::Request>().await.unwrap();
+            respond(&mut connection, Outcome::Done(Done {})).await;
+            respond(&mut connection, Outcome::Vote(answer.into())).await;
+            connection
+        };
+        let empty = SnapshotFile { file: tempfile::tempfile().unwrap(), temp: None };
+        let snapshot = Snapshot { meta: Default::default(), snapshot: empty };
+        let sent = link.full_snapshot(own, snapshot, pending(), RPCOption::new(BASE_TIMEOUT));
+        assert_eq!(tokio::join!(sent, follower).0.unwrap().vote, expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]
