@@ -137,9 +137,13 @@ fn a_primary_that_returns_is_shut_out_although_the_mirror_was_removed() {
     here.restart_all();
     here.wait_for_peers(1);
     wait_for_text(&here, "status", "mirror-superseded");
+    assert!(nas.path().join("mirrors/db/2").exists());
     refused(&here, "mirror demote db --discard", "removed on the other side");
     json(&here, "mirror remove db");
-    assert!(!nas.path().join("mirrors").exists());
+    // The killed daemon may have left half a file beside them, such as "1#1" (object_store's `LocalFileSystem`).
+    for record in ["mirrors/db/1", "mirrors/db/2"] {
+        assert!(!nas.path().join(record).exists(), "{record}");
+    }
 }
 
 #[test]
