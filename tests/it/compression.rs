@@ -131,18 +131,19 @@ fn a_restore_is_compressed_and_goes_on_after_a_lack_of_space_and_a_crash() {
     let store = cluster.folder().join("store");
     fs::create_dir(&store).unwrap();
     cluster.ctl(&["backup", "store", "add", &format!("file://{}", store.display())]).success();
-    cluster.ctl_line("backup create db").success();
+    cluster.ctl_within(BOUND, &["backup", "create", "db"]).success();
     cluster.stop(0);
     let mut cluster = single();
     cluster.ctl(&["backup", "store", "add", &format!("file://{}", store.display())]).success();
     import(&cluster, "other", &content.repeat(48), "");
-    let stopped = cluster.ctl_line("backup restore db");
+    // It waits for four failures in a row, and the pauses between them grow to ten seconds.
+    let stopped = cluster.ctl_within(BOUND, &["backup", "restore", "db"]);
     assert!(stopped.stderr.contains("the cluster is full; delete data"), "{}", stopped.stderr);
     cluster.kill9(0);
     cluster.restart_with(0, &[]);
     cluster.ctl_line("volume delete --now other").success();
     wait_until("the restore has ended", BOUND, || {
-        let waited = cluster.ctl_line("backup wait");
+        let waited = cluster.ctl_within(BOUND, &["backup", "wait"]);
         if waited.stderr.contains("fails") { Err(waited.stderr) } else { Ok(()) }
     });
     let info = cluster.info("db");
