@@ -6,6 +6,10 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 # One profile and one set of flags everywhere: RocksDB is compiled once.
 CARGO_FLAGS := --release --locked --workspace
 
+# System tests wait for a third of their time.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 1)))
+TEST := RUSTC_WRAPPER=$(CURDIR)/tests/scripts/rustc-for-tests cargo test $(CARGO_FLAGS)
+
 .PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-upgrade \
 	test-api test-libvirt test-proxmox test-from-ceph \
 	test-csi test-kubernetes test-package test-package-guests bench metadata-load many-blocks aging-model soak-metadata simulate simulate-selftest \
@@ -24,11 +28,11 @@ HAS_ROOT = $(shell unshare --mount --net mount -t tmpfs torus-test /mnt 2>/dev/n
 
 test: build
 	@tests/setup test
-	cargo test $(CARGO_FLAGS) $(if $(HAS_ROOT),-- --include-ignored)
+	$(TEST) $(if $(HAS_ROOT),-- --include-ignored)
 	@$(if $(HAS_ROOT),tests/scripts/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
 
 check: lint
-	cargo test $(CARGO_FLAGS) --lib --bins
+	$(TEST) --lib --bins
 
 test-quick: build
 	@tests/setup test

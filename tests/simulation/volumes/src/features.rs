@@ -179,30 +179,3 @@ fn line(error: impl std::error::Error) -> String {
 fn require(is_so: bool, otherwise: impl Into<String>) -> Checked {
     if is_so { Ok(()) } else { Err(otherwise.into()) }
 }
-
-#[cfg(test)]
-mod tests {
-    use torus_simulation::{Limit, PlantedBug};
-
-    use super::*;
-
-    #[test]
-    fn the_features_are_safe_together() {
-        let batch = FEATURES.run_batch(1, Limit::Seeds(40), None, |_| {});
-        let failures: Vec<_> = batch.failures.iter().map(|it| (it.seed, &it.violation)).collect();
-        assert_eq!(failures, []);
-    }
-
-    #[test]
-    fn a_seed_always_gives_the_same_run() {
-        assert_eq!(simulate(3, None, false).hash, simulate(3, None, false).hash);
-    }
-
-    #[test]
-    fn each_planted_bug_is_found() {
-        for bug in FeatureBug::ALL {
-            let batch = FEATURES.run_batch(1, Limit::Seeds(200), Some(*bug), |_| {});
-            assert!(!batch.failures.is_empty(), "{bug:?}");
-        }
-    }
-}

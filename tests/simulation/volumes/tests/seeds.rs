@@ -1,11 +1,10 @@
-//! A short run of the deterministic simulation with a few hundred seeds, and a test that a seed
-//! determines its run.
+//! Short runs of the simulations of volumes and of the features, and tests that a seed determines its run.
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
 use std::path::Path;
 use std::time::Duration;
 
-use torus_simulate::{Mutation, SIMULATION, simulate};
+use torus_simulate::{FEATURES, FeatureBug, Mutation, SIMULATION, simulate};
 use torus_simulation::{Limit, PlantedBug};
 use torus_tests::run;
 
@@ -50,5 +49,26 @@ fn injected_bugs_are_found() {
     for mutation in [Mutation::FuaIgnored, Mutation::HeadNotDurable, Mutation::AnyCopy] {
         let batch = SIMULATION.run_batch(1, Limit::Seeds(1000), Some(mutation), |_| {});
         assert!(!batch.failures.is_empty(), "{} was not found", mutation.name());
+    }
+}
+
+#[test]
+fn the_features_are_safe_together() {
+    let batch = FEATURES.run_batch(1, Limit::Seeds(40), None, |_| {});
+    let failures: Vec<_> = batch.failures.iter().map(|it| (it.seed, &it.violation)).collect();
+    assert_eq!(failures, []);
+}
+
+#[test]
+fn a_seed_of_the_features_always_gives_the_same_run() {
+    let hash = || (FEATURES.simulate)(3, None, false).hash;
+    assert_eq!(hash(), hash());
+}
+
+#[test]
+fn each_planted_bug_of_the_features_is_found() {
+    for bug in FeatureBug::ALL {
+        let batch = FEATURES.run_batch(1, Limit::Seeds(200), Some(*bug), |_| {});
+        assert!(!batch.failures.is_empty(), "{bug:?}");
     }
 }
