@@ -139,6 +139,8 @@ fn a_restore_is_compressed_and_goes_on_after_a_lack_of_space_and_a_crash() {
     // It waits for four failures in a row, and the pauses between them grow to ten seconds.
     let stopped = cluster.ctl_within(BOUND, &["backup", "restore", "db"]);
     assert!(stopped.stderr.contains("the cluster is full; delete data"), "{}", stopped.stderr);
+    let log = cluster.said(0);
+    assert!(log.matches("restore-failed").count() <= 2, "more events than segments: {log}");
     cluster.kill9(0);
     cluster.restart_with(0, &[]);
     cluster.ctl_line("volume delete --now other").success();

@@ -56,6 +56,8 @@ pub(super) async fn fill(
     task.watch(builder.sweep()).await?;
     let rate = RateLimit::default();
     rate.set(bytes_per_second);
+    // A failed segment is begun again. Counting that as progress would end the failure, and nobody would learn that it lasts.
+    let mut is_repeated = task.job.value.failure.is_some();
     for segment in source.segments().into_iter().filter(|segment| *segment >= first) {
         // A slow fill must not hold up the others.
         let _place = if rate.get() == 0 { Some(agent.fills.acquire().await) } else { None };
@@ -68,9 +70,14 @@ pub(super) async fn fill(
             let bytes = pages.len() as u64 * u64::from(PAGE);
             rate.admit(bytes, || true).await;
             task.watch(builder.write(pages)).await?;
-            task.count(bytes);
+            if !is_repeated {
+                task.count(bytes);
+            }
         }
         task.watch(builder.commit()).await?;
+        if std::mem::take(&mut is_repeated) {
+            task.count(numbers.len() as u64 * u64::from(PAGE));
+        }
         task.update(|job| job.parts[0].segment = segment + 1).await?;
     }
     let edits = vec![(id, VolumeEdit::Fence(epoch)), (id, VolumeEdit::Release)];
