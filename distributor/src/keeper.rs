@@ -23,7 +23,6 @@ mod deleted;
 mod growth;
 mod listing;
 mod pieces;
-mod sync_time;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +38,6 @@ pub(crate) use damage::Damage;
 use deleted::Deleted;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use sync_time::SyncTimes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -80,7 +78,6 @@ pub struct Keeper {
     damaged: Mutex<BTreeMap<BlockRef, Damage>>,
     /// Only the fields about rebalancing are used. Its ring is the one that the count is for.
     progress: Mutex<Status>,
-    sync_times: Mutex<SyncTimes>,
     growth: Mutex<Growth>,
     failure: OnceLock<Error>,
     failed: CancellationToken,
@@ -105,7 +102,6 @@ impl Keeper {
             suspects: Mutex::default(),
             suspected: Notify::new(),
             progress: Mutex::default(),
-            sync_times: Mutex::default(),
             growth: Mutex::default(),
             failure: OnceLock::new(),
             failed: CancellationToken::new(),
@@ -173,8 +169,8 @@ impl Keeper {
             Attempt::Sync => {
                 let began = Instant::now();
                 self.store.check_syncs().map_err(|error| self.refuse(error))?;
-                // Otherwise an idle disk would be called slow for ever after a busy moment.
-                self.add_sync_time(began.elapsed());
+                // An idle disk has no other syncs. It must not be called slow for minutes after a single long one.
+                self.add_to_mean(began.elapsed(), 8);
                 Ok(())
             }
             Attempt::Stamp(stamp) => {
@@ -260,12 +256,15 @@ impl Keeper {
     /// Counts a sync that requests have waited for.
     pub(crate) fn record_sync(&self, took: Duration) {
         self.counters().syncs.record(took);
-        self.add_sync_time(took);
+        self.add_to_mean(took, 1);
     }
 
-    fn add_sync_time(&self, took: Duration) {
-        let median = self.sync_times.lock().add(took);
-        self.progress().sync_micros = median;
+    /// Adds to the mean time of a sync, in which older ones count less. A shorter one weighs so many `sixteenths`.
+    fn add_to_mean(&self, took: Duration, sixteenths: u64) {
+        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let mean = &mut self.progress().sync_micros;
+        let weight = if took < *mean { sixteenths } else { 1 };
+        *mean = if *mean == 0 { took } else { (*mean * (16 - weight) + took * weight) / 16 };
     }
 
     /// The refusal for an error of a change. The store has failed if its disk cannot be written.

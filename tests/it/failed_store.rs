@@ -78,7 +78,7 @@ fn a_slow_disk_is_named_and_avoided() {
         write(&server, &mut history);
         if server.log().contains("much slower than others") { Ok(()) } else { Err("not yet") }
     });
-    // The peer reports the median of its syncs, which needs more of them than the client does.
+    // The peer reports a mean of its syncs, which needs more of them than the client does.
     wait_until("the disk is named", BOUND, || {
         let health = cluster.ctl(&["--json", "health"]);
         let is_named = health.code == 1 && health.stdout.contains("\"disk-slow\"");

@@ -62,7 +62,7 @@ pub struct Status {
     pub damaged_volume: u64,
     /// The copies of the blocks that this peer counts, see [`Redundancy`].
     pub redundancy: Redundancy,
-    /// How long a sync of the disk takes, in microseconds: the median of the last ones.
+    /// How long a sync of the disk takes, in microseconds: the mean of the last ones.
     pub sync_micros: u64,
     /// The newest revision of the metadata for which the last count of the copies is known to hold. 0 before the first
     /// count. Only in a [full status](crate::Request::FullStatus), like the fields below.
