@@ -1,5 +1,5 @@
 # Tests every change, builds the package and the image for both architectures, and publishes them for a tag.
-# docs/releasing.md describes the whole procedure.
+# docs/internals/releasing.md describes the whole procedure.
 name: CI
 
 on:

@@ -1,4 +1,4 @@
-//! The metrics for Prometheus. A test writes `docs/metrics.md` from them.
+//! The metrics for Prometheus. A test writes `docs/reference/metrics.md` from them.
 
 mod backups;
 mod cluster;
@@ -191,7 +191,7 @@ mod tests {
 
     const HEAD: &str = "# Metrics
 
-What `/metrics` of each daemon has. [Monitoring](monitoring.md) says how to use it. This table comes from the code:
+What `/metrics` of each daemon has. [Monitoring](../monitoring.md) says how to use it. This table comes from the code:
 `UPDATE_EXPECT=1 cargo test --release -p torus-daemon --lib metrics` writes it.
 
 All daemons show the same `cluster`, `class`, `peer`, `credentials`, `volume` and `mirror` metrics, so take their `max`, and no `sum`.
@@ -214,7 +214,8 @@ The others are about the daemon that answers.
             )
         };
         let text = all.iter().fold(HEAD.to_owned(), |text, it| text + &row(it));
-        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")].assert_eq(&text);
+        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md")]
+            .assert_eq(&text);
         let names: std::collections::BTreeSet<_> = all.iter().map(|it| it.kind().1).collect();
         assert_eq!(names.len(), all.len(), "two families have one name");
     }
