@@ -67,15 +67,17 @@ fn a_slow_disk_is_named_and_avoided() {
     let mut cluster = Cluster::start(&options);
     cluster.create_volume("disk", "128MiB");
     let server = cluster.serve("disk");
-    let mut history = History::new(2048);
-    write(&server, &mut history);
+    write(&server, &mut History::new(2048));
     let blocks = cluster.data_dir(2).join("block/data-current.blk");
     // On a busy machine, the other disks take tens of milliseconds too.
     let _strace = inject(&mut cluster, 2, Some(&blocks), "fdatasync,fsync:delay_enter=250000");
+    let mut client = server.connect().unwrap();
     wait_until("the client avoids it", BOUND, || {
-        // Each block has other peers, and only some of them are on the slow disk.
-        server.connect().unwrap().write(64 << 20, &[1; 1 << 20]).unwrap();
-        write(&server, &mut history);
+        // Each block has other peers, and only some of them are on the slow disk. A peer is judged after 16 flushes.
+        for _ in 0..16 {
+            client.write(64 << 20, &vec![1; 256 << 10]).unwrap();
+            client.flush().unwrap();
+        }
         if server.log().contains("much slower than others") { Ok(()) } else { Err("not yet") }
     });
     // The peer reports a mean of its syncs, which needs more of them than the client does.
