@@ -11,7 +11,6 @@ use torus_tests::{Cluster, ClusterOptions, Process, run, tool, wait_until};
 use crate::classes::{assert_has, import, wait_for_problem};
 
 const BOUND: Duration = Duration::from_secs(180);
-const WAIT: &[&str] = &["wait", "--healthy", "--timeout", "170s"];
 const MIB: usize = 1 << 20;
 
 /// A daemon on each of these hosts, with three copies.
@@ -73,7 +72,7 @@ fn six_hosts_serve_fio_without_any_two() {
         cluster.wait_for_health(0);
     }
     cluster.ctl_line("cluster set rebuild-rate auto").success();
-    cluster.ctl_within(BOUND, WAIT).success();
+    cluster.wait_until_healthy(BOUND);
     cluster.wait_for_balance();
     assert!(used(&cluster) < before * 2 / 3, "{} of {before}", used(&cluster));
     assert_eq!(
@@ -87,7 +86,7 @@ fn six_hosts_serve_fio_without_any_two() {
         fio(&server.uri(), "--size=16m --verify_only");
         fio(&server.uri(), "--offset=16m --size=256k");
         pair.iter().for_each(|index| cluster.restart(*index));
-        cluster.ctl_within(BOUND, WAIT).success();
+        cluster.wait_until_healthy(BOUND);
     }
 }
 
@@ -187,7 +186,7 @@ fn a_daemon_may_die_at_each_step_of_coding() {
         cluster.kill9(victim);
         assert_has(&cluster, "db", &content);
         cluster.restart(victim);
-        cluster.ctl_within(BOUND, WAIT).success();
+        cluster.wait_until_healthy(BOUND);
         wait_for_coded(&cluster, if code == "off" { 0 } else { blocks });
     }
     assert_eq!(cluster.ctl_json(&["scrub"])["damaged_copies"], 0);

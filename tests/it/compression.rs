@@ -131,7 +131,7 @@ fn a_restore_is_compressed_and_goes_on_after_a_lack_of_space_and_a_crash() {
     let store = cluster.folder().join("store");
     fs::create_dir(&store).unwrap();
     cluster.ctl(&["backup", "store", "add", &format!("file://{}", store.display())]).success();
-    cluster.ctl_within(BOUND, &["backup", "create", "db"]).success();
+    cluster.ctl_line("backup create db").success();
     cluster.stop(0);
     let mut cluster = single();
     cluster.ctl(&["backup", "store", "add", &format!("file://{}", store.display())]).success();

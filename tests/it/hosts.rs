@@ -19,7 +19,7 @@ fn start(hosts: &[u8], replication: usize) -> Cluster {
 
 #[track_caller]
 fn wait_until_healthy(cluster: &Cluster) {
-    cluster.ctl_within(2 * BOUND, &["wait", "--healthy", "--timeout", "90s"]).success();
+    cluster.wait_until_healthy(2 * BOUND);
 }
 
 /// Waits until there is a problem with this code. Returns its message, and all problems.

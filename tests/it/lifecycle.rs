@@ -105,7 +105,7 @@ fn live_through(seed: u64) {
         }
     });
     assert_eq!(cluster.used(drained), 0);
-    cluster.ctl_within(BOUND, &["wait", "--healthy", "--timeout", "1m"]).success();
+    cluster.wait_until_healthy(BOUND);
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn hosts_from_backups_of_different_times_agree_on_metadata_and_data() {
     assert!(dump.stdout.contains(r#""lost""#), "{dump}");
     cluster.assert_filled("kept", 2, "a");
     overwrite(&mut cluster, "kept", b'd');
-    cluster.ctl_within(BOUND, &["wait", "--healthy"]).success();
+    cluster.wait_until_healthy(BOUND);
 
     // It leads, and a majority needs it.
     cluster.ctl(&["member", "transfer-leader", &cluster.address(2)]).success();

@@ -14,7 +14,6 @@ use crate::refused::{FAILURE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(90);
 const PAGES: u64 = 2048;
-const WAIT: &[&str] = &["wait", "--healthy", "--timeout", "60s"];
 
 /// Two hosts with a copy of each block, and a third daemon that only votes.
 struct TwoHosts {
@@ -72,13 +71,13 @@ fn either_of_two_hosts_may_die_after_the_other_has_returned() {
     hosts.cluster.kill9(1);
     hosts.write(&server);
     hosts.cluster.restart(1);
-    hosts.cluster.ctl_within(BOUND, WAIT).success();
+    hosts.cluster.wait_until_healthy(BOUND);
     hosts.cluster.ctl(&["peer", "ok-to-stop", &hosts.cluster.address(0)]).success();
     let server = hosts.lose(0, server);
 
     // The other way round, with a volume that was opened while a host was away and never written.
     hosts.cluster.restart(0);
-    hosts.cluster.ctl_within(BOUND, WAIT).success();
+    hosts.cluster.wait_until_healthy(BOUND);
     hosts.cluster.ctl(&["peer", "ok-to-stop", &hosts.cluster.address(1)]).success();
     hosts.lose(1, server).stop();
 }
@@ -131,7 +130,7 @@ fn after_a_rolling_restart_all_writes_have_all_copies() {
         cluster.stop(host);
         history.flushed_writes(&mut client, &mut random, 200).unwrap();
         cluster.restart(host);
-        cluster.ctl_within(BOUND, WAIT).success();
+        cluster.wait_until_healthy(BOUND);
         assert_eq!(cluster.exposed_blocks(), Vec::<String>::new());
     }
     drop(client);

@@ -477,6 +477,14 @@ impl Cluster {
         });
     }
 
+    /// Runs `torusctl wait --healthy`, which says what it still waits for if `bound` is not enough.
+    #[track_caller]
+    pub fn wait_until_healthy(&self, bound: Duration) {
+        let timeout = format!("{}s", bound.as_secs());
+        let wait = ["wait", "--healthy", "--timeout", &timeout];
+        self.ctl_within(bound + COMMAND_BOUND, &wait).success();
+    }
+
     /// The daemon that leads the Raft group.
     #[track_caller]
     pub fn leader(&self) -> usize {

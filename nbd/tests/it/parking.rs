@@ -9,7 +9,8 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio_util::sync::CancellationToken;
 use torus_nbd::{
-    Export, ExportError, ExportInfo, Exports, Listener, OpenError, ReadPiece, Server, ServerOptions,
+    Export, ExportError, ExportInfo, Exports, Listener, OpenError, Parked, ReadPiece, Server,
+    ServerOptions,
 };
 
 use crate::serving::{Serving, option, request};
@@ -70,15 +71,20 @@ impl Exports for Empty {
     }
 }
 
+/// Starts the next server, which takes over a connection. Returns the token that stops it.
+async fn take_over(parked: Parked, exports: Empty, options: &ServerOptions) -> CancellationToken {
+    let listener = Listener::tcp("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let (exports, stop) = (Arc::new(exports), CancellationToken::new());
+    let serving =
+        Server::serve_parked(listener, vec![parked], exports, stop.clone(), options.clone());
+    tokio::spawn(serving);
+    stop
+}
+
 #[tokio::test]
 async fn a_handshake_outlasts_a_restart_and_a_server_that_cannot_open_its_export() {
     let (sender, mut parked) = unbounded_channel();
     let options = ServerOptions { parking: Some(sender), ..ServerOptions::default() };
-    let serve = async |connection, exports: Empty, stop: CancellationToken| {
-        let listener = Listener::tcp("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        let (exports, options) = (Arc::new(exports), options.clone());
-        tokio::spawn(Server::serve_parked(listener, vec![connection], exports, stop, options));
-    };
     let first = Serving::start(Arc::new(Empty::default()), options.clone()).await;
     let mut client = first.connect().await;
     first.shutdown.cancel();
@@ -87,12 +93,13 @@ async fn a_handshake_outlasts_a_restart_and_a_server_that_cannot_open_its_export
     first.stop().await;
     client.write_all(&request(3, 9, 0, 0)).await.unwrap();
 
-    let (stuck, stop) = (Arc::new(Notify::new()), CancellationToken::new());
-    serve(parked.try_recv().unwrap(), Empty { stuck: Some(stuck.clone()) }, stop.clone()).await;
+    let stuck = Arc::new(Notify::new());
+    let stop =
+        take_over(parked.try_recv().unwrap(), Empty { stuck: Some(stuck.clone()) }, &options).await;
     stuck.notified().await;
     stop.cancel();
 
-    serve(parked.recv().await.unwrap(), Empty::default(), CancellationToken::new()).await;
+    take_over(parked.recv().await.unwrap(), Empty::default(), &options).await;
     assert_eq!(client.read_u128().await.unwrap(), 0x6744_6698 << 96 | 9);
 }
 
@@ -108,9 +115,6 @@ async fn the_requests_of_a_client_that_has_ended_meanwhile_are_dropped() {
     client.write_all(&request(3, 9, 0, 0)).await.unwrap();
     client.shutdown().await.unwrap();
 
-    let listener = Listener::tcp("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    let (parked, exports) = (vec![parked.try_recv().unwrap()], Arc::new(Empty::default()));
-    let stop = CancellationToken::new();
-    tokio::spawn(Server::serve_parked(listener, parked, exports, stop, options));
+    take_over(parked.try_recv().unwrap(), Empty::default(), &options).await;
     assert!(client.read_u8().await.is_err(), "the request was answered");
 }

@@ -141,8 +141,9 @@ fn a_primary_that_returns_is_shut_out_although_the_mirror_was_removed() {
     refused(&here, "mirror demote db --discard", "removed on the other side");
     json(&here, "mirror remove db");
     // The killed daemon may have left half a file beside them, such as "1#1" (object_store's `LocalFileSystem`).
-    for record in ["mirrors/db/1", "mirrors/db/2"] {
-        assert!(!nas.path().join(record).exists(), "{record}");
+    for file in std::fs::read_dir(nas.path().join("mirrors/db")).into_iter().flatten() {
+        let name = file.unwrap().file_name();
+        assert!(name.to_string_lossy().contains('#'), "{name:?} is left");
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use torus_tests::{Cluster, ClusterOptions, NbdServer, Outcome, run, tool, wait_until};
 
-use super::{BOUND, TwoHosts, WAIT};
+use super::{BOUND, TwoHosts};
 use crate::refused::{FAILURE, assert_refused};
 
 const NOTICE: &str = "has returned with an earlier state of its disk";
@@ -38,7 +38,7 @@ impl TwoHosts {
         self.write(&server);
         let copy = copy_of(&mut self.cluster, host);
         // The writer may have left the host meanwhile.
-        self.cluster.ctl_within(BOUND, WAIT).success();
+        self.cluster.wait_until_healthy(BOUND);
         // The metadata has each stamp before the store gets the next one.
         wait_until("the metadata has a later stamp", BOUND, || {
             self.write(&server);
