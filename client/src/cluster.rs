@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::address::Address;
 use crate::advice::{denied, failed, refused};
-use crate::connection::{Connection, Reached, find_member};
+use crate::connection::{Connection, Reached, admin_client, find_member};
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
 use crate::name::id_in;
@@ -59,10 +59,7 @@ pub struct Cluster {
 impl Cluster {
     /// Does not connect yet. Once it has, it accepts only daemons of the same cluster.
     pub fn new(addresses: &[Address]) -> Self {
-        Self::of(
-            &AdminClient::new([]).for_one_cluster(torus_dial::has_several_clusters()),
-            addresses,
-        )
+        Self::of(&admin_client(Vec::new()), addresses)
     }
 
     /// The cluster of `admin`, reached through these daemons.

@@ -26,8 +26,7 @@ impl Connection {
     /// Connects to the cluster of the daemons at `addresses`. One that answers is enough. Later, only daemons of
     /// the same cluster are accepted.
     pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
-        let admin =
-            AdminClient::new(addresses.clone()).for_one_cluster(torus_dial::has_several_clusters());
+        let admin = admin_client(addresses.clone());
         let client = Client::new(addresses.clone()).in_cluster_of(&admin);
         find_member(&admin, &client).await?;
         Self::open_with(client, addresses).await
@@ -61,6 +60,11 @@ impl Connection {
         let meta = Arc::clone(view.service());
         Self { services: Services { pool, meta, groups: Groups::default(), view }, global }
     }
+}
+
+/// A client that stays with the first cluster that it reaches.
+pub(crate) fn admin_client(addresses: Vec<String>) -> AdminClient {
+    AdminClient::new(addresses).for_one_cluster(torus_dial::has_several_clusters())
 }
 
 /// Settles which cluster the addresses of `admin` stand for, and has `client` begin with a member that answers. `None` if

@@ -64,7 +64,7 @@ impl AdminClient {
     /// A client of the same cluster that knows the daemons at these addresses.
     #[must_use]
     pub fn at(&self, addresses: impl IntoIterator<Item = String>) -> Self {
-        Self { addresses: addresses.into_iter().collect(), ..self.clone() }
+        Self { addresses: addresses.into_iter().collect(), links: self.links.clone(), ..*self }
     }
 
     /// The only cluster that it accepts, if there is one yet.

@@ -7,17 +7,14 @@ use torus_client::cluster::Cluster;
 use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::volumes::settings::or_word;
-use torus_metadata::{Answer, Command, Healing, MetadataService, Query, Refusal, VolumeDefaults};
+use torus_metadata::{Command, Healing, Queries, Refusal, VolumeDefaults};
 
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
-    let Answer::Cluster { global: Some(_), healing, defaults, .. } =
-        cluster.query(|meta| meta.query(Query::Cluster)).await?
-    else {
-        return Err(refused(&Refusal::NotInitialised));
-    };
+    let settings = cluster.query(Queries::all_settings).await?;
+    let (_, healing, defaults) = settings.ok_or_else(|| refused(&Refusal::NotInitialised))?;
     let (mut new, mut new_defaults) = (healing, defaults.clone());
     let classes = &mut new_defaults.classes;
     match command {
