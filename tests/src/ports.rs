@@ -1,29 +1,43 @@
 //! Free ports on loopback.
 //!
-//! The ports are below the range that the kernel uses for outgoing connections, so a killed daemon
-//! finds its port free when it restarts.
+//! The ports are below the range that the kernel uses for outgoing connections, and a process reserves
+//! them for as long as it runs. So a killed daemon finds its port free when it restarts.
 
 use std::net::TcpListener;
-use std::process;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Range;
+use std::sync::Mutex;
+use std::{mem, process};
 
-const FIRST: u32 = 12_000;
-const COUNT: u32 = 20_000;
+const FIRST: u16 = 12_000;
+/// Ports are reserved in groups.
+const GROUPS: u16 = 625;
+const GROUP_SIZE: u16 = 32;
 
-/// Number of ports that this process has returned.
-static TAKEN: AtomicU32 = AtomicU32::new(0);
+/// The ports of this process that were not returned yet.
+static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
 
-/// A port on which nothing listens and that no later call in this process returns.
+/// A port on which nothing listens, and that no other test gets while this process runs.
 pub fn free() -> u16 {
-    // Processes start at different ports, so that concurrent test runs rarely collide.
-    let start = process::id().wrapping_mul(97);
-    for _ in 0..COUNT {
-        let step = TAKEN.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST + start.wrapping_add(step) % COUNT;
-        let port = u16::try_from(port).expect("the range ends below 65536");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+    let mut reserved = RESERVED.lock().expect("ports are left");
+    loop {
+        if let Some(port) = reserved.find(|&port| listen(port).is_some()) {
             return port;
         }
+        *reserved = reserve();
     }
-    panic!("no port is free from {FIRST} to {}", FIRST + COUNT - 1);
+}
+
+/// A group belongs to the process that listens on its first port.
+fn reserve() -> Range<u16> {
+    // Processes begin with different groups, so that one seldom gets the ports of a test that has just ended.
+    let start = u16::try_from(process::id() % u32::from(GROUPS)).expect("a remainder");
+    let mut firsts = (start..GROUPS).chain(0..start).map(|group| FIRST + group * GROUP_SIZE);
+    let found = firsts.find_map(|first| Some((first, listen(first)?)));
+    let (first, listener) = found.expect("a free group of ports");
+    mem::forget(listener);
+    first + 1..first + GROUP_SIZE
+}
+
+fn listen(port: u16) -> Option<TcpListener> {
+    TcpListener::bind(("127.0.0.1", port)).ok()
 }
