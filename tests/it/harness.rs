@@ -56,3 +56,14 @@ fn the_history_accepts_a_stock_server_and_notices_a_changed_file() {
     assert!(lost.contains("flushed writes are lost"), "{lost}");
     server.kill9();
 }
+
+#[test]
+#[should_panic(expected = "sh has panicked:\nthread 'main' panicked at here")]
+fn a_panic_in_a_log_fails_the_test() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = Command::new(tool("sh"));
+    command.args(["-c", "echo started; echo \"thread 'main' panicked at here\""]);
+    let mut process = Process::start("sh", &mut command, &folder.path().join("sh.log"));
+    assert_eq!(process.wait(BOUND), 0);
+    drop(folder);
+}

@@ -76,6 +76,7 @@ pub struct Cluster {
     /// The number of the host on which clients are started.
     client_host: usize,
     is_insecure: bool,
+    expects_panics: bool,
     /// Dropped after the daemons.
     pub(crate) clocks: Option<Clocks>,
 }
@@ -117,6 +118,7 @@ impl Cluster {
             nbd_port: None,
             client_host: 0,
             is_insecure: false,
+            expects_panics: false,
             clocks: None,
         }
     }
@@ -179,12 +181,22 @@ impl Cluster {
         let process = Process::start(&name(index), &mut command, &self.log(&name(index)));
         let address = self.address(index);
         let process = self.daemons[index].process.insert(process);
+        if self.expects_panics {
+            process.expect_panics();
+        }
         wait_until(&format!("{} answers", name(index)), START_BOUND, || {
             if let Some(status) = process.ended() {
                 panic!("{} ended: {status}\n{}", name(index), process.log());
             }
             TcpStream::connect(&address)
         });
+    }
+
+    /// Panics of the daemons do not fail the test.
+    pub fn expect_panics(&mut self) {
+        self.expects_panics = true;
+        let processes = self.daemons.iter_mut().filter_map(|daemon| daemon.process.as_mut());
+        processes.for_each(Process::expect_panics);
     }
 
     /// A token for another daemon.

@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -18,6 +18,9 @@ use nix::unistd::Pid;
 
 use crate::wait::wait_until;
 
+/// What Rust's panic handler prints. A program may survive a panic, but the test fails.
+const PANIC: &str = "panicked at";
+
 /// A running program, its output in a log.
 ///
 /// Must be started on the test's thread: the kernel kills the process when the thread that started
@@ -27,6 +30,8 @@ pub struct Process {
     name: String,
     child: Child,
     log: PathBuf,
+    /// The log, which is searched for panics at the end, even if its folder is gone. `None`: they are expected.
+    checked_log: Option<File>,
 }
 
 /// The result of a program that has ended.
@@ -49,7 +54,13 @@ impl Process {
             .stderr(file);
         let child = prepare(command).spawn();
         let child = child.unwrap_or_else(|err| panic!("cannot start {command:?}: {err}"));
-        Self { name: name.to_owned(), child, log: log.to_owned() }
+        let checked_log = Some(File::open(log).expect("our own log"));
+        Self { name: name.to_owned(), child, log: log.to_owned(), checked_log }
+    }
+
+    /// A panic of this process does not fail the test.
+    pub fn expect_panics(&mut self) {
+        self.checked_log = None;
     }
 
     pub fn id(&self) -> u32 {
@@ -126,6 +137,11 @@ impl Drop for Process {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.kill9();
         }
+        if let Some(log) = self.checked_log.as_mut().filter(|_| !thread::panicking()) {
+            let mut output = Vec::new();
+            log.read_to_end(&mut output).expect("our own log");
+            assert_no_panic(&self.name, &String::from_utf8_lossy(&output));
+        }
     }
 }
 
@@ -164,11 +180,17 @@ pub fn run<A: AsRef<OsStr>>(
         panic!("{command:?} did not end within {bound:?}");
     };
     let output = output.expect("our own child");
-    Outcome {
-        code: code(output.status),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-    }
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_no_panic(&program.display().to_string(), &stderr);
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    Outcome { code: code(output.status), stdout, stderr }
+}
+
+#[track_caller]
+fn assert_no_panic(name: &str, output: &str) {
+    let from_panic = output.lines().skip_while(|line| !line.contains(PANIC));
+    let lines: Vec<_> = from_panic.take(40).collect();
+    assert!(lines.is_empty(), "{name} has panicked:\n{}", lines.join("\n"));
 }
 
 fn code(status: ExitStatus) -> i32 {
