@@ -6,25 +6,25 @@ use torus_simulation::PlantedBug;
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
-    /// A vote is acknowledged before it is on disk.
+    /// M10: a vote is acknowledged before it is on disk.
     UnsyncedVote,
-    /// Reads return the local state of a member.
+    /// M11: reads return the local state of a member.
     StaleRead,
-    /// The fencing token of a lock is the leader's term.
+    /// M14: the fencing token of a lock is the leader's term.
     TermAsEpoch,
-    /// A duplicate command is applied again.
+    /// M15: a duplicate command is applied again.
     AppliedTwice,
-    /// A leader with a full disk keeps leading.
+    /// M24: a leader with a full disk keeps leading.
     FullLeader,
-    /// Members do not pass calls on to the leader.
+    /// M25: members do not pass calls on to the leader.
     NoRelay,
-    /// After a removal, one of two voters loses its vote.
+    /// M22: after a removal, one of two voters loses its vote.
     OddVoters,
-    /// Votes are given without regard to machines and zones.
+    /// M28: votes are given without regard to machines and zones.
     VotesByPeer,
-    /// Only a member that knows that it leads checks the feature level of a command.
+    /// M50: only a member that knows that it leads checks the feature level of a command.
     LevelUnchecked,
-    /// A leader does not compare its log with those of its followers.
+    /// M51: a leader does not compare its log with those of its followers.
     ForksIgnored,
 }
 

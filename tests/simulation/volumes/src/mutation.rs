@@ -2,7 +2,7 @@
 //!
 //! They are injected at the boundaries of the simulation (disk, peers, metadata, pool), without
 //! changes in the product. Only some are inside the volume, behind its feature `planted`. The
-//! numbers are from the list in the issue; M10 and M11 are about Raft, M14 about the scrub.
+//! comment of each begins with its name, because the documentation lists them by that.
 
 use std::collections::BTreeMap;
 use std::io;

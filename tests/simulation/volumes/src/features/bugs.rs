@@ -6,23 +6,23 @@ use torus_simulation::PlantedBug;
 /// A bug that Torus has had, or that its design must avoid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeatureBug {
-    /// A front end completes the requests of a client that has died.
+    /// F1: a front end completes the requests of a client that has died.
     DeadClientWrites,
-    /// A client that has handed a volume over does not notice a restore or an eviction.
+    /// F2: a client that has handed a volume over does not notice a restore or an eviction.
     RestoreUnnoticed,
-    /// The schedule of a deleted volume goes on.
+    /// F3: the schedule of a deleted volume goes on.
     DeletedVolumeExpires,
-    /// Deleting an expired snapshot purges its deleted clones.
+    /// F4: deleting an expired snapshot purges its deleted clones.
     ExpiryPurgesClones,
-    /// Nothing marks what a mirror needs.
+    /// F5: nothing marks what a mirror needs.
     MirrorOwnsNothing,
-    /// Only writers free space.
+    /// F6: only writers free space.
     ClosedVolumesNotSwept,
-    /// A cluster that was rolled back adds to the folder that it had.
+    /// F7: a cluster that was rolled back adds to the folder that it had.
     RollbackUnnoticed,
-    /// A volume gets the default schedule of the cluster, and not that of its label.
+    /// F8: a volume gets the default schedule of the cluster, and not that of its label.
     LabelsIgnored,
-    /// An object keeps its first lock.
+    /// F9: an object keeps its first lock.
     LocksNotRenewed,
 }
 
