@@ -126,7 +126,7 @@ bench-aged: BENCH_SETUP = bench $@ $(if $(WITH_CEPH),bench-ceph)
 
 BENCH_RUN = $<
 bench-compare: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $(FOR_DOCS) $<
-bench-aged: BENCH_RUN = other=$(or $(OLD),$$(bench/binaries-of $(RELEASED))) && BENCH_OTHER=$$other $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
+bench-aged: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
 bench-codes: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $<
 bench-threads: BENCH_RUN = $(BESIDE) $<
 bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
