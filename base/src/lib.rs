@@ -1,10 +1,14 @@
-//! What every layer needs: error chains, retries, and the pacing of background work. It knows nothing of Torus, and
-//! takes the time from tokio, so that simulations control it.
+//! What every layer needs: error chains, retries, and the running and pacing of background work. It knows nothing of
+//! Torus, and takes the time from tokio, so that simulations control it.
 
 mod chain;
 mod pace;
+mod panics;
 mod retry;
+mod worker;
 
 pub use chain::{causes, chain};
 pub use pace::{Pace, Pacer, RateLimit};
+pub use panics::{OnPanic, Panic, catch_panic};
 pub use retry::{Backoff, retry, until_ok};
+pub use worker::{Run, Setback, Worker, WorkerHandle, WorkerStatus, Workers};

@@ -24,6 +24,11 @@ impl Backoff {
         pause
     }
 
+    /// The pause that follows so many earlier ones.
+    pub(crate) fn after(self, pauses: u32) -> Duration {
+        self.max.min(self.first.saturating_mul(2_u32.saturating_pow(pauses)))
+    }
+
     /// Starts again with the first pause.
     pub fn reset(&mut self) {
         self.next = self.first;
