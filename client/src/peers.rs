@@ -1,6 +1,7 @@
 //! Operations on peers and on the ring.
 
 pub mod add;
+pub(crate) mod copies;
 pub mod last_copies;
 pub mod leave;
 pub mod moving;

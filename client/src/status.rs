@@ -10,6 +10,7 @@ pub mod hosts;
 pub mod load;
 pub mod overview;
 pub mod peers;
+pub(crate) mod problem;
 pub mod problems;
 pub mod redundancy;
 pub mod state;

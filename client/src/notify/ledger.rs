@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 use serde::Serialize;
 
 use crate::rate::Rate;
-use crate::status::problems::{Problem, ProblemCode, Severity};
+use crate::status::problem::{Problem, ProblemCode, Severity};
 
 const USUAL: Rate = Rate { interval_ms: 30 * 60_000, burst: 6 };
 /// Warnings cannot use up the messages that say that the cluster is unavailable, or available again.

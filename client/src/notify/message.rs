@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::ledger::{Entry, News};
 use crate::clock::utc;
-use crate::status::problems::Severity;
+use crate::status::problem::Severity;
 use crate::text::count;
 
 /// The most problems in each list of the text.

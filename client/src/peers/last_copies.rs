@@ -4,25 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::timeout;
 use torus_backup::{Job, Work};
-use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
-use torus_distributor::{Parts, Peers as _, Request, Response, StateQuery, Status, TcpPeers};
+use torus_blockstore::{BlockRef, PeerId, VolumeId};
+use torus_distributor::{Peers as _, Request, Response, Status, TcpPeers};
 use torus_metadata::{Peer, Queries, Snapshot, Volume};
 use torus_volume::{LogNeeds, Services, log_needs, needed_blocks};
 
+use super::copies::{missing, not_intact};
 use super::probe::{Statuses, data_path, statuses};
 use crate::Failure;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
-use crate::scrub::not_intact;
 use crate::text::count;
 
 /// Time for reading the list of a volume's blocks. Such a read waits if its block has no copy.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Number of blocks in one request; peers accept 1024.
-const BATCH: usize = 512;
 
 /// What a volume needs of which no other peer that answers has an intact copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,37 +216,6 @@ async fn unfilled(
             .flatten()),
         None => Ok(None),
     }
-}
-
-/// The blocks of which the peers show neither a complete copy nor enough pieces.
-pub(crate) async fn missing(
-    path: &TcpPeers,
-    peers: &[Peer],
-    blocks: BTreeSet<BlockRef>,
-) -> BTreeSet<BlockRef> {
-    let blocks: Vec<BlockRef> = blocks.into_iter().collect();
-    let ids: Vec<PeerId> = peers.iter().map(|peer| peer.id).collect();
-    let mut missing = BTreeSet::new();
-    for batch in blocks.chunks(BATCH) {
-        let ask = |peer: &Peer| {
-            let query = StateQuery { blocks: batch.to_vec(), verify: false, ring: None };
-            path.request(peer.id, Request::State(query))
-        };
-        let mut has_copy = vec![false; batch.len()];
-        for answer in join_all(peers.iter().map(ask)).await {
-            if let Ok(Response::States(states)) = answer {
-                let seals = states.into_iter().map(|state| state.and_then(BlockState::seal));
-                has_copy.iter_mut().zip(seals).for_each(|(has, seal)| *has |= seal.is_some());
-            }
-        }
-        let others: Vec<_> =
-            batch.iter().zip(has_copy).filter(|(_, has)| !has).map(|(block, _)| *block).collect();
-        let parts = Parts::ask(path, &ids, &others).await;
-        missing.extend(
-            parts.into_iter().filter(|(_, parts)| !parts.is_readable()).map(|(block, _)| block),
-        );
-    }
-    missing
 }
 
 /// `disk (3 blocks), other (the list of its blocks)`

@@ -12,7 +12,7 @@ use crate::Failure;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
 use crate::observer::Observer;
-use crate::peers::last_copies::missing;
+use crate::peers::copies::missing;
 use crate::peers::probe::{data_path, statuses};
 
 /// How often the list of a volume's blocks is read at most. Its writer may free it meanwhile.

@@ -7,7 +7,6 @@ use serde::Serialize;
 use torus_blockstore::{DiskClass, Layout, PeerId};
 use torus_metadata::{Domains, Ring};
 
-use super::peers::Row;
 use crate::metadata::Metadata;
 use crate::peers::probe::Statuses;
 use crate::peers::space::{free, usable_in};
@@ -30,24 +29,24 @@ pub struct Class {
 }
 
 /// The classes of the members of the ring, and of the volumes.
-pub(super) fn classes(metadata: &Metadata, statuses: &Statuses, rows: &[Row]) -> Vec<Class> {
+pub(super) fn classes(metadata: &Metadata, statuses: &Statuses) -> Vec<Class> {
     let Metadata { ring, volumes, .. } = metadata;
     let of_members = ring.members.iter().map(|member| member.class.clone());
     let names: BTreeSet<DiskClass> =
         of_members.chain(metadata.layouts().into_iter().map(|it| it.class)).flatten().collect();
+    let bytes = |blocks: u64| blocks.saturating_mul(metadata.global.block_size.into());
     let class = |name: DiskClass| {
         let layout = Layout { class: Some(name.clone()), copies: ring.replication };
         let members: Vec<PeerId> =
             ring.members.iter().filter(|it| it.suits(&layout)).map(|it| it.peer).collect();
-        let is_member = |row: &&Row| row.daemon.peer().is_some_and(|peer| members.contains(&peer));
-        let answering = || rows.iter().filter(is_member).filter(|row| row.work.is_some());
+        let answers = || members.iter().filter_map(|peer| statuses.get(peer)?.as_ref().ok());
         let usable = usable_in(metadata, ring, &layout);
         Class {
             name: name.to_string(),
             peers: members.len(),
             hosts: Domains::of(ring).hosts(&members),
-            size: answering().filter_map(|row| row.size).sum(),
-            used: answering().filter_map(|row| row.used).sum(),
+            size: answers().map(|status| bytes(status.capacity_blocks)).sum(),
+            used: answers().map(|status| bytes(status.used_blocks)).sum(),
             usable,
             free: free(metadata, statuses, &layout).min(usable),
             volumes: volumes

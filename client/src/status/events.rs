@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_metadata::{AuditEntry, Error, Incident, MetadataService, Queries};
 
-use super::problems::Severity;
+use super::problem::Severity;
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Event {

@@ -1,26 +1,22 @@
-//! The hosts of a cluster: which of them are one machine, whether copies share one, and how many may fail. Pure.
+//! The hosts of a cluster: which of them are one machine, and whether copies share one. Pure.
 //!
 //! A cluster that is on one machine as a whole is judged by its addresses, so that trials work like real clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Layout, PeerId};
-use torus_metadata::{Domains, RingKind, RingMember, host_of, machines, spare_domains};
+use torus_metadata::{RingKind, RingMember, host_of, machines};
 
-use super::classes::Class;
-use super::exposure::exposed;
 use super::group::Group;
 use super::overview::{Overview, Store};
-use super::survival::Survival;
 use crate::metadata::Metadata;
 use crate::status::state::State;
-use crate::text::may_fail;
 
 /// Hosts that fail together: one, or those of one machine.
 pub(crate) type Machine<'a> = BTreeSet<&'a str>;
 
 pub struct Hosts<'a> {
-    metadata: &'a Metadata,
+    pub(super) metadata: &'a Metadata,
     /// The machine of each host that has reported it.
     machines: BTreeMap<&'a str, &'a str>,
     are_one_machine: bool,
@@ -69,7 +65,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Those of them that have the class of a layout.
-    fn storing_in(&self, layout: &Layout) -> BTreeMap<Machine<'a>, Vec<&'a RingMember>> {
+    pub(super) fn storing_in(&self, layout: &Layout) -> BTreeMap<Machine<'a>, Vec<&'a RingMember>> {
         let Metadata { ring, peers, .. } = self.metadata;
         self.group(ring.members.iter().filter(|it| !it.is_away && it.suits(layout)).filter_map(
             |member| Some((&*peers.iter().find(|peer| peer.id == member.peer)?.address, member)),
@@ -120,29 +116,6 @@ impl<'a> Hosts<'a> {
         shared.map(|(machine, _)| Sharing::NotApart(machine.clone()))
     }
 
-    /// How many more hosts may fail, whichever they are, while all volumes can be opened, read and written.
-    pub fn may_fail(&self, group: &'a Group, store: &Store) -> usize {
-        let counts = || store.peers.peers.iter().filter_map(|row| row.work.as_ref());
-        if store.peers.free.bytes == 0
-            || !exposed(store).is_empty()
-            || counts().any(|work| work.counted_revision == Some(0))
-        {
-            return 0;
-        }
-        let (_, _, majority) = group.votes();
-        let votes =
-            spare_domains(self.votes(group, State::is_running).into_values().collect(), majority);
-        let (layouts, for_writes) = (self.metadata.layouts(), self.metadata.write_layouts());
-        let spare = |layout| self.spare_hosts(store, layout, for_writes.contains(layout));
-        let running = store.peers.reliable();
-        let of_codes = self
-            .metadata
-            .codings()
-            .into_iter()
-            .map(|coding| Survival::of_coding(self.metadata, &coding, &running).hosts);
-        layouts.iter().map(spare).chain(of_codes).fold(votes, usize::min)
-    }
-
     /// The fewest hosts on whose `running` peers a block with this layout has a copy, once it is in place.
     pub(super) fn with_a_copy(&self, layout: &Layout, running: &[PeerId]) -> usize {
         let storing = self.storing_in(layout);
@@ -153,37 +126,6 @@ impl<'a> Hosts<'a> {
             Some(Sharing::NotApart(_)) => 1,
             _ => storing.len().min(layout.copies as usize).saturating_sub(impaired.count()),
         }
-    }
-
-    /// How many hosts the blocks with one layout can spare: to be read, and perhaps to be written.
-    fn spare_hosts(&self, store: &Store, layout: &Layout, is_written: bool) -> usize {
-        let is_full = |class: &Class| class.free == 0 && class.name.parse().ok() == layout.class;
-        if is_written && store.peers.classes.iter().any(is_full) {
-            return 0;
-        }
-        let (running, storing) = (store.peers.reliable(), self.storing_in(layout));
-        let mut up: Vec<Vec<PeerId>> = Vec::new();
-        for members in storing.values() {
-            up.push(members.iter().map(|it| it.peer).filter(|it| running.contains(it)).collect());
-        }
-
-        let (copies, apart) = (layout.copies as usize, self.with_a_copy(layout, &running));
-        // Of blocks that are on their way, the peers say only whether they are on more than one host.
-        let apart = if store.peers.blocks_to_move > 0 { apart.min(2) } else { apart };
-        let readable = store.peers.safety.fewest_hosts().min(apart).saturating_sub(1);
-
-        up.sort_by_key(Vec::len);
-        let domains = Domains::of(&self.metadata.ring);
-        let can_write =
-            |lost: &usize| !is_written || domains.suffice(&up[..up.len() - lost].concat(), copies);
-        (1..=readable).take_while(can_write).count()
-    }
-
-    /// One line of a status.
-    pub fn line(&self, group: &'a Group, store: &Store) -> String {
-        let hosts = self.count(group);
-        let machine = if self.are_one_machine() { " on one machine" } else { "" };
-        format!("{hosts}{machine}, {}", may_fail(self.may_fail(group, store), None))
     }
 
     /// As [`Group::quorum`], with the hosts of a machine as one.

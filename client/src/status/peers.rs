@@ -246,7 +246,7 @@ impl Peers {
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
             safety: Safety::of(statuses, &metadata.ring),
             free: Free::of(metadata, statuses),
-            classes: classes(metadata, statuses, &peers),
+            classes: classes(metadata, statuses),
             peers,
         }
     }

@@ -1,4 +1,4 @@
-//! How many more failures the data of each volume survives. Pure.
+//! How many more failures the cluster and the data of each volume survive. Pure.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,13 +7,17 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
-use torus_metadata::{Candidates, Coding, Volume};
+use torus_metadata::{Candidates, Coding, Domains, Volume, spare_domains};
 
+use super::classes::Class;
+use super::exposure::exposed;
+use super::group::Group;
 use super::hosts::Hosts;
 use super::overview::Store;
 use super::peers::Peers;
+use super::state::State;
 use crate::metadata::Metadata;
-use crate::text::count;
+use crate::text::{count, may_fail};
 
 /// No data is lost with so many hosts, whichever they are, or with so many disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
@@ -149,6 +153,62 @@ pub fn protected(Store { metadata, peers, .. }: &Store) -> Vec<Protected> {
         volumes,
     });
     groups.collect()
+}
+
+impl<'a> Hosts<'a> {
+    /// How many more hosts may fail, whichever they are, while all volumes can be opened, read and written.
+    pub fn may_fail(&self, group: &'a Group, store: &Store) -> usize {
+        let counts = || store.peers.peers.iter().filter_map(|row| row.work.as_ref());
+        if store.peers.free.bytes == 0
+            || !exposed(store).is_empty()
+            || counts().any(|work| work.counted_revision == Some(0))
+        {
+            return 0;
+        }
+        let (_, _, majority) = group.votes();
+        let votes =
+            spare_domains(self.votes(group, State::is_running).into_values().collect(), majority);
+        let (layouts, for_writes) = (self.metadata.layouts(), self.metadata.write_layouts());
+        let spare = |layout| self.spare_hosts(store, layout, for_writes.contains(layout));
+        let running = store.peers.reliable();
+        let of_codes = self
+            .metadata
+            .codings()
+            .into_iter()
+            .map(|coding| Survival::of_coding(self.metadata, &coding, &running).hosts);
+        layouts.iter().map(spare).chain(of_codes).fold(votes, usize::min)
+    }
+
+    /// How many hosts the blocks with one layout can spare: to be read, and perhaps to be written.
+    fn spare_hosts(&self, store: &Store, layout: &Layout, is_written: bool) -> usize {
+        let is_full = |class: &Class| class.free == 0 && class.name.parse().ok() == layout.class;
+        if is_written && store.peers.classes.iter().any(is_full) {
+            return 0;
+        }
+        let (running, storing) = (store.peers.reliable(), self.storing_in(layout));
+        let mut up: Vec<Vec<PeerId>> = Vec::new();
+        for members in storing.values() {
+            up.push(members.iter().map(|it| it.peer).filter(|it| running.contains(it)).collect());
+        }
+
+        let (copies, apart) = (layout.copies as usize, self.with_a_copy(layout, &running));
+        // Of blocks that are on their way, the peers say only whether they are on more than one host.
+        let apart = if store.peers.blocks_to_move > 0 { apart.min(2) } else { apart };
+        let readable = store.peers.safety.fewest_hosts().min(apart).saturating_sub(1);
+
+        up.sort_by_key(Vec::len);
+        let domains = Domains::of(&self.metadata.ring);
+        let can_write =
+            |lost: &usize| !is_written || domains.suffice(&up[..up.len() - lost].concat(), copies);
+        (1..=readable).take_while(can_write).count()
+    }
+
+    /// One line of a status.
+    pub fn line(&self, group: &'a Group, store: &Store) -> String {
+        let hosts = self.count(group);
+        let machine = if self.are_one_machine() { " on one machine" } else { "" };
+        format!("{hosts}{machine}, {}", may_fail(self.may_fail(group, store), None))
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,206 @@
+//! A problem, with its code and its severity. [`problems`](super::problems) finds those of a cluster.
+//!
+//! | severity   | the cluster is | exit code of `torusctl health` |
+//! |------------|----------------|-------------------------------:|
+//! | `notice`   | healthy        |                              0 |
+//! | `warning`  | degraded       |                              1 |
+//! | `critical` | unavailable    |                              2 |
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The kinds of problems, the most severe first. Programs use their names, such as `peer-down`, so these
+/// never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
+#[cfg_attr(test, derive(strum::EnumIter))]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemCode {
+    /// No peer can be reached, or there is no cluster yet. Only `health` reports it.
+    Unreachable,
+    /// The metadata has no leader: nothing can be changed.
+    NoLeader,
+    /// The leader does not reach a majority of the voters.
+    NoQuorum,
+    /// The metadata does not answer in time, although it has a leader.
+    MetadataSilent,
+    /// No peer stores blocks.
+    NoStorage,
+    /// So few peers or hosts that store blocks are up that volumes cannot be written, or coded data cannot be read.
+    PeersLost,
+    /// A peer or a whole host is down, or answers too slowly.
+    PeerDown,
+    /// The disk of a peer failed, or its files were deleted.
+    StoreFailed,
+    /// Another daemon listens at the address of a peer.
+    AddressTaken,
+    /// There are fewer peers than copies of each block should be.
+    TooFewPeers,
+    /// A class has too few peers or hosts for the copies of its volumes.
+    ClassTooSmall,
+    /// There are too few peers or hosts for the pieces of a code.
+    CodeTooWide,
+    /// All peers are up, and some blocks have too few pieces to be read.
+    PiecesMissing,
+    /// Some blocks have all their copies on one host.
+    BlocksOnOneHost,
+    /// The ring puts two copies of a block on one host or machine, though there are several.
+    CopiesShareHost,
+    /// The metadata does not survive the loss of one host, though there are three or more.
+    VotesOnOneHost,
+    /// The last writes to a volume have fewer copies than there are peers for.
+    WritesExposed,
+    /// A store is full.
+    PeerFull,
+    /// A store is nearly full.
+    PeerNearlyFull,
+    /// A class has no room for the cold data that should move there.
+    ClassFull,
+    /// A volume has blocks without an intact copy.
+    DataDamaged,
+    /// The metadata was restored, and a volume or its snapshots name blocks that no peer has shown.
+    BlocksNotFound,
+    /// The disk of a peer is much slower than those of others.
+    DiskSlow,
+    /// The disk with the metadata of a peer is full.
+    MetadataDiskFull,
+    /// A peer writes no snapshots of its metadata.
+    SnapshotOverdue,
+    /// A peer is far behind with the metadata.
+    PeerBehind,
+    /// Peers have different metadata, and no majority says which is right.
+    MetadataDiffers,
+    /// A scheduled snapshot, a backup, a restore, an import or a mirror fails, and is tried again.
+    JobFailing,
+    /// A peer cannot open a backup store that a schedule or a job needs.
+    StoreUnreachable,
+    /// A backup is damaged or was given up, or old ones cannot be deleted.
+    BackupFailed,
+    /// Backups cannot be locked, although their store asks for it.
+    BackupUnlocked,
+    /// A schedule of backups or snapshots is late.
+    BackupOverdue,
+    /// The copy of a mirror is too old.
+    MirrorBehind,
+    /// The other side of a mirror was promoted by force.
+    MirrorSuperseded,
+    /// The blocks of absent peers are not copied during maintenance.
+    Maintenance,
+    /// A change of the voters was interrupted.
+    VotersChanging,
+    /// A peer has an older version than others.
+    OldVersion,
+    /// A peer works for the others, but cannot be reached from here.
+    PeerUnreachable,
+    /// The clock of a host differs from most others.
+    ClockWrong,
+    /// The metadata does not survive the loss of one daemon or host, as there are only two, or only one may vote.
+    NoSpareVoter,
+    /// All hosts are one machine.
+    OneMachine,
+    /// A peer is opening its store.
+    PeerStarting,
+    /// The blocks of a peer are being moved to others.
+    PeerDraining,
+    /// A peer stores no blocks.
+    PeerUnused,
+    /// The volumes can grow larger than the peers have space for.
+    Overprovisioned,
+    /// There are fast and slow disks, and some volumes use both for new data.
+    MixedClasses,
+    /// A zone has more pieces of a block than may be lost.
+    PiecesShareZone,
+    /// Blocks are not coded or converted, as a peer is nearly full.
+    CodingPaused,
+    /// The default classes or code need more peers than there are, so new volumes are refused.
+    DefaultsUnusable,
+    /// An import that was killed left a volume.
+    ImportLeft,
+    /// A mirror has no complete copy yet.
+    MirrorStarting,
+    /// The scheduled verification of backups is late.
+    BackupUnverified,
+    /// Older backups of a volume are damaged, though the last one is good.
+    OldBackupDamaged,
+    /// A notification cannot be delivered.
+    NotifyFailing,
+    /// A peer's certificate for HTTPS or NBD has expired, or is not valid yet.
+    CertificateExpired,
+    /// Such a certificate expires soon.
+    CertificateExpiring,
+    /// The credentials of a user have expired recently.
+    CredentialsExpired,
+    /// The credentials of a user expire soon, as no program renews them.
+    CredentialsExpiring,
+}
+
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    JsonSchema,
+    Deserialize,
+    clap::ValueEnum,
+    strum::Display,
+)]
+#[strum(serialize_all = "kebab-case")]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    Notice,
+    Warning,
+    Critical,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Problem {
+    #[schemars(with = "String")]
+    pub code: ProblemCode,
+    pub severity: Severity,
+    /// What is wrong and what to do, in one line.
+    pub message: String,
+    /// Tells apart problems with the same code. Unlike the message, it stays while the problem lasts.
+    #[serde(skip)]
+    pub subject: String,
+}
+
+impl ProblemCode {
+    /// Whether it is about a job, a backup or a mirror, and not about the cluster itself.
+    pub fn is_about_backups(self) -> bool {
+        (Self::JobFailing..=Self::MirrorSuperseded).contains(&self)
+    }
+
+    pub fn problem(self, message: impl Into<String>) -> Problem {
+        let severity = match self {
+            code if code <= Self::PeersLost => Severity::Critical,
+            code if code <= Self::VotersChanging => Severity::Warning,
+            _ => Severity::Notice,
+        };
+        Problem { code: self, severity, message: message.into(), subject: String::new() }
+    }
+}
+
+impl Problem {
+    pub(super) fn about(self, subject: impl Into<String>) -> Self {
+        Self { subject: subject.into(), ..self }
+    }
+}
+
+impl Severity {
+    /// The health of a cluster with these problems.
+    pub fn of(problems: &[Problem]) -> Self {
+        problems.iter().map(|problem| problem.severity).max().unwrap_or(Self::Notice)
+    }
+
+    pub fn health(self) -> &'static str {
+        match self {
+            Self::Notice => "healthy",
+            Self::Warning => "degraded",
+            Self::Critical => "unavailable",
+        }
+    }
+}
