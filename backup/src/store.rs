@@ -10,7 +10,7 @@
 //!
 //! A store must show each finished write in later reads and lists. It needs no locks, no conditional writes, no clock.
 
-mod backend;
+pub(crate) mod backend;
 mod connect;
 mod folder;
 mod label;

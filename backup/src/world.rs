@@ -6,7 +6,7 @@ use std::rc::Rc;
 use tokio::task::{JoinError, spawn_blocking};
 use uuid::Uuid;
 
-use crate::store::Backend;
+use crate::store::backend::Backend;
 
 /// What lies outside of a simulated cluster.
 pub trait World {

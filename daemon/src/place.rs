@@ -15,12 +15,13 @@ use uuid::Uuid;
 
 use crate::metadata_disk::METADATA_DIR;
 use crate::options::Options;
-use crate::registration::RETRY;
 
 /// Time for another daemon to answer at an address of this one.
 const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new address may belong to another member, which may be moving too.
 const TAKEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before the members are asked again whether they have the new address.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a daemon cannot run at its address. Nothing is advised that could lose data: of two directories with one identity,
 /// either may be the newer one.
@@ -185,7 +186,7 @@ impl Place {
                     _ => {}
                 }
             }
-            sleep(RETRY).await;
+            sleep(SETTLE_INTERVAL).await;
         }
     }
 

@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use claims::Claims;
-pub(crate) use content::total_length;
 pub(crate) use damage::Damage;
 use deleted::Deleted;
 use growth::Growth;

@@ -10,6 +10,8 @@ pub(crate) mod hello;
 mod request;
 mod response;
 
+use torus_blockstore::ByteRange;
+
 pub(crate) use request::{APPEND, DELETE};
 pub use request::{Request, StateQuery};
 pub use response::{Response, Status};
@@ -22,3 +24,8 @@ pub(crate) const BODY_EXTRA: u32 = 64 * 1024;
 pub(crate) const LIST_MAX: usize = 1024;
 /// The largest number of blocks whose parts one request asks for. All their parts fit into [`BODY_EXTRA`].
 pub(crate) const PARTS_MAX: usize = 128;
+
+/// The total length of the ranges.
+pub(crate) fn total_length<'a>(ranges: impl IntoIterator<Item = &'a ByteRange>) -> u64 {
+    ranges.into_iter().map(|range| u64::from(range.length)).sum()
+}

@@ -10,9 +10,9 @@ use torus_host::heap;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, ReadPiece};
 use torus_volume::{Content, Error};
 
-use crate::exports::Token;
 use crate::idle::Remembered;
 use crate::losses::User;
+use crate::token::Token;
 
 /// The device of one connection.
 pub(crate) struct VolumeExport {
@@ -55,7 +55,7 @@ impl VolumeExport {
     }
 }
 
-pub(crate) async fn release(device: &Device) {
+async fn release(device: &Device) {
     if let Err(error) = device.release().await {
         tracing::error!(volume = device.name(), error = chain(&error), "cannot close");
     }

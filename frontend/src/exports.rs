@@ -19,7 +19,6 @@ use torus_metadata::{Queries, Snapshot, Volume};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
 use torus_volume::{OpenError as VolumeError, Options, Services};
 
-pub(crate) use self::resume::Token;
 use crate::export::VolumeExport;
 use crate::freeze::Freezer;
 use crate::idle::{IdleClients, Remembered};

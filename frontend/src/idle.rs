@@ -4,29 +4,24 @@
 //! `block/nbd.c`). Each connection has a file `INODE-COOKIE.client` for that socket, with the name of the export. So the next
 //! process knows them too.
 
-use std::collections::BTreeSet;
+mod reopen;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
-use nix::sys::stat::fstat;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use torus_base::chain;
-use torus_device::{Device, is_transient};
-use torus_nbd::Parked;
+use torus_device::Device;
 
 use crate::client_socket::ClientSocket;
-use crate::export::release;
-use crate::exports::VolumeExports;
 
 /// The pause between two looks at a socket. A client that has closed it has the same time to connect again.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a volume could not be opened.
-const RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct IdleClients {
@@ -53,48 +48,10 @@ impl IdleClients {
         Ok(clients)
     }
 
-    /// Opens their volumes in the background, as one that has to wait must not delay other clients. Those that are `parked`
-    /// are still connected.
-    pub(crate) fn resume(
-        &self,
-        clients: Vec<(ClientSocket, String)>,
-        parked: &[Parked],
-        exports: &Arc<VolumeExports>,
-    ) {
-        let client_of =
-            |it: &Parked| ClientSocket::opposite(fstat(&it.socket).ok()?.st_ino).ok()?;
-        let connected: BTreeSet<_> =
-            parked.iter().filter_map(client_of).map(|it| it.cookie).collect();
-        for (socket, name) in clients {
-            if !connected.contains(&socket.cookie) {
-                self.holds.spawn(self.clone().reopen(socket, name, Arc::clone(exports)));
-            }
-        }
-    }
-
     /// Waits until the volumes are closed, after the stop.
     pub(crate) async fn close(&self) {
         self.holds.close();
         self.holds.wait().await;
-    }
-
-    async fn reopen(self, socket: ClientSocket, name: String, exports: Arc<VolumeExports>) {
-        while self.expects(socket) && exports.serves(&name) {
-            let error = match exports.devices.open_if_whole(&name).await {
-                Ok(device) => return self.hold(socket, device).await,
-                Err(error) => error,
-            };
-            tracing::warn!(
-                volume = name,
-                error = chain(&error),
-                "cannot open the volume of an idle client"
-            );
-            if !is_transient(&error) {
-                break;
-            }
-            self.pause(RETRY).await;
-        }
-        self.forget(socket);
     }
 
     async fn hold(self, socket: ClientSocket, device: Device) {
@@ -107,7 +64,9 @@ impl IdleClients {
         }
         self.pause(INTERVAL).await;
         self.forget(socket);
-        release(&device).await;
+        if let Err(error) = device.release().await {
+            tracing::error!(volume = device.name(), error = chain(&error), "cannot close");
+        }
     }
 
     /// If in doubt, the client is still there.

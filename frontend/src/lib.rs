@@ -18,3 +18,4 @@ pub mod parking;
 pub mod serve;
 mod sockets;
 mod threads;
+mod token;

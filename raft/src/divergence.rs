@@ -12,25 +12,6 @@ use crate::log::Database;
 use crate::snapshot::SnapshotStore;
 use crate::wire::proto;
 
-/// How a node differs from the majority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Divergence {
-    /// It has applied entries that the group has replaced.
-    #[error(
-        "it has changes that the majority does not know, as if their disks were restored from older copies"
-    )]
-    History,
-    /// The same entries have given it another state.
-    #[error("its state differs from that of the majority, although it has the same log")]
-    State,
-}
-
-impl From<proto::Divergence> for Divergence {
-    fn from(stored: proto::Divergence) -> Self {
-        if stored.end.is_some() { Self::History } else { Self::State }
-    }
-}
-
 /// Whether a node with the membership `own` gives up its history for that of the sender.
 ///
 /// The sender has a majority, but of the voters that it knows. If they were restored from before a change of the voters,

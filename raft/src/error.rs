@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::divergence::Divergence;
 use crate::machine::Unsupported;
 use crate::options::Identity;
 use crate::storage::Cause;
@@ -178,4 +177,17 @@ pub enum Failure {
     /// The leader has sent something that needs a later version of the application.
     #[error(transparent)]
     Unsupported(Unsupported),
+}
+
+/// How a node differs from the majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Divergence {
+    /// It has applied entries that the group has replaced.
+    #[error(
+        "it has changes that the majority does not know, as if their disks were restored from older copies"
+    )]
+    History,
+    /// The same entries have given it another state.
+    #[error("its state differs from that of the majority, although it has the same log")]
+    State,
 }

@@ -30,9 +30,9 @@ mod storage;
 mod transport;
 mod wire;
 
-pub use divergence::Divergence;
 pub use error::{
-    DecodeError, Error, Failure, Leader, MemberError, ReadError, SnapshotError, WriteError,
+    DecodeError, Divergence, Error, Failure, Leader, MemberError, ReadError, SnapshotError,
+    WriteError,
 };
 pub use log::Peeked;
 #[cfg(feature = "rocksdb")]

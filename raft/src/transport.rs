@@ -15,10 +15,9 @@ mod link;
 mod network;
 mod server;
 
-pub(crate) use admission::Fork;
 pub(crate) use caution::Caution;
 pub use demux::demux;
-pub(crate) use link::{Link, Network};
+pub(crate) use link::{Fork, Link, Network};
 pub(crate) use server::Handler;
 pub use server::Transport;
 

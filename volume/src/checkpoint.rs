@@ -24,7 +24,7 @@ pub(crate) use inode_store::{INodeStore, inode_block};
 use torus_blockstore::{BlockRef, INodeRef, VolumeId};
 
 use crate::extent::LEAF_LENGTH_MAX;
-use crate::garbage::{MERGED_AT_ONCE, short_length};
+use crate::table::{MERGED_AT_ONCE, short_length};
 
 /// Leaves per branch.
 pub(crate) const BRANCH_LEAVES: u64 = 512;

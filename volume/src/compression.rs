@@ -1,72 +1,19 @@
-//! Compresses up to eight pages into a *frame*, and decides when that is worth trying. `docs/decisions/compression.md` has
-//! the reasons.
+//! Compresses pages into [frames](Frame), and decides when that is worth trying.
+//! `docs/decisions/compression.md` has the reasons.
 
-use std::cell::RefCell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use bytes::Bytes;
-use zstd::zstd_safe::{CCtx, DCtx};
 
-use crate::record::{PAGE, UNIT, compressed_length};
+use crate::record::{FRAME_PAGES, Frame};
 
-/// The most pages in a frame. A read of one page fetches them all.
-pub(crate) const FRAME_PAGES: usize = 8;
 /// Frames that a task makes before it lets others run. That takes about half a millisecond.
 pub(crate) const FRAMES_PER_STEP: usize = 4;
-const LEVEL: i32 = 1;
-/// The most pages in a block. The block table could count twice as many.
-const BLOCK_PAGES_MAX: u32 = 1 << 14;
 /// After each so many failures in a row, one more attempt is skipped, up to a limit. So a short stretch of random data costs
 /// the data after it little.
 const FAILURES_PER_SKIP: u32 = 4;
 const SKIPS_MAX: u32 = 15;
-
-thread_local! {
-    static ENCODER: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
-    static DECODER: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-}
-
-/// Pages as one Zstandard frame (RFC 8878).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Frame {
-    pub(crate) bytes: Bytes,
-    pub(crate) pages: usize,
-}
-
-impl Frame {
-    /// Compresses whole pages. `None` unless their record would save an eighth.
-    pub(crate) fn of(parts: &[Bytes]) -> Option<Self> {
-        let joined;
-        let content = match parts {
-            [only] => &only[..],
-            _ => {
-                joined = parts.concat();
-                &joined[..]
-            }
-        };
-        let (pages, most) = (content.len() / PAGE as usize, content.len() / 8 * 7);
-        let mut bytes = Vec::with_capacity(most);
-        // It fails if the frame does not fit.
-        ENCODER.with_borrow_mut(|it| it.compress(&mut bytes, content, LEVEL)).ok()?;
-        (compressed_length(pages, bytes.len()) as usize <= most)
-            .then(|| Self { bytes: Bytes::copy_from_slice(&bytes), pages })
-    }
-
-    /// `None` if the bytes are not a frame of that many pages.
-    pub(crate) fn decompress(&self) -> Option<Bytes> {
-        let length = self.pages * PAGE as usize;
-        let mut pages = Vec::with_capacity(length);
-        DECODER.with_borrow_mut(|it| it.decompress(&mut pages, &self.bytes)).ok()?;
-        (pages.len() == length).then(|| pages.into())
-    }
-
-    /// The size of its record in bytes. Padding limits the pages of a block, and so the work of copying it.
-    pub(crate) fn record_length(&self, block_size: u32) -> u32 {
-        let least = self.pages as u32 * UNIT.max(block_size / BLOCK_PAGES_MAX);
-        compressed_length(self.pages, self.bytes.len()).max(least.next_multiple_of(UNIT))
-    }
-}
 
 /// Makes frames of single pages, and lets other tasks run in between. Each frame comes with the keys of its pages.
 pub(crate) async fn frames_of<K>(
@@ -125,6 +72,7 @@ pub(crate) mod tests {
     use rand::{RngCore, SeedableRng};
 
     use super::*;
+    use crate::record::PAGE;
 
     /// Pages that begin with this many random bytes each, and have zeros after them.
     pub(crate) fn noisy(seed: u64, pages: usize, random_bytes: usize) -> Bytes {

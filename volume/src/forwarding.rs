@@ -6,7 +6,6 @@
 
 mod manifest;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,10 +16,8 @@ use torus_metadata::{Forwarding, Known, Snapshot, SnapshotId, Volume};
 pub(crate) use self::manifest::{Manifest, manifest_block};
 use crate::block_bits::BlockBits;
 use crate::checkpoint::LoadError;
-use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::map::SharedMap;
-use crate::planted::{InjectedBug, is_planted};
 
 /// The index of a target is the ID of its keeper, and then its own number in this many bits.
 const TARGET_BITS: u32 = 22;
@@ -68,7 +65,7 @@ pub(crate) struct Forwardings {
     snapshot: Option<SnapshotId>,
     /// Those that it needs, also when the metadata has dropped them since.
     held: Arc<[Forwarding]>,
-    loaded: Arc<Mutex<BTreeMap<(VolumeId, INodeIndex), Moves>>>,
+    pub(crate) loaded: Arc<Mutex<BTreeMap<(VolumeId, INodeIndex), Moves>>>,
 }
 
 impl Forwardings {
@@ -106,7 +103,7 @@ impl Forwardings {
     }
 
     /// Those of `volume` that the map of `own` needs, oldest first. That is itself or an ancestor.
-    fn needed(&self, known: &Known, own: VolumeId, volume: VolumeId) -> Vec<Forwarding> {
+    pub(crate) fn needed(&self, known: &Known, own: VolumeId, volume: VolumeId) -> Vec<Forwarding> {
         if volume == own {
             let mut all = known.volume(own, |it| self.listed(it)).unwrap_or_default();
             all.retain(|new| self.held.iter().all(|it| it.id != new.id));
@@ -131,79 +128,9 @@ impl Forwardings {
     }
 }
 
-impl Cluster {
-    /// The forwardings that this map needs of its own volume or of an ancestor, oldest first.
-    pub(crate) fn needed_forwardings(&self, volume: VolumeId) -> Vec<Forwarding> {
-        self.forwardings.needed(&self.view.read(), self.identity.volume, volume)
-    }
-
-    /// Where the pages of these runs are stored now, in the same order.
-    pub(crate) async fn resolve<'a>(
-        &self,
-        runs: &'a [StoredRun],
-    ) -> Result<Cow<'a, [StoredRun]>, LoadError> {
-        let mut volumes: Vec<_> = runs.iter().map(|run| run.block.volume).collect();
-        volumes.sort_unstable();
-        volumes.dedup();
-        volumes.retain(|volume| !self.needed_forwardings(*volume).is_empty());
-        if volumes.is_empty() || is_planted(InjectedBug::Forwarded) {
-            return Ok(Cow::Borrowed(runs));
-        }
-        // Boxed, so that other reads do not pay for the size of this future.
-        Box::pin(self.until_loaded(|| self.forward(&volumes, runs))).await.map(Cow::Owned)
-    }
-
-    async fn forward(
-        &self,
-        volumes: &[VolumeId],
-        runs: &[StoredRun],
-    ) -> Result<Vec<StoredRun>, LoadError> {
-        let mut runs = runs.to_vec();
-        for &volume in volumes {
-            for forwarding in self.needed_forwardings(volume) {
-                let moved = self.moves(volume, forwarding).await?.apply(runs).await;
-                // Its map stays failed.
-                runs = moved.inspect_err(|_| {
-                    _ = self.forwardings.loaded.lock().remove(&(volume, forwarding.id))
-                })?;
-            }
-        }
-        Ok(runs)
-    }
-
-    async fn moves(&self, volume: VolumeId, forwarding: Forwarding) -> Result<Moves, LoadError> {
-        let (loaded, key) = (&self.forwardings.loaded, (volume, forwarding.id));
-        if let Some(moves) = loaded.lock().get(&key) {
-            return Ok(moves.clone());
-        }
-        let moves = self.open_moves(volume, forwarding).await?;
-        let needed = self.needed_forwardings(volume);
-        let mut loaded = loaded.lock();
-        loaded.retain(|(of, id), _| *of != volume || needed.iter().any(|it| it.id == *id));
-        Ok(loaded.entry(key).or_insert(moves).clone())
-    }
-
-    pub(crate) async fn open_moves(
-        &self,
-        volume: VolumeId,
-        forwarding: Forwarding,
-    ) -> Result<Moves, LoadError> {
-        let Manifest { sources, .. } =
-            self.inodes().manifest(volume, forwarding.id, forwarding.length).await?;
-        let map = SharedMap::open(
-            self.inodes(),
-            volume,
-            marked(volume, forwarding.map),
-            self.map_bytes / 4 / self.needed_forwardings(volume).len().max(1),
-        )
-        .await?;
-        Ok(Moves { sources: Arc::new(sources), map })
-    }
-}
-
 impl Moves {
     /// Replaces the runs in sources. One whose pages are gone stays, so reading it fails.
-    async fn apply(&self, runs: Vec<StoredRun>) -> Result<Vec<StoredRun>, LoadError> {
+    pub(crate) async fn apply(&self, runs: Vec<StoredRun>) -> Result<Vec<StoredRun>, LoadError> {
         let is_moved = |run: &StoredRun| self.sources.contains(run.block);
         let replaced = self.map.with(|map| {
             // This requests all that is missing at once.

@@ -34,10 +34,9 @@ mod tests {
     use torus_blockstore::Epoch;
 
     use super::*;
-    use crate::compression::Frame;
     use crate::compression::tests::noisy;
     use crate::overlay::Overlay;
-    use crate::record::Place;
+    use crate::record::{Frame, Place};
 
     #[test]
     fn a_changed_record_has_all_its_pages_or_is_refused() {

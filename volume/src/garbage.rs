@@ -16,8 +16,8 @@ use std::collections::BinaryHeap;
 use torus_blockstore::{BlockIndex, INodeIndex, Space};
 use torus_metadata::Mark;
 
+use crate::moment::Moment;
 use crate::record::PAGE;
-use crate::sweep::Moment;
 use crate::table::{BlockTable, Entry};
 
 /// A survey finds this many victims, or one for each so many blocks. So it costs the same per victim at any size.
@@ -25,8 +25,6 @@ const MIN_VICTIMS: usize = 64;
 const BLOCKS_PER_VICTIM: usize = 1024;
 /// It takes about 0.2 ms.
 const PARTS_PER_STEP: u32 = 8;
-/// This many short blocks, or INodes with little live data, are merged into one.
-pub(crate) const MERGED_AT_ONCE: usize = 8;
 /// Live bytes per allowed byte of garbage while peers have room (25 % garbage), and on full peers
 /// (10 %).
 const LIVE_PER_GARBAGE: u64 = 3;
@@ -66,12 +64,6 @@ impl GarbageLimit {
 /// Whether there is more garbage than is allowed on full peers.
 pub(crate) fn has_excess_garbage(live: u64, garbage: u64) -> bool {
     garbage > live / LIVE_PER_GARBAGE_WHEN_FULL
-}
-
-/// Up to this length, or with at most this much live data, a block of `block_size` bytes is merged
-/// with others.
-pub(crate) fn short_length(block_size: u32) -> u32 {
-    block_size / 8
 }
 
 /// A scan of the block table for victims, in short steps. The table may change between them.

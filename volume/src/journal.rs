@@ -346,5 +346,9 @@ impl Journal {
     }
 }
 
+pub(crate) fn new_writer() -> WriterId {
+    WriterId(uuid::Uuid::new_v4().as_u64_pair().0)
+}
+
 #[cfg(test)]
 mod tests;

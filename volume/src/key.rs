@@ -22,8 +22,7 @@ use torus_blockstore::BlockRef;
 use torus_metadata::ProtectedKey;
 
 use crate::overlay::Batch;
-use crate::record::{ExtentKind, Header, PAGE, Place, Tag, origin_in};
-use crate::transfer::StoredPage;
+use crate::record::{ExtentKind, Header, PAGE, Place, StoredPage, Tag, origin_in};
 
 const KEY_BYTES: usize = 32;
 

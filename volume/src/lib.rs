@@ -31,6 +31,7 @@ mod journal;
 mod key;
 mod log;
 mod map;
+mod moment;
 mod open;
 mod options;
 mod overlay;
@@ -65,13 +66,13 @@ pub use options::{Aging, Options, Prepared, SnapshotHook};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant};
 pub use read::Content;
-pub use record::{Envelope, PAGE};
+pub use record::{Envelope, PAGE, StoredPage};
 pub use recovery::{LogNeeds, log_needs};
 pub use request::Info;
 pub use session::share;
 pub use snapshot::{Change, changes, open_snapshot};
 pub use sweep::sweep_closed;
-pub use transfer::{BlockLayout, Builder, StoredPage, StoredReader, page_ranges};
+pub use transfer::{BlockLayout, Builder, StoredReader, page_ranges};
 pub use usage::{
     SnapshotUsage, VolumeUsage, is_slow_to_count, needed_blocks, recorded_usage, snapshot_usage,
     stored_pages, volume_usage,

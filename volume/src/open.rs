@@ -15,7 +15,7 @@ use torus_metadata::{
 use crate::cluster::{Cluster, Services, WindowPlan};
 use crate::format::{Present, Writing, wanted_format};
 use crate::forwarding::Forwardings;
-use crate::journal::Journal;
+use crate::journal::{Journal, new_writer};
 use crate::key::VolumeKey;
 use crate::log::{Identity, WindowBlocks};
 use crate::map::Map;
@@ -281,10 +281,6 @@ pub(crate) fn find_snapshot<'a>(
 
 fn unexpected(what: &'static str) -> OpenError {
     MetadataError::Protocol { what }.into()
-}
-
-pub(crate) fn new_writer() -> WriterId {
-    WriterId(uuid::Uuid::new_v4().as_u64_pair().0)
 }
 
 fn open_journal(at: &JournalDirectory, volume: &Metadata) -> Result<Journal, OpenError> {

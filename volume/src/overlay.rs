@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 pub(crate) use self::frames::{Room, Untried};
-use crate::compression::{Compressor, FRAME_PAGES, Frame};
-use crate::record::{ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent};
+use crate::compression::Compressor;
+use crate::record::{ExtentKind, FRAME_PAGES, Frame, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent};
 
 /// From this many bytes on, checksums take longer than to pass them to another thread.
 const CHECKED_AHEAD: usize = 64 << 10;

@@ -13,7 +13,7 @@
 //!
 //! So a read fetches exactly the record, and the map alone tells how much space a page takes.
 
-use crate::record::{ExtentKind, PAGE, RecordExtent, UNIT};
+use crate::record::{ExtentKind, Header, PAGE, RecordExtent, UNIT};
 
 const COMPRESSED: u16 = 1 << 15;
 const UNITS_PER_PAGE: u16 = (PAGE / UNIT) as u16;
@@ -116,6 +116,17 @@ impl Position {
             ),
         };
         (is_in_record && start + units <= UNITS_MAX).then_some(position)
+    }
+}
+
+impl Header {
+    /// The position of the record's first page.
+    pub(crate) fn first(&self) -> Position {
+        let start = self.place.offset;
+        match &self.frame {
+            Some(frame) => Position::compressed(start, self.length, frame.pages),
+            None => Position::plain(start, start + self.length),
+        }
     }
 }
 

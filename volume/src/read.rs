@@ -1,6 +1,7 @@
 //! Reads pages from the replicas, decompresses them, checks each against the CRC in its record, and decrypts it.
 
 mod batch;
+mod filling;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use futures::future::try_join_all;
 use torus_blockstore::{ByteRange, PeerId, PoolError};
 use torus_metadata::VolumeFormat;
 
+use self::filling::{is_to_come, wait_for_page};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
@@ -17,7 +19,6 @@ use crate::log::Log;
 use crate::position::Form;
 use crate::record::{Header, PAGE, decode_header, max_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
-use crate::transfer::{is_to_come, wait_for_page};
 use crate::{Error, PageCache};
 
 /// A part of the content of a volume.

@@ -34,15 +34,16 @@
 //! A record of version 4 (level 9) is only a header: its size and its CRC include the frame. It has one to eight pages, no
 //! extent of kind 1, and at most seven eighths of the size of its pages.
 
+mod frame;
+
 use std::sync::OnceLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use torus_blockstore::field::{u16_at, u32_at, u64_at};
 use torus_blockstore::{BlockIndex, BlockRef, Epoch};
 
-use crate::compression::{FRAME_PAGES, Frame};
+pub(crate) use self::frame::{FRAME_PAGES, Frame};
 use crate::planted::{InjectedBug, is_planted};
-use crate::position::Position;
 
 /// Bytes in a page, the unit of the map.
 pub const PAGE: u32 = 4096;
@@ -80,6 +81,16 @@ const EXTENTS: usize = 66;
 const CRC: usize = 68;
 const FIXED: usize = 72;
 const EXTENT: usize = 16;
+
+/// A page as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredPage {
+    /// Its place in the volume.
+    pub number: u64,
+    pub data: Bytes,
+    /// Only if it is encrypted.
+    pub envelope: Option<Envelope>,
+}
 
 /// What a record does to a run of pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -347,15 +358,6 @@ fn decode_frame(record: &[u8], extents: &[RecordExtent], pages: usize) -> Option
 }
 
 impl Header {
-    /// The position of the record's first page.
-    pub(crate) fn first(&self) -> Position {
-        let start = self.place.offset;
-        match &self.frame {
-            Some(frame) => Position::compressed(start, self.length, frame.pages),
-            None => Position::plain(start, start + self.length),
-        }
-    }
-
     /// The pages of a compressed record, if they match their CRCs. Only the first call takes time.
     pub(crate) fn decompressed(&self) -> Option<&Bytes> {
         let decompress = || self.frame.as_ref()?.decompress().filter(|it| self.are_intact(0, it));

@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use torus_blockstore::{BlockIndex, BlockRef, BlockState, INodeIndex, INodeRef, PeerId, PoolError};
 use torus_metadata::{Forwarding, Head, Volume};
 
-pub(crate) use self::keepers::{Moment, Scope, is_before};
+pub(crate) use self::keepers::Scope;
 use crate::block_bits::BlockBits;
 use crate::cluster::Cluster;
 use crate::forwarding::unmarked;
+use crate::moment::{Moment, is_before};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
 use crate::{Error, Options, Services};

@@ -23,6 +23,8 @@ use self::totals::stored_bytes;
 
 /// Numbers per stored part.
 pub(crate) const PART_NUMBERS: u32 = 1024;
+/// This many short blocks, or INodes with little live data, are merged into one.
+pub(crate) const MERGED_AT_ONCE: usize = 8;
 /// Marks an unused number, in place of its live pages.
 const FREE: u16 = u16::MAX;
 /// Is added to the count of a retired block.
@@ -437,6 +439,12 @@ impl BlockTable {
     fn slot_mut(&mut self, number: u32) -> &mut Slot {
         &mut self.part_mut(number).slots[(number % PART_NUMBERS) as usize]
     }
+}
+
+/// Up to this length, or with at most this much live data, a block of `block_size` bytes is merged
+/// with others.
+pub(crate) fn short_length(block_size: u32) -> u32 {
+    block_size / 8
 }
 
 #[cfg(test)]

@@ -12,9 +12,8 @@ mod reader;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use torus_blockstore::{BlockRef, Epoch};
-use torus_metadata::{Command, Feed, Volume};
 
 pub use self::builder::Builder;
 pub use self::layout::{BlockLayout, page_ranges};
@@ -24,24 +23,10 @@ use crate::Error;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::forwarding::unmarked;
-use crate::record::{Envelope, Header, PAGE};
-use crate::retry::RETRY_DELAY;
-use crate::sweep::is_before;
+use crate::record::{Header, PAGE, StoredPage};
 
 /// A writer would wait for ever. A job reports the failure, and is tried again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A reader that waits for a block asks for it again after this many attempts.
-const WAITS_PER_REQUEST: u32 = 32;
-
-/// A page as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredPage {
-    /// Its place in the volume.
-    pub number: u64,
-    pub data: Bytes,
-    /// Only if it is encrypted.
-    pub envelope: Option<Envelope>,
-}
 
 impl StoredRun {
     /// Its pages, of which `data` has the bytes.
@@ -53,28 +38,6 @@ impl StoredRun {
         };
         Some(self.pages().zip(self.index_in(header)?..).map(page).collect())
     }
-}
-
-/// Whether a block may be missing because the volume is being filled.
-pub(crate) fn is_to_come(cluster: &Cluster, block: BlockRef) -> bool {
-    let is_reserved = |volume: &Volume| {
-        let Some(Feed::Filling { snapshot, .. }) = volume.feed else { return false };
-        volume.snapshots.iter().any(|it| it.id == snapshot && is_before(block, &it.head))
-    };
-    cluster.view.read().volume(block.volume, is_reserved) == Some(true)
-}
-
-/// Asks the peer that fills the volume for a page, and pauses. The reader has paused `waits` times before.
-pub(crate) async fn wait_for_page(cluster: &Cluster, page: u64, waits: u32) -> Result<(), Error> {
-    let volume = cluster.identity.volume;
-    if waits.is_multiple_of(WAITS_PER_REQUEST) {
-        cluster.execute(Command::WantPage { volume, page }).await?;
-        if waits > WAITS_PER_REQUEST {
-            tracing::warn!(%volume, "a read waits for data from outside of the cluster; see 'torusctl backup status'");
-        }
-    }
-    sleep(RETRY_DELAY.min(Duration::from_millis(2 + u64::from(waits)))).await;
-    Ok(())
 }
 
 /// Stores a block durably.

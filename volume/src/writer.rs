@@ -67,7 +67,6 @@ use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
 use self::event::Event;
 use crate::cluster::Cluster;
 use crate::format::{Present, Writing, wanted_format};
-use crate::garbage::short_length;
 use crate::groups::Groups;
 use crate::journal::Journal;
 use crate::log::{Identity, Log, WindowBlocks};
@@ -76,6 +75,7 @@ use crate::record::PAGE;
 use crate::recovery::Tail;
 use crate::request::{Info, Reply, Request};
 use crate::status::Status;
+use crate::table::short_length;
 use crate::{Error, Options};
 
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
@@ -400,7 +400,7 @@ impl Writer {
         if let (Error::WentBack, None, Some(journal)) =
             (&error, &self.stopped, &mut self.buffer.journal)
         {
-            journal.give_up(crate::open::new_writer());
+            journal.give_up(crate::journal::new_writer());
         }
         if matches!(self.stopped, None | Some(Error::ReadOnly)) {
             self.status.fail(error.clone());

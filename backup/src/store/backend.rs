@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
+use reqwest::Url;
 
 use super::object::SIZE_MAX;
 use crate::error::Cause;
@@ -86,4 +87,10 @@ pub(super) fn is_about_this_peer(error: &Cause) -> bool {
                 Some(io::ErrorKind::PermissionDenied | io::ErrorKind::TimedOut)
             )
     })
+}
+
+/// Operators can read addresses, so these must contain no secrets.
+pub(super) fn plain_url(text: &str) -> Option<Url> {
+    let is_plain = |url: &Url| url.password().or(url.query()).or(url.fragment()).is_none();
+    Url::parse(text).ok().filter(|url| text.len() <= 1024 && is_plain(url))
 }

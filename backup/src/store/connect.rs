@@ -1,9 +1,8 @@
 //! The kinds of stores, by their addresses.
 
 use object_store::path::Path;
-use reqwest::Url;
 
-use super::backend::Backend;
+use super::backend::{Backend, plain_url};
 use super::folder::Folder;
 use super::s3::S3;
 use super::sftp::Sftp;
@@ -40,10 +39,4 @@ pub(super) async fn connect(settings: &StoreSettings, secret: &Secret) -> Result
         _ => return Err(invalid()),
     };
     connected.map_err(|source| Error::Store { verb: "open", url: settings.url.clone(), source })
-}
-
-/// Operators can read addresses, so these must contain no secrets.
-pub(super) fn plain_url(text: &str) -> Option<Url> {
-    let is_plain = |url: &Url| url.password().or(url.query()).or(url.fragment()).is_none();
-    Url::parse(text).ok().filter(|url| text.len() <= 1024 && is_plain(url))
 }

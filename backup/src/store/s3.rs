@@ -14,8 +14,7 @@ use reqwest::Url;
 use tokio::sync::OnceCell;
 
 use self::api::Api;
-use super::backend::{Backend, REQUEST_TIMEOUT, read_version};
-use super::connect::plain_url;
+use super::backend::{Backend, REQUEST_TIMEOUT, plain_url, read_version};
 use crate::StoreSettings;
 use crate::error::Cause;
 

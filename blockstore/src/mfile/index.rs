@@ -11,10 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocks::{Blocks, Entry};
 use super::cells::{self, Cells};
-use super::piece_table::PieceEntry;
-use super::recover::Recovered;
-use super::slot::{SealEntry, SlotIndex};
+use super::slot::{PieceEntry, SealEntry, SlotIndex};
 use crate::{BlockRef, BlockState, Geometry, Seal};
+
+/// A block that was found when the store was opened.
+pub(super) struct Recovered {
+    pub(super) block: BlockRef,
+    pub(super) slot: SlotIndex,
+    pub(super) state: BlockState,
+    /// Whether the name may be wrong, because the seal entry does not confirm it.
+    pub(super) is_doubtful: bool,
+}
 
 /// A slot that was free.
 #[derive(Clone, Copy, Debug)]

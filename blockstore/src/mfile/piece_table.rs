@@ -20,7 +20,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::cells::{ENTRY_LEN, MAX_PIECES};
-use super::slot::SlotIndex;
+use super::slot::{PieceEntry, SlotIndex};
 use crate::disk::{Disk, DiskFile};
 use crate::field::{self, Field};
 use crate::{BlockRef, Error, PeerIdentity, Seal};
@@ -28,14 +28,6 @@ use crate::{BlockRef, Error, PeerIdentity, Seal};
 const DIRECTORY_LEN: usize = MAX_PIECES as usize * ENTRY_LEN;
 /// The file grows, and is read at a start, in steps of this many bytes.
 const STEP: usize = 256 << 10;
-
-/// What a cell holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PieceEntry {
-    pub(super) name: BlockRef,
-    pub(super) seal: Seal,
-    pub(super) crc: u32,
-}
 
 pub(super) struct PieceTable {
     disk: Arc<dyn Disk>,

@@ -4,8 +4,7 @@
 
 use super::Mfile;
 use super::index::FreeSlot;
-use super::piece_table::PieceEntry;
-use super::slot::SlotIndex;
+use super::slot::{PieceEntry, SlotIndex};
 use crate::store::checked_piece_size;
 use crate::{BlockRef, BlockStore, Error, Seal};
 

@@ -15,22 +15,13 @@ use std::collections::BTreeSet;
 use tracing::warn;
 
 use super::files::Files;
-use super::index::Index;
+use super::index::{Index, Recovered};
 use super::piece_table::{PieceTable, ReadAhead};
 use super::slot::{Found, SealEntry, SlotIndex, classify};
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;
 use crate::{BlockRef, BlockState, Error, Geometry};
-
-/// A block that was found.
-pub(super) struct Recovered {
-    pub(super) block: BlockRef,
-    pub(super) slot: SlotIndex,
-    pub(super) state: BlockState,
-    /// Whether the name may be wrong, because the seal entry does not confirm it.
-    pub(super) is_doubtful: bool,
-}
 
 /// What the tables say.
 pub(super) struct Content {

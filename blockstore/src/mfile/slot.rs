@@ -34,7 +34,6 @@
 //!
 //! [`BlockStore::may_hide_blocks`]: crate::BlockStore::may_hide_blocks
 
-use super::piece_table::PieceEntry;
 use crate::field::{array, u32_at};
 use crate::{BlockRef, Seal};
 
@@ -47,6 +46,14 @@ impl SlotIndex {
     pub(super) fn offset(self, len: usize) -> u64 {
         self.0 * len as u64
     }
+}
+
+/// What the cell of a piece holds. The [table of pieces](super::piece_table) stores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PieceEntry {
+    pub(super) name: BlockRef,
+    pub(super) seal: Seal,
+    pub(super) crc: u32,
 }
 
 /// The new entry of a slot in the seal table.

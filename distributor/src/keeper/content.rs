@@ -5,7 +5,7 @@ use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, Seal};
 
 use super::to_refusal;
 use crate::Refusal;
-use crate::protocol::BODY_EXTRA;
+use crate::protocol::{BODY_EXTRA, total_length};
 
 /// Reads `ranges` of an open or sealed copy and concatenates them. `None` if only the page cache may
 /// be used and something is not in it.
@@ -56,11 +56,6 @@ pub(super) fn check_readable(store: &dyn BlockStore, block: BlockRef) -> Result<
 
 fn has_piece(store: &dyn BlockStore, block: BlockRef) -> bool {
     block.parts().skip(1).any(|name| store.state(name).is_some())
-}
-
-/// The total length of the ranges.
-pub(crate) fn total_length<'a>(ranges: impl IntoIterator<Item = &'a ByteRange>) -> u64 {
-    ranges.into_iter().map(|range| u64::from(range.length)).sum()
 }
 
 /// Reads a whole copy for recovery and repair. It may be corrupt. If the block is missing but may

@@ -17,8 +17,7 @@ use torus_metadata::Volume;
 
 use super::Shared;
 use crate::hedge::{HEDGE_DELAY, Miss};
-use crate::keeper::total_length;
-use crate::protocol::LIST_MAX;
+use crate::protocol::{LIST_MAX, total_length};
 use crate::{Health, PeerError, Peers, Refusal, Request, Response};
 
 type Answer = BoxFuture<'static, (PeerId, Result<Bytes, PeerError>)>;

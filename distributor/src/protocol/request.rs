@@ -32,8 +32,7 @@ use torus_blockstore::{Append, BlockRef, ByteRange, Epoch, Payload, Seal, Volume
 use torus_metadata::RingVersion;
 
 use super::frame::{Body, Frame};
-use super::{LIST_MAX, PARTS_MAX};
-use crate::keeper::total_length;
+use super::{LIST_MAX, PARTS_MAX, total_length};
 
 /// Asks for the states of blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,68 +1,17 @@
-//! What a parked connection needs to find its volume again, and what it gets if it cannot go on.
+//! Gives a parked connection its volume again, or an export that refuses all requests if it cannot go on.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use minicbor::{Decode, Encode};
-use torus_blockstore::{Epoch, VolumeId};
-use torus_device::{Device, Position, Tenure};
+use torus_blockstore::VolumeId;
+use torus_device::Device;
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Extent, OpenError, ReadPiece};
 use torus_volume::OpenError as VolumeError;
 
 use super::VolumeExports;
 use crate::losses::User;
-
-/// The token of a parked connection. Later versions must be able to read it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Token {
-    /// What the client was told in its handshake.
-    #[n(0)]
-    size: u64,
-    #[n(1)]
-    volume: u64,
-    #[n(2)]
-    standing: Standing,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-enum Standing {
-    /// All its requests fail.
-    #[n(0)]
-    Outdated,
-    #[n(1)]
-    Writer(#[n(0)] Epoch),
-    #[n(2)]
-    HandedOver(#[n(0)] Epoch),
-    #[n(3)]
-    Snapshot(#[n(0)] u64),
-}
-
-impl Token {
-    pub(crate) fn new(device: &Device, size: u64) -> Self {
-        let standing = match device.position().map(|position| position.tenure) {
-            None => Standing::Outdated,
-            Some(Tenure::Writer(epoch)) => Standing::Writer(epoch),
-            Some(Tenure::HandedOver(epoch)) => Standing::HandedOver(epoch),
-            Some(Tenure::Snapshot { taken_ms }) => Standing::Snapshot(taken_ms),
-        };
-        Self { size, volume: device.id().get(), standing }
-    }
-
-    pub(crate) fn to_bytes(self) -> Vec<u8> {
-        minicbor::to_vec(self).unwrap_or_else(|_| unreachable!("a vector takes all bytes"))
-    }
-
-    fn position(self) -> Option<Position> {
-        let tenure = match self.standing {
-            Standing::Outdated => return None,
-            Standing::Writer(epoch) => Tenure::Writer(epoch),
-            Standing::HandedOver(epoch) => Tenure::HandedOver(epoch),
-            Standing::Snapshot(taken_ms) => Tenure::Snapshot { taken_ms },
-        };
-        Some(Position { volume: VolumeId::new(self.volume)?, tenure })
-    }
-}
+use crate::token::Token;
 
 impl VolumeExports {
     pub(super) async fn resume_export(
@@ -73,7 +22,7 @@ impl VolumeExports {
     ) -> Result<Arc<dyn Export>, OpenError> {
         let token: Token = minicbor::decode(token).map_err(|_| OpenError::Unknown)?;
         let outdated = Arc::new(Outdated {
-            token: Token { standing: Standing::Outdated, ..token },
+            token: token.outdated(),
             volume: VolumeId::new(token.volume).ok_or(OpenError::Unknown)?,
             user: User::new(self.losses.clone()),
         });
@@ -157,24 +106,5 @@ impl Export for Outdated {
 
     async fn close(&self) {
         self.user.end(self.volume);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn golden_bytes() {
-        for (standing, bytes) in [
-            (Standing::Outdated, &b"\x83\x05\x06\x82\x00\x80"[..]),
-            (Standing::Writer(Epoch(7)), b"\x83\x05\x06\x82\x01\x81\x07"),
-            (Standing::HandedOver(Epoch(7)), b"\x83\x05\x06\x82\x02\x81\x07"),
-            (Standing::Snapshot(7), b"\x83\x05\x06\x82\x03\x81\x07"),
-        ] {
-            let token = Token { size: 5, volume: 6, standing };
-            assert_eq!(token.to_bytes(), bytes);
-            assert_eq!(minicbor::decode::<Token>(bytes).unwrap(), token);
-        }
     }
 }

@@ -7,8 +7,7 @@ use parking_lot::RwLock;
 use prost::Message;
 
 use crate::config::LogId;
-use crate::divergence::Divergence;
-use crate::error::{DecodeError, Error};
+use crate::error::{DecodeError, Divergence, Error};
 use crate::options::Identity;
 use crate::storage::{Cause, Change, Records, Storage};
 use crate::wire::{self, proto};

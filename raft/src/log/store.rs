@@ -20,8 +20,7 @@ use super::database::{
 use super::tail::Tail;
 use super::writer::{Health, Op, Sink, Writer};
 use crate::config::{APPEND_SIZE_MAX, Entry, LogId, TypeConfig, Vote};
-use crate::divergence::Divergence;
-use crate::error::Error;
+use crate::error::{Divergence, Error};
 use crate::storage::{Blocking, Change, DiskLatency};
 use crate::wire::{self, proto, required};
 

@@ -14,7 +14,7 @@ use super::readmission::accept_loss;
 use crate::apply::Raft;
 use crate::config::Metrics;
 use crate::digest::{Digests, Verdict};
-use crate::divergence::Divergence;
+use crate::error::Divergence;
 use crate::log::LogStore;
 use crate::metrics::Watcher;
 use crate::status::{Leadership, is_joint};

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::apply::Raft;
 use crate::config::{LeaderId, Vote, heartbeat};
-use crate::divergence::Divergence;
+use crate::error::Divergence;
 use crate::log::LogStore;
 use crate::metrics::Watcher;
 use crate::transport::Fork;

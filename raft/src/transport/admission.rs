@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use openraft::RPCTypes;
 
 use super::connection::Connection;
-use super::link::{Link, Network};
+use super::link::{Fork, Link, Network};
 use crate::config::{LeaderId, LogId, Metrics, Vote};
 use crate::log::{Comparison, Excerpt};
 use crate::wire::proto;
@@ -19,14 +19,6 @@ use crate::wire::proto::response::Outcome;
 
 /// Time for the member to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A member that has committed entries which `leader` lacks, with the connection on which it has shown them.
-pub(crate) struct Fork {
-    pub(crate) link: Link,
-    pub(crate) leader: LeaderId,
-    /// The newest vote of the member.
-    pub(crate) vote: Option<Vote>,
-}
 
 impl Network {
     /// Compares another member's log with that of this node.

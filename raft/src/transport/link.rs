@@ -15,10 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use torus_dial::Dial;
 
-use super::admission::Fork;
 use super::confirmed::Confirmed;
 use super::connection::Connection;
-use crate::config::{TypeConfig, Vote};
+use crate::config::{LeaderId, TypeConfig, Vote};
 use crate::error::DecodeError;
 use crate::log::LogStore;
 use crate::options::Identity;
@@ -99,6 +98,14 @@ pub(crate) struct Link {
     pub(super) last_heartbeat: Option<Instant>,
     /// A connection attempt in progress.
     connecting: Option<AbortOnDropHandle<io::Result<Connection>>>,
+}
+
+/// A member that has committed entries which `leader` lacks, with the connection on which it has shown them.
+pub(crate) struct Fork {
+    pub(crate) link: Link,
+    pub(crate) leader: LeaderId,
+    /// The newest vote of the member.
+    pub(crate) vote: Option<Vote>,
 }
 
 impl Link {

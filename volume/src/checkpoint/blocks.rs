@@ -3,12 +3,9 @@
 use futures::future::OptionFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
-use torus_metadata::Forwarding;
 
 use super::ObjectRef;
 use super::inode_store::{INodeStore, LoadError, inode_block};
-use crate::block_bits::BlockBits;
-use crate::forwarding::{manifest_block, marked};
 use crate::table::blocks_of_part;
 
 /// Parts that are read at the same time.
@@ -47,23 +44,6 @@ impl INodeStore {
             blocks_of_inode(*name, inode.length, self.pool.block_size()).for_each(&mut found);
         }
         Ok(())
-    }
-
-    /// Passes all blocks of these forwardings to `found`. Returns their sources, which nothing needs any more, although
-    /// tables and earlier forwardings name them.
-    pub(crate) async fn forwarded(
-        &self,
-        volume: VolumeId,
-        forwardings: &[Forwarding],
-        mut found: impl FnMut(BlockRef),
-    ) -> Result<BlockBits, LoadError> {
-        let mut sources = BlockBits::default();
-        for Forwarding { id, map, length, .. } in forwardings {
-            sources.add_groups(self.manifest(volume, *id, *length).await?.sources.groups());
-            found(manifest_block(volume, *id));
-            self.blocks(marked(volume, *map), volume, |_| true, &mut found).await?;
-        }
-        Ok(sources)
     }
 }
 

@@ -12,8 +12,8 @@ use crate::cluster::Cluster;
 use crate::format::may_be_compressed;
 use crate::forwarding::{Manifest, marked, target, unmarked};
 use crate::map::SharedMap;
+use crate::moment::Moment;
 use crate::record::PAGE;
-use crate::sweep::Moment;
 use crate::table::BlockTable;
 
 /// A map that has every needed page of the blocks between the snapshot before it and itself.

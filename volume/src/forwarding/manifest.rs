@@ -111,6 +111,23 @@ impl INodeStore {
             avoid.push(peer);
         }
     }
+
+    /// Passes all blocks of these forwardings to `found`. Returns their sources, which nothing needs any more, although
+    /// tables and earlier forwardings name them.
+    pub(crate) async fn forwarded(
+        &self,
+        volume: VolumeId,
+        forwardings: &[Forwarding],
+        mut found: impl FnMut(BlockRef),
+    ) -> Result<BlockBits, LoadError> {
+        let mut sources = BlockBits::default();
+        for Forwarding { id, map, length, .. } in forwardings {
+            sources.add_groups(self.manifest(volume, *id, *length).await?.sources.groups());
+            found(manifest_block(volume, *id));
+            self.blocks(marked(volume, *map), volume, |_| true, &mut found).await?;
+        }
+        Ok(sources)
+    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 
 use super::{Batch, Overlay};
-use crate::compression::{Compressor, FRAME_PAGES, FRAMES_PER_STEP, Frame};
-use crate::record::{PAGE, max_header};
+use crate::compression::{Compressor, FRAMES_PER_STEP};
+use crate::record::{FRAME_PAGES, Frame, PAGE, max_header};
 
 /// What is left of a block.
 #[derive(Clone, Copy, Debug)]

@@ -9,51 +9,8 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
 use torus_metadata::{Head, LogPosition, Snapshot, SnapshotId};
 
 use crate::forwarding::{keeper_of, marked, unmarked};
+use crate::moment::Moment;
 use crate::planted::{InjectedBug, is_planted};
-
-/// When a snapshot was taken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
-    pub(crate) id: SnapshotId,
-    pub(crate) position: LogPosition,
-    /// Its checkpoint, or 0 if that is a parent's.
-    pub(crate) inode: INodeIndex,
-    pub(crate) lineage: u64,
-}
-
-impl Moment {
-    pub(crate) fn new(volume: VolumeId, id: SnapshotId, head: &Head, lineage: u64) -> Self {
-        let inode = if head.volume == volume { head.inode } else { INodeIndex(0) };
-        Self { id, position: head.position, inode, lineage }
-    }
-
-    pub(crate) fn of(volume: VolumeId, snapshot: &Snapshot) -> Self {
-        Self::new(volume, snapshot.id, &snapshot.head, snapshot.lineage)
-    }
-
-    /// Whether the content of a block of the volume is older. Only then may the snapshot need it.
-    pub(crate) fn follows(&self, block: BlockRef) -> bool {
-        let LogPosition { inode, block: index, .. } = self.position;
-        match (unmarked(block), block.kind) {
-            (Some(_), _) => keeper_of(block).is_some_and(|keeper| keeper <= self.id),
-            (None, BlockKind::Data | BlockKind::Piece(_)) => {
-                (block.inode, block.index) < (inode, index)
-            }
-            (None, BlockKind::INode) => block.inode < inode || block.inode <= self.inode,
-        }
-    }
-
-    /// Whether a later map of this lineage descends from the snapshot.
-    pub(crate) fn continues_in(&self, lineage: u64) -> bool {
-        (self.lineage > 0 && self.lineage == lineage) || is_planted(InjectedBug::Lineage)
-    }
-}
-
-/// Whether a block of the log or of a checkpoint was written before the checkpoint of this head. Later blocks belong to the
-/// log after it, to later checkpoints, or to a later writer.
-pub(crate) fn is_before(block: BlockRef, head: &Head) -> bool {
-    unmarked(block).is_none() && Moment::new(block.volume, SnapshotId(0), head, 0).follows(block)
-}
 
 /// The positions of the snapshots whose tables decide whether these blocks are needed.
 pub(super) fn keepers(

@@ -7,14 +7,14 @@ use std::ops::Range;
 use torus_blockstore::{BlockIndex, Epoch, INodeRef, VolumeId};
 use torus_metadata::{Followed, Head, LogPosition, VolumeFormat};
 
-use super::{Packer, StoredPage};
+use super::Packer;
 use crate::adoption::{Adoption, Need};
 use crate::cluster::Cluster;
 use crate::forwarding::marked;
 use crate::garbage::{GarbageLimit, Survey};
 use crate::log::Identity;
 use crate::map::Map;
-use crate::record::{ExtentKind, PAGE};
+use crate::record::{ExtentKind, PAGE, StoredPage};
 use crate::sweep::sweep_now;
 use crate::table::Entry;
 use crate::writer::read_whole;

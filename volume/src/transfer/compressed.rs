@@ -4,11 +4,11 @@ use bytes::{Bytes, BytesMut};
 use torus_blockstore::{BlockRef, Epoch};
 
 use super::Packer;
-use crate::compression::{FRAME_PAGES, Frame, frames_of};
+use crate::compression::frames_of;
 use crate::log::encode;
 use crate::overlay::{Overlay, Room, Untried};
 use crate::position::Position;
-use crate::record::{Place, RecordExtent};
+use crate::record::{FRAME_PAGES, Frame, Place, RecordExtent};
 
 /// A block that takes more records.
 pub(super) struct PartialBlock {

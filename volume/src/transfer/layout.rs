@@ -8,13 +8,12 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use torus_blockstore::{BlockRef, Epoch};
 
-use super::StoredPage;
 use crate::Error;
 use crate::extent::StoredRun;
 use crate::position::{Form, Position};
 use crate::record::{
-    ENVELOPE_TAGS, ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, Place, RecordExtent, encode_header,
-    header_length, max_header,
+    ENVELOPE_TAGS, ExtentKind, MAX_EXTENTS, MAX_PAGES, PAGE, Place, RecordExtent, StoredPage,
+    encode_header, header_length, max_header,
 };
 
 /// Joins pages that follow each other.

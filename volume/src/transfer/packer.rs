@@ -6,14 +6,14 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeRef, Seal};
 use torus_metadata::Volume;
 
 use super::compressed::PartialBlock;
-use super::{BlockLayout, StoredPage, store};
+use super::{BlockLayout, store};
 use crate::Error;
 use crate::checkpoint::{LoadError, MAX_REWRITE};
 use crate::cluster::Cluster;
 use crate::log::Identity;
 use crate::map::Map;
 use crate::position::Position;
-use crate::record::RecordExtent;
+use crate::record::{RecordExtent, StoredPage};
 
 /// Blocks that are stored at the same time.
 const STORES: usize = 8;

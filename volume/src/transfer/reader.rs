@@ -5,11 +5,11 @@ use std::ops::Range;
 use torus_blockstore::{BlockRef, ByteRange};
 use torus_metadata::{Snapshot, Volume as Metadata};
 
-use super::{BlockLayout, StoredPage, page_ranges, store};
+use super::{BlockLayout, page_ranges, store};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::read::read_stored;
-use crate::record::PAGE;
+use crate::record::{PAGE, StoredPage};
 use crate::snapshot::open_found;
 use crate::{Change, Error, OpenError, Options, Services, Volume, changes};
 

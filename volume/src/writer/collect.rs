@@ -22,11 +22,12 @@ use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
-use crate::garbage::{GarbageLimit, MERGED_AT_ONCE, Survey, has_excess_garbage, spare_garbage};
+use crate::garbage::{GarbageLimit, Survey, has_excess_garbage, spare_garbage};
+use crate::moment::Moment;
 use crate::record::{ExtentKind, Header};
 use crate::recovery::whole_records;
 use crate::status::Status;
-use crate::sweep::Moment;
+use crate::table::MERGED_AT_ONCE;
 
 /// Concurrent victims while clients are busy, and while they are idle or space is short.
 const VICTIMS_WHEN_BUSY: usize = 1;

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 
 use super::Writer;
-use crate::compression::{Compressor, FRAME_PAGES, Frame, frames_of};
+use crate::compression::{Compressor, frames_of};
 use crate::extent::StoredRun;
 use crate::overlay::{Overlay, Untried};
 use crate::planted::{InjectedBug, is_planted};
-use crate::record::PAGE;
+use crate::record::{FRAME_PAGES, Frame, PAGE};
 
 /// The most outdated frames that one step makes again. The pages of further ones are stored plain.
 const REPEATED_MAX: usize = 16;

@@ -23,9 +23,10 @@ use crate::Error;
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{Dead, blocks_of_inode};
 use crate::forwarding::unmarked;
+use crate::moment::Moment;
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
-use crate::sweep::{DELETED_AT_ONCE, Kept, Moment, Scope, Sweep, Swept, open_from};
+use crate::sweep::{DELETED_AT_ONCE, Kept, Scope, Sweep, Swept, open_from};
 
 /// Delay before a sweep is repeated that failed or missed peers, in ticks (fifteen seconds).
 const RETRY_TICKS: u32 = 3;

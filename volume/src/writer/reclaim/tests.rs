@@ -7,7 +7,7 @@ use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, VolumeId};
 use torus_metadata::LogPosition;
 
 use super::*;
-use crate::sweep::is_before;
+use crate::moment::is_before;
 
 fn volume() -> VolumeId {
     VolumeId::new(1).unwrap()
