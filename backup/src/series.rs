@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `backup-NUMBER` | a [`Manifest`] |
 //! | `hold-JOB` | the root of a backup that is being restored |
-//! | `state` | [`State`]; the last name in a list |
+//! | `state` | [`SeriesState`]; the last name in a list |
 //!
 //! Any cluster may delete at any time, without a lock:
 //!
@@ -37,7 +37,7 @@ const NOTE: &str = "segment-";
 
 /// Only the cluster that makes the backups writes it.
 #[derive(PartialEq, Eq, Encode, Decode)]
-struct State {
+struct SeriesState {
     /// Backups with lower numbers have ended.
     #[n(0)]
     open_from: u64,
@@ -172,7 +172,7 @@ impl Folder<'_> {
 
     /// Whether a backup with this number or a higher one has begun.
     pub(crate) async fn has_reached(self, number: u64) -> Result<bool> {
-        let state = match self.store.get::<State>(&self.index("state")).await {
+        let state = match self.store.get::<SeriesState>(&self.index("state")).await {
             // The next backup replaces it.
             Err(error) if error.is_damage() => None,
             state => state?,
@@ -189,14 +189,14 @@ impl Folder<'_> {
             None => Ok(None),
         };
         let base = find().await?;
-        self.store.put(&self.index("state"), &State { open_from: number, base }).await?;
+        self.store.put(&self.index("state"), &SeriesState { open_from: number, base }).await?;
         Ok(base.and(find().await?))
     }
 
     pub(crate) async fn end(self, manifest: &Manifest) -> Result<()> {
         self.store.put(&self.manifest_name(manifest.number), manifest).await?;
         self.store
-            .put(&self.index("state"), &State { open_from: manifest.number + 1, base: None })
+            .put(&self.index("state"), &SeriesState { open_from: manifest.number + 1, base: None })
             .await?;
         self.store.check_label().await
     }
@@ -252,7 +252,7 @@ impl Folder<'_> {
     /// The roots that are needed, and the number from which on all objects are.
     async fn roots(self) -> Result<(BTreeSet<ObjectId>, u64)> {
         let name = self.index("state");
-        let state: State =
+        let state: SeriesState =
             self.store.get(&name).await?.ok_or_else(|| Error::Damaged { name: name.clone() })?;
         let mut roots: BTreeSet<_> =
             self.backups().await?.iter().map(|it| it.root).chain(state.base).collect();

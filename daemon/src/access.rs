@@ -50,7 +50,7 @@ const RECORD_ATTEMPTS: u32 = 60;
 
 /// What a daemon does about its credentials when it starts.
 #[derive(Debug, PartialEq, Eq)]
-enum Plan {
+enum CredentialsPlan {
     /// Connections are in plain text.
     Plain,
     /// Use the authority in the data directory.
@@ -74,30 +74,32 @@ struct Situation {
     joins: bool,
 }
 
-fn plan(situation: Situation) -> Result<Plan, &'static str> {
+fn plan(situation: Situation) -> Result<CredentialsPlan, &'static str> {
     let Situation { is_insecure, is_member, known, token, joins } = situation;
     match (is_insecure, is_member, known, token) {
         (true, true, Some(_), _) => {
             Err("the cluster of this data directory is secure; start without --insecure")
         }
-        (true, ..) => Ok(Plan::Plain),
+        (true, ..) => Ok(CredentialsPlan::Plain),
         (false, true, None, _) => {
             Err("this data directory has no authority.pem: if its cluster is insecure, start with \
                  --insecure, else copy the file from another peer")
         }
-        (false, true, Some(_), _) => Ok(Plan::Keep),
-        (false, false, Some(known), Some(token)) if known == token.authority => Ok(Plan::Keep),
+        (false, true, Some(_), _) => Ok(CredentialsPlan::Keep),
+        (false, false, Some(known), Some(token)) if known == token.authority => {
+            Ok(CredentialsPlan::Keep)
+        }
         (false, false, _, Some(_)) if !joins => {
             Err("--token needs the address of a daemon of the cluster: add --join HOST:PORT")
         }
-        (false, false, _, Some(token)) => Ok(Plan::Ask(token)),
-        (false, false, Some(_), None) => Ok(Plan::Keep),
+        (false, false, _, Some(token)) => Ok(CredentialsPlan::Ask(token)),
+        (false, false, Some(_), None) => Ok(CredentialsPlan::Keep),
         (false, false, None, None) if joins => Err(
             "a daemon needs a token to join: run 'torusctl token create' on a host of the cluster, and \
              pass it with --token or --token-file; if the cluster was started with --insecure, use that \
              instead",
         ),
-        (false, false, None, None) => Ok(Plan::Found),
+        (false, false, None, None) => Ok(CredentialsPlan::Found),
     }
 }
 
@@ -125,15 +127,15 @@ pub(crate) async fn establish(
         joins: !options.join.is_empty(),
     };
     let authorities = match (plan(situation).map_err(Failure::usage)?, known) {
-        (Plan::Plain, _) => {
+        (CredentialsPlan::Plain, _) => {
             secure_process(Security::Plain);
             if !is_member {
                 credentials::check_plain(options.join.iter().map(Address::as_str)).await?;
             }
             return Ok(None);
         }
-        (Plan::Keep, Some(known)) => known,
-        (Plan::Ask(token), _) => {
+        (CredentialsPlan::Keep, Some(known)) => known,
+        (CredentialsPlan::Ask(token), _) => {
             let key = join(&options.join, token).await?;
             let authorities = Authority::from_key_pem(&key)?;
             // Of a cluster that was never created.
@@ -141,7 +143,7 @@ pub(crate) async fn establish(
             secret_file::write(&path, &key)?;
             authorities
         }
-        (Plan::Found | Plan::Keep, _) => {
+        (CredentialsPlan::Found | CredentialsPlan::Keep, _) => {
             let authority = Authority::generate()?;
             let token = JoinToken::generate(authority.fingerprint());
             secret_file::write(&identity.dir().join(TOKEN_FILE), &format!("{token}\n"))?;

@@ -61,7 +61,7 @@ impl Opener {
         };
         let volume = Arc::new(volume);
         let gate = Gate::new(&volume, self.services.view.clone(), opener.options.meter.clone());
-        let (sender, state) = watch::channel(State::Open(Arc::clone(&volume)));
+        let (sender, state) = watch::channel(Holding::Open(Arc::clone(&volume)));
         let closing = CancellationToken::new();
         let is_needed = watch::Sender::new(false);
         let signals =
@@ -136,7 +136,7 @@ impl Opener {
         }
     }
 
-    /// Opens a volume that has failed, if its users can go on. Otherwise returns the content of [`State::Lost`].
+    /// Opens a volume that has failed, if its users can go on. Otherwise returns the content of [`Holding::Lost`].
     async fn open_again(
         &self,
         name: &str,
@@ -199,7 +199,7 @@ pub fn is_transient(error: &OpenError) -> bool {
 }
 
 #[derive(Clone)]
-enum State {
+enum Holding {
     /// It may have failed, and is replaced if it can be opened again.
     Open(Arc<Volume>),
     /// It was handed to another client, in this epoch.
@@ -211,7 +211,7 @@ enum State {
 /// An open volume. It is closed in the background if it is dropped.
 pub(crate) struct ReopeningVolume {
     pub(crate) gate: Gate,
-    state: watch::Receiver<State>,
+    state: watch::Receiver<Holding>,
     /// Whether a request waits while it is handed over.
     is_needed: watch::Sender<bool>,
     /// The metadata of a shared volume.
@@ -228,8 +228,8 @@ impl ReopeningVolume {
     /// The open volume; `None` if it was handed over, or if its users cannot go on.
     pub(crate) fn volume(&self) -> Option<Arc<Volume>> {
         match &*self.state.borrow() {
-            State::Open(volume) => Some(Arc::clone(volume)),
-            State::HandedOver(_) | State::Lost(_) => None,
+            Holding::Open(volume) => Some(Arc::clone(volume)),
+            Holding::HandedOver(_) | Holding::Lost(_) => None,
         }
     }
 
@@ -238,9 +238,9 @@ impl ReopeningVolume {
         let mut state = self.state.clone();
         loop {
             match &*state.borrow_and_update() {
-                State::Open(volume) => return Some(Arc::clone(volume)),
-                State::HandedOver(_) => self.is_needed.send_replace(true),
-                State::Lost(_) => return None,
+                Holding::Open(volume) => return Some(Arc::clone(volume)),
+                Holding::HandedOver(_) => self.is_needed.send_replace(true),
+                Holding::Lost(_) => return None,
             };
             state.changed().await.ok()?;
         }
@@ -248,12 +248,13 @@ impl ReopeningVolume {
 
     /// Whether its users cannot go on.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*self.state.borrow(), State::Lost(_))
+        matches!(*self.state.borrow(), Holding::Lost(_))
     }
 
     /// Waits until it has no [tenure](Self::tenure).
     pub(crate) async fn taken(&self) {
-        if self.state.clone().wait_for(|state| matches!(state, State::Lost(None))).await.is_err() {
+        if self.state.clone().wait_for(|state| matches!(state, Holding::Lost(None))).await.is_err()
+        {
             std::future::pending().await
         }
     }
@@ -261,12 +262,12 @@ impl ReopeningVolume {
     /// `None` if its users cannot go on in any process.
     pub(crate) fn tenure(&self) -> Option<Tenure> {
         match &*self.state.borrow() {
-            State::Open(volume) => Some(match volume.taken_ms() {
+            Holding::Open(volume) => Some(match volume.taken_ms() {
                 Some(taken_ms) => Tenure::Snapshot { taken_ms },
                 None => Tenure::Writer(volume.epoch()),
             }),
-            State::HandedOver(epoch) => Some(Tenure::HandedOver(*epoch)),
-            State::Lost(tenure) => *tenure,
+            Holding::HandedOver(epoch) => Some(Tenure::HandedOver(*epoch)),
+            Holding::Lost(tenure) => *tenure,
         }
     }
 
@@ -299,8 +300,7 @@ impl ReopeningVolume {
             if result.is_ok() || !volume.has_failed() {
                 return result;
             }
-            let is_replaced =
-                |state: &State| !matches!(state, State::Open(open) if Arc::ptr_eq(open, &volume));
+            let is_replaced = |state: &Holding| !matches!(state, Holding::Open(open) if Arc::ptr_eq(open, &volume));
             // It ends without another volume when this one is closed.
             if self.state.clone().wait_for(is_replaced).await.is_err() {
                 return result;
@@ -321,7 +321,7 @@ impl ReopeningVolume {
 
 /// What [`keep`] and the users of the volume tell each other.
 struct Signals {
-    state: watch::Sender<State>,
+    state: watch::Sender<Holding>,
     is_needed: watch::Sender<bool>,
     closing: CancellationToken,
 }
@@ -359,7 +359,7 @@ async fn keep(
     loop {
         let handed_over = async {
             handover::wanted(view, volume.id()).await;
-            state.send_replace(State::HandedOver(volume.epoch()));
+            state.send_replace(Holding::HandedOver(volume.epoch()));
             // Each request in flight has a reference.
             while Arc::strong_count(&volume) > 1 {
                 sleep(DRAIN_INTERVAL).await;
@@ -385,7 +385,7 @@ async fn keep(
         let again = match again {
             Ok(again) => again,
             Err(tenure) => {
-                state.send_replace(State::Lost(tenure));
+                state.send_replace(Holding::Lost(tenure));
                 return closed;
             }
         };
@@ -393,7 +393,7 @@ async fn keep(
             tracing::info!(volume = name, "opened again; its users go on");
         }
         volume = Arc::new(again);
-        state.send_replace(State::Open(Arc::clone(&volume)));
+        state.send_replace(Holding::Open(Arc::clone(&volume)));
         is_needed.send_replace(false);
     }
 }

@@ -90,7 +90,7 @@ pub(crate) enum Close {
 }
 
 #[derive(Debug)]
-enum State {
+enum Phase {
     ClientFlags,
     Header,
     Data { option: u32, length: u32 },
@@ -120,7 +120,7 @@ pub(crate) enum Encryption {
 /// The state of a handshake.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    state: State,
+    state: Phase,
     encryption: Encryption,
     input: BytesMut,
     bytes: u64,
@@ -135,7 +135,7 @@ impl Handshake {
     pub(crate) fn new(encryption: Encryption, out: &mut BytesMut) -> Self {
         option::greeting(out);
         Self {
-            state: State::ClientFlags,
+            state: Phase::ClientFlags,
             encryption,
             input: BytesMut::new(),
             bytes: 0,
@@ -149,7 +149,7 @@ impl Handshake {
     /// sent it.
     pub(crate) fn secured(self) -> Self {
         Self {
-            state: State::Header,
+            state: Phase::Header,
             encryption: Encryption::On,
             input: BytesMut::new(),
             bytes: 0,
@@ -173,15 +173,15 @@ impl Handshake {
     pub(crate) fn step(&mut self, out: &mut BytesMut) -> Step {
         loop {
             let progress = match self.state {
-                State::ClientFlags => self.client_flags(),
-                State::Header => self.header(out),
-                State::Data { option, length } => self.data(option, length, out),
-                State::Skip { left } => self.skip(left),
-                State::Asking(_) | State::Over => Some(Step::Receive),
+                Phase::ClientFlags => self.client_flags(),
+                Phase::Header => self.header(out),
+                Phase::Data { option, length } => self.data(option, length, out),
+                Phase::Skip { left } => self.skip(left),
+                Phase::Asking(_) | Phase::Over => Some(Step::Receive),
             };
             if let Some(step) = progress {
                 if matches!(step, Step::Close(_) | Step::Agreed(_) | Step::StartTls) {
-                    self.state = State::Over;
+                    self.state = Phase::Over;
                 }
                 return step;
             }
@@ -195,7 +195,7 @@ impl Handshake {
             return Some(Step::Close(Close::ClientFlags(flags)));
         }
         self.no_zeroes = flags & option::CLIENT_NO_ZEROES != 0;
-        self.state = State::Header;
+        self.state = Phase::Header;
         None
     }
 
@@ -210,12 +210,12 @@ impl Handshake {
             return Some(Step::Close(Close::TooMuch));
         }
         self.state = if length <= MAX_OPTION {
-            State::Data { option, length }
+            Phase::Data { option, length }
         } else if option == option::OPT_EXPORT_NAME {
             return Some(Step::Close(Close::BadName));
         } else {
             option::reply(out, option, Reply::TooBig, b"the option is too long");
-            State::Skip { left: length }
+            Phase::Skip { left: length }
         };
         None
     }
@@ -224,7 +224,7 @@ impl Handshake {
         let skipped = left.min(u32::try_from(self.input.len()).unwrap_or(u32::MAX));
         self.input.advance(skipped as usize);
         let left = left - skipped;
-        self.state = if left == 0 { State::Header } else { State::Skip { left } };
+        self.state = if left == 0 { Phase::Header } else { Phase::Skip { left } };
         (left > 0).then_some(Step::Receive)
     }
 
@@ -234,7 +234,7 @@ impl Handshake {
             return Some(Step::Receive);
         }
         let data = self.input.split_to(length).freeze();
-        self.state = State::Header;
+        self.state = Phase::Header;
         self.option(option, &data, out)
     }
 
@@ -340,7 +340,7 @@ impl Handshake {
     }
 
     fn await_answer(&mut self, pending: PendingOption, question: Question) -> Step {
-        self.state = State::Asking(pending);
+        self.state = Phase::Asking(pending);
         Step::Ask(question)
     }
 
@@ -350,7 +350,7 @@ impl Handshake {
     ///
     /// If the result does not match the question.
     pub(crate) fn answer(&mut self, answer: Answer, out: &mut BytesMut) -> Step {
-        let State::Asking(pending) = std::mem::replace(&mut self.state, State::Header) else {
+        let Phase::Asking(pending) = std::mem::replace(&mut self.state, Phase::Header) else {
             unreachable!("no question was asked for {answer:?}")
         };
         let step = match (pending, answer) {
@@ -391,7 +391,7 @@ impl Handshake {
         };
         match step {
             Some(step) => {
-                self.state = State::Over;
+                self.state = Phase::Over;
                 step
             }
             None => self.step(out),

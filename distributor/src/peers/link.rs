@@ -28,14 +28,14 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_QUEUED: usize = 1024;
 
 pub(super) struct Link {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LinkState>>,
     /// Whether the last connection stayed on this host.
     is_on_this_host: Arc<AtomicBool>,
     address: watch::Sender<String>,
     _task: AbortOnDropHandle<()>,
 }
 
-enum State {
+enum LinkState {
     /// The first attempt to connect is in progress. Requests are queued.
     Connecting(Vec<(Request, Reply)>),
     Up(Arc<Connection>),
@@ -46,7 +46,7 @@ enum State {
 /// The task that connects and reconnects.
 struct Connector {
     target: Target,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LinkState>>,
     is_on_this_host: Arc<AtomicBool>,
     /// `None` if another link reports whether the peer is up.
     health: Option<Arc<watch::Sender<HealthMap>>>,
@@ -60,7 +60,7 @@ impl Link {
         address: String,
         health: Option<Arc<watch::Sender<HealthMap>>>,
     ) -> Self {
-        let state = Arc::new(Mutex::new(State::Connecting(Vec::new())));
+        let state = Arc::new(Mutex::new(LinkState::Connecting(Vec::new())));
         let (sender, address) = watch::channel(address);
         let is_on_this_host = Arc::default();
         let connector = Connector {
@@ -90,8 +90,8 @@ impl Link {
     /// The space usage of the peer. `None` if it is down.
     pub(super) fn usage(&self) -> Option<Usage> {
         match &*self.state.lock() {
-            State::Up(connection) => connection.usage(),
-            State::Connecting(_) | State::Down(_) => None,
+            LinkState::Up(connection) => connection.usage(),
+            LinkState::Connecting(_) | LinkState::Down(_) => None,
         }
     }
 
@@ -100,16 +100,18 @@ impl Link {
     }
 
     pub(super) fn is_up(&self) -> bool {
-        matches!(&*self.state.lock(), State::Up(_))
+        matches!(&*self.state.lock(), LinkState::Up(_))
     }
 
     pub(super) fn send(&self, request: Request, reply: Reply) {
         let mut state = self.state.lock();
         match &mut *state {
-            State::Connecting(queue) if queue.len() < MAX_QUEUED => queue.push((request, reply)),
-            State::Connecting(_) => fail(reply, PeerError::NoReply),
-            State::Down(error) => fail(reply, error.clone()),
-            State::Up(connection) => {
+            LinkState::Connecting(queue) if queue.len() < MAX_QUEUED => {
+                queue.push((request, reply))
+            }
+            LinkState::Connecting(_) => fail(reply, PeerError::NoReply),
+            LinkState::Down(error) => fail(reply, error.clone()),
+            LinkState::Up(connection) => {
                 let connection = Arc::clone(connection);
                 drop(state);
                 connection.send(request, reply);
@@ -120,7 +122,7 @@ impl Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        *self.state.lock() = State::Down(PeerError::NoReply);
+        *self.state.lock() = LinkState::Down(PeerError::NoReply);
     }
 }
 
@@ -189,9 +191,9 @@ impl Connector {
     /// Sends the queued requests before any later ones, and marks the peer as up.
     fn set_up(&self, connection: &Arc<Connection>) {
         let mut state = self.state.lock();
-        let before = std::mem::replace(&mut *state, State::Up(Arc::clone(connection)));
-        let was_down = matches!(before, State::Down(_));
-        if let State::Connecting(queue) = before {
+        let before = std::mem::replace(&mut *state, LinkState::Up(Arc::clone(connection)));
+        let was_down = matches!(before, LinkState::Down(_));
+        if let LinkState::Connecting(queue) = before {
             for (request, reply) in queue {
                 connection.send(request, reply);
             }
@@ -205,17 +207,17 @@ impl Connector {
 
     /// Marks the peer as down and fails its requests. Returns whether it was up.
     fn set_down(&self, error: PeerError) -> bool {
-        let before = std::mem::replace(&mut *self.state.lock(), State::Down(error.clone()));
+        let before = std::mem::replace(&mut *self.state.lock(), LinkState::Down(error.clone()));
         self.set_health(Health::Down);
         match before {
-            State::Connecting(queue) => {
+            LinkState::Connecting(queue) => {
                 queue.into_iter().for_each(|(_, reply)| fail(reply, error.clone()));
             }
-            State::Up(connection) => {
+            LinkState::Up(connection) => {
                 connection.close();
                 return true;
             }
-            State::Down(_) => {}
+            LinkState::Down(_) => {}
         }
         false
     }

@@ -38,14 +38,14 @@ pub(crate) struct LogStore(Arc<Shared>);
 
 struct Shared {
     database: Arc<Database>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Content>>,
     writer: Writer,
     blocking: Blocking,
     diverged: SetOnce<Divergence>,
 }
 
 /// What the log contains once all queued writes are done.
-struct State {
+struct Content {
     tail: Tail,
     /// Index of the first entry. Meaningless while the log is empty: `last` is `purged` then.
     first: u64,
@@ -64,7 +64,7 @@ struct State {
     landmarks: Vec<LogId>,
 }
 
-impl State {
+impl Content {
     fn load(database: &Database) -> io::Result<Self> {
         database.with(|open| {
             let vote = message::<proto::Vote>(open, VOTE)?.map(Into::into);
@@ -110,7 +110,7 @@ impl LogStore {
         database: Arc<Database>,
         latency: Option<Arc<dyn DiskLatency>>,
     ) -> Result<Self, Error> {
-        let state = State::load(&database).map_err(|source| database.unreadable(source))?;
+        let state = Content::load(&database).map_err(|source| database.unreadable(source))?;
         let state = Arc::new(Mutex::new(state));
         let sink = Batches { database: database.clone(), state: state.clone() };
         let blocking = if latency.is_some() { Blocking::Inline } else { Blocking::Threads };
@@ -303,7 +303,7 @@ impl LogStore {
 /// Writes batches to the database.
 struct Batches {
     database: Arc<Database>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Content>>,
 }
 
 impl Sink for Batches {

@@ -103,7 +103,7 @@ impl Link {
             connection,
             in_flight,
             delayed,
-            state: State::Open,
+            state: Phase::Open,
         };
         stream::unfold(appends, |mut appends| async {
             appends.next().await.map(|it| (it, appends))
@@ -149,11 +149,11 @@ struct AppendStream<'n, S> {
     in_flight: VecDeque<InFlight>,
     /// A request without entries, and until when it waits for one with entries.
     delayed: Option<(Request, Instant)>,
-    state: State,
+    state: Phase,
 }
 
 #[derive(PartialEq, Eq)]
-enum State {
+enum Phase {
     Open,
     /// There are no more requests, but responses are still expected.
     Draining,
@@ -170,7 +170,7 @@ enum Step {
 
 impl<S: Stream<Item = Request> + Send + Unpin> AppendStream<'_, S> {
     async fn next(&mut self) -> Option<AppendResult> {
-        while self.state != State::Closed {
+        while self.state != Phase::Closed {
             let result = match self.step().await {
                 Step::Response(response) => match self.in_flight.pop_front() {
                     Some(request) => Some(self.on_response(&request, response)),
@@ -198,18 +198,18 @@ impl<S: Stream<Item = Request> + Send + Unpin> AppendStream<'_, S> {
                     self.send(request).await.err().map(Err)
                 }
                 Step::Request(None) => {
-                    self.state = State::Draining;
+                    self.state = Phase::Draining;
                     self.send_delayed().await.err().map(Err)
                 }
                 Step::DelayOver => self.send_delayed().await.err().map(Err),
             };
-            let is_done = self.state == State::Draining && self.in_flight.is_empty();
+            let is_done = self.state == Phase::Draining && self.in_flight.is_empty();
             if is_done || matches!(result, Some(Err(_))) {
-                self.state = State::Closed;
+                self.state = Phase::Closed;
             }
             // A connection with a pending response is not kept: the next request would receive that
             // response.
-            if self.state == State::Closed && self.in_flight.is_empty() {
+            if self.state == Phase::Closed && self.in_flight.is_empty() {
                 self.link.connection = self.connection.take();
             }
             if result.is_some() {
@@ -220,7 +220,7 @@ impl<S: Stream<Item = Request> + Send + Unpin> AppendStream<'_, S> {
     }
 
     async fn step(&mut self) -> Step {
-        let may_send = self.state == State::Open
+        let may_send = self.state == Phase::Open
             && self.in_flight.len() < IN_FLIGHT_MAX
             && !self.in_flight.iter().any(|request| request.has_entries);
         let due = self.in_flight.front().map(|request| request.deadline);
@@ -247,7 +247,7 @@ impl<S: Stream<Item = Request> + Send + Unpin> AppendStream<'_, S> {
         let response = self.link.appended(self.link.outcome(response)?, request)?;
         let appended = response.into_stream_result(request.previous, request.last);
         if !matches!(&appended, Ok(matched) if *matched == request.last) {
-            self.state = State::Closed;
+            self.state = Phase::Closed;
         }
         Ok(appended)
     }

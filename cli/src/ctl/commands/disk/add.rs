@@ -40,7 +40,7 @@ enum Step {
 }
 
 /// The daemon of a new disk.
-pub(super) struct Plan<'a> {
+pub(super) struct NewDaemon<'a> {
     host: &'a Host,
     session: &'a Session,
     dir: &'a Path,
@@ -60,13 +60,13 @@ pub(super) async fn run(
     dir: &Path,
     new: &NewDisk,
 ) -> Result<Report, Failure> {
-    let plan = Plan::new(host, session, dir, new, None).await?;
+    let plan = NewDaemon::new(host, session, dir, new, None).await?;
     plan.start().await?;
     plan.add_peer().await?;
     Ok(plan.report().await?.into())
 }
 
-impl<'a> Plan<'a> {
+impl<'a> NewDaemon<'a> {
     /// Checks everything, and changes nothing. The daemon takes over the service of `failed`.
     pub(super) async fn new(
         host: &'a Host,

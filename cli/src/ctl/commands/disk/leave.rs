@@ -10,7 +10,7 @@ use torus_client::{Code, Failure};
 use torus_metadata::NodeId;
 
 use super::access::Session;
-use super::add::Plan;
+use super::add::NewDaemon;
 use super::host::{Disk, Host};
 use super::list;
 use super::records::DiskChange;
@@ -54,7 +54,7 @@ pub(super) async fn replace(
             ),
         ));
     }
-    let plan = Plan::new(host, session, dir, new, None).await?;
+    let plan = NewDaemon::new(host, session, dir, new, None).await?;
     plan.start().await?;
     let new = PeerName::Address(plan.address.clone());
     leave::replace(&session.cluster, &name_of(peer)?, &new, loss.into(), &Progress::idle()).await?;
@@ -73,7 +73,7 @@ async fn replace_failed(
     new: &NewDisk,
     loss: Loss,
 ) -> Result<Report, Failure> {
-    let plan = Plan::new(host, session, dir, new, Some(old)).await?;
+    let plan = NewDaemon::new(host, session, dir, new, Some(old)).await?;
     remove_peer(session, old, loss).await?;
     let mut to_do = check_forgotten(session, old, false).await?;
     // The new disk was added before, and has a service already.
