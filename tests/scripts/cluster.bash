@@ -1,5 +1,6 @@
+# shellcheck shell=bash
 # Three daemons on loopback for the scripts that source this. `address N` is the address of daemon N, and TORUS_CLUSTER
-# is set.
+# is set. A script with other addresses or several clusters defines its own `address` or `founder`.
 
 . "$(dirname "${BASH_SOURCE[0]}")/processes.bash"
 PATH=${TORUS_BIN_DIR:?names the folder of the binaries; make sets it}:$PATH
@@ -8,13 +9,16 @@ command -v torusd torusctl torusblk >/dev/null || fail "no binaries in $TORUS_BI
 for n in 1 2 3 4 5; do ports[n]=$(free_port) http_ports[n]=$(free_port); done
 http() { echo "127.0.0.1:${http_ports[$1]}"; }
 address() { echo "127.0.0.1:${ports[$1]}"; }
+founder() { echo 1; } # N: the daemon whose cluster daemon N joins
 TORUS_CLUSTER=$(address 1),$(address 2),$(address 3)
 export TORUS_CLUSTER XDG_CONFIG_HOME="$folder/config"
 
 # Sets `command` to the command line of daemon N.
 daemon() { # N SIZE
+  local founder
+  founder=$(founder "$1")
   command=(torusd --data-dir "$folder/torus$1" --size "$2" --peer-address "$(address "$1")")
-  [ "$1" = 1 ] || command+=(--join "$(address 1)" --token-file "$folder/torus1/join-token")
+  [ "$1" = "$founder" ] || command+=(--join "$(address "$founder")" --token-file "$folder/torus$founder/join-token")
 }
 
 # Starts daemon N and waits until it answers.

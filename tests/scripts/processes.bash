@@ -1,5 +1,6 @@
+# shellcheck shell=bash
 # Starts and ends processes for the script that sources this. None of them outlives the script. `folder` is a temporary
-# folder for the script.
+# folder for the script. The script fails if a log there reports a panic.
 
 PATH=$PATH:/usr/sbin:/sbin
 folder=$(mktemp -d "${TMPDIR:-/tmp}/torus.XXXXXX")
@@ -11,7 +12,7 @@ trap 'exit 143' TERM HUP
 fail() { echo "FAILED: $*" >&2; exit 1; }
 
 finish() { # STATUS: ends all processes; after a failure prints the end of every log first
-  local name log
+  local name log panics
   if [ "$1" != 0 ]; then
     for log in "$folder"/*.log; do
       [ ! -s "$log" ] || { echo "---- ${log##*/}"; tail -n 30 "$log"; } >&2
@@ -19,7 +20,9 @@ finish() { # STATUS: ends all processes; after a failure prints the end of every
   fi
   for name in "${!pids[@]}"; do kill -9 "${pids[$name]}" 2>/dev/null || true; done
   wait 2>/dev/null || true
+  panics=$(grep -aHs -A 1 panicked "$folder"/*.log || true)
   rm -rf "$folder"
+  [ -z "$panics" ] || fail "a program has panicked: $panics"
 }
 
 # Repeats COMMAND until it succeeds, at most for SECONDS.
