@@ -8,14 +8,37 @@ CARGO_FLAGS := --release --locked --workspace
 
 TEST := RUSTC_WRAPPER=$(CURDIR)/tests/scripts/rustc-for-tests cargo test $(CARGO_FLAGS)
 
-.PHONY: build demo lint check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores test-upgrade \
-	test-api test-libvirt test-proxmox test-from-ceph \
-	test-csi test-kubernetes test-package test-package-guests bench metadata-load many-blocks aging-model soak-metadata simulate simulate-selftest \
+.PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
+	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
+	test-low-memory bench metadata-load many-blocks aging-model soak-metadata simulate simulate-codes simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
 
 build:
 	@tests/setup build
 	cargo build --release --locked -p torus-cli
+
+help:
+	@echo 'make build          builds the programs in $(TORUS_BIN_DIR)'
+	@echo 'make demo           shows the main use case on three daemons'
+	@echo 'make package        builds a Debian package and a tar archive'
+	@echo
+	@echo 'make check          before a commit: the linters and the unit tests'
+	@echo 'make test-quick     one or two system tests for each topic'
+	@echo '.ci/run             before a merge, as root: about an hour'
+	@echo 'make release-check  before a release, as root: all other tests, for several hours'
+	@echo
+	@echo 'CONTRIBUTING.md lists the other targets.'
+
+# .ci/tiers.txt says which targets .ci/run and this one run. With SHORT=1, some run only the part that each merge needs.
+release-check:
+	@.ci/release-check $(ONLY)
+
+check-%: .ci/%
+	@tests/setup $(CHECK_SETUP)
+	@$<
+
+check-fuzz: CHECK_SETUP = build
+check-notices: CHECK_SETUP = package
 
 demo: build
 	@tests/setup demo
@@ -37,7 +60,7 @@ test-quick: build
 	@tests/scripts/quick $(CARGO_FLAGS)
 
 test-hosts: build
-	@tests/setup test
+	@tests/setup test root
 	@tests/scripts/hosts
 
 test-docs: package
@@ -50,22 +73,34 @@ test-fresh:
 
 test-kernel: build
 	@tests/setup test-kernel
+ifndef SHORT
 	@tests/kernel/run -- tests/kernel/selftest
+endif
 	@tests/kernel/run -- tests/kernel/walk-through
+ifndef SHORT
 	@tests/kernel/run --timeout 600 -- tests/kernel/restarts
 	@tests/kernel/run -- tests/kernel/full
 	@tests/kernel/run -- tests/kernel/repeats
 	@tests/kernel/run -- tests/kernel/scratch
 	@tests/kernel/run --timeout 600 -- tests/kernel/continuing
+endif
+
+test-low-memory: build
+	@tests/setup root test-kernel
+	@tests/kernel/memory
 
 test-monitoring: build
 	@tests/setup test-monitoring
 	@tests/scripts/alerts
 	@tests/scripts/page
 
-test-api test-proxmox: test-%: build
-	@tests/setup $@
-	@tests/$*/run
+test-api: build
+	@tests/setup test-api
+	@tests/api/run $(if $(SHORT),--short)
+
+test-proxmox: build
+	@tests/setup test-proxmox
+	@tests/proxmox/run
 
 test-libvirt test-from-ceph: test-%: build
 	@tests/setup $@
@@ -73,17 +108,30 @@ test-libvirt test-from-ceph: test-%: build
 
 test-stores: build
 	@tests/setup test-stores
-	@tests/scripts/stores
+	@tests/scripts/stores $(if $(SHORT),--short)
+ifndef SHORT
 	@tests/scripts/stores-minio
 	@tests/scripts/stores-ransom
+endif
 
-# The last release, and the one before it. OLD=folder uses the programs in that folder instead of building them.
-RELEASED := 642fb0d
-RELEASED_BEFORE := ea92ea9
+LAST_RELEASE = $(word 1,$(shell packaging/released))
+RELEASE_BEFORE = $(word 2,$(shell packaging/released))
+# $(call BUILD_OLD,COMMIT) sets $old to the folder of that commit's programs. OLD=folder takes those instead of building them.
+BUILD_OLD = old=$(or $(OLD),$$(bench/binaries-of --for-tests $(1)))
+
 test-upgrade: build
 	@tests/setup test
-	@tests/scripts/upgrade $(or $(OLD),$$(bench/binaries-of $(RELEASED)))
-	@$(if $(OLD),,tests/scripts/upgrade $$(bench/binaries-of $(RELEASED_BEFORE)))
+	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/scripts/upgrade "$$old" $(if $(SHORT),--short)
+ifeq ($(SHORT)$(OLD),)
+	@$(call BUILD_OLD,$(RELEASE_BEFORE)) && tests/scripts/upgrade "$$old"
+endif
+
+# Each release runs these scripts once.
+test-golden: build
+	@tests/setup test
+	@rm -f $(CARGO_TARGET_DIR)/golden*.tar.gz
+	@tests/golden/make $(CARGO_TARGET_DIR)/golden.tar.gz
+	@tests/golden/make-coded $(CARGO_TARGET_DIR)/golden-coded.tar.gz
 
 test-csi: build
 	@tests/setup test-csi
@@ -95,7 +143,7 @@ test-kubernetes: test-csi image
 	@tests/kubernetes/sanity nbd
 	@tests/kubernetes/faults
 	@tests/kubernetes/daemons
-	@RELEASED=$(RELEASED) tests/kubernetes/second-day $(or $(OLD),$$(bench/binaries-of $(RELEASED)))
+	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/kubernetes/second-day "$$old" $(LAST_RELEASE)
 
 # `make bench NAME=threads` and `make bench-threads` run bench/threads. Each script begins with what it measures.
 NAME := compare
@@ -147,37 +195,40 @@ aging-model: build
 RUN = cargo build $(CARGO_FLAGS) --bin $(1) $(2) && $(TORUS_BIN_DIR)/$(1)
 SEEDS ?= 1000
 FROM ?= 1
+BATCH = $(if $(SEED),--seed $(SEED),--from $(FROM) $(if $(MINUTES),--minutes $(MINUTES),--seeds $(SEEDS)))
 
 soak-metadata: build
 	@tests/setup soak-metadata
-	$(call RUN,soak-metadata) --minutes $(or $(MINUTES),30) --from $(or $(SEED),1)
+	$(call RUN,soak-metadata) --minutes $(or $(MINUTES),30) --from $(or $(SEED),$(FROM))
 
-simulate:
+simulate: MINUTES ?= 1000000
+simulate simulate-metadata simulate-features:
 	@tests/setup build
-	$(call RUN,simulate) --minutes 1000000
+	$(call RUN,$@) $(BATCH)
+
+# Most seeds from 1000000000 on have erasure codes (tests/simulation/volumes/src/swarm.rs).
+simulate-codes:
+	@tests/setup build
+	$(call RUN,simulate) --from $$((1000000000 + $(FROM))) --minutes $(or $(MINUTES),1000000)
 
 simulate-selftest:
 	@tests/setup build
 	$(call RUN,simulate,--features torus-simulate/planted) --mutate all --seeds 10000
 
-simulate-metadata:
-	@tests/setup build
-	$(call RUN,simulate-metadata) $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --from $(FROM))
-
 simulate-metadata-selftest:
 	@tests/setup build
 	$(call RUN,simulate-metadata,--features torus-simulate-metadata/planted) --mutate all
 
-simulate-features:
-	@tests/setup build
-	$(call RUN,simulate-features) $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --from $(FROM))
-
 RUNS ?= 10000000
+FUZZED = $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
+# The targets share MINUTES. For libFuzzer, a time of 0 is no limit.
 fuzz:
+	@tests/setup build
 	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
-	for target in first_message nbd data metadata records; do \
-		cargo fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -runs=$(RUNS) -rss_limit_mb=512 || exit; \
+	for target in $(FUZZED); do \
+		cargo fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -runs=$(RUNS) -rss_limit_mb=512 \
+			-max_total_time=$$(($(or $(MINUTES),0) * 60 / $(words $(FUZZED)))) || exit; \
 	done
 
 package: build
@@ -192,10 +243,10 @@ test-package: package
 	@tests/setup test-package
 	@tests/scripts/package $(CARGO_TARGET_DIR)/package/torus_*.deb
 
-# Version 0.2.0 is the last one that cannot pass its connections on. OLD=folder uses its programs instead of building them.
+# Version 0.2.0 is the last one that cannot pass its connections on.
 test-package-guests: package
 	@tests/setup test-libvirt
-	@tests/scripts/package-guests $(CARGO_TARGET_DIR)/package/torus_*.deb $(or $(OLD),$$(bench/binaries-of 642fb0d))
+	@$(call BUILD_OLD,$(shell packaging/released 0.2.0)) && tests/scripts/package-guests $(CARGO_TARGET_DIR)/package/torus_*.deb "$$old"
 
 lint:
 	@tests/setup build lint

@@ -2,8 +2,6 @@
 # Nothing listens on the network of this host, and no image is downloaded: the sidecars are built from their Go modules.
 
 . "$(dirname "${BASH_SOURCE[0]}")/../scripts/processes.bash"
-[ "$(id -u)" = 0 ] || fail "run it as root"
-for program in go micromamba; do command -v $program >/dev/null || fail "install $program"; done
 cache=${CARGO_TARGET_DIR:?make sets it}/kubernetes
 [ -x "$cache/tools/bin/helm" ] || micromamba create -q -y -p "$cache/tools" -c conda-forge \
   kubernetes-{server,node,client}=1.34 kubernetes-helm etcd cni-plugins >&2

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # SeaweedFS as an S3 server with the bucket `torus`, for the scripts that source this instead of cluster.bash. They need root,
 # and run in namespaces of their own, which have only loopback.
 
@@ -5,8 +6,7 @@ if [ -z "${TORUS_SERVERS:-}" ]; then
   export TORUS_SERVERS=${CARGO_TARGET_DIR:?make sets it}/servers
   # Debian has no S3 server, and its SSH server would start as a service.
   if [ ! -x "$TORUS_SERVERS/bin/mc" ]; then
-    command -v micromamba >/dev/null || { echo "install micromamba: SeaweedFS and MinIO come from conda-forge" >&2; exit 1; }
-    micromamba create -q -y -p "$TORUS_SERVERS" -c conda-forge seaweedfs minio-server minio-client openssh >&2
+    micromamba create -q -y -p "$TORUS_SERVERS" --override-channels -c conda-forge seaweedfs minio-server minio-client openssh >&2
   fi
   exec unshare --net --mount "$0" "$@"
 fi
