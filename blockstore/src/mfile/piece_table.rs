@@ -23,7 +23,7 @@ use super::cells::{ENTRY_LEN, MAX_PIECES};
 use super::slot::{PieceEntry, SlotIndex};
 use crate::disk::{Disk, DiskFile};
 use crate::field::{self, Field};
-use crate::{BlockRef, Error, PeerIdentity, Seal};
+use crate::{Error, PeerIdentity};
 
 const DIRECTORY_LEN: usize = MAX_PIECES as usize * ENTRY_LEN;
 /// The file grows, and is read at a start, in steps of this many bytes.
@@ -175,6 +175,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
+    use crate::{BlockRef, Seal};
 
     #[test]
     fn golden_entry_that_no_flipped_byte_passes() {

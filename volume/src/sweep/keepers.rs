@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
-use torus_metadata::{Head, LogPosition, Snapshot, SnapshotId};
+use torus_metadata::SnapshotId;
 
-use crate::forwarding::{keeper_of, marked, unmarked};
+use crate::forwarding::marked;
 use crate::moment::Moment;
-use crate::planted::{InjectedBug, is_planted};
 
 /// The positions of the snapshots whose tables decide whether these blocks are needed.
 pub(super) fn keepers(
@@ -92,6 +91,8 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
+    use torus_metadata::LogPosition;
+
     use super::*;
     use crate::forwarding::target;
 
