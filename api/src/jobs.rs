@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -17,7 +18,6 @@ use torus_client::{Code, Failure};
 use torus_metadata::Table;
 use uuid::Uuid;
 
-use crate::operation::{Call, Work};
 use crate::reply::{Error, Reply};
 
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -130,12 +130,17 @@ impl Jobs {
         Ok(false)
     }
 
-    pub(crate) async fn run(&self, id: Uuid, call: &Call, work: Work) -> Reply {
+    pub(crate) async fn run(
+        &self,
+        id: Uuid,
+        progress: &Mutex<Option<String>>,
+        work: impl Future<Output = Reply>,
+    ) -> Reply {
         let key = self.key(id);
         let save = async |reply: Option<&Reply>| {
             let change = |it: &mut Record| {
                 (it.updated_ms, it.progress, it.reply) =
-                    (now_ms(), call.progress.lock().clone(), reply.cloned())
+                    (now_ms(), progress.lock().clone(), reply.cloned())
             };
             self.tables.update(&key, change).await
         };

@@ -150,7 +150,9 @@ impl Server {
         let reply = if call.jobs.begin(id, &record).await? {
             self.prune_now_and_then(Rc::clone(&call));
             let running =
-                spawn_local(async move { (call.jobs.run(id, &call, work).await, permit).0 });
+                spawn_local(
+                    async move { (call.jobs.run(id, &call.progress, work).await, permit).0 },
+                );
             timeout(patience, running).await.ok().transpose()?
         } else {
             wait_for(patience, async || {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use torus_metadata::VolumeSetting;
 
-use crate::claims::CLAIM;
 use crate::names;
 
+/// The label with the name, or with its first part.
+pub(crate) const CLAIM: &str = "claim";
 /// Only a part of this length has another after it.
 const PART: usize = names::LABEL_MAX;
 const LENGTH_MAX: usize = 253;

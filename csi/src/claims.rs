@@ -13,11 +13,11 @@ use torus_dial::{Duty, Name};
 use torus_metadata::{Command, Feed, Queries, Refusal, Tenancy, Volume, VolumeSetting};
 use uuid::Uuid;
 
+use crate::claim_name::{self, CLAIM};
 use crate::wire::capability::Kind;
-use crate::{DRIVER, FileSystem, Handles, Sharing, TICKET, Usage, claim_name, wire};
+use crate::{DRIVER, FileSystem, Handles, Sharing, TICKET, Usage, wire};
 
 pub(crate) const NAMESPACE: &str = "namespace";
-pub(crate) const CLAIM: &str = "claim";
 /// `block`, or the file system if the class names one.
 const TYPE: &str = "csi-type";
 const ACCESS: &str = "csi-access";
