@@ -6,7 +6,7 @@ use crate::block_bits::BlockBits;
 use crate::forwarding::Manifest;
 use crate::record::PAGE;
 
-/// A compaction begins when this part of the blocks is garbage, and leaves at most that part. `make aging-model` compares
+/// A compaction begins when this part of the blocks is garbage, and leaves at most that part. `docs/decisions/aging.md` compares
 /// other choices.
 const BEGIN: (u64, u64) = (1, 5);
 const END: (u64, u64) = (1, 8);
