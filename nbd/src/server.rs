@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc::UnboundedSender;
@@ -103,7 +104,18 @@ impl Server {
     }
 
     /// Like [`serve`](Self::serve), and continues the connections that a former server has [parked](ServerOptions::parking).
-    pub async fn serve_parked(
+    pub fn serve_parked(
+        listener: Listener,
+        parked: Vec<Parked>,
+        exports: Arc<dyn Exports>,
+        shutdown: CancellationToken,
+        options: ServerOptions,
+    ) -> BoxFuture<'static, ()> {
+        // An `async fn` would be compiled in the crate of each caller, and the data path with it.
+        Box::pin(Self::accept_all(listener, parked, exports, shutdown, options))
+    }
+
+    async fn accept_all(
         listener: Listener,
         parked: Vec<Parked>,
         exports: Arc<dyn Exports>,

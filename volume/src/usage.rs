@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use torus_blockstore::{BlockRef, Epoch};
 use torus_metadata::{Head, Snapshot, SnapshotId, Volume, Window};
 
@@ -169,23 +170,27 @@ fn data_blocks(volume: &Volume, head: &Head, totals: &Totals, block_size: u64) -
 ///
 /// # Errors
 /// A checkpoint cannot be read.
-pub async fn needed_blocks(
-    services: &Services,
-    volume: &Volume,
-) -> Result<BTreeSet<BlockRef>, LoadError> {
-    let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-    let snapshots = volume.snapshots.iter().map(|snapshot| (&snapshot.head, snapshot.keeps_data()));
-    let (mut needed, mut read) = (BlockBits::default(), BTreeSet::new());
-    for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
-        let is_wanted = |part| keeps_data && read.insert(part);
-        inodes
-            .blocks(head.inode_ref(), volume.id, is_wanted, |block| _ = needed.insert(block))
+pub fn needed_blocks<'a>(
+    services: &'a Services,
+    volume: &'a Volume,
+) -> BoxFuture<'a, Result<BTreeSet<BlockRef>, LoadError>> {
+    // An `async fn` would be compiled again in the crate of each caller.
+    Box::pin(async move {
+        let inodes = INodeStore { pool: Arc::clone(&services.pool) };
+        let snapshots =
+            volume.snapshots.iter().map(|snapshot| (&snapshot.head, snapshot.keeps_data()));
+        let (mut needed, mut read) = (BlockBits::default(), BTreeSet::new());
+        for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
+            let is_wanted = |part| keeps_data && read.insert(part);
+            inodes
+                .blocks(head.inode_ref(), volume.id, is_wanted, |block| _ = needed.insert(block))
+                .await?;
+        }
+        let sources = inodes
+            .forwarded(volume.id, &volume.compaction.forwardings, |block| _ = needed.insert(block))
             .await?;
-    }
-    let sources = inodes
-        .forwarded(volume.id, &volume.compaction.forwardings, |block| _ = needed.insert(block))
-        .await?;
-    Ok(needed.iter().filter(|block| !sources.contains(*block)).collect())
+        Ok(needed.iter().filter(|block| !sources.contains(*block)).collect())
+    })
 }
 
 /// Whether [`snapshot_usage`] takes more than about half a second. Then peers record its result from time to time.
@@ -212,50 +217,56 @@ pub fn recorded_usage(volume: &Volume, block_size: u32) -> Option<SnapshotUsage>
 ///
 /// # Errors
 /// A checkpoint cannot be read.
-pub async fn snapshot_usage(
-    services: &Services,
-    volume: &Volume,
-) -> Result<SnapshotUsage, LoadError> {
-    let Some(head) = volume.head.as_ref().filter(|_| !volume.snapshots.is_empty()) else {
-        return Ok(SnapshotUsage::default());
-    };
-    let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-    let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
-    inodes.blocks(head.inode_ref(), volume.id, |_| true, |block| _ = needed.insert(block)).await?;
-    let of_head = needed.len();
-    let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
-    for snapshot @ Snapshot { id, head, .. } in &volume.snapshots {
-        // After the second time, the blocks of a part are known to be shared.
-        let is_wanted = |part| {
-            snapshot.keeps_data()
-                && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2
+pub fn snapshot_usage<'a>(
+    services: &'a Services,
+    volume: &'a Volume,
+) -> BoxFuture<'a, Result<SnapshotUsage, LoadError>> {
+    // An `async fn` would be compiled again in the crate of each caller.
+    Box::pin(async move {
+        let Some(head) = volume.head.as_ref().filter(|_| !volume.snapshots.is_empty()) else {
+            return Ok(SnapshotUsage::default());
         };
-        let mut first = BlockBits::default();
-        let found = |block| {
-            _ = if needed.insert(block) { first.insert(block) } else { shared.insert(block) }
-        };
-        inodes.blocks(head.inode_ref(), volume.id, is_wanted, found).await?;
-        firsts.push((*id, first));
-    }
-    let found = |block| {
-        if !needed.insert(block) {
-            shared.insert(block);
+        let inodes = INodeStore { pool: Arc::clone(&services.pool) };
+        let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
+        inodes
+            .blocks(head.inode_ref(), volume.id, |_| true, |block| _ = needed.insert(block))
+            .await?;
+        let of_head = needed.len();
+        let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
+        for snapshot @ Snapshot { id, head, .. } in &volume.snapshots {
+            // After the second time, the blocks of a part are known to be shared.
+            let is_wanted = |part| {
+                snapshot.keeps_data()
+                    && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2
+            };
+            let mut first = BlockBits::default();
+            let found = |block| {
+                _ = if needed.insert(block) { first.insert(block) } else { shared.insert(block) }
+            };
+            inodes.blocks(head.inode_ref(), volume.id, is_wanted, found).await?;
+            firsts.push((*id, first));
         }
-    };
-    let sources = inodes.forwarded(volume.id, &volume.compaction.forwardings, found).await?;
-    let block_size = u64::from(services.pool.block_size());
-    let totals = compacted_totals(services, volume, head, inodes.root(head).await?.totals).await?;
-    let of_head =
-        of_head.saturating_sub(totals.own_blocks - data_blocks(volume, head, &totals, block_size));
-    let all =
-        (needed.iter().filter(|it| !sources.contains(*it)).count() as u64).saturating_sub(of_head);
-    let own = |first: BlockBits| {
-        first.iter().filter(|it| !shared.contains(*it) && !sources.contains(*it)).count() as u64
-            * block_size
-    };
-    Ok(SnapshotUsage {
-        all: all * block_size,
-        own: firsts.into_iter().map(|(id, first)| (id, own(first))).collect(),
+        let found = |block| {
+            if !needed.insert(block) {
+                shared.insert(block);
+            }
+        };
+        let sources = inodes.forwarded(volume.id, &volume.compaction.forwardings, found).await?;
+        let block_size = u64::from(services.pool.block_size());
+        let totals =
+            compacted_totals(services, volume, head, inodes.root(head).await?.totals).await?;
+        let of_head = of_head
+            .saturating_sub(totals.own_blocks - data_blocks(volume, head, &totals, block_size));
+        let all = (needed.iter().filter(|it| !sources.contains(*it)).count() as u64)
+            .saturating_sub(of_head);
+        let own = |first: BlockBits| {
+            first.iter().filter(|it| !shared.contains(*it) && !sources.contains(*it)).count() as u64
+                * block_size
+        };
+        Ok(SnapshotUsage {
+            all: all * block_size,
+            own: firsts.into_iter().map(|(id, first)| (id, own(first))).collect(),
+        })
     })
 }
 
