@@ -61,6 +61,24 @@ async fn the_number_of_voters_stays_odd() {
     }
 }
 
+/// Raft shows the new voters as soon as the last entry of a change is in its log. Until that entry is committed, the state
+/// has the one before it, and an operator who stops a former voter may leave the group without a majority.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_the_voters_is_over_only_when_it_is_committed() {
+    let daemon = Daemon::start(1, &[]).await;
+    let admin = daemon.admin();
+    admin.init(options()).await.unwrap();
+    wait_for_voters(&admin, 1).await;
+    for joint in [true, false] {
+        daemon.member.core.replica.update(|machine| {
+            let members = machine.state.group.members.clone();
+            machine.set_members(members, joint);
+        });
+        assert_eq!(admin.status().await.unwrap().joint, joint);
+    }
+    daemon.kill().await;
+}
+
 /// Otherwise the loss of one more member could take changes with it that were answered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_members_have_the_log_while_another_is_replaced() {

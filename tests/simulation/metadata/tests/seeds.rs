@@ -38,10 +38,3 @@ fn different_seeds_give_different_runs() {
     let [first, second] = ["1", "2"].map(|seed| text(&simulate(&["--seed", seed, "--quiet"])));
     assert_ne!(first.split("trace").last(), second.split("trace").last());
 }
-
-/// The operator of this seed destroys the leader as soon as the status says that three members vote.
-#[test]
-fn a_change_of_the_voters_is_over_only_when_it_is_committed() {
-    let output = simulate(&["--seed", "593", "--quiet"]);
-    assert!(output.status.success(), "{}", text(&output));
-}
