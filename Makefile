@@ -10,7 +10,7 @@ TEST := RUSTC_WRAPPER=$(CURDIR)/tests/scripts/rustc-for-tests cargo test $(CARGO
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-low-memory bench metadata-load many-blocks aging-model soak-metadata simulate simulate-codes simulate-selftest \
+	test-low-memory bench metadata-load many-blocks soak-metadata simulate simulate-codes simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
 
 build:
@@ -187,9 +187,6 @@ bench-aged: many-blocks
 
 metadata-load many-blocks: build
 	cargo build $(CARGO_FLAGS) --bin $@
-
-aging-model: build
-	$(call RUN,$@)
 
 # $(call RUN,PROGRAM) builds with the features of the whole workspace, so that it shares all crates with `make test`.
 RUN = cargo build $(CARGO_FLAGS) --bin $(1) $(2) && $(TORUS_BIN_DIR)/$(1)
