@@ -6,8 +6,6 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
 # One profile and one set of flags everywhere: RocksDB is compiled once.
 CARGO_FLAGS := --release --locked --workspace
 
-TEST := RUSTC_WRAPPER=$(CURDIR)/tests/scripts/rustc-for-tests cargo test $(CARGO_FLAGS)
-
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
 	test-low-memory bench metadata-load many-blocks soak-metadata simulate simulate-codes simulate-selftest \
@@ -49,15 +47,15 @@ HAS_ROOT = $(shell unshare --mount --net mount -t tmpfs torus-test /mnt 2>/dev/n
 
 test: build
 	@tests/setup test
-	$(TEST) $(if $(HAS_ROOT),-- --include-ignored)
+	tests/scripts/nextest run $(if $(HAS_ROOT),--run-ignored all)
 	@$(if $(HAS_ROOT),tests/scripts/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
 
 check: lint
-	$(TEST) --lib --bins
+	tests/scripts/nextest run --lib --bins
 
 test-quick: build
 	@tests/setup test
-	@tests/scripts/quick $(CARGO_FLAGS)
+	@tests/scripts/quick
 
 test-hosts: build
 	@tests/setup test root

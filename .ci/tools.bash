@@ -9,13 +9,16 @@ cannot_run() { # REASON
   exit 77
 }
 
-# Puts PROGRAM on the PATH. With micromamba, it installs that version from conda-forge in the target folder. Otherwise it uses
-# the installed program.
-need() { # PROGRAM PACKAGE=VERSION WHAT-IT-CHECKS
+# Whether PROGRAM is on the PATH. With micromamba, it first installs that version from conda-forge in the target folder.
+have() { # PROGRAM PACKAGE=VERSION
   local prefix=$CARGO_TARGET_DIR/tools/${2/=/-}
   if [ ! -x "$prefix/bin/$1" ] && command -v micromamba >/dev/null; then
     micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$2" >&2
   fi
   PATH=$prefix/bin:$PATH
-  command -v "$1" >/dev/null || cannot_run "$3 were not checked; install micromamba or $1"
+  command -v "$1" >/dev/null
+}
+
+need() { # PROGRAM PACKAGE=VERSION WHAT-IT-CHECKS
+  have "$1" "$2" || cannot_run "$3 were not checked; install micromamba or $1"
 }
