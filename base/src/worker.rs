@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use self::control::Control;
 pub use self::control::{WorkerHandle, Workers};
 pub use self::run::Run;
+use self::state::State;
 pub use self::state::{Setback, WorkerStatus};
 use crate::{Backoff, catch_panic};
 
@@ -49,7 +50,7 @@ impl Workers {
             let mut pause = None;
             loop {
                 let waited = catch_panic(wait_for_turn(&mut worker, control, pause)).await;
-                let Some(mut run) = Run::begin(control) else { continue };
+                let mut run = begin(&mut worker, control).await;
                 let work = async {
                     waited?;
                     assert!(!control.must_panic, "a test has asked for this");
@@ -77,14 +78,21 @@ async fn wait_for_turn(worker: &mut impl Worker, control: &Control, pause: Optio
             }
             None => worker.wait().await,
         }
-        if control.read(|state| state.is_paused) {
-            worker.hold();
-            control.until(|state| !state.is_paused).await;
-        }
     };
     tokio::select! {
         biased;
         () = control.until(|state| !state.requests.is_empty()) => {}
         () = due => {}
+    }
+}
+
+/// Begins a run as soon as the worker is not paused, or one is requested.
+async fn begin<'a>(worker: &mut impl Worker, control: &'a Control) -> Run<'a> {
+    loop {
+        if let Some(run) = Run::begin(control) {
+            return run;
+        }
+        worker.hold();
+        control.until(State::may_run).await;
     }
 }

@@ -64,13 +64,13 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// `None` if the worker was paused a moment ago.
+    /// `None` if the worker is paused.
     pub(super) fn begin(control: &'a Control) -> Option<Self> {
         control.change(|state| {
-            let requests = std::mem::take(&mut state.requests);
-            if state.is_paused && requests.is_empty() {
+            if !state.may_run() {
                 return None;
             }
+            let requests = std::mem::take(&mut state.requests);
             (state.is_running, state.must_stop) = (true, false);
             Some(Self { control, requests, subjects: BTreeSet::new() })
         })

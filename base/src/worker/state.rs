@@ -117,6 +117,10 @@ pub(super) struct State {
 }
 
 impl State {
+    pub(super) fn may_run(&self) -> bool {
+        !self.is_paused || !self.requests.is_empty()
+    }
+
     /// Remembers a setback. Logs it if it begins a streak, or makes it a problem.
     pub(super) fn note(&mut self, worker: &str, subject: Subject, last: Setback, pause: Duration) {
         let now = Instant::now();

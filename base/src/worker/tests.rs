@@ -91,13 +91,14 @@ async fn a_panic_is_a_problem_at_once_and_stops_no_worker() {
     workers.inject_panic("bad".to_owned());
     let [bad, good] =
         ["bad", "good"].map(|name| workers.drive(Scripted(name, async |_: &mut Run<'_>| Ok(()))));
+    let look = async {
+        sleep(11 * SECOND).await;
+        workers.statuses().into_iter().map(|it| (it.keeps_failing, it.runs)).collect::<Vec<_>>()
+    };
     tokio::select! {
         biased;
-        _ = async { tokio::join!(bad, good) } => {}
-        () = sleep(11 * SECOND) => {
-            let seen = workers.statuses().into_iter().map(|it| (it.keeps_failing, it.runs));
-            assert_eq!(Vec::from_iter(seen), [(true, 2), (false, 1)]);
-        }
+        _ = async { tokio::join!(bad, good) } => unreachable!("they run for ever"),
+        seen = look => assert_eq!(seen, [(true, 2), (false, 1)]),
     }
 }
 
