@@ -18,6 +18,9 @@ fn main() {
         .method(method("Status", "rpc::admin::Target", "rpc::admin::StatusResult").build())
         .method(method("Change", "rpc::admin::Change", "rpc::admin::ChangeResult").build())
         .method(
+            method("Workers", "rpc::workers::WorkersRequest", "rpc::workers::WorkersReply").build(),
+        )
+        .method(
             method("Backup", "rpc::admin::Nothing", "rpc::admin::BackupPart")
                 .server_streaming()
                 .build(),

@@ -156,6 +156,7 @@ pub(crate) fn group_status() -> GroupStatus {
         clock_ms: 0,
         undecided: Vec::new(),
         certificates: [].into(),
+        workers: Default::default(),
     }
 }
 

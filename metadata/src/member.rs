@@ -239,6 +239,11 @@ impl Member {
         tonic::service::Routes::new(service).add_service(admin)
     }
 
+    /// The workers that operators see and control through this member. The daemon adds its own.
+    pub fn workers(&self) -> &torus_base::Workers {
+        &self.core.workers
+    }
+
     /// Knows which users may still use this daemon.
     pub fn users(&self) -> Users {
         Users::new(Arc::clone(&self.core.replica))

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod channel;
 pub(crate) mod link;
 pub(crate) mod orders;
+pub(crate) mod workers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

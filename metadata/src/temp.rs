@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use torus_base::retry;
+use torus_base::{Workers, retry};
 use torus_dial::Dial;
 
 use crate::machine::{Machine, Proposal};
@@ -57,6 +57,7 @@ struct Core {
     deadlines: Mutex<Deadlines>,
     reachability: Arc<Reachability>,
     activity: ActivityTracker,
+    workers: Workers,
 }
 
 /// Whether the service answers. Wakes tasks in the order in which they started waiting, as
@@ -138,6 +139,11 @@ impl TempService {
         Users::new(Arc::clone(&self.core.replica))
     }
 
+    /// The workers that operators see and control through the [routes](Self::routes).
+    pub fn workers(&self) -> &Workers {
+        &self.core.workers
+    }
+
     /// The routes of a gRPC server, to which a [`Client`](crate::Client) can connect.
     pub fn routes(&self, address: &str) -> tonic::service::Routes {
         let backend = Arc::clone(&self.core) as Arc<dyn Backend>;
@@ -208,6 +214,7 @@ impl Core {
             index: AtomicU64::new(0),
             deadlines: Mutex::default(),
             activity: ActivityTracker::new(),
+            workers: Workers::default(),
             reachability: Arc::new(Reachability {
                 is_reachable: AtomicBool::new(true),
                 changed: Notify::new(),

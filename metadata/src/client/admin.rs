@@ -6,7 +6,7 @@ mod survey;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 use torus_dial::Dial;
 use uuid::Uuid;
 
@@ -17,6 +17,7 @@ use crate::rpc::admin::{
     Initialised, Membership, StatusResult, Target,
 };
 use crate::rpc::link::{Link, Links, OwnCluster};
+use crate::rpc::workers::{WorkerAction, WorkersReply};
 use crate::rpc::{Failure, call_failed, orders};
 use crate::service::error::Error;
 
@@ -75,6 +76,26 @@ impl AdminClient {
     /// Like [`send_order`](crate::send_order), to a daemon that this client accepts.
     pub async fn send_order(&self, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
         orders::send(&self.links, address, body).await
+    }
+
+    /// Lists the workers of the daemon at `address`, after an action on the one with this name. It waits for as long as the
+    /// daemon lives. `None`: its version has no workers.
+    pub async fn workers(
+        &self,
+        address: &str,
+        action: Option<(WorkerAction, String)>,
+    ) -> Result<Option<WorkersReply>, Error> {
+        let error = match stub(&self.links, address) {
+            Ok(mut stub) => match stub.workers(action).await {
+                Ok(reply) => return Ok(Some(reply.into_inner())),
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                Err(status) => status.into(),
+            },
+            Err(error) => error,
+        };
+        let mut round = Round::default();
+        round.note(address.to_owned(), error)?;
+        Err(round.unavailable())
     }
 
     /// As [`new`](Self::new), from a comma-separated list.

@@ -219,6 +219,7 @@ fn administrative_messages_round_trip() {
         clock_ms: 14,
         undecided: vec![node],
         certificates: [(name(), torus_dial::expiry::Lifetime { begin_ms: 15, end_ms: 16 })].into(),
+        workers: crate::TroubledWorkers { paused: vec![name()], failing: Vec::new() },
     });
     for denied in [
         Denied::Failure(Failure::NotLeader { leader: None }),

@@ -25,6 +25,7 @@ use crate::rpc::admin::{
     InitOptions, InitResult, Initialised, Membership, RestoreResult, Restored, StatusResult,
     Target,
 };
+use crate::rpc::workers::{self, TroubledWorkers, WorkersReply, WorkersRequest};
 use crate::rpc::{Failure, caller};
 use crate::server::access::{self, Privilege};
 
@@ -191,6 +192,7 @@ impl Admin {
             clock_ms: now_ms(),
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),
+            workers: TroubledWorkers::of(&self.0.workers),
         })
     }
 }
@@ -251,6 +253,25 @@ impl AdminService for Admin {
             audit::record(core, caller, &asked, done.node);
         }
         Ok(Reply::new(result))
+    }
+
+    async fn workers(&self, request: Request<WorkersRequest>) -> Answer<WorkersReply> {
+        let (core, caller) = (&self.0, caller(&request));
+        match request.get_ref() {
+            None => {
+                access::check(&core.replica.read().state, caller.as_ref(), Privilege::Operator)?
+            }
+            Some((action, name)) => {
+                self.check(&request, Privilege::Admin)?;
+                // Before the action, as the caller may not wait for its end.
+                if core.workers.find(name).is_some() {
+                    audit::record_action(core, caller, *action, name);
+                }
+            }
+        }
+        let answer = async { Ok(workers::answer(&core.workers, request.into_inner()).await) };
+        let stopped = |_: Failure| Status::unavailable("the daemon is shutting down");
+        core.unless_stopped(answer).await.map(Reply::new).map_err(stopped)
     }
 
     type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;

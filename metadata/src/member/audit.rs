@@ -1,4 +1,5 @@
-//! Adds changes of the Raft group to the audit trail. They are no commands, so their entries follow them.
+//! Adds changes of the Raft group and actions on workers to the audit trail.
+//! They are no commands, so their entries are commands of their own.
 
 use std::sync::Arc;
 
@@ -8,11 +9,12 @@ use super::core::Core;
 use crate::clock::now_ms;
 use crate::model::{AuditEntry, Command, FeatureLevel, NodeId};
 use crate::rpc::admin::Change;
+use crate::rpc::workers::WorkerAction;
 use crate::service::MetadataService;
 
 /// `node` is the member that the answer names. `caller`: `None` for a daemon.
 pub(super) fn record(core: &Arc<Core>, caller: Option<Caller>, change: &Change, node: NodeId) {
-    let mut change = match change {
+    let change = match change {
         Change::Join(_) => format!("add member {node} to the Raft group"),
         Change::Invite(address) => format!("invite {address} to the Raft group"),
         Change::Move(node, address) => format!("move member {node} to {address}"),
@@ -21,6 +23,24 @@ pub(super) fn record(core: &Arc<Core>, caller: Option<Caller>, change: &Change, 
         Change::Promote(node, _) => format!("give member {node} a vote"),
         Change::JoinCluster(_) | Change::Log(_) => return,
     };
+    add(core, caller, change);
+}
+
+pub(super) fn record_action(
+    core: &Arc<Core>,
+    caller: Option<Caller>,
+    action: WorkerAction,
+    worker: &str,
+) {
+    let verb = match action {
+        WorkerAction::Pause => "pause",
+        WorkerAction::Resume => "resume",
+        WorkerAction::Run => "run",
+    };
+    add(core, caller, format!("{verb} worker {worker} at {}", core.options.address));
+}
+
+fn add(core: &Arc<Core>, caller: Option<Caller>, mut change: String) {
     let (user, host) = match (caller, core.node()) {
         (Some(caller), Some(node)) => {
             // The trail drops an entry that equals an earlier one, and a user may do the same twice.

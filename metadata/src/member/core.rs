@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use torus_base::Workers;
 use torus_blockstore::{Epoch, PeerId};
 use torus_raft::{Leader, Leadership, RaftNode, WriteError};
 use uuid::Uuid;
@@ -63,6 +64,7 @@ pub(super) struct Core {
     pub(super) activity: ActivityTracker,
     pub(super) commits: Mutex<Latency>,
     pub(super) log_filter: watch::Sender<String>,
+    pub(super) workers: Workers,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -99,6 +101,7 @@ impl Core {
             activity: ActivityTracker::new(),
             commits: Mutex::default(),
             log_filter: watch::Sender::default(),
+            workers: Workers::default(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         }

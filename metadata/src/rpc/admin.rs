@@ -11,6 +11,7 @@ use torus_blockstore::BlockSpec;
 use torus_dial::expiry::Lifetime;
 use uuid::Uuid;
 
+use super::workers::TroubledWorkers;
 use crate::model::{FeatureLevel, GroupMember, NodeId, Revision, RingKind};
 
 pub(crate) use super::generated::admin_client::AdminClient as AdminStub;
@@ -146,6 +147,9 @@ pub struct GroupStatus {
     #[n(24)]
     #[cbor(default)]
     pub certificates: BTreeMap<String, Lifetime>,
+    #[n(25)]
+    #[cbor(default)]
+    pub workers: TroubledWorkers,
 }
 
 impl GroupStatus {

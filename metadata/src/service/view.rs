@@ -2,6 +2,7 @@
 //! keeps it current. It is a little behind, so what must not miss a change makes a [query](Queries).
 
 mod known;
+mod share;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::VolumeId;
 
 pub use self::known::{Known, PeerMap, Scope};
-use crate::model::{EventKind, Refusal, Revision, Volume};
+pub use self::share::Share;
+use crate::model::{EventKind, Query, Refusal, Revision, Volume};
 use crate::service::error::Error;
 use crate::service::follow::follow;
 use crate::service::queries::Queries;
@@ -86,6 +88,13 @@ impl View {
             }
             changed.await;
         }
+    }
+
+    /// Waits until a view of [all volumes](Scope::All) has the changes that were committed before this call.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        let now = self.service().query(Query::Cluster).await?.revision();
+        self.wait_for(|known| known.revision().filter(|known| *known >= now)).await;
+        Ok(())
     }
 
     /// The peers that store blocks, now and after each change.

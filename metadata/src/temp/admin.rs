@@ -15,6 +15,7 @@ use crate::rpc::admin::{
     Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, Denied, GroupStatus,
     InitOptions, InitResult, RestoreResult, StatusResult, Target,
 };
+use crate::rpc::workers::{self, TroubledWorkers, WorkersReply, WorkersRequest};
 
 /// The only member.
 const NODE: NodeId = NodeId(1);
@@ -56,6 +57,7 @@ impl Admin {
             clock_ms: now_ms(),
             undecided: Vec::new(),
             certificates: torus_dial::expiry::served(),
+            workers: TroubledWorkers::of(&self.core.workers),
         })
     }
 }
@@ -67,6 +69,10 @@ impl AdminService for Admin {
             None => self.status(),
             Some(_) => Err(Denied::Alone),
         }))
+    }
+
+    async fn workers(&self, request: Request<WorkersRequest>) -> Answer<WorkersReply> {
+        Ok(Reply::new(workers::answer(&self.core.workers, request.into_inner()).await))
     }
 
     async fn init(&self, _: Request<InitOptions>) -> Answer<InitResult> {
