@@ -244,7 +244,12 @@ pub trait BlockPool: Send + Sync + 'static {
     /// Cheap to call; at most a second old.
     fn space(&self, volume: VolumeId) -> Space;
 
-    /// The same where [`placement_of`](Self::placement_of) puts this block.
+    /// Waits until the peers that are up have reported their space. Before that, a new pool takes them for empty.
+    fn space_reported(&self) -> PoolFuture<()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// The [space](Self::space) where [`placement_of`](Self::placement_of) puts this block.
     fn space_for(&self, block: BlockRef) -> Space {
         self.space(block.volume)
     }

@@ -423,6 +423,11 @@ impl BlockPool for Distributor {
         self.shared.space(volume, None)
     }
 
+    fn space_reported(&self) -> PoolFuture<()> {
+        let shared = Arc::clone(&self.shared);
+        async move { shared.space_reported().await }.boxed()
+    }
+
     fn space_for(&self, block: BlockRef) -> Space {
         self.shared.space(block.volume, Some(block))
     }

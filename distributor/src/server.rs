@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use torus_base::OnPanic;
 use torus_blockstore::{Append, BlockStore, FenceTable, LARGE_TRANSFER, PeerId};
 use torus_metadata::{ConnectedUser, Stopwatch};
 use uuid::Uuid;
@@ -119,8 +120,9 @@ impl PeerServer {
     /// before this returns.
     pub(crate) fn call(&self, request: Request) -> oneshot::Receiver<Result<Response, PeerError>> {
         let (sender, receiver) = oneshot::channel();
-        // Local appends are executed before this returns, so there is nothing to wait for.
-        drop(self.dispatch(request, Responder::Local(sender)));
+        // Local appends are executed before this returns, so there is nothing to wait for. The caller may be a worker,
+        // which must not go on after a panic within the store.
+        drop(OnPanic::Abort.during(|| self.dispatch(request, Responder::Local(sender))));
         receiver
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 use torus_blockstore::{
     BlockRef, Layout, PeerId, Placement, PoolError, Protection, Space, VolumeId,
@@ -11,7 +12,7 @@ use torus_metadata::{Domains, RingVersion, Volume};
 
 use super::{STARTUP_TIMEOUT, Shared};
 use crate::space::{peers_with_room, space};
-use crate::{Health, PeerError, Placer, Refusal, Usage};
+use crate::{Health, PeerError, Placer, Refusal, Request, Usage};
 
 /// How long a peer gets no new blocks after a disk error or a timeout.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
@@ -53,12 +54,7 @@ impl Shared {
         let (layout, is_own) = self.rings.volume(volume, of_volume)?;
         let members = ring.ring().members.iter().filter(|member| member.suits(&layout));
         let members: Vec<PeerId> = members.map(|member| member.peer).collect();
-        let mut health = self.peers.health();
-        let all_known = health.wait_for(|health| {
-            members.iter().all(|peer| !matches!(health.get(peer), None | Some(Health::Unknown)))
-        });
-        // After the timeout, peers that did not connect count as down.
-        drop(timeout(STARTUP_TIMEOUT, all_known).await);
+        self.wait_for_health(&members).await;
         let health = Arc::clone(&self.peers.health().borrow());
         let now = Instant::now();
         let is_healthy = |peer: &PeerId| {
@@ -81,6 +77,24 @@ impl Shared {
         }
         let excluded = members.into_iter().filter(|peer| !accepted.contains(peer)).collect();
         Ok(Placement { ring: ring.version().0, excluded, layout: is_own.then_some(layout) })
+    }
+
+    /// Waits for the first attempt to connect to each of these peers. After a timeout, the rest count as down.
+    async fn wait_for_health(&self, peers: &[PeerId]) {
+        let mut health = self.peers.health();
+        let all_known = health.wait_for(|health| {
+            peers.iter().all(|peer| !matches!(health.get(peer), None | Some(Health::Unknown)))
+        });
+        drop(timeout(STARTUP_TIMEOUT, all_known).await);
+    }
+
+    pub(super) async fn space_reported(&self) -> Result<(), PoolError> {
+        let mut peers: Vec<_> = self.registered().await?.keys().copied().collect();
+        self.wait_for_health(&peers).await;
+        peers.retain(|peer| self.peers.is_up(*peer) && self.peers.usage(*peer).is_none());
+        // A connection notes the usage in each status. A peer that does not answer goes down.
+        join_all(peers.into_iter().map(|peer| self.peers.request(peer, Request::Status))).await;
+        Ok(())
     }
 
     /// How safe the blocks of a volume are under a placement.

@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use torus_base::{Backoff, Pace, Pacer};
+use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, Workers};
 use torus_blockstore::{BlockRef, PeerId, VolumeId};
 use torus_metadata::{Known, Mark, MetadataService, Presence, Revision, RingVersion, View};
 
 use super::context::{Context, StoreWork};
-use super::pass::{Outcome, Pass};
+use super::pass::{Outcome, Pass, Survey};
 use super::repair::repair;
-use super::scrub::scrub;
+use super::scrub::Scrubber;
 use super::windows::other_placements;
 use crate::keeper::Keeper;
 use crate::rings::Rings;
@@ -67,9 +67,20 @@ impl Rebalancer {
         metadata: Arc<dyn MetadataService>,
         view: View,
     ) -> Self {
+        Self::start_among(&Workers::default(), server, peers, metadata, view)
+    }
+
+    /// Like [`start`](Self::start), and adds the passes and the scrub to `workers`.
+    pub fn start_among(
+        workers: &Workers,
+        server: &PeerServer,
+        peers: Arc<dyn Peers>,
+        metadata: Arc<dyn MetadataService>,
+        view: View,
+    ) -> Self {
         let (this_peer, keeper) = (server.identity().peer, Arc::clone(server.keeper()));
-        let work = StoreWork::OnThreads;
-        Self::start_over(this_peer, keeper, peers, metadata, view, work, rand::random())
+        let context = context(this_peer, keeper, peers, metadata, view, StoreWork::OnThreads);
+        Self::spawn(workers, context, rand::random())
     }
 
     /// Like [`start`](Self::start), without a [`PeerServer`]. `seed` determines where the scrub begins.
@@ -82,27 +93,17 @@ impl Rebalancer {
         work: StoreWork,
         seed: u64,
     ) -> Self {
-        let rings = Arc::new(Rings::new(view.clone()));
-        let [pacer, cooling_pacer] = [PACE, COOLING_PACE].map(|pace| Arc::new(Pacer::new(pace)));
-        let context = Context {
-            this_peer,
-            keeper,
-            peers,
-            metadata,
-            view,
-            rings,
-            work,
-            pacer,
-            cooling_pacer,
-            rate: Arc::default(),
-            refusing: Arc::default(),
-        };
+        let context = context(this_peer, keeper, peers, metadata, view, work);
+        Self::spawn(&Workers::default(), context, seed)
+    }
+
+    fn spawn(workers: &Workers, context: Context, seed: u64) -> Self {
         let trigger = Arc::new(Notify::new());
         let tasks = [
             tokio::spawn(follow_ring(context.clone())),
             tokio::spawn(repair_suspects(context.clone())),
-            tokio::spawn(scrub(context.clone(), seed)),
-            tokio::spawn(rebalance(context, Arc::clone(&trigger))),
+            tokio::spawn(workers.drive(Scrubber::new(context.clone(), seed))),
+            tokio::spawn(workers.drive(Passes::new(context, Arc::clone(&trigger)))),
         ];
         Self { trigger, _tasks: tasks.map(AbortOnDropHandle::new) }
     }
@@ -110,6 +111,31 @@ impl Rebalancer {
     /// Starts a pass now, or after the current one.
     pub fn trigger(&self) {
         self.trigger.notify_one();
+    }
+}
+
+fn context(
+    this_peer: PeerId,
+    keeper: Arc<Keeper>,
+    peers: Arc<dyn Peers>,
+    metadata: Arc<dyn MetadataService>,
+    view: View,
+    work: StoreWork,
+) -> Context {
+    let rings = Arc::new(Rings::new(view.clone()));
+    let [pacer, cooling_pacer] = [PACE, COOLING_PACE].map(|pace| Arc::new(Pacer::new(pace)));
+    Context {
+        this_peer,
+        keeper,
+        peers,
+        metadata,
+        view,
+        rings,
+        work,
+        pacer,
+        cooling_pacer,
+        rate: Arc::default(),
+        refusing: Arc::default(),
     }
 }
 
@@ -144,34 +170,45 @@ async fn repair_suspects(context: Context) {
     }
 }
 
-async fn rebalance(context: Context, trigger: Arc<Notify>) {
-    let mut changes = Changes::new(context.view.clone(), context.peers.health());
-    let mut backoff = RETRY;
-    let (mut survey, mut surveyed) = (None, (Instant::now(), (0, 0)));
-    loop {
-        let is_same = changes.record();
-        context.keeper.retry_repairs();
-        context.keeper.record_usage();
-        let began = Instant::now();
-        let blocks = context.keeper.inventory();
-        if !is_same || survey.is_none() || surveyed.0 + PERIOD < began || surveyed.1 != blocks {
-            (survey, surveyed) = (None, (began, blocks));
-        }
-        let outcome = Pass::run(&context, &mut survey).await;
-        if outcome.is_interrupted {
-            context.keeper.progress().unchecked_blocks = context.keeper.store().stored_blocks();
-        }
-        tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
+/// The worker that moves and restores copies, and drops those of deleted volumes.
+struct Passes {
+    context: Context,
+    trigger: Arc<Notify>,
+    changes: Changes,
+    /// For passes that leave something to do. That is no failure, and a change ends the pause.
+    backoff: Backoff,
+    /// What the next pass can take over from the last one, and when and for which inventory that was found.
+    survey: Option<Survey>,
+    surveyed: (Instant, (u64, u64)),
+    /// The last pass, until the wait after it begins.
+    last: Option<Outcome>,
+}
+
+impl Passes {
+    fn new(context: Context, trigger: Arc<Notify>) -> Self {
+        let changes = Changes::new(context.view.clone(), context.peers.health());
+        let surveyed = (Instant::now(), (0, 0));
+        Self { context, trigger, changes, backoff: RETRY, survey: None, surveyed, last: None }
+    }
+}
+
+impl Worker for Passes {
+    fn name(&self) -> &'static str {
+        "rebalance"
+    }
+
+    async fn wait(&mut self) {
+        let Self { context, trigger, changes, backoff, survey, surveyed, last } = self;
+        let Some(outcome) = last.take() else { return };
+        let (keeper, blocks) = (&context.keeper, surveyed.1);
         let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
         if outcome.made_progress || is_done {
             backoff.reset();
         }
-        let delay = backoff.pause();
         // More than a millisecond for each block was not work, but a wait for a slow peer.
         let work = outcome.counting.min(Duration::from_millis(blocks.0));
-        let recount = recount_delay(&outcome, work, delay);
+        let recount = recount_delay(&outcome, work, backoff.pause());
         // Blocks that came or went during the pass count as a change too: it may have missed them.
-        let keeper = &context.keeper;
         let next = async move {
             if outcome.is_unfinished() {
                 return sleep(recount).await;
@@ -193,7 +230,7 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
                     backoff.reset();
                     sleep(DEBOUNCE).await;
                 }
-                () = next => survey = repeated,
+                () = next => *survey = repeated,
             }
         };
         let outdated = async {
@@ -205,6 +242,40 @@ async fn rebalance(context: Context, trigger: Arc<Notify>) {
             () = outdated => backoff.reset(),
             () = due => {}
         }
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        if run.is_requested() {
+            // Nothing confirms the last count meanwhile.
+            self.hold();
+            self.context.view.catch_up().await?;
+        }
+        let is_same = self.changes.record();
+        let keeper = &self.context.keeper;
+        keeper.retry_repairs();
+        keeper.record_usage();
+        let (began, blocks) = (Instant::now(), keeper.inventory());
+        let is_outdated = !is_same || self.surveyed.0 + PERIOD < began || self.surveyed.1 != blocks;
+        if is_outdated || self.survey.is_none() {
+            (self.survey, self.surveyed) = (None, (began, blocks));
+        }
+        let outcome = Pass::run(&self.context, run, &mut self.survey).await;
+        tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
+        self.last = Some(outcome);
+        if outcome.is_interrupted {
+            self.hold();
+            return Err(Setback::postponed("the pass was interrupted, and begins again"));
+        }
+        match outcome.to_retry {
+            0 => Ok(()),
+            _ => Err(Setback::postponed("some copies wait for other peers; see 'torusctl status'")),
+        }
+    }
+
+    fn hold(&mut self) {
+        let keeper = &self.context.keeper;
+        keeper.progress().unchecked_blocks = keeper.store().stored_blocks();
+        self.survey = None;
     }
 }
 

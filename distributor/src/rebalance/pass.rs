@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
+use torus_base::Run;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 
 use super::context::Context;
@@ -78,6 +79,7 @@ impl Outcome {
 
 pub(super) struct Pass<'a> {
     pub(super) context: &'a Context,
+    run: &'a Run<'a>,
     pub(super) ring: Arc<Placer>,
     pub(super) outcome: Outcome,
     finder: Finder,
@@ -128,7 +130,11 @@ impl<'a> Pass<'a> {
     /// Checks all local blocks and does what is possible now. With the `survey` of the last pass, it checks only
     /// what was wrong then. Leaves its own there. Some blocks still count as unchecked afterwards: the caller
     /// knows whether the result is outdated.
-    pub(super) async fn run(context: &'a Context, survey: &mut Option<Survey>) -> Outcome {
+    pub(super) async fn run(
+        context: &'a Context,
+        run: &'a Run<'a>,
+        survey: &mut Option<Survey>,
+    ) -> Outcome {
         let Some(ring) = context.rings.current().filter(|_| context.view.read().all.is_some())
         else {
             return Outcome { is_interrupted: true, ..Outcome::default() };
@@ -139,6 +145,7 @@ impl<'a> Pass<'a> {
         let others = others.unwrap_or_default();
         let mut pass = Pass {
             context,
+            run,
             elsewhere: context.elsewhere(ring.ring()),
             ring,
             outcome,
@@ -212,12 +219,13 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Whether the ring has not changed since the start of the pass. Moves also end when a peer fails: they can take days,
-    /// and the copies must be counted again.
+    /// Whether the ring has not changed since the start of the pass, and no operator has paused it. Moves also end when a peer
+    /// fails: they can take days, and the copies must be counted again.
     pub(super) fn is_current(&self) -> bool {
         let current = self.context.rings.current().map(|ring| ring.version());
         let is_up = |peer: &PeerId| self.context.peers.is_up(*peer);
         current == Some(self.ring.version())
+            && !self.run.must_stop()
             && (self.round == Round::Count || self.counted.iter().all(is_up))
     }
 

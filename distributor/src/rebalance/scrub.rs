@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use torus_base::{Run, Setback, Worker};
 use torus_blockstore::{BlockRef, BlockState, ScrubPosition};
 use torus_metadata::{Scrub, now_ms};
 
@@ -17,19 +18,36 @@ const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// Number of blocks that are listed together.
 const PAGE: usize = 512;
 
-/// Verifies a block at a time, and lets damaged ones be repaired. It goes on where it was before a restart. `seed`
-/// determines the very first block: peers that started at the same one would verify all copies of a block at the same time.
-pub(super) async fn scrub(context: Context, seed: u64) {
-    let saved = context.run_blocking(|keeper| keeper.store().saved_scrub()).await.flatten();
-    let mut position = saved.unwrap_or_else(|| {
-        let start = nth_block(&context, seed);
-        ScrubPosition { start, last: start, ..ScrubPosition::default() }
-    });
-    let (store, mut saved_at) = (context.keeper.store(), Instant::now());
-    loop {
-        context.keeper.counters().scrub = position;
-        sleep(pause(store.stored_blocks())).await;
-        let next = store.list(position.last, 1).pop();
+/// The worker that verifies a block at a time, and lets damaged ones be repaired. It goes on where it was before a restart.
+pub(super) struct Scrubber {
+    context: Context,
+    /// Determines the very first block: peers that started at the same one would verify all copies of a block at the same time.
+    seed: u64,
+    /// When the position was last read or saved. The keeper's counters have it from then on.
+    saved_at: Option<Instant>,
+}
+
+impl Scrubber {
+    pub(super) fn new(context: Context, seed: u64) -> Self {
+        Self { context, seed, saved_at: None }
+    }
+
+    async fn load_position(&mut self) {
+        if self.saved_at.is_none() {
+            let saved = self.context.run_blocking(|keeper| keeper.store().saved_scrub()).await;
+            let position = saved.flatten().unwrap_or_else(|| {
+                let start = nth_block(&self.context, self.seed);
+                ScrubPosition { start, last: start, ..ScrubPosition::default() }
+            });
+            self.context.keeper.counters().scrub = position;
+            self.saved_at = Some(Instant::now());
+        }
+    }
+
+    async fn verify_next(&self) {
+        let (context, keeper) = (&self.context, &self.context.keeper);
+        let mut position = keeper.counters().scrub;
+        let next = keeper.store().list(position.last, 1).pop();
         let before = std::mem::replace(&mut position.last, next.map(|(block, _)| block));
         position.verified += 1;
         if reaches(before, position.last, position.start) {
@@ -39,15 +57,50 @@ pub(super) async fn scrub(context: Context, seed: u64) {
             && context.run_blocking(move |keeper| keeper.is_good(block)).await == Some(false)
         {
             tracing::warn!(%block, "the scrub found a damaged copy");
-            context.keeper.suspect(block);
+            keeper.suspect(block);
         }
-        if saved_at.elapsed() >= MAX_PAUSE {
-            saved_at = Instant::now();
-            let saved = context.run_blocking(move |keeper| keeper.store().save_scrub(&position));
-            if let Some(Err(error)) = saved.await {
-                tracing::warn!(%error, "cannot record how far the scrub is; a restart will repeat a part of it");
+        keeper.counters().scrub = position;
+    }
+
+    /// Verifies every block once, as fast as the clients allow.
+    async fn verify_all(&self, run: &Run<'_>) {
+        let Context { keeper, pacer, .. } = &self.context;
+        {
+            let position = &mut keeper.counters().scrub;
+            (position.start, position.verified) = (position.last, 0);
+        }
+        while !run.must_stop() {
+            pacer.run(|| keeper.client_load.hold_ups(), self.verify_next()).await;
+            if keeper.counters().scrub.verified == 0 {
+                return;
             }
         }
+    }
+}
+
+impl Worker for Scrubber {
+    fn name(&self) -> &'static str {
+        "scrub"
+    }
+
+    async fn wait(&mut self) {
+        self.load_position().await;
+        sleep(pause(self.context.keeper.store().stored_blocks())).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        self.load_position().await;
+        match run.is_requested() {
+            true => self.verify_all(run).await,
+            false => self.verify_next().await,
+        }
+        if run.is_requested() || self.saved_at.is_some_and(|at| at.elapsed() >= MAX_PAUSE) {
+            self.saved_at = Some(Instant::now());
+            let position = self.context.keeper.counters().scrub;
+            let save = move |keeper: &Keeper| keeper.store().save_scrub(&position);
+            self.context.run_blocking(save).await.transpose()?;
+        }
+        Ok(())
     }
 }
 

@@ -25,6 +25,10 @@ impl BlockPool for BuggyPool {
         self.inner.block_size()
     }
 
+    fn space_reported(&self) -> BoxFuture<'static, Result<(), PoolError>> {
+        self.inner.space_reported()
+    }
+
     fn ring(&self) -> u64 {
         self.inner.ring()
     }
