@@ -13,7 +13,7 @@ use torus_base::{Pace, Pacer};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{
     Classes, Command, FeatureLevel, Feed, GlobalMetadata, Incident, MetadataService, Queries,
-    Refusal, Snapshot, SnapshotOwner, View, Volume, VolumeEdit,
+    Refusal, Share, Snapshot, SnapshotOwner, View, Volume, VolumeEdit,
 };
 use torus_volume::{Options, Services};
 
@@ -30,8 +30,6 @@ const PACE: Pace = Pace {
     rest_factor: 8,
     rest_max: Duration::from_secs(1),
 };
-/// Compactions must keep up with writers that are never quiet.
-const COMPACTION_PACE: Pace = Pace { rest_factor: 2, ..PACE };
 /// Volumes that one peer fills in the background at the same time.
 const FILLS: usize = 2;
 /// 64 MiB.
@@ -61,7 +59,6 @@ pub struct Agent {
     pub(crate) global: GlobalMetadata,
     pub(crate) options: Options,
     pub(crate) pacer: Pacer,
-    pub(crate) compactions: Pacer,
     pub(crate) packs: Packs,
     pub(crate) fills: Semaphore,
     /// There may be a new job.
@@ -87,7 +84,6 @@ impl Agent {
             global,
             options,
             pacer,
-            compactions: Pacer::new(COMPACTION_PACE),
             packs,
             fills,
             wake,
@@ -99,6 +95,39 @@ impl Agent {
     /// How many syncs this peer has made for writers. Background work is paced by that.
     pub(crate) fn syncs(&self) -> u64 {
         self.host.peer().map_or(0, |(_, syncs)| syncs)
+    }
+
+    /// `None` unless this daemon stores blocks, and counts as present.
+    pub(crate) fn share(&self) -> Option<Share> {
+        self.host.view().read().share(self.host.peer()?.0)
+    }
+
+    /// The series of this peer's share, in the stores that `need` work outside of jobs.
+    pub(crate) async fn share_of_series(
+        &self,
+        local: &Tables,
+        need: impl Fn(&StoreSettings) -> bool,
+    ) -> Result<Vec<(StoreSettings, Row<Series>)>> {
+        let mut stores = local.all::<StoreSettings>().await?;
+        stores.retain(|it| need(&it.value));
+        let Some(share) = self.share().filter(|_| !stores.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let own = local.all::<Series>().await?.into_iter().filter_map(|row| {
+            let store = &stores.iter().find(|it| it.key == row.value.store)?.value;
+            share.has(row.value.volume).then(|| (store.clone(), row))
+        });
+        Ok(own.collect())
+    }
+
+    /// Names a series in messages.
+    pub(crate) fn subject(&self, series: &Series) -> String {
+        let name = self.host.view().read().volume(series.volume, |volume| volume.name.clone());
+        format!(
+            "volume {} in store {}",
+            name.unwrap_or_else(|| series.volume.to_string()),
+            series.store
+        )
     }
 
     pub(crate) fn services(&self) -> Rc<Services> {

@@ -169,6 +169,11 @@ impl Error {
         self.refusal() == Some(&Refusal::Conflict)
     }
 
+    /// As the failure of a worker, with the short [line](Self::line).
+    pub(crate) fn setback(self) -> torus_base::Setback {
+        torus_base::Setback::Failed(self.line())
+    }
+
     /// The error and its causes in one line of limited length. `object_store` repeats its causes inside its texts.
     pub fn line(&self) -> String {
         let add = |line: String, cause: String| {

@@ -8,38 +8,38 @@ mod backup;
 mod catch_up;
 mod fill;
 mod locks;
+mod looks;
 mod plans;
-mod space;
 mod stores;
 mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::LocalBoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use torus_base::RateLimit;
-use torus_metadata::{Presence, Revision, SessionId};
+use torus_base::{RateLimit, Run, Setback, Worker, Workers, catch_panic};
+use torus_metadata::{Revision, SessionId, Share};
 
+use self::catch_up::CatchUp;
+use self::locks::{Locker, Locks};
+use self::looks::{IDLE_TICK, Known, REST};
+use self::stores::StoreChecker;
+use self::verification::Verifier;
 use crate::error::Result;
 use crate::records::JobKind;
 use crate::task::Task;
-use crate::{Agent, Error, Job, Plan, Row, Series, StoreSettings, Tables, Work, mirror};
+use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
 
-/// How often a peer looks at its own copy of the records: while no part waits or sends, and otherwise.
-const IDLE_TICK: Duration = Duration::from_millis(400);
+/// How often a peer looks at its own copy of the records while a part waits or sends.
 const BUSY_TICK: Duration = Duration::from_millis(50);
-/// Without jobs and schedules, it looks after a change, and this often: its view may be behind that copy.
-const REST: Duration = Duration::from_secs(5);
 /// How soon new volumes and labels get their defaults.
 const LABEL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause of a peer after a failure of a job. Readers may wait for it.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-
-type Known<T> = (Revision, BTreeMap<String, Row<T>>);
 
 /// Parts of one class share the places of a peer. So a store that hangs holds up no other, and no snapshot.
 type Class = (JobKind, Option<String>, bool);
@@ -54,7 +54,7 @@ fn class(job: &Job, part: usize) -> (Class, usize) {
 }
 
 /// Does the work of a task. Returns whether it has ended well.
-async fn run(task: Task) -> bool {
+async fn run_task(task: Task) -> bool {
     let work = async {
         match &task.job.value.work {
             Work::Snapshots => plans::take_snapshots(&task).await,
@@ -66,7 +66,7 @@ async fn run(task: Task) -> bool {
     };
     let result = tokio::select! {
         biased;
-        result = AssertUnwindSafe(Box::pin(work)).catch_unwind() => result.unwrap_or(Err(Error::Panicked)),
+        result = catch_panic(Box::pin(work)) => result.unwrap_or(Err(Error::Panicked)),
         () = task.report() => return true,
     };
     let Err(error) = result else { return true };
@@ -76,8 +76,14 @@ async fn run(task: Task) -> bool {
     false
 }
 
-#[derive(Default)]
-struct Runner {
+/// The worker that begins due schedules and takes parts of jobs. The parts run as tasks, and their failures are those of their jobs.
+struct Runner<'a> {
+    agent: &'a Rc<Agent>,
+    local: &'a Tables,
+    /// Whether to look again soon.
+    has_work: bool,
+    /// Ends when the records may have changed since the last run began.
+    changed: LocalBoxFuture<'a, ()>,
     jobs: Known<Job>,
     plans: Known<Plan>,
     stores: Known<StoreSettings>,
@@ -95,85 +101,96 @@ struct Runner {
 
 impl Agent {
     /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
-    pub async fn work(self: Rc<Self>, local: Tables) {
-        tokio::join!(
-            self.run_jobs(&local),
-            space::run(&self),
-            catch_up::run(&self),
-            stores::run(&self, &local),
-            locks::run(&self, &local),
-            verification::run(&self, &local)
-        );
+    pub fn work(self: Rc<Self>, local: Tables) -> LocalBoxFuture<'static, ()> {
+        self.work_among(Workers::default(), local)
     }
 
-    async fn run_jobs(self: &Rc<Self>, local: &Tables) {
-        let mut runner = Runner::default();
-        loop {
-            let changed = self.host.changed();
-            let has_work = runner.step(self, local).await.unwrap_or_else(|error| {
-                tracing::debug!(error = error.line(), "cannot look for jobs");
-                error.is_conflict()
-            });
-            let is_idle = !has_work && runner.jobs.1.is_empty() && runner.plans.1.is_empty();
-            let pause = async {
-                sleep(if has_work { BUSY_TICK } else { IDLE_TICK }).await;
-                if is_idle && timeout(REST, changed).await.is_ok() {
-                    // The view needs a moment.
-                    sleep(BUSY_TICK).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                Some(Ok((id, is_ok))) = runner.tasks.join_next() => runner.ended(self, id, is_ok),
-                // The local copy needs a moment.
-                () = self.wake.notified() => sleep(BUSY_TICK / 5).await,
-                () = pause => {}
-            }
-        }
-    }
-
-    /// The series that this peer looks after outside of jobs, in the stores that `need` it. The peers share the volumes by their IDs.
-    async fn share_of_series(
-        &self,
-        local: &Tables,
-        need: impl Fn(&StoreSettings) -> bool,
-    ) -> Result<Vec<(StoreSettings, Row<Series>)>> {
-        let mut stores = local.all::<StoreSettings>().await?;
-        stores.retain(|it| need(&it.value));
-        let ((peers, Some(position)), false) = (self.present(), stores.is_empty()) else {
-            return Ok(Vec::new());
+    /// The same, and adds its workers to `workers`.
+    pub fn work_among(
+        self: Rc<Self>,
+        workers: Workers,
+        local: Tables,
+    ) -> LocalBoxFuture<'static, ()> {
+        let work = async move {
+            let (agent, local) = (&self, &local);
+            tokio::join!(
+                workers.drive(Runner::new(agent, local)),
+                workers.drive(CatchUp(agent)),
+                workers.drive(StoreChecker::new(agent, local)),
+                workers.drive(Locker::new(agent, local, Locks::New)),
+                workers.drive(Locker::new(agent, local, Locks::Renewal)),
+                workers.drive(Verifier::new(agent, local))
+            );
         };
-        let own = local.all::<Series>().await?.into_iter().filter_map(|row| {
-            let store = &stores.iter().find(|it| it.key == row.value.store)?.value;
-            (row.value.volume.get() % peers.len() as u64 == position as u64)
-                .then(|| (store.clone(), row))
-        });
-        Ok(own.collect())
-    }
-
-    /// The sessions of the peers that are there, and the position of this one.
-    fn present(&self) -> (Vec<SessionId>, Option<usize>) {
-        let peers = self.host.view().read().peers.clone().unwrap_or_default();
-        let present = peers.values().filter_map(|peer| match peer.presence {
-            Presence::Present(session) => Some((peer.id, session)),
-            _ => None,
-        });
-        let (ids, sessions): (Vec<_>, _) = present.unzip();
-        (sessions, self.host.peer().and_then(|(own, _)| ids.iter().position(|id| *id == own)))
+        work.boxed_local()
     }
 }
 
-impl Runner {
-    /// Takes at most one part, so that other peers get some too. Returns whether to look again soon.
-    async fn step(&mut self, agent: &Rc<Agent>, local: &Tables) -> Result<bool> {
-        let ((sessions, Some(position)), Some((_, syncs))) = (agent.present(), agent.host.peer())
-        else {
-            return Ok(false);
+impl Worker for Runner<'_> {
+    fn name(&self) -> &'static str {
+        "jobs"
+    }
+
+    async fn wait(&mut self) {
+        let is_idle = !self.has_work && self.jobs.1.is_empty() && self.plans.1.is_empty();
+        let pause = async {
+            sleep(if self.has_work { BUSY_TICK } else { IDLE_TICK }).await;
+            if is_idle && timeout(REST, &mut self.changed).await.is_ok() {
+                // The view needs a moment.
+                sleep(BUSY_TICK).await;
+            }
         };
-        agent.pacer.observe(syncs);
+        tokio::select! {
+            biased;
+            Some(Ok((id, is_ok))) = self.tasks.join_next() => self.ended(id, is_ok),
+            // The local copy needs a moment.
+            () = self.agent.wake.notified() => sleep(BUSY_TICK / 5).await,
+            () = pause => {}
+        }
+    }
+
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+        self.changed = self.agent.host.changed();
+        while let Some(Ok((id, is_ok))) = self.tasks.try_join_next() {
+            self.ended(id, is_ok);
+        }
+        self.has_work = match self.agent.share() {
+            None => false,
+            Some(share) => match self.step(&share).await {
+                Err(error) if error.is_conflict() => true,
+                has_work => has_work.map_err(Error::setback)?,
+            },
+        };
+        Ok(())
+    }
+}
+
+impl<'a> Runner<'a> {
+    fn new(agent: &'a Rc<Agent>, local: &'a Tables) -> Self {
+        Self {
+            agent,
+            local,
+            has_work: true,
+            changed: agent.host.changed(),
+            jobs: Known::default(),
+            plans: Known::default(),
+            stores: Known::default(),
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+            failed: BTreeMap::new(),
+            rates: BTreeMap::new(),
+            compared: None,
+            deleted: 0,
+        }
+    }
+
+    /// Takes at most one part, so that other peers get some too. Returns whether to look again soon.
+    async fn step(&mut self, share: &Share) -> Result<bool> {
+        let (agent, local) = (self.agent, self.local);
+        agent.pacer.observe(agent.syncs());
         local.refresh(&mut self.jobs).await?;
         // If two peers think that they are the first, one of their transactions fails.
-        if position == 0 {
+        if share.is_first() {
             local.refresh(&mut self.plans).await?;
             // An inherited plan that is outdated must not run. If it was just changed, saving it fails.
             if self.compared.is_none_or(|(revision, at)| {
@@ -191,12 +208,10 @@ impl Runner {
             return Ok(false);
         }
         local.refresh(&mut self.stores).await?;
-        let own = sessions[position];
+        let own = share.session();
         self.share_rates(own);
         self.failed.retain(|_, (at, _)| at.elapsed() < 20 * PAUSE_MAX);
-        let Some((mut row, part)) =
-            self.choose(position == 0, |session| session != own && sessions.contains(&session))
-        else {
+        let Some((mut row, part)) = self.choose(share) else {
             return Ok(self
                 .jobs
                 .1
@@ -209,27 +224,24 @@ impl Runner {
             (row.value.id, Rc::clone(self.rates.entry(row.value.store.clone()).or_default()));
         self.running.insert(id, class(&row.value, part).0);
         let task = Task::new(Rc::clone(agent), row, part, rate);
-        self.tasks.spawn_local(async move { (id, run(task).await) });
+        self.tasks
+            .spawn_local(async move { (id, catch_panic(run_task(task)).await.unwrap_or(false)) });
         Ok(true)
     }
 
     /// The part that has waited longest, of those that this peer has a place for.
-    fn choose(
-        &self,
-        is_first: bool,
-        at_work: impl Fn(SessionId) -> bool,
-    ) -> Option<(Row<Job>, usize)> {
+    fn choose(&self, share: &Share) -> Option<(Row<Job>, usize)> {
         let open = self.jobs.1.values().filter_map(|row| {
             let job = &row.value;
             let pauses = self.failed.get(&job.id).is_some_and(|(at, pause)| at.elapsed() < *pause);
             let part = job
-                .open_part(&at_work)
+                .open_part(|session| share.is_of_other(session))
                 .filter(|_| !pauses && !self.running.contains_key(&job.id))?;
             // The peer that finds a schedule due also dates its snapshots. Clocks that differ would cause more copies, and
             // so expire others early.
             let reads_clock =
                 matches!(job.work, Work::Snapshots | Work::Backup { begun: None, .. });
-            if reads_clock && !is_first && job.failure.is_none() {
+            if reads_clock && !share.is_first() && job.failure.is_none() {
                 return None;
             }
             let (class, places) = class(job, part);
@@ -258,9 +270,9 @@ impl Runner {
         }
     }
 
-    fn ended(&mut self, agent: &Agent, id: u64, is_ok: bool) {
+    fn ended(&mut self, id: u64, is_ok: bool) {
         if let Some((JobKind::Restore, ..)) = self.running.remove(&id) {
-            agent.packs.clear();
+            self.agent.packs.clear();
         }
         let pause =
             self.failed.remove(&id).map_or(2 * IDLE_TICK, |(_, pause)| PAUSE_MAX.min(2 * pause));

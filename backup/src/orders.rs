@@ -11,6 +11,7 @@ mod verify;
 
 use std::collections::BTreeSet;
 
+use futures::future::LocalBoxFuture;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
 
@@ -325,10 +326,12 @@ pub(crate) fn check_group(volumes: &[VolumeId]) -> Result<()> {
 
 impl Agent {
     /// Carries out an order of a caller who may give it.
-    pub async fn execute(&self, order: &Order) -> Result<Answer> {
-        let answer = retry_on_conflict(async || Box::pin(self.attempt(order)).await).await;
-        self.wake.notify_one();
-        answer
+    pub fn execute<'a>(&'a self, order: &'a Order) -> LocalBoxFuture<'a, Result<Answer>> {
+        Box::pin(async move {
+            let answer = retry_on_conflict(async || Box::pin(self.attempt(order)).await).await;
+            self.wake.notify_one();
+            answer
+        })
     }
 
     #[expect(clippy::too_many_lines, reason = "a table of the orders")]

@@ -234,6 +234,9 @@ pub struct Part {
     /// Of a fill: the segments before this one are stored.
     #[n(3)]
     pub segment: u64,
+    /// The part of `bytes` that the next attempt does not copy again. `None`: all.
+    #[n(4)]
+    pub kept_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -14,7 +14,7 @@ use torus_volume::{Services, StoredReader};
 use crate::agent::find_snapshot;
 use crate::error::Result;
 use crate::tables::retry_on_conflict;
-use crate::{Agent, Error, Job, Row, Series, Work};
+use crate::{Agent, Error, Job, Part, Row, Series, Work};
 
 /// How often a task reports its progress, and learns whether it must stop.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +29,7 @@ pub(crate) struct Task {
     pub(crate) part: usize,
     /// This peer's share of the rate of the store.
     pub(crate) rate: Rc<RateLimit>,
+    /// How far this attempt has come.
     bytes: Cell<u64>,
     /// Whether a request has waited too long since the last report.
     has_stalled: Cell<bool>,
@@ -37,8 +38,9 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn new(agent: Rc<Agent>, job: Row<Job>, part: usize, rate: Rc<RateLimit>) -> Self {
+        let Part { bytes, kept_bytes, .. } = job.value.parts[part];
         Self {
-            bytes: Cell::new(job.value.parts[part].bytes),
+            bytes: Cell::new(kept_bytes.unwrap_or(bytes)),
             agent,
             job,
             part,
@@ -48,13 +50,14 @@ impl Task {
         }
     }
 
-    /// Returns when the part is no longer that of this peer.
+    /// Returns when the part is no longer that of this peer. Only progress beyond the earlier attempts ends a failure:
+    /// otherwise one that always comes at the same place would never seem to last.
     pub(crate) async fn report(&self) {
-        let mut reported = self.bytes.get();
+        let mut furthest = self.job.value.parts[self.part].bytes;
         loop {
             sleep(REPORT_INTERVAL).await;
-            let has_progress =
-                std::mem::replace(&mut reported, self.bytes.get()) < self.bytes.get();
+            let has_progress = self.bytes.get() > furthest;
+            furthest = furthest.max(self.bytes.get());
             let updated = match self.has_stalled.take() && !has_progress {
                 true => self.note_failure(&Error::Stalled).await,
                 false => self.update(|job| _ = job.failure.take_if(|_| has_progress)).await,
@@ -150,6 +153,15 @@ impl Task {
         self.bytes.set(self.bytes.get() + bytes);
     }
 
+    /// Records that the next attempt begins with this segment, and copies again what is counted from now on.
+    pub(crate) async fn resume_from(&self, segment: u64) -> Result<()> {
+        self.update(|job| {
+            let part = &mut job.parts[self.part];
+            (part.segment, part.kept_bytes) = (segment, Some(self.bytes.get()));
+        })
+        .await
+    }
+
     /// The job now. Fails unless this peer still has the part.
     pub(crate) async fn own(&self) -> Result<Row<Job>> {
         let holder = |job: &Job| (job.id, job.parts.get(self.part).and_then(|part| part.worker));
@@ -161,7 +173,8 @@ impl Task {
         retry_on_conflict(async || {
             let mut row = self.own().await?;
             let before = row.value.clone();
-            row.value.parts[self.part].bytes = self.bytes.get();
+            let part = &mut row.value.parts[self.part];
+            part.bytes = part.bytes.max(self.bytes.get());
             change(&mut row.value);
             if row.value == before {
                 Ok(())

@@ -1,4 +1,5 @@
-//! Runs the daemon's agent for schedules, backups and mirrors on a thread of its own, and checks who gives it orders.
+//! Runs the daemon's agent for schedules, backups and mirrors on a thread of its own, and checks who gives it orders. The upkeep
+//! of volumes shares that thread.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -62,15 +63,17 @@ pub(crate) fn start(
         let (global, cluster) =
             (settings(&metadata).await, Cluster::new(slice::from_ref(&address)));
         let host = Daemon {
-            storage,
+            storage: Arc::clone(&storage),
             metadata: Arc::clone(&metadata),
             observer,
             global: global.clone(),
             cluster,
         };
         let options = Options { map_bytes: 16 << 20, ..Options::new(owner("torusd"), now_ms) };
-        let agent = Agent::new(Box::new(host), Arc::clone(&metadata), global, options);
-        spawn_local(Rc::clone(&agent).work(Tables(local)));
+        let agent =
+            Agent::new(Box::new(host), Arc::clone(&metadata), global.clone(), options.clone());
+        spawn_local(Rc::clone(&agent).work_among(storage.workers.clone(), Tables(local)));
+        spawn_local(tend_volumes(storage, Arc::clone(&metadata), global, options));
         let server = Rc::new(OrderServer { agent, metadata, users });
         while let Some(order) = orders.recv().await {
             spawn_local(Rc::clone(&server).serve(order));
@@ -86,6 +89,29 @@ pub(crate) fn start(
     let run = move || LocalSet::new().block_on(&runtime, stop.run_until_cancelled(work()));
     std::thread::Builder::new().name(THREAD.to_owned()).spawn(run)?;
     Ok(routes)
+}
+
+async fn tend_volumes(
+    storage: Arc<Storage>,
+    metadata: Arc<dyn MetadataService>,
+    global: GlobalMetadata,
+    options: Options,
+) {
+    storage.opened().await;
+    let Some(server) = storage.server() else { return };
+    let (peer, keeper) = (server.identity().peer, Arc::clone(server.keeper()));
+    let (workers, view) = (storage.workers.clone(), storage.view.clone());
+    let connect = Box::new(move || connect(&storage, &metadata, &global));
+    torus_upkeep::tend_volumes(&workers, peer, keeper, view, options, connect).await;
+}
+
+fn connect(
+    storage: &Storage,
+    metadata: &Arc<dyn MetadataService>,
+    global: &GlobalMetadata,
+) -> Services {
+    let view = View::new(Arc::clone(metadata), Scope::InUse);
+    Connection::over(view, global.clone(), storage.server()).services
 }
 
 struct Daemon {
@@ -112,8 +138,7 @@ impl Host for Daemon {
     }
 
     fn connect(&self) -> Services {
-        let view = View::new(Arc::clone(&self.metadata), Scope::InUse);
-        Connection::over(view, self.global.clone(), self.storage.server()).services
+        connect(&self.storage, &self.metadata, &self.global)
     }
 
     async fn snapshot(

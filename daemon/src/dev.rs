@@ -61,9 +61,10 @@ pub(crate) async fn serve(
 
     let service = TempService::with_clock();
     let routes = service.routes(address.as_str());
+    let workers = service.workers().clone();
     let metadata: Arc<dyn MetadataService> = Arc::new(service);
     let global = init_cluster(&*metadata).await?;
-    let storage = Arc::new(Storage::new(true, Arc::clone(&metadata)));
+    let storage = Arc::new(Storage::new(true, Arc::clone(&metadata), &workers));
     let backends = Backends {
         storage: Arc::clone(&storage),
         data: Arc::clone(data),

@@ -17,7 +17,7 @@ mod nbd;
 mod options;
 mod outdated;
 mod own_address;
-mod packing;
+mod panics;
 mod place;
 mod port;
 mod privacy;
@@ -29,7 +29,6 @@ mod size;
 mod storage;
 mod threads;
 mod tickets;
-mod trash;
 
 pub use options::{HttpOptions, Options};
 pub use run::run;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Builder;
 use tokio::sync::{Notify, watch};
-use tokio::task::spawn_blocking;
+use tokio::task::{LocalSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
@@ -66,11 +66,11 @@ impl Monitor {
                 tokio::join!(
                     this.look_when_wanted(),
                     this.follow_log_filters(),
-                    notifier::run(&this, client.clone(), notify_dir),
+                    notifier::run(Arc::clone(&this), client.clone(), notify_dir),
                     recorder::run(&this, client)
                 )
             };
-            runtime.block_on(stop.run_until_cancelled(work));
+            LocalSet::new().block_on(&runtime, stop.run_until_cancelled(work));
         })?;
         Ok(monitor)
     }

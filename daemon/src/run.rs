@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use crate::access::Access;
 use crate::advice::SharedError;
+use crate::clocks::Clocks;
 use crate::listen::Backends;
 use crate::metadata_disk::METADATA_DIR;
 use crate::monitor::Monitor;
@@ -29,7 +30,7 @@ use crate::registration::PeerOptions;
 use crate::storage::{Storage, StorageOptions};
 use crate::threads::DataThreads;
 use crate::{
-    access, advice, backups, clocks, dev, http, listen, metadata_disk, nbd, port, privacy, restart,
+    access, advice, backups, dev, http, listen, metadata_disk, nbd, panics, port, privacy, restart,
     site, size, threads,
 };
 
@@ -43,11 +44,11 @@ const DELETED_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs the daemon until a signal stops it. This takes over the process: it starts its threads, handles its signals, and
-/// aborts it after a panic.
+/// aborts it after most panics.
 pub fn run(options: &Options) -> Result<(), Failure> {
     options.check()?;
     privacy::begin();
-    abort_on_panic();
+    panics::install_hook();
     open_files::raise_limit();
     heap::keep_buffers();
     // The metadata group has its own thread, so that busy disks do not delay its answers.
@@ -101,7 +102,8 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     log_state(&member.state().borrow(), address);
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
-    let storage = Arc::new(Storage::new(size.is_some(), member.service()));
+    panics::inject(member.workers());
+    let storage = Arc::new(Storage::new(size.is_some(), member.service(), member.workers()));
     let monitor = Monitor::start(address, &storage, Some(&member), options, &stop)?;
     let routes = backups::start(member.routes(), address, &storage, Some(&member), &stop)?;
     if let Some(http) = http {
@@ -255,7 +257,7 @@ async fn run_member(
     place: &Place,
 ) -> Result<(), Failure> {
     let address = &place.address;
-    let comparing = clocks::compare(member.service(), address.to_string());
+    let comparing = member.workers().drive(Clocks::new(member.service(), address.to_string()));
     tokio::spawn(stop.clone().run_until_cancelled_owned(comparing));
     let mut state = member.state();
     let mut options = Some(options);
@@ -310,16 +312,4 @@ fn log_state(state: &MemberState, address: &Address) {
         // The process exits and prints the error.
         MemberState::Failed(_) => {}
     }
-}
-
-/// Aborts the process if a thread panics. Otherwise the daemon would run on without the panicked task.
-fn abort_on_panic() {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
-        // Such a job fails, and says so. Otherwise it would move from peer to peer, and stop them all.
-        if std::thread::current().name() != Some(backups::THREAD) {
-            std::process::abort();
-        }
-    }));
 }

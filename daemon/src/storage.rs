@@ -7,23 +7,21 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
-use torus_base::chain;
-use torus_base::until_ok;
+use torus_base::{Workers, chain, until_ok};
 use torus_blockstore::{
     BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
 };
 use torus_client::Failure;
 use torus_distributor::{
     Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
-    Status, TcpPeers, refuse,
+    Status, StoreWork, TcpPeers, refuse,
 };
 use torus_metadata::{
-    ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View,
+    ConnectedUser, GlobalMetadata, MetadataService, Queries, Refusal, Scope, View, now_ms,
 };
 use uuid::Uuid;
 
 use crate::registration::{PeerOptions, RETRY, join_ring};
-use crate::{packing, trash};
 
 /// Options for opening the store.
 pub(crate) struct StorageOptions {
@@ -47,6 +45,8 @@ pub(crate) struct Storage {
     is_used: bool,
     /// The view of this process. It watches the member of this process.
     pub(crate) view: View,
+    /// Those of the whole daemon.
+    pub(crate) workers: Workers,
 }
 
 /// The state of the store.
@@ -70,15 +70,19 @@ struct Open {
     server: PeerServer,
     store: Arc<dyn BlockStore>,
     _rebalancer: Rebalancer,
-    _tasks: [AbortOnDropHandle<()>; 2],
+    _upkeep: AbortOnDropHandle<()>,
     /// Set when the peer is registered.
     session: OnceLock<PeerSession>,
 }
 
 impl Storage {
-    pub(crate) fn new(is_used: bool, metadata: Arc<dyn MetadataService>) -> Self {
+    pub(crate) fn new(
+        is_used: bool,
+        metadata: Arc<dyn MetadataService>,
+        workers: &Workers,
+    ) -> Self {
         let view = View::new(metadata, if is_used { Scope::All } else { Scope::InUse });
-        Self { open: SetOnce::new(), is_used, view }
+        Self { open: SetOnce::new(), is_used, view, workers: workers.clone() }
     }
 
     /// Opens the store of the data directory and [serves](Self::start) it.
@@ -144,20 +148,19 @@ impl Storage {
             Some(server.clone()),
             self.view.peers(),
         ));
-        let rebalancer = Rebalancer::start(&server, peers, own_metadata, self.view.clone());
-        let purging = tokio::spawn(trash::make_room(
-            Arc::clone(server.keeper()),
-            self.view.clone(),
-            peer_options.address.clone(),
-        ));
+        let Self { workers, view, .. } = self;
+        let rebalancer =
+            Rebalancer::start_among(workers, &server, peers, own_metadata, view.clone());
+        let (keeper, address) = (Arc::clone(server.keeper()), peer_options.address.clone());
+        let upkeep =
+            torus_upkeep::tend_store(workers, &keeper, StoreWork::OnThreads, view, address, now_ms);
+        let upkeep = tokio::spawn(upkeep);
         drop(entered);
-        let keeper = Arc::clone(server.keeper());
-        let packing = tokio::spawn(packing::run(Arc::clone(&keeper), Arc::clone(metadata)));
         let open = Open {
             server,
             store,
             _rebalancer: rebalancer,
-            _tasks: [purging, packing].map(AbortOnDropHandle::new),
+            _upkeep: AbortOnDropHandle::new(upkeep),
             session: OnceLock::new(),
         };
         let _ = self.open.set(Ok(open));

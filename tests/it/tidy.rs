@@ -52,6 +52,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-volume",
         ],
     ),
+    ("torus-upkeep", &["torus-blockstore", "torus-distributor", "torus-metadata", "torus-volume"]),
     ("torus-api", &["torus-backup", "torus-client", "torus-dial", "torus-metadata"]),
     (
         "torus-daemon",
@@ -67,6 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-metadata",
             "torus-nbd",
             "torus-raft",
+            "torus-upkeep",
             "torus-volume",
         ],
     ),
@@ -110,6 +112,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-blockstore",
             "torus-metadata",
             "torus-distributor",
+            "torus-upkeep",
             "torus-volume",
             "torus-simulation",
             "torus-tests",

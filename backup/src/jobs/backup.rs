@@ -57,7 +57,8 @@ pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
     agent.tables.update(&task.job.key, |plan: &mut Plan| plan.last_ms = point.at_ms).await?;
     let segments: u64 =
         volumes.iter().map(|it| it.size.div_ceil(SEGMENT_PAGES * u64::from(PAGE))).sum();
-    let shares = (0..segments).take(SHARES_MAX.min(agent.present().0.len())).count();
+    let peers = agent.share().map_or(1, |share| share.peers());
+    let shares = (0..segments).take(SHARES_MAX.min(peers)).count();
     let begun = Begun { point, number, bases };
     task.end_part(|job| {
         job.work = Work::Backup { is_full, begun: Some(begun.clone()) };

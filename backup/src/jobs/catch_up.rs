@@ -4,34 +4,34 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_base::Backoff;
+use torus_base::{Backoff, Run, Setback, Worker};
 use torus_blockstore::PeerId;
 use torus_metadata::{Known, Peer, Presence, Volume};
 use torus_volume::{Options, log_needs, open};
 
 use crate::Agent;
-use crate::error::Result;
 
-const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+/// How often a peer looks for work.
+const INTERVAL: Duration = Duration::from_secs(2);
+const RETRY: Backoff = Backoff::new(INTERVAL, Duration::from_secs(60));
 
-/// Runs for ever.
-pub(super) async fn run(agent: &Agent) {
-    let mut backoff = RETRY;
-    loop {
-        sleep(backoff.pause()).await;
-        let left = left_behind(agent, &agent.host.view().read());
-        if left.is_empty() {
-            backoff.reset();
-        }
+pub(super) struct CatchUp<'a>(pub(super) &'a Agent);
+
+impl Worker for CatchUp<'_> {
+    fn name(&self) -> &'static str {
+        "catch-up"
+    }
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        let left = left_behind(self.0, &self.0.host.view().read());
         for volume in left {
-            if let Err(error) = recover(agent, &volume).await {
-                tracing::info!(
-                    volume = volume.name,
-                    error = error.line(),
-                    "cannot catch up with a volume now; retrying later"
-                );
-            }
+            run.attempt(format!("volume {}", volume.name), RETRY, recover(self.0, &volume)).await;
         }
+        Ok(())
     }
 }
 
@@ -44,7 +44,7 @@ fn left_behind(agent: &Agent, known: &Known) -> Vec<Volume> {
     volumes.filter(is_left).filter(|it| own.is_behind_with(it)).cloned().collect()
 }
 
-async fn recover(agent: &Agent, volume: &Volume) -> Result<()> {
+async fn recover(agent: &Agent, volume: &Volume) -> Result<(), Setback> {
     let services = agent.services();
     let needs = log_needs(&services, volume)
         .await
@@ -54,9 +54,10 @@ async fn recover(agent: &Agent, volume: &Volume) -> Result<()> {
         |it: &Peer| matches!(it.presence, Presence::Present(_)) && !it.is_behind_with(volume);
     let has_good = |end: &Vec<PeerId>| end.iter().filter_map(|id| peers.get(id)).any(is_good);
     // A recovery that has to wait would keep clients from the lock, and from the error that says what is missing.
-    if needs.peers.iter().all(has_good) {
-        let options = Options { keeps_writer: true, ..agent.options.clone() };
-        open((*services).clone(), &volume.name, options).await?.close().await?;
+    if !needs.peers.iter().all(has_good) {
+        return Err(Setback::postponed("no other peer with the end of its log is up"));
     }
+    let options = Options { keeps_writer: true, ..agent.options.clone() };
+    open((*services).clone(), &volume.name, options).await?.close().await?;
     Ok(())
 }

@@ -105,7 +105,7 @@ async fn fill(
     rate: u64,
     image_size: Option<u64>,
 ) -> Result<()> {
-    if compressed::applies(task, &volume, image_size).await {
+    if compressed::applies(task, &volume, image_size).await? {
         return compressed::fill(task, volume, source, rate).await;
     }
     let (agent, id) = (&task.agent, volume.id);

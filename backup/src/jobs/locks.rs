@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
+use torus_base::{Backoff, Run, Setback, Worker};
 
 use crate::error::Result;
 use crate::ids::ObjectId;
@@ -16,64 +17,72 @@ use crate::{Agent, Error, Lock, Row, Series, StoreSettings, Tables};
 
 /// How often a peer looks for work.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a failure, and how many times the failed attempt it lasts in addition.
-const RETRY: Duration = Duration::from_secs(20);
-const RETRY_FACTOR: u32 = 4;
+const RETRY: Backoff = Backoff::new(Duration::from_secs(20), Duration::from_secs(120));
 
 /// Renewals can take hours, so new backups do not queue behind them.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Work {
-    NewBackups,
+pub(super) enum Locks {
+    New,
     Renewal,
 }
 
 /// The objects that a failed attempt has locked, and until when.
 type Progress = (u64, BTreeSet<ObjectId>);
 
-/// Runs for ever.
-pub(super) async fn run(agent: &Agent, local: &Tables) {
-    tokio::join!(run_only(Work::NewBackups, agent, local), run_only(Work::Renewal, agent, local));
+pub(super) struct Locker<'a> {
+    agent: &'a Agent,
+    local: &'a Tables,
+    locks: Locks,
+    /// By the folders of the series.
+    interrupted: BTreeMap<String, Progress>,
 }
 
-async fn run_only(work: Work, agent: &Agent, local: &Tables) {
-    // When the series that have failed are tried again, by their folders.
-    let mut failed = BTreeMap::<String, (Instant, Progress)>::new();
-    loop {
-        sleep(INTERVAL).await;
-        let Ok(mut due) = agent.share_of_series(local, |it| it.lock_for_ms.is_some()).await else {
-            continue;
-        };
-        due.retain(|(store, series)| work_for(store, &series.value) == Some(work));
-        let mut former = std::mem::take(&mut failed);
-        for (_, Row { key, value: series, .. }) in due {
-            let began = Instant::now();
-            let (mut next, mut progress) =
-                former.remove(&series.folder).unwrap_or((began, Progress::default()));
-            if next <= began {
-                let Err(error) = lock(agent, &key, &mut progress).await else { continue };
-                let failure = agent.line_of(&error);
-                tracing::warn!(
-                    series = key,
-                    error = failure,
-                    "cannot lock backups; retrying later"
-                );
-                // If this fails too, the next attempt records its own failure.
-                let _ = agent
-                    .tables
-                    .update(&key, |it: &mut Series| it.lock_failure = Some(failure.clone()))
-                    .await;
-                next = Instant::now() + RETRY + RETRY_FACTOR * began.elapsed();
-            }
-            failed.insert(series.folder, (next, progress));
-        }
+impl<'a> Locker<'a> {
+    pub(super) fn new(agent: &'a Agent, local: &'a Tables, locks: Locks) -> Self {
+        Self { agent, local, locks, interrupted: BTreeMap::new() }
     }
 }
 
-fn work_for(store: &StoreSettings, series: &Series) -> Option<Work> {
+impl Worker for Locker<'_> {
+    fn name(&self) -> &'static str {
+        match self.locks {
+            Locks::New => "backup-locks",
+            Locks::Renewal => "lock-renewal",
+        }
+    }
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        let agent = self.agent;
+        let mut due = agent.share_of_series(self.local, |it| it.lock_for_ms.is_some()).await?;
+        due.retain(|(store, series)| work_for(store, &series.value) == Some(self.locks));
+        let mut former = std::mem::take(&mut self.interrupted);
+        for (_, Row { key, value: series, .. }) in due {
+            let mut progress = former.remove(&series.folder).unwrap_or_default();
+            let work = async {
+                let Err(error) = lock(agent, &key, &mut progress).await else { return Ok(()) };
+                let failure = agent.line_of(&error);
+                let record = |it: &mut Series| it.lock_failure = Some(failure.clone());
+                // If this fails too, the next attempt records its own failure.
+                let _ = agent.tables.update(&key, record).await;
+                Err(error.setback())
+            };
+            if run.attempt(agent.subject(&series), RETRY, work).await.is_none() {
+                self.interrupted.insert(series.folder, progress);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn work_for(store: &StoreSettings, series: &Series) -> Option<Locks> {
     let is_new = series.last.as_ref().map(|it| it.number) > series.lock.map(|it| it.number);
     match series.lock.is_some_and(|it| Some(it.until_ms) < store.lock_end_ms(now_ms())) {
-        true => Some(Work::Renewal),
-        false => (is_new || series.lock_failure.is_some()).then_some(Work::NewBackups),
+        true => Some(Locks::Renewal),
+        false => (is_new || series.lock_failure.is_some()).then_some(Locks::New),
     }
 }
 

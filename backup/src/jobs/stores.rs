@@ -6,12 +6,14 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use torus_base::{Panic, Run, Setback, Worker, catch_panic};
 use torus_blockstore::PeerId;
 use torus_metadata::{Presence, Revision};
 
-use super::{IDLE_TICK, Known, REST};
+use super::looks::{IDLE_TICK, Known, REST};
 use crate::ids::random;
 use crate::{Agent, Error, Row, StoreSettings, Tables};
 
@@ -31,37 +33,89 @@ fn address_of(store: &Row<StoreSettings>) -> Address {
     (store.key.clone(), store.value.address())
 }
 
-/// Runs for ever.
-pub(super) async fn run(agent: &Rc<Agent>, local: &Tables) {
-    let (mut stores, mut checks) = (Known::<StoreSettings>::default(), JoinSet::new());
-    // When the last check ended, and the record that it was for. `None` while one runs: each call to a hung mount blocks a thread.
-    let mut checked = BTreeMap::<Address, Option<(Instant, Revision)>>::new();
-    loop {
-        let changed = agent.host.changed();
-        while let Some(Ok((address, revision))) = checks.try_join_next() {
-            checked.insert(address, Some((Instant::now(), revision)));
-        }
-        if let (Some((own, _)), Ok(())) = (agent.host.peer(), local.refresh(&mut stores).await) {
-            for store in stores.1.values() {
-                let is_due =
-                    |(at, revision): (Instant, Revision)| match store.value.checks.get(&own) {
-                        None if revision != store.revision => true,
-                        Some(None) if !store.value.is_folder() => at.elapsed() >= RARELY,
-                        _ => at.elapsed() >= OFTEN,
-                    };
-                if checked.get(&address_of(store)).is_none_or(|last| last.is_some_and(is_due)) {
-                    checked.insert(address_of(store), None);
-                    let (agent, store) = (Rc::clone(agent), store.clone());
-                    checks.spawn_local(async move {
-                        check(&agent, own, &store).await;
-                        (address_of(&store), store.revision)
-                    });
-                }
+/// The worker that starts the checks. They run as tasks, so a store that hangs holds up no other.
+pub(super) struct StoreChecker<'a> {
+    agent: &'a Rc<Agent>,
+    local: &'a Tables,
+    /// Ends when the records may have changed since the last run began.
+    changed: LocalBoxFuture<'a, ()>,
+    stores: Known<StoreSettings>,
+    checks: JoinSet<(Address, Revision, Result<(), Panic>)>,
+    /// `None` while a check runs: each call to a hung mount blocks a thread.
+    checked: BTreeMap<Address, Option<Checked>>,
+}
+
+/// The last check of a store.
+struct Checked {
+    at: Instant,
+    /// The record that it was for.
+    revision: Revision,
+    result: Result<(), Panic>,
+}
+
+impl<'a> StoreChecker<'a> {
+    pub(super) fn new(agent: &'a Rc<Agent>, local: &'a Tables) -> Self {
+        let (stores, checks, checked) = Default::default();
+        Self { agent, local, changed: agent.host.changed(), stores, checks, checked }
+    }
+
+    fn start_checks(&mut self, own: PeerId, is_requested: bool) {
+        for store in self.stores.1.values() {
+            let is_due = |last: &Checked| match store.value.checks.get(&own) {
+                _ if is_requested => true,
+                None if last.revision != store.revision => true,
+                Some(None) if !store.value.is_folder() => last.at.elapsed() >= RARELY,
+                _ => last.at.elapsed() >= OFTEN,
+            };
+            let last = self.checked.get(&address_of(store));
+            if last.is_none_or(|last| last.as_ref().is_some_and(is_due)) {
+                self.checked.insert(address_of(store), None);
+                let (agent, store) = (Rc::clone(self.agent), store.clone());
+                self.checks.spawn_local(async move {
+                    let result = catch_panic(check(&agent, own, &store)).await;
+                    (address_of(&store), store.revision, result)
+                });
             }
         }
+    }
+
+    /// Notes the checks that have ended, or end within `patience`.
+    async fn collect(&mut self, patience: Duration) {
+        let end = Instant::now() + patience;
+        while let Ok(Some(Ok((address, revision, result)))) =
+            timeout_at(end, self.checks.join_next()).await
+        {
+            self.checked.insert(address, Some(Checked { at: Instant::now(), revision, result }));
+        }
+    }
+}
+
+impl Worker for StoreChecker<'_> {
+    fn name(&self) -> &'static str {
+        "store-checks"
+    }
+
+    async fn wait(&mut self) {
         // With or without a change, it is time to look.
-        let _ = timeout(REST, changed).await;
+        let _ = timeout(REST, &mut self.changed).await;
         sleep(IDLE_TICK / 2).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        self.changed = self.agent.host.changed();
+        self.collect(Duration::ZERO).await;
+        let Some((own, _)) = self.agent.host.peer() else { return Ok(()) };
+        self.local.refresh(&mut self.stores).await?;
+        self.start_checks(own, run.is_requested());
+        if run.is_requested() {
+            self.collect(PATIENCE).await;
+            if !self.checks.is_empty() {
+                return Err(Setback::postponed("a store does not answer; see 'torusctl status'"));
+            }
+        }
+        // A store that cannot be opened is a problem of its own.
+        let last = |store| self.checked.get(&address_of(store))?.as_ref();
+        Ok(self.stores.1.values().filter_map(last).try_for_each(|it| it.result.clone())?)
     }
 }
 

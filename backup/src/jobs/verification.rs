@@ -5,47 +5,57 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use tokio::time::sleep;
+use torus_base::{Backoff, Run, Setback, Worker};
 
 use crate::catalog::Verification;
 use crate::error::Result;
 use crate::orders::Answer;
 use crate::world::now_ms;
-use crate::{Agent, Row, Series, StoreSettings, Tables};
+use crate::{Agent, Error, Row, Series, StoreSettings, Tables};
 
 /// How often a peer looks for work.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a failure, unless the period is shorter.
 const RETRY: Duration = Duration::from_secs(600);
 
-/// Runs for ever.
-pub(super) async fn run(agent: &Agent, local: &Tables) {
-    // By their folders.
-    let mut interrupted = BTreeMap::<String, Verification>::new();
-    loop {
+pub(super) struct Verifier<'a> {
+    agent: &'a Agent,
+    local: &'a Tables,
+    /// By the folders of the series.
+    interrupted: BTreeMap<String, Verification>,
+}
+
+impl<'a> Verifier<'a> {
+    pub(super) fn new(agent: &'a Agent, local: &'a Tables) -> Self {
+        Self { agent, local, interrupted: BTreeMap::new() }
+    }
+}
+
+impl Worker for Verifier<'_> {
+    fn name(&self) -> &'static str {
+        "verification"
+    }
+
+    async fn wait(&mut self) {
         sleep(INTERVAL).await;
-        let due = match find_due(agent, local).await {
-            Ok(due) => due,
-            Err(error) => {
-                tracing::debug!(error = error.line(), "cannot look for backups to verify");
-                continue;
-            }
-        };
-        let (mut former, mut pause) = (std::mem::take(&mut interrupted), Duration::ZERO);
-        for (store, series) in due {
-            let mut verification = former.remove(&series.value.folder).unwrap_or_default();
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        let due = find_due(self.agent, self.local).await?;
+        let mut former = std::mem::take(&mut self.interrupted);
+        for (store, Row { key, value: series, .. }) in due {
+            let mut verification = former.remove(&series.folder).unwrap_or_default();
             verification.rate.set(store.rate);
-            if let Err(error) = verify(agent, &series.key, &mut verification).await {
-                tracing::warn!(
-                    series = series.key,
-                    error = error.line(),
-                    "cannot verify backups; retrying later"
-                );
-                pause = RETRY.min(Duration::from_millis(store.verify_every_ms.unwrap_or(0)));
-                interrupted.insert(series.value.folder, verification);
+            let period = Duration::from_millis(store.verify_every_ms.unwrap_or(0));
+            let backoff = Backoff::from(RETRY.min(period));
+            let work = verify(self.agent, &key, &mut verification).map_err(Error::setback);
+            if run.attempt(self.agent.subject(&series), backoff, work).await.is_none() {
+                self.interrupted.insert(series.folder, verification);
             }
         }
-        sleep(pause).await;
+        Ok(())
     }
 }
 

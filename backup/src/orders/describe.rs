@@ -1,12 +1,22 @@
 //! What the audit trail says about orders.
 
+use futures::future::LocalBoxFuture;
+
 use super::{Answer, Order};
 use crate::{Agent, DayStart, Manifest, Schedule};
 
 impl Agent {
     /// What an order has changed, for the audit trail.
+    pub fn describe<'a>(
+        &'a self,
+        order: &'a Order,
+        answer: &'a Answer,
+    ) -> LocalBoxFuture<'a, Option<String>> {
+        Box::pin(self.change_of(order, answer))
+    }
+
     #[expect(clippy::too_many_lines, reason = "a table of the orders")]
-    pub async fn describe(&self, order: &Order, answer: &Answer) -> Option<String> {
+    async fn change_of(&self, order: &Order, answer: &Answer) -> Option<String> {
         let backups = match &answer.backups[..] {
             few @ ([_] | [_, _] | [_, _, _]) => {
                 format!("backup {}", few.iter().map(Manifest::name).collect::<Vec<_>>().join(", "))

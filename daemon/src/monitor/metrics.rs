@@ -203,7 +203,12 @@ The others are about the daemon that answers.
 
     #[tokio::test]
     async fn the_documents_list_all_metrics() {
-        let all = Metrics::of(&Storage::new(false, Arc::new(TempService::new())), None, None).0;
+        let all = Metrics::of(
+            &Storage::new(false, Arc::new(TempService::new()), &Default::default()),
+            None,
+            None,
+        )
+        .0;
         let row = |it: &Family| {
             format!(
                 "| `torus_{}` | {} | {} | {}. |\n",

@@ -5,15 +5,15 @@ mod relay;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use torus_backup::{Row, Tables};
+use torus_base::{Panic, Run, Setback, Worker, catch_panic};
 use torus_client::clock::now_ms;
 use torus_client::cluster::STATUS_TIMEOUT;
 use torus_client::notify::ledger::{Ledger, News, Sightings};
@@ -26,17 +26,17 @@ use super::Monitor;
 use super::sample::Sample;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks between two looks at the cluster.
-const TICKS: u64 = 5;
+/// The time between two looks at the cluster.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a message was not delivered. It doubles with each failure, as the receiver may only fail to confirm.
 const RETRY: Duration = Duration::from_secs(30);
 const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 
 const NO_SECRET: &str = "backups of the metadata have no secrets, so repeat 'torusctl notify add'";
 
-struct Notifier<'a> {
-    monitor: &'a Monitor,
-    member: &'a Observer,
+struct Notifier {
+    monitor: Arc<Monitor>,
+    member: Observer,
     /// What this member knows, with or without a majority.
     local: Tables,
     agreed: Tables,
@@ -61,7 +61,7 @@ struct Outbox {
     good_relay: Option<String>,
 }
 
-/// What a tick has shown of the cluster.
+/// What a run has seen of the cluster.
 #[derive(Clone)]
 enum Look {
     Skipped,
@@ -69,49 +69,73 @@ enum Look {
     At(Arc<Sample>),
 }
 
-#[derive(Default)]
+/// The worker. Each receiver is served by a task, so a slow one misses some runs, and delays no other.
 struct Receivers {
+    notifier: Rc<Notifier>,
     stored: (Revision, BTreeMap<String, Row<Receiver>>),
     /// One is locked while its receiver is served.
     outboxes: BTreeMap<String, Arc<Mutex<Outbox>>>,
+    tasks: JoinSet<Result<(), Panic>>,
+    /// The last panic of a task. It fails the runs for a while, as most tasks have nothing to send.
+    panic: Option<(Instant, Panic)>,
+    next_look: Instant,
 }
 
-pub(super) async fn run(monitor: &Monitor, client: Option<Client>, programs: PathBuf) {
-    let Some((member, client)) = monitor.member.as_ref().zip(client) else { return };
+/// Needs a `LocalSet`.
+pub(super) async fn run(monitor: Arc<Monitor>, client: Option<Client>, programs: PathBuf) {
+    let Some((member, client)) = monitor.member.clone().zip(client) else { return };
     let [local, agreed] =
         [client.stale(), client].map(|it| Tables(Arc::new(it.with_deadline(STATUS_TIMEOUT))));
-    let notifier = Notifier { monitor, member, local, agreed, programs, started: Instant::now() };
-    // A slow receiver misses some ticks, and delays no other.
-    let (mut receivers, mut busy) = (Receivers::default(), FuturesUnordered::new());
-    for tick in 0_u64.. {
-        let mut next = pin!(async {
-            sleep(TICK).await;
-            let idle = notifier.idle(&mut receivers).await;
-            let look = match tick % TICKS == 0 && !idle.is_empty() {
-                true => notifier.look_if_on_duty().await.map_or(Look::OffDuty, Look::At),
-                false => Look::Skipped,
-            };
-            (idle, look)
-        });
-        let (idle, look) = loop {
-            tokio::select! {
-                next = &mut next => break next,
-                Some(()) = busy.next() => {}
+    let (workers, started) = (monitor.storage.workers.clone(), Instant::now());
+    let notifier = Rc::new(Notifier { monitor, member, local, agreed, programs, started });
+    let (stored, outboxes, tasks) = Default::default();
+    let receivers =
+        Receivers { notifier, stored, outboxes, tasks, panic: None, next_look: started };
+    workers.drive(receivers).await;
+}
+
+impl Worker for Receivers {
+    fn name(&self) -> &'static str {
+        "notifications"
+    }
+
+    async fn wait(&mut self) {
+        sleep(TICK).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        let idle = self.idle().await;
+        let mut look = Look::Skipped;
+        if !idle.is_empty() && (run.is_requested() || self.next_look <= Instant::now()) {
+            self.next_look = Instant::now() + LOOK_INTERVAL;
+            look = self.notifier.look_if_on_duty().await.map_or(Look::OffDuty, Look::At);
+        }
+        for (row, outbox) in idle {
+            let (notifier, look) = (Rc::clone(&self.notifier), look.clone());
+            self.tasks
+                .spawn_local(async move { catch_panic(notifier.serve(row, outbox, look)).await });
+        }
+        while let Some(ended) = match run.is_requested() {
+            true => self.tasks.join_next().await,
+            false => self.tasks.try_join_next(),
+        } {
+            if let Err(panic) = ended? {
+                self.panic = Some((Instant::now(), panic));
             }
-        };
-        busy.extend(
-            idle.into_iter().map(|(row, outbox)| notifier.serve(row, outbox, look.clone())),
-        );
+        }
+        // A message that is not delivered is a problem of its own.
+        match &self.panic {
+            Some((at, panic)) if at.elapsed() < RETRY => Err(panic.clone().into()),
+            _ => Ok(()),
+        }
     }
 }
 
-impl Notifier<'_> {
+impl Receivers {
     /// The receivers that are not being served.
-    async fn idle(
-        &self,
-        Receivers { stored, outboxes }: &mut Receivers,
-    ) -> Vec<(Row<Receiver>, OwnedMutexGuard<Outbox>)> {
-        if self.member.level() < FeatureLevel::NOTIFICATIONS || self.member.is_removed() {
+    async fn idle(&mut self) -> Vec<(Row<Receiver>, OwnedMutexGuard<Outbox>)> {
+        let Self { notifier, stored, outboxes, .. } = self;
+        if notifier.member.level() < FeatureLevel::NOTIFICATIONS || notifier.member.is_removed() {
             return Vec::new();
         }
         // The rows may lack what these save meanwhile.
@@ -120,7 +144,8 @@ impl Notifier<'_> {
             .filter(|(_, it)| it.try_lock().is_err())
             .map(|(name, _)| name.clone())
             .collect();
-        if let Err(error) = self.local.refresh(stored).await {
+        // While they cannot be read, those that are known must still hear of problems.
+        if let Err(error) = notifier.local.refresh(stored).await {
             tracing::warn!(%error, "cannot read the receivers of notifications");
         }
         let (_, rows) = stored;
@@ -131,7 +156,9 @@ impl Notifier<'_> {
         };
         rows.values().filter(|row| !busy.contains(&row.key)).filter_map(with_outbox).collect()
     }
+}
 
+impl Notifier {
     async fn serve(&self, row: Row<Receiver>, mut outbox: OwnedMutexGuard<Outbox>, look: Look) {
         self.relay_if_asked(&row).await;
         self.test_if_asked(&row, &mut outbox).await;

@@ -4,23 +4,31 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
+use torus_base::{Run, Setback, Worker};
 use torus_client::clock::{now_ms, utc};
 use torus_client::text::count;
 use torus_metadata::{
-    Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, Queries,
+    Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, PeerMap, Queries,
 };
 
 use super::Monitor;
 use super::findings::Findings;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks between two looks of the leader, and between two copies of its counters.
-const TICKS: u64 = 10;
+/// The time between two looks of the leader, and between two copies of its counters, unless the leader or a peer changes.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Whether this daemon leads, and the peers.
+type Situation = (bool, Option<PeerMap>);
 
 struct Recorder<'a> {
     monitor: &'a Monitor,
     metadata: &'a dyn MetadataService,
+    /// `None` with `--dev`.
+    client: Option<&'a Client>,
+    /// What the last run has seen.
+    seen: Option<Situation>,
     /// The last event of each subject, up to the one with the number `read`.
     known: BTreeMap<String, Incident>,
     read: u64,
@@ -41,44 +49,54 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
             }
         }
     };
-    tokio::join!(watching, keep_recording(monitor, client, &cut_off_ms));
+    let recorder = Recorder {
+        monitor,
+        // Not the client of the view: the connections that it made here would end with this thread.
+        metadata: client.as_ref().map_or(&**monitor.storage.view.service(), |it| it),
+        client: client.as_ref(),
+        seen: None,
+        known: BTreeMap::new(),
+        read: 0,
+        damage: [0; 2],
+        cut_off_ms: &cut_off_ms,
+    };
+    tokio::join!(watching, monitor.storage.workers.drive(recorder));
 }
 
 fn is_cut_off(monitor: &Monitor) -> bool {
     monitor.member.as_ref().and_then(Observer::has_majority) == Some(false)
 }
 
-async fn keep_recording(
-    monitor: &Monitor,
-    client: Option<Client>,
-    cut_off_ms: &Mutex<Option<u64>>,
-) {
-    // Not the client of the view: the connections that it made here would end with this thread.
-    let metadata = client.as_ref().map_or(&**monitor.storage.view.service(), |it| it);
-    let mut recorder =
-        Recorder { monitor, metadata, known: BTreeMap::new(), read: 0, damage: [0; 2], cut_off_ms };
-    let (member, mut last) = (monitor.member.as_ref(), None);
-    for tick in 0_u64.. {
+impl Worker for Recorder<'_> {
+    fn name(&self) -> &'static str {
+        "events"
+    }
+
+    async fn wait(&mut self) {
+        let began = Instant::now();
         sleep(TICK).await;
-        if is_cut_off(monitor) || member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
-            continue;
+        while began.elapsed() < INTERVAL
+            && self.seen == Some(self.situation())
+            && self.cut_off_ms.lock().is_none()
+        {
+            sleep(TICK).await;
         }
-        let is_leader = member.is_none_or(Observer::is_leader);
-        let now = Some((is_leader, monitor.storage.view.read().peers.clone()));
-        if now == last && tick % TICKS > 0 && cut_off_ms.lock().is_none() {
-            continue;
+    }
+
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+        let (monitor, member) = (self.monitor, self.monitor.member.as_ref());
+        if is_cut_off(monitor) {
+            return Err(Setback::postponed("this peer reaches no majority"));
         }
-        last = now;
-        let step = async {
-            recorder.record_outage(client.as_ref()).await?;
-            recorder.record_damage().await?;
-            match member.zip(client.as_ref()).filter(|_| !is_leader) {
-                Some((member, client)) => copy_activity(monitor, member, client).await,
-                None => recorder.record_findings().await,
-            }
-        };
-        if let Err(error) = step.await {
-            tracing::debug!(%error, "cannot record events yet");
+        if member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
+            return Err(Setback::postponed("some peers must be upgraded first"));
+        }
+        let (is_leader, _) = *self.seen.insert(self.situation());
+        self.record_outage().await?;
+        self.record_damage().await?;
+        match member.zip(self.client).filter(|_| !is_leader) {
+            Some((member, client)) => Ok(copy_activity(monitor, member, client).await?),
+            None => Ok(self.record_findings().await?),
         }
     }
 }
@@ -97,6 +115,11 @@ async fn votes(monitor: &Monitor, client: &Client) -> Result<bool, Error> {
 }
 
 impl Recorder<'_> {
+    fn situation(&self) -> Situation {
+        let is_leader = self.monitor.member.as_ref().is_none_or(Observer::is_leader);
+        (is_leader, self.monitor.storage.view.read().peers.clone())
+    }
+
     async fn record_findings(&mut self) -> Result<(), Error> {
         let sample = self.monitor.sample(Duration::ZERO).await;
         for (number, incident) in self.metadata.incidents(self.read).await? {
@@ -122,8 +145,8 @@ impl Recorder<'_> {
     }
 
     /// Nothing can be recorded during an outage, and the next leader may have been down. So each voter records its own.
-    async fn record_outage(&self, client: Option<&Client>) -> Result<(), Error> {
-        let Some((at_ms, client)) = self.cut_off_ms.lock().zip(client) else { return Ok(()) };
+    async fn record_outage(&self) -> Result<(), Error> {
+        let Some((at_ms, client)) = self.cut_off_ms.lock().zip(self.client) else { return Ok(()) };
         if votes(self.monitor, client).await? {
             let address = &self.monitor.address;
             let message =

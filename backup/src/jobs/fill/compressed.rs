@@ -3,14 +3,11 @@
 //!
 //! Each segment is committed on its own, and the job records it afterwards. The next peer goes on from there.
 
-use std::time::Duration;
-
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::time::sleep;
 use torus_base::RateLimit;
 use torus_blockstore::Epoch;
 use torus_metadata::{Feed, Volume, VolumeEdit};
-use torus_volume::{Builder, PAGE};
+use torus_volume::{Builder, Error, PAGE, Services};
 
 use super::check_size;
 use crate::error::Result;
@@ -20,23 +17,23 @@ use crate::task::Task;
 
 /// Reads from the source that are in flight.
 const READS: usize = 4;
-/// A new pool takes peers for empty until they have reported their space, which they do twice a second.
-const REPORT_TIME: Duration = Duration::from_millis(1500);
 
 /// Whether the volume is filled in this way. An image of `image_size` bytes is only if it would take more than half of the
 /// free space without compression.
-pub(super) async fn applies(task: &Task, volume: &Volume, image_size: Option<u64>) -> bool {
+pub(super) async fn applies(task: &Task, volume: &Volume, image_size: Option<u64>) -> Result<bool> {
     if volume.feed != Some(Feed::Preparing) {
-        return false;
+        return Ok(false);
     }
     let has_begun = task.job.value.parts[0].segment > 0;
     match image_size {
         Some(size) if volume.is_compressed && !has_begun => {
-            let pool = &task.services().pool;
-            sleep(REPORT_TIME).await;
-            size > pool.space(volume.id).free / 2
+            let Services { pool, view, .. } = task.services();
+            // The pool needs the settings of the volume.
+            let _followed = view.follow(volume.id).await?;
+            pool.space_reported().await.map_err(|source| Error::Peers { source })?;
+            Ok(size > pool.space(volume.id).free / 2)
         }
-        _ => volume.is_compressed || has_begun,
+        _ => Ok(volume.is_compressed || has_begun),
     }
 }
 
@@ -56,8 +53,7 @@ pub(super) async fn fill(
     task.watch(builder.sweep()).await?;
     let rate = RateLimit::default();
     rate.set(bytes_per_second);
-    // A failed segment is begun again. Counting that as progress would end the failure, and nobody would learn that it lasts.
-    let mut is_repeated = task.job.value.failure.is_some();
+    task.resume_from(first).await?;
     for segment in source.segments().into_iter().filter(|segment| *segment >= first) {
         // A slow fill must not hold up the others.
         let _place = if rate.get() == 0 { Some(agent.fills.acquire().await) } else { None };
@@ -70,15 +66,10 @@ pub(super) async fn fill(
             let bytes = pages.len() as u64 * u64::from(PAGE);
             rate.admit(bytes, || true).await;
             task.watch(builder.write(pages)).await?;
-            if !is_repeated {
-                task.count(bytes);
-            }
+            task.count(bytes);
         }
         task.watch(builder.commit()).await?;
-        if std::mem::take(&mut is_repeated) {
-            task.count(numbers.len() as u64 * u64::from(PAGE));
-        }
-        task.update(|job| job.parts[0].segment = segment + 1).await?;
+        task.resume_from(segment + 1).await?;
     }
     let edits = vec![(id, VolumeEdit::Fence(epoch)), (id, VolumeEdit::Release)];
     agent.tables.commit_with(vec![task.own().await?.save()], edits).await?;

@@ -1,5 +1,6 @@
 //! Metrics of this daemon. They need no other one.
 
+use torus_base::WorkerStatus;
 use torus_metadata::{FeatureLevel, Observer};
 
 use super::Metrics;
@@ -22,6 +23,7 @@ pub(super) fn add(metrics: &mut Metrics, storage: &Storage, member: Option<&Obse
         .add("metadata_commit_duration_seconds", "Time of its commits as the leader", |it| {
             it.commits()
         });
+    add_workers(metrics, storage.workers.statuses());
     add_blocks(metrics, &storage.state());
 
     let server = storage.server();
@@ -45,6 +47,22 @@ pub(super) fn add(metrics: &mut Metrics, storage: &Storage, member: Option<&Obse
         .add("storage_queue_requests", "Their requests without a reply", |it| it.queue.get())
         .add("storage_received_bytes_total", "Size of their requests", |it| it.received_bytes.get())
         .add("storage_sent_bytes_total", "Size of the replies", |it| it.sent_bytes.get());
+}
+
+fn add_workers(metrics: &mut Metrics, workers: Vec<WorkerStatus>) {
+    metrics
+        .each(["worker"], workers.into_iter().map(|worker| ([worker.name.clone()], worker)))
+        .add("worker_paused", "Whether an admin has paused the worker", |it| it.is_paused)
+        .add("worker_failing", "Whether it keeps failing", |it| it.keeps_failing)
+        .add("worker_runs_total", "Its runs that have ended", |it| it.runs)
+        .add("worker_failures_total", "Its failed runs, and failed attempts within runs", |it| {
+            it.failures
+        })
+        .add_known(
+            "worker_success_age_seconds",
+            "Time since a run has left nothing undone",
+            |it| it.success_age_ms.map(|ms| ms / 1000),
+        );
 }
 
 fn add_blocks(metrics: &mut Metrics, state: &StoreState) {

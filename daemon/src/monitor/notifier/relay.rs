@@ -14,7 +14,7 @@ use super::{Notifier, Outbox, Sample, TICK};
 /// For the peer to notice, to look at the cluster, and to send.
 const TIMEOUT: Duration = Duration::from_secs(35);
 
-impl Notifier<'_> {
+impl Notifier {
     /// Asks one peer, and after a failure the next. Returns the time of the delivery.
     pub(super) async fn relay(
         &self,

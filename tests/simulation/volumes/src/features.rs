@@ -1,7 +1,7 @@
 //! The features together: two clusters and a backup store, under the faults of [`nemesis`](super::nemesis) and those of
 //! a store.
 //!
-//! Each node runs the real agent of `torus_backup` ([`site`]), and clients use the real devices. Two [`tenant`]s take
+//! Each node runs the real workers of `torus_backup` and `torus_upkeep` ([`site`]), and clients use the real devices. Two [`tenant`]s take
 //! random [`steps`] with a volume each, and repeat a step until it is done. [`history`] checks all that they read. The
 //! faults end after a while, so a step that never ends is a violation. Then [`audit`] checks the backups, the jobs and
 //! the space. Some seeds let months pass instead: see [`calendar`].
@@ -47,6 +47,7 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
         "a copy was overwritten while it was filled",
         "a damaged backup was found",
         "a deleted clone was brought back",
+        "a deleted clone was purged to make room",
         "a mirror has changed sides",
         "a mirror was promoted by force",
         "a shared client was shut out",

@@ -129,6 +129,10 @@ impl Incarnation {
         self.keeper.usage()
     }
 
+    pub(crate) fn keeper(&self) -> &Arc<Keeper> {
+        &self.keeper
+    }
+
     pub(crate) fn store(&self) -> &Arc<Mfile> {
         &self.store
     }

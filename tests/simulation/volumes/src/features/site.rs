@@ -13,9 +13,12 @@ use futures::future::LocalBoxFuture;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use torus_backup::{Agent, Answer, Host, Order, Tables};
+use torus_base::Workers;
 use torus_blockstore::PeerId;
+use torus_distributor::StoreWork;
 use torus_metadata::{Command, Outcome, Queries, Scope, Task, View, Volume};
 use torus_simulation::Chance;
+use torus_upkeep::{tend_store, tend_volumes};
 use torus_volume::Services;
 
 use super::{Checked, line, persist, require};
@@ -104,7 +107,7 @@ impl Site {
     }
 }
 
-/// Runs an agent for each process of a node.
+/// Runs an agent and the upkeep for each process of a node.
 async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
     let node = &cluster.nodes[index];
     let Ok(Some((global, _))) = cluster.metadata.service.settings().await else { return };
@@ -117,6 +120,25 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
         let process = Arc::clone(&client.process);
         let view = View::new(Arc::clone(&metadata), Scope::All);
         view.start();
+        let (workers, keeper, services) =
+            (Workers::default(), incarnation.keeper(), client.services.clone());
+        let store = tend_store(
+            &workers,
+            keeper,
+            StoreWork::InPlace,
+            &view,
+            index.to_string(),
+            options.wall_clock,
+        );
+        let connect = Box::new(move || services.clone());
+        let volumes = tend_volumes(
+            &workers,
+            node.peer(),
+            Arc::clone(keeper),
+            view.clone(),
+            options.clone(),
+            connect,
+        );
         let daemon = Daemon { client, view, peer: node.peer() };
         let agent = Agent::new(Box::new(daemon), Arc::clone(&metadata), global.clone(), options);
         site.upgrade().map(|site| site.agents.borrow_mut().insert(index, Rc::clone(&agent)));
@@ -128,7 +150,9 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
         tokio::select! {
             biased;
             () = ended => process.kill(),
-            () = agent.work(Tables(metadata)) => {}
+            () = agent.work_among(workers.clone(), Tables(metadata)) => {}
+            () = store => {}
+            () = volumes => {}
         }
         site.upgrade().map(|site| site.agents.borrow_mut().remove(&index));
     }

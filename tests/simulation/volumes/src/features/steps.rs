@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use torus_metadata::{Command, Snapshot, VolumeSetting};
+use torus_blockstore::{BlockStore, VolumeId};
+use torus_metadata::{Command, Queries, Snapshot, VolumeSetting};
 
 use super::history::{Content, History};
 use super::site::take_snapshot;
 use super::tenant::{Retired, Session, Tenant, read_once};
-use super::{Checked, FeatureBug, PAGES, persist, require};
+use super::{Checked, FeatureBug, PAGES, line, persist, require};
 
 impl Tenant<'_> {
     pub(super) async fn step(&mut self) -> Checked {
@@ -37,9 +38,15 @@ impl Tenant<'_> {
 
     pub(super) async fn finish(&mut self) -> Checked {
         for (volume, content) in std::mem::take(&mut self.trashed) {
+            if self.is_purged(volume).await? {
+                continue;
+            }
             let name = format!("back-{}", self.unique());
             let back =
                 self.site.execute(Command::UndeleteVolume { volume, name: name.clone() }).await;
+            if back.is_err() && self.is_purged(volume).await? {
+                continue;
+            }
             back.map_err(|error| format!("a deleted clone cannot be brought back: {error}"))?;
             let found = persist("reading a clone", async || {
                 read_once(self.site, self.host(0), &name).await
@@ -56,6 +63,26 @@ impl Tenant<'_> {
         self.write(0, 0..PAGES).await?;
         self.verify(1).await?;
         self.close().await
+    }
+
+    /// Whether a deleted clone has left the trash early. It must if it has blocks on a full peer, and may only if a peer is small.
+    async fn is_purged(&self, volume: VolumeId) -> Checked<bool> {
+        let is_purged = persist("making room", async || {
+            let is_purged = self.site.tables.0.volumes().await.map_err(line)?.is_deleted(volume);
+            let mut running = self.site.cluster.nodes.iter().filter_map(|node| node.incarnation());
+            let takes_room = running.any(|node| {
+                let mut blocks = node.store().list(None, usize::MAX).into_iter();
+                node.usage().is_full() && blocks.any(|(block, _)| block.volume == volume)
+            });
+            require(is_purged || !takes_room, "a full peer keeps a deleted clone")
+                .map(|()| is_purged)
+        })
+        .await?;
+        if is_purged {
+            require(self.world.context.swarm.full, "a deleted clone was purged without need")?;
+            self.note("a deleted clone was purged to make room");
+        }
+        Ok(is_purged)
     }
 
     async fn set_limit(&self) -> Checked {
@@ -173,12 +200,27 @@ impl Tenant<'_> {
 
     async fn clone_and_delete(&mut self) -> Checked {
         let Some((name, content)) = self.some_clone().await? else { return Ok(()) };
+        if self.chance.percent(50) {
+            // It gets blocks of its own, with the same content. A fault may end that early.
+            let _ = self.rewrite(&name, &content).await;
+        }
         let volume = self.site.volume(&name).await?.id;
-        self.site
-            .execute(Command::TrashVolume { volume, force: false, now_ms: self.now_ms() })
-            .await?;
+        persist("deleting a clone", async || {
+            self.site
+                .execute(Command::TrashVolume { volume, force: false, now_ms: self.now_ms() })
+                .await
+        })
+        .await?;
         self.trashed.push((volume, content));
         Ok(())
+    }
+
+    async fn rewrite(&self, name: &str, content: &Content) -> Checked {
+        let session = Session::open(self.site, self.host(0), name).await?;
+        for (at, number) in content.iter().enumerate() {
+            session.write(at, *number, false).await?;
+        }
+        session.close().await
     }
 
     /// An admin follows the advice of all errors, on both sites. Only what belongs to a mirror must stay.

@@ -5,10 +5,11 @@ use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use torus_base::{Run, Setback, Worker};
 use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
 use torus_distributor::{Keeper, Usage, reserve_blocks};
-use torus_metadata::{AuditEntry, Command, Parent, SnapshotId, View, Volume, VolumeList, now_ms};
+use torus_metadata::{AuditEntry, Command, Parent, SnapshotId, View, Volume, VolumeList};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a sweep may take to free space, before the next volume is purged.
@@ -20,38 +21,77 @@ fn needs_room(usage: Usage) -> bool {
         <= (usage.geometry.capacity_blocks / 5).max(2 * reserve_blocks(usage.geometry))
 }
 
-/// Purges one volume after another while the store needs room.
-pub(crate) async fn make_room(keeper: Arc<Keeper>, view: View, address: String) {
-    let (mut kept, mut swept_at) = (BTreeSet::new(), Instant::now());
-    loop {
-        if kept.is_empty() {
-            view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
-        }
-        tokio::time::sleep(INTERVAL).await;
-        let still_kept = view.read().all.as_ref().map(kept_for_trash).unwrap_or_default();
-        // The blocks of such a snapshot are freed by a sweep of its volume, which this peer cannot see coming.
-        if !kept.is_subset(&still_kept) {
-            swept_at = Instant::now() + SWEEP_TIME;
-        }
-        kept = still_kept;
-        let is_short = || needs_room(keeper.usage());
-        if !is_short() || Instant::now() < swept_at {
-            continue;
-        }
-        let stored = stored_volumes(&**keeper.store());
-        let next = view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());
-        // Blocks may have been freed since the first look.
-        let Some(Volume { id, name, .. }) = next.filter(|_| is_short()) else { continue };
-        if let Err(error) = view.service().execute(Command::PurgeVolume(id)).await {
-            tracing::debug!(%error, name, "cannot purge a deleted volume");
-            continue;
-        }
+/// Purges one volume in each run, while the store needs room.
+pub(crate) struct Purger {
+    keeper: Arc<Keeper>,
+    view: View,
+    address: String,
+    now_ms: fn() -> u64,
+    /// The snapshots that were [kept for the trash](kept_for_trash) at the last run.
+    kept: BTreeSet<(VolumeId, SnapshotId)>,
+    swept_at: Instant,
+}
+
+impl Purger {
+    pub(crate) fn new(
+        keeper: Arc<Keeper>,
+        view: View,
+        address: String,
+        now_ms: fn() -> u64,
+    ) -> Self {
+        Self { keeper, view, address, now_ms, kept: BTreeSet::new(), swept_at: Instant::now() }
+    }
+
+    async fn purge(&self, Volume { id, name, .. }: Volume) -> Result<(), Setback> {
+        let metadata = self.view.service();
+        metadata.execute(Command::PurgeVolume(id)).await?;
         tracing::warn!(name, "purged a deleted volume, because this peer needs its space");
         let change = format!("purge volume {name} (ID {id}) to make room");
-        let entry =
-            AuditEntry { at_ms: now_ms(), user: "peer".to_owned(), host: address.clone(), change };
-        if let Err(error) = view.service().execute(Command::RecordChange(entry)).await {
+        let (user, host) = ("peer".to_owned(), self.address.clone());
+        let entry = AuditEntry { at_ms: (self.now_ms)(), user, host, change };
+        if let Err(error) = metadata.execute(Command::RecordChange(entry)).await {
             tracing::warn!(%error, name, "cannot add the purge to the audit trail");
+        }
+        Ok(())
+    }
+}
+
+impl Worker for Purger {
+    fn name(&self) -> &'static str {
+        "trash"
+    }
+
+    async fn wait(&mut self) {
+        if self.kept.is_empty() {
+            self.view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
+        }
+        sleep(INTERVAL).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        if run.is_requested() {
+            self.view.catch_up().await?;
+        }
+        let kept = self.view.read().all.as_ref().map(kept_for_trash).unwrap_or_default();
+        // The blocks of such a snapshot are freed by a sweep of its volume, which this peer cannot see coming.
+        if !self.kept.is_subset(&kept) {
+            self.swept_at = Instant::now() + SWEEP_TIME;
+        }
+        self.kept = kept;
+        let is_short = || needs_room(self.keeper.usage());
+        if !is_short() {
+            return Ok(());
+        }
+        if Instant::now() < self.swept_at {
+            return Err(Setback::postponed("a sweep may still free space"));
+        }
+        let stored = stored_volumes(&**self.keeper.store());
+        let next =
+            self.view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());
+        // Blocks may have been freed since the first look.
+        match next.filter(|_| is_short()) {
+            Some(volume) => self.purge(volume).await,
+            None => Ok(()),
         }
     }
 }

@@ -1,0 +1,49 @@
+//! The workers with which a peer frees space: in its own store, and in its share of the volumes.
+
+mod packing;
+mod trash;
+mod volumes;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, LocalBoxFuture, join, join_all};
+use torus_base::Workers;
+use torus_blockstore::PeerId;
+use torus_distributor::{Keeper, StoreWork};
+use torus_metadata::View;
+use torus_volume::{Options, Services};
+
+use self::packing::Packer;
+use self::trash::Purger;
+use self::volumes::{Chore, ChoreWorker, Shared};
+
+/// Runs the workers `packing` and `trash` for ever. `view` must have all volumes. `address` and `now_ms` are for the audit trail.
+pub fn tend_store(
+    workers: &Workers,
+    keeper: &Arc<Keeper>,
+    work: StoreWork,
+    view: &View,
+    address: String,
+    now_ms: fn() -> u64,
+) -> BoxFuture<'static, ()> {
+    let packer = Packer::new(Arc::clone(keeper), work, Arc::clone(view.service()));
+    let purger = Purger::new(Arc::clone(keeper), view.clone(), address, now_ms);
+    join(workers.drive(packer), workers.drive(purger)).map(drop).boxed()
+}
+
+/// Runs the workers `sweep`, `compaction` and `snapshot-space` for ever. `view` must have all volumes. `connect` makes new
+/// connections to all peers; an idle peer keeps none.
+pub fn tend_volumes(
+    workers: &Workers,
+    peer: PeerId,
+    keeper: Arc<Keeper>,
+    view: View,
+    options: Options,
+    connect: Box<dyn Fn() -> Services>,
+) -> LocalBoxFuture<'static, ()> {
+    let shared = Rc::new(Shared::new(peer, keeper, view, options, connect));
+    let drive = |chore| workers.drive(ChoreWorker::new(Rc::clone(&shared), chore));
+    join_all([Chore::Sweep, Chore::Compaction, Chore::Count].map(drive)).map(drop).boxed_local()
+}

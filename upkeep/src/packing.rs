@@ -1,0 +1,67 @@
+//! Decides when the short blocks of the store are packed into shared slots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use torus_base::{Run, Setback, Worker};
+use torus_distributor::{Keeper, StoreWork};
+use torus_metadata::{FeatureLevel, MetadataService, Queries};
+
+/// Before this level, a daemon can still go back to a version that does not know shared slots.
+const LEVEL: FeatureLevel = FeatureLevel(7);
+/// How often the short blocks are counted.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// This many blocks are packed at once, with one sync.
+const BATCH: usize = 128;
+/// Fewer wait for this long: the writer of a busy volume deletes its short blocks soon.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+pub(crate) struct Packer {
+    keeper: Arc<Keeper>,
+    work: StoreWork,
+    metadata: Arc<dyn MetadataService>,
+    is_allowed: bool,
+}
+
+impl Packer {
+    pub(crate) fn new(
+        keeper: Arc<Keeper>,
+        work: StoreWork,
+        metadata: Arc<dyn MetadataService>,
+    ) -> Self {
+        Self { keeper, work, metadata, is_allowed: false }
+    }
+}
+
+impl Worker for Packer {
+    fn name(&self) -> &'static str {
+        "packing"
+    }
+
+    async fn wait(&mut self) {
+        let began = Instant::now();
+        sleep(INTERVAL).await;
+        while self.keeper.store().short_blocks() < BATCH && began.elapsed() < PATIENCE {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+        if !self.keeper.is_usable() {
+            return Err(Setback::postponed("the store does not work; see 'torusctl status'"));
+        }
+        self.is_allowed = self.is_allowed || self.metadata.level().await? >= LEVEL;
+        if !self.is_allowed {
+            return Err(Setback::postponed("some peers must be upgraded first"));
+        }
+        let keeper = Arc::clone(&self.keeper);
+        let batches = keeper.store().short_blocks().div_ceil(BATCH);
+        let pack = move || (0..batches).try_for_each(|_| keeper.pack(BATCH));
+        Ok(match self.work {
+            StoreWork::OnThreads => spawn_blocking(pack).await?,
+            StoreWork::InPlace => pack(),
+        }?)
+    }
+}

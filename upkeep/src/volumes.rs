@@ -1,0 +1,293 @@
+//! Looks after the space of volumes: sweeps those without a writer, compacts the blocks of snapshots and of closed volumes, and
+//! counts the space of many snapshots. Each peer does that for its [share](torus_metadata::Share).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker};
+use torus_blockstore::{PeerId, VolumeId};
+use torus_distributor::Keeper;
+use torus_metadata::{
+    Command, ContentVersion, FeatureLevel, Feed, Known, Queries, View, Volume, VolumeFormat,
+};
+use torus_volume::{
+    Compactor, Error, Options, Services, Surveys, is_slow_to_count, recover_forwardings,
+    snapshot_usage, sweep_closed,
+};
+
+/// How often a peer looks for work.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The pauses before work is repeated that has failed, or has missed a peer.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(120));
+/// Work that waits for peers must not hold up other volumes for ever. No pause is longer either.
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// Only flushes count as requests of clients. Compactions must keep up with writers that are never quiet.
+const PACE: Pace = Pace {
+    active_for: Duration::from_millis(500),
+    rest_factor: 2,
+    rest_max: Duration::from_secs(1),
+};
+
+/// Each has its own worker, so a long compaction holds up no sweep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Chore {
+    Sweep,
+    Compaction,
+    Count,
+}
+
+/// What the workers of one peer share.
+pub(crate) struct Shared {
+    peer: PeerId,
+    keeper: Arc<Keeper>,
+    view: View,
+    options: Options,
+    connect: Box<dyn Fn() -> Services>,
+    services: RefCell<Weak<Services>>,
+    pacer: Pacer,
+}
+
+pub(crate) struct ChoreWorker {
+    shared: Rc<Shared>,
+    chore: Chore,
+    done: BTreeMap<VolumeId, Done>,
+}
+
+/// What was done for a volume.
+#[derive(Default)]
+struct Done {
+    /// The version that needs nothing more, with whether the volume was closed.
+    version: Option<(ContentVersion, bool)>,
+    /// When a later version gets its turn.
+    next: Option<Instant>,
+    surveys: Surveys,
+}
+
+impl ChoreWorker {
+    pub(crate) fn new(shared: Rc<Shared>, chore: Chore) -> Self {
+        Self { shared, chore, done: BTreeMap::new() }
+    }
+
+    /// The volumes that need the chore. `None` while this peer has no share.
+    fn due(&mut self, known: &Known, is_requested: bool) -> Option<Vec<VolumeId>> {
+        let (share, all) = (known.share(self.shared.peer)?, known.all.as_ref()?);
+        self.done.retain(|id, _| all.volumes.contains_key(id));
+        let is_due = |volume: &&Volume| {
+            self.done.get(&volume.id).is_none_or(|done| {
+                done.version != Some(self.chore.version(volume))
+                    && (is_requested || done.next <= Some(Instant::now()))
+            })
+        };
+        let own = all.volumes.values().filter(|it| share.has(it.id) && self.applies(it));
+        Some(own.filter(is_due).map(|volume| volume.id).collect())
+    }
+
+    fn applies(&self, volume: &Volume) -> bool {
+        match self.chore {
+            Chore::Sweep => {
+                let is_closed = volume.lock.is_none()
+                    && volume.head.is_some()
+                    && matches!(volume.feed, None | Some(Feed::Standby));
+                (is_closed && !volume.is_clean) || has_lost_forwardings(volume)
+            }
+            Chore::Compaction => {
+                Compactor::applies_to(volume)
+                    || (volume.compaction.running.is_some() && volume.trashed.is_none())
+            }
+            Chore::Count => {
+                let block_size = self.shared.keeper.store().geometry().block_size;
+                volume.trashed.is_none() && is_slow_to_count(volume, block_size)
+            }
+        }
+    }
+
+    async fn tend(&mut self, services: &Services, volume: &Volume) -> Result<(), Setback> {
+        let (shared, chore) = (&self.shared, self.chore);
+        let (done, mut began) = (self.done.entry(volume.id).or_default(), Instant::now());
+        match chore {
+            Chore::Sweep => in_time(shared.sweep(services, volume)).await?,
+            Chore::Count => in_time(count(services, volume)).await?,
+            Chore::Compaction => {
+                // A panic must not leave them half changed.
+                let mut surveys = take(&mut done.surveys);
+                let compacted = shared.compact(services, volume, &mut surveys, &mut began).await;
+                done.surveys = surveys;
+                compacted?;
+            }
+        }
+        done.version = Some(chore.version(volume));
+        done.next = Some(Instant::now() + chore.rest_after(began.elapsed()));
+        Ok(())
+    }
+}
+
+impl Worker for ChoreWorker {
+    fn name(&self) -> &'static str {
+        match self.chore {
+            Chore::Sweep => "sweep",
+            Chore::Compaction => "compaction",
+            Chore::Count => "snapshot-space",
+        }
+    }
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        let shared = Rc::clone(&self.shared);
+        if run.is_requested() {
+            shared.view.catch_up().await?;
+        }
+        let due = self.due(&shared.view.read(), run.is_requested());
+        let mut services = None;
+        for id in due.ok_or_else(|| Setback::postponed("this peer does not count as present"))? {
+            let volume = shared.view.read().volume(id, Volume::clone);
+            let Some(volume) = volume.filter(|volume| self.applies(volume)) else { continue };
+            // Reads may be waiting for a forwarding that was lost.
+            let is_urgent = self.chore == Chore::Sweep && has_lost_forwardings(&volume);
+            let backoff = if is_urgent { INTERVAL.into() } else { RETRY };
+            let work = async {
+                self.tend(services.get_or_insert_with(|| shared.services()), &volume).await
+            };
+            run.attempt(format!("volume {}", volume.name), backoff, work).await;
+        }
+        Ok(())
+    }
+}
+
+impl Chore {
+    fn version(self, volume: &Volume) -> (ContentVersion, bool) {
+        (volume.content_version(), self == Self::Compaction && volume.closed_head().is_some())
+    }
+
+    /// A volume that keeps changing gets only a small part of the time.
+    fn rest_after(self, took: Duration) -> Duration {
+        let (factor, max) = if self == Self::Count { (500, 144 * TIMEOUT) } else { (50, TIMEOUT) };
+        max.min(took.min(TIMEOUT) * factor)
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(
+        peer: PeerId,
+        keeper: Arc<Keeper>,
+        view: View,
+        options: Options,
+        connect: Box<dyn Fn() -> Services>,
+    ) -> Self {
+        let (services, pacer) = (RefCell::default(), Pacer::new(PACE));
+        Self { peer, keeper, view, options, connect, services, pacer }
+    }
+
+    fn services(&self) -> Rc<Services> {
+        let services =
+            self.services.borrow().upgrade().unwrap_or_else(|| Rc::new((self.connect)()));
+        self.services.replace(Rc::downgrade(&services));
+        services
+    }
+
+    async fn sweep(&self, services: &Services, volume: &Volume) -> Result<(), Setback> {
+        let missed = || Setback::postponed("some peers do not answer; see 'torusctl status'");
+        if has_lost_forwardings(volume) && can_record(services).await? {
+            let is_complete = recover_forwardings(services, volume, &self.options).await?;
+            return if is_complete { Ok(()) } else { Err(missed()) };
+        }
+        if !sweep_closed(services, volume, &self.options).await? {
+            return Err(missed());
+        }
+        if volume.lineage > 0 && volume.trashed.is_none() {
+            let version = volume.content_version();
+            services.meta.execute(Command::MarkSwept { volume: volume.id, version }).await?;
+        }
+        Ok(())
+    }
+
+    /// Copying is paced on its own, so it moves `began` on.
+    async fn compact(
+        &self,
+        services: &Services,
+        volume: &Volume,
+        surveys: &mut Surveys,
+        began: &mut Instant,
+    ) -> Result<(), Setback> {
+        if let Some(id) = volume.compaction.running {
+            // Its peer has died, or no longer has this volume.
+            let end = Command::EndCompaction { volume: volume.id, id, forwarding: None };
+            services.meta.execute(end).await?;
+            return Ok(());
+        }
+        if let Some(clone) = old_clone(&self.view.read(), volume) {
+            tracing::info!(
+                volume = volume.name,
+                clone,
+                "not compacted until this version has opened the clone"
+            );
+            return Ok(());
+        }
+        let begin = async {
+            services.pool.space_reported().await?;
+            Compactor::begin(services, volume, &self.options, surveys).await.map_err(setback)
+        };
+        let Some(mut compactor) = in_time(begin).await? else { return Ok(()) };
+        let syncs = || self.keeper.counters().syncs.count();
+        loop {
+            if let Some(it) = self.pacer.run(syncs, compactor.step()).await.map_err(setback)? {
+                tracing::info!(
+                    volume = volume.name,
+                    sources = it.sources,
+                    targets = it.targets,
+                    "compacted blocks"
+                );
+                *began = Instant::now();
+                return Ok(());
+            }
+        }
+    }
+}
+
+async fn count(services: &Services, volume: &Volume) -> Result<(), Setback> {
+    if !can_record(services).await? {
+        return Err(Setback::postponed("some peers must be upgraded first"));
+    }
+    let usage = snapshot_usage(services, volume).await.map_err(Error::from)?;
+    let (all, own) = (usage.all, usage.own.into_iter().collect());
+    services.meta.execute(Command::RecordSpace { volume: volume.id, all, own }).await?;
+    Ok(())
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, Setback>>) -> Result<T, Setback> {
+    let late = |_| Setback::Failed(format!("it has not ended in {} s", TIMEOUT.as_secs()));
+    timeout(TIMEOUT, work).await.map_err(late)?
+}
+
+/// A full cluster is a problem of its own.
+fn setback(error: Error) -> Setback {
+    match error {
+        Error::NoSpace => Setback::postponed(error.to_string()),
+        error => error.into(),
+    }
+}
+
+fn has_lost_forwardings(volume: &Volume) -> bool {
+    volume.compaction.lost_after.is_some() && volume.trashed.is_none()
+}
+
+/// The name of a clone that a program from before level 9 may still use.
+fn old_clone(known: &Known, parent: &Volume) -> Option<String> {
+    let is_old = |it: &&Volume| {
+        it.format == VolumeFormat::Old
+            && it.trashed.is_none()
+            && it.parent.is_some_and(|it| it.volume == parent.id)
+    };
+    known.all.as_ref()?.volumes.values().find(is_old).map(|it| it.name.clone())
+}
+
+async fn can_record(services: &Services) -> Result<bool, Setback> {
+    Ok(services.meta.level().await? >= FeatureLevel::COMPACTION)
+}
