@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "Some flushes of volume {{ $labels.volume }} take more than a second."
           description: "'torusctl top' shows slow disks and busy volumes."
+      - alert: TorusWorkerStopped
+        expr: torus_worker_failing + torus_worker_paused > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The worker {{ $labels.worker }} at {{ $labels.instance }} keeps failing, or is paused."
+          description: "'torusctl peer workers' says which, and why."
       - alert: TorusCredentialsExpire
         expr: max by (job, user) (torus_credentials_expiry_seconds) > 0 < 7 * 86400
         for: 1h

@@ -11,3 +11,4 @@ pub mod shares;
 pub mod space;
 pub mod startup;
 pub mod stop;
+pub mod workers;

@@ -7,7 +7,9 @@ use futures::future::{join_all, join3};
 use serde::Serialize;
 use tokio::time::timeout;
 use torus_dial::expiry::Lifetime;
-use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus, host_of, spare_domains};
+use torus_metadata::{
+    AdminClient, AdminError, GroupMember, GroupStatus, TroubledWorkers, host_of, spare_domains,
+};
 
 use crate::Failure;
 use crate::clock::now_ms;
@@ -74,6 +76,8 @@ pub struct Member {
     /// The certificates that it shows to browsers and NBD clients, by their names.
     #[serde(skip)]
     pub certificates: BTreeMap<String, Lifetime>,
+    #[serde(skip)]
+    pub workers: TroubledWorkers,
 }
 
 /// The answer of a daemon that was asked for its place in a group.
@@ -238,6 +242,7 @@ impl Member {
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
             differs: status.undecided.contains(&member.node),
             certificates: own.map(|own| own.certificates.clone()).unwrap_or_default(),
+            workers: own.map(|own| own.workers.clone()).unwrap_or_default(),
         }
     }
 }

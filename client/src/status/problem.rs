@@ -84,6 +84,10 @@ pub enum ProblemCode {
     MirrorBehind,
     /// The other side of a mirror was promoted by force.
     MirrorSuperseded,
+    /// A worker of a peer has panicked, or has failed for minutes.
+    WorkerFailing,
+    /// An admin has paused a worker.
+    WorkerPaused,
     /// The blocks of absent peers are not copied during maintenance.
     Maintenance,
     /// A change of the voters was interrupted.
@@ -172,6 +176,10 @@ impl ProblemCode {
     /// Whether it is about a job, a backup or a mirror, and not about the cluster itself.
     pub fn is_about_backups(self) -> bool {
         (Self::JobFailing..=Self::MirrorSuperseded).contains(&self)
+    }
+
+    pub fn is_about_workers(self) -> bool {
+        matches!(self, Self::WorkerFailing | Self::WorkerPaused)
     }
 
     pub fn problem(self, message: impl Into<String>) -> Problem {

@@ -10,6 +10,7 @@ mod group;
 mod hosts;
 mod logs;
 mod store;
+mod workers;
 
 pub use backups::of_backups;
 pub use expiry::{of_certificate, of_credentials};
@@ -48,6 +49,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
         None => problems.extend(absent::of_members(group)),
     }
     problems.extend(store.iter().flat_map(|store| of_backups(&store.backups)));
+    problems.extend(workers::of_workers(group));
     problems.extend(expiry::of_all(group, store.map_or(&[], |store| &store.credentials)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     problems

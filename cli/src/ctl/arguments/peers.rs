@@ -1,6 +1,9 @@
 //! The arguments of the commands for peers and for the Raft group.
 
+use std::time::Duration;
+
 use clap::Subcommand;
+use torus_client::clock::duration;
 use torus_client::peer_name::PeerName;
 
 use crate::ctl::repeat::IfExists;
@@ -82,6 +85,23 @@ pub(crate) enum PeerCommand {
         /// The peer that gives up its vote [default: one that is down]
         #[arg(long, value_name = "PEER")]
         instead_of: Option<PeerName>,
+    },
+    /// List the background workers of the peers, or pause, resume or run one
+    Workers {
+        /// Only this peer, or those of this host [default: all]
+        peer: Option<PeerName>,
+        /// Stop a worker until it is resumed or its peer is restarted
+        #[arg(long, value_name = "WORKER", group = "action")]
+        pause: Option<String>,
+        /// Let a paused worker go on
+        #[arg(long, value_name = "WORKER", group = "action")]
+        resume: Option<String>,
+        /// Run a worker now, even if it is paused, and wait: exit code 0 if it has done its work
+        #[arg(long, value_name = "WORKER", group = "action")]
+        run: Option<String>,
+        /// How long to wait for the end of a run [default: no limit]
+        #[arg(long, value_name = "TIME", value_parser = duration, requires = "action")]
+        timeout: Option<Duration>,
     },
     /// List the blocks on a peer
     Blocks {

@@ -2,6 +2,7 @@
 
 mod blocks;
 mod results;
+mod workers;
 
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
@@ -12,6 +13,7 @@ use torus_client::peers::{add, stop};
 use torus_client::records::peers::PeerResult;
 use torus_client::status::overview::Overview;
 use torus_host::logging;
+use torus_metadata::WorkerAction;
 
 use crate::ctl::arguments::PeerCommand;
 use crate::ctl::progress::Progress;
@@ -59,6 +61,19 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             let other = instead_of.as_ref().map(|other| metadata.member(other)).transpose()?;
             cluster.administer(cluster.admin.promote(id, other)).await?;
             Ok(Report::new(format!("Peer {id} has a vote.\n"), PeerResult::Promoted { id: id.0 }))
+        }
+        PeerCommand::Workers { peer, pause, resume, run, timeout } => {
+            let actions = [
+                (WorkerAction::Pause, pause),
+                (WorkerAction::Resume, resume),
+                (WorkerAction::Run, run),
+            ];
+            match actions.into_iter().find_map(|(action, name)| Some((action, name.as_ref()?))) {
+                Some((action, name)) => {
+                    workers::act(cluster, peer.as_ref(), action, name, *timeout).await
+                }
+                None => workers::list(cluster, peer.as_ref()).await,
+            }
         }
         PeerCommand::Blocks { peer, with_places } => blocks::run(cluster, peer, *with_places).await,
     }

@@ -10,6 +10,7 @@ use torus_client::status::overview::Overview;
 use torus_client::status::problems::{ProblemCode, Severity, problems};
 use torus_client::volumes::opening::recover_left;
 use torus_client::{Code, Failure};
+use torus_host::output;
 
 use crate::ctl::arguments::WaitArguments;
 use crate::report::Report;
@@ -20,12 +21,12 @@ const STATUS_LAG: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<Report, Failure> {
     let limit = arguments.timeout.unwrap_or(Duration::MAX);
-    let (mut reason, mut since) = (String::new(), None);
+    let (mut reason, mut since, mut workers) = (String::new(), None, Vec::new());
     let healthy = wait_for(limit, async || {
-        let mut found = look(cluster, &mut since).await;
+        let mut found = look(cluster, &mut since, &mut workers).await;
         if found.as_ref().is_ok_and(|counts| *counts == Counts::MayBeOutdated) {
             sleep(STATUS_LAG).await;
-            found = look(cluster, &mut since).await;
+            found = look(cluster, &mut since, &mut workers).await;
         }
         reason = found.err().unwrap_or_default();
         Ok(reason.is_empty().then_some(()))
@@ -36,7 +37,8 @@ pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<
             ClusterResult::Healthy { health: "healthy" },
         )),
         None => {
-            Err(Failure::new(Code::TimedOut, format!("the cluster is not healthy yet: {reason}")))
+            let reasons = [vec![reason], workers].concat().join("; ");
+            Err(Failure::new(Code::TimedOut, format!("the cluster is not healthy yet: {reasons}")))
         }
     }
 }
@@ -48,15 +50,31 @@ enum Counts {
     MayBeOutdated,
 }
 
-/// An error says why the cluster is not healthy now. `since` is the revision from which on it has seemed to be.
-async fn look(cluster: &Cluster, since: &mut Option<u64>) -> Result<Counts, String> {
+/// An error says why the cluster is not healthy now. `since` is the revision from which on it has seemed to be. `workers`
+/// has their problems as of the last look.
+async fn look(
+    cluster: &Cluster,
+    since: &mut Option<u64>,
+    workers: &mut Vec<String>,
+) -> Result<Counts, String> {
     let earlier = since.take();
     // The daemons may be starting.
     let overview = Overview::read(cluster).await.map_err(|failure| failure.line())?;
+    warn_of_workers(&overview, workers);
     recover_exposed(cluster, &overview).await;
     obstacle(&overview).map_or(Ok(()), Err)?;
     // Not the newest one each time: in a busy cluster, some peer is always a moment behind.
     counts(&overview, *since.insert(earlier.unwrap_or(overview.group.revision)))
+}
+
+/// A worker that is paused or fails is no obstacle, but may be the reason why one never ends. Each is mentioned once.
+fn warn_of_workers(overview: &Overview, known: &mut Vec<String>) {
+    let problems = problems(overview).into_iter().filter(|problem| problem.code.is_about_workers());
+    let found: Vec<_> = problems.map(|problem| problem.message).collect();
+    for message in found.iter().filter(|message| !known.contains(message)) {
+        output::print_error(&format!("warning: {message}\n"));
+    }
+    *known = found;
 }
 
 /// Checks that the counts of all peers hold for `revision`.
@@ -98,8 +116,8 @@ fn obstacle(overview: &Overview) -> Option<String> {
     let mut problems = problems(overview);
     // Hosts are restarted one by one during maintenance, and scripts wait for the copies in between.
     problems.retain(|problem| problem.code != ProblemCode::Maintenance);
-    // Nor do they depend on a backup store or on another cluster.
-    problems.retain(|problem| !problem.code.is_about_backups());
+    // Nor do they depend on a backup store, on another cluster, or on a worker that the restart may mend.
+    problems.retain(|problem| !problem.code.is_about_backups() && !problem.code.is_about_workers());
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }
