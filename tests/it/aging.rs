@@ -1,16 +1,18 @@
 //! Peers compact the blocks of old snapshots, and every feature still finds the pages.
 
 use std::fs;
+use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, NbdClient, Random};
+use torus_tests::{Cluster, ClusterOptions, NbdClient, Random, wait_until};
 
 use crate::backup::{back_up, lose_the_metadata, restore};
 
+const BOUND: Duration = Duration::from_secs(60);
 const PAGES: usize = 2048;
 /// Of 64 KiB, which have 15 pages each.
 const BLOCKS: usize = PAGES / 15;
 
-/// A volume `disk`, and the letter that fills each of its pages.
+/// A volume `disk`, and the letter that fills each of its pages. Peers compact only when they are told to.
 struct Aged {
     cluster: Cluster,
     pages: Vec<u8>,
@@ -24,6 +26,7 @@ impl Aged {
             init: &["--block-size", "64KiB"],
             ..Default::default()
         });
+        cluster.pause_worker("compaction");
         cluster.fill("disk", PAGES / 256, "a");
         cluster.snapshot(&["disk@a"]);
         Self { cluster, pages: vec![b'a'; PAGES], random: Random::seeded(46) }
@@ -41,10 +44,13 @@ impl Aged {
         self.pages.clone()
     }
 
-    /// Deletes the first snapshot, and waits until most of the pages that only it had are freed.
+    /// Compacts until most of the pages that only deleted snapshots had are freed. A run compacts some blocks.
     fn compact(&self) {
-        self.cluster.ctl_line("snapshot delete disk@a").success();
-        self.cluster.wait_for_space(3 * BLOCKS * 14 / 10);
+        wait_until("the pages are freed", BOUND, || {
+            let run = self.cluster.ctl_line("peer workers --run compaction");
+            let copies = self.cluster.copies_stored();
+            if copies <= 3 * BLOCKS * 14 / 10 { Ok(()) } else { Err(format!("{copies}: {run}")) }
+        });
     }
 
     #[track_caller]
@@ -68,6 +74,7 @@ fn backups_and_clones_are_not_affected_by_a_compaction() {
     let before = aged.change(&mut client, PAGES, b'b');
     aged.cluster.ctl_line("volume clone disk@b copy").success();
     aged.cluster.ctl_line("backup create disk").success();
+    aged.cluster.ctl_line("snapshot delete disk@a").success();
     aged.compact();
 
     let after = aged.change(&mut client, 10, b'c');
@@ -98,6 +105,7 @@ fn deleting_a_snapshot_frees_its_pages_in_a_full_cluster() {
     );
     let full = aged.cluster.copies_stored();
     aged.cluster.ctl_line("snapshot delete disk@a").success();
+    aged.cluster.resume_worker("compaction");
     aged.cluster.wait_for_space(full - 3 * BLOCKS / 5);
     aged.assert_has("disk@b", &content);
 }
@@ -109,6 +117,7 @@ fn restored_metadata_has_a_snapshot_that_was_compacted_and_reports_one_that_was_
     let content = aged.change(&mut server.connect().unwrap(), PAGES, b'b');
     server.stop();
     let file = back_up(&aged.cluster, "backup");
+    aged.cluster.ctl_line("snapshot delete disk@a").success();
     aged.compact();
     lose_the_metadata(&mut aged.cluster);
     restore(&mut aged.cluster, &file);
@@ -129,7 +138,7 @@ fn a_closed_volume_that_was_compacted_after_a_backup_of_the_metadata_survives_it
     aged.cluster.ctl_line("snapshot delete disk@a disk@b").success();
     server.stop();
     let file = back_up(&aged.cluster, "backup");
-    aged.cluster.wait_for_space(3 * BLOCKS * 14 / 10);
+    aged.compact();
     lose_the_metadata(&mut aged.cluster);
     restore(&mut aged.cluster, &file);
     aged.assert_has("disk", &content);

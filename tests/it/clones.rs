@@ -36,6 +36,7 @@ fn look(cluster: &mut Cluster, name: &str) -> Vec<u64> {
 #[test]
 fn clones_of_clones_are_independent() {
     let mut cluster = cluster();
+    cluster.pause_worker("compaction");
     let mut random = Random::seeded(41);
     let mut histories = vec![("disk".to_owned(), History::new(PAGES))];
     let mut snapshots = Vec::new();
@@ -47,10 +48,10 @@ fn clones_of_clones_are_independent() {
         cluster.snapshot(&[&snapshot]);
         server.stop();
         let clone = format!("clone-{generation}");
+        cluster.run_worker("sweep");
         let before = cluster.copies_stored();
         cluster.ctl(&["volume", "clone", &snapshot, &clone]).success();
-        // A clone copies nothing, but a peer may be compacting its parent.
-        cluster.wait_for_space(before);
+        assert_eq!(cluster.copies_stored(), before, "a clone copies nothing");
         assert_eq!(cluster.info(&clone)["parent"], snapshot.as_str());
         snapshots.push((snapshot, shown.clone()));
         histories.push((clone, History::going_on(shown, generation << 32)));

@@ -81,3 +81,4 @@ mod trash;
 mod users;
 mod walk_through;
 mod watch;
+mod workers;

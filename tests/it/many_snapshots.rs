@@ -47,23 +47,21 @@ fn hundreds_of_snapshots_take_space_in_proportion_to_their_changes() {
     }
     cluster.wait_for_space(MOST);
     assert_holds(&mut client, SNAPSHOTS);
+    cluster.pause_worker("compaction");
     drop(client);
     server.stop();
+    cluster.run_worker("sweep");
 
     // Without a writer, this is all that the peer has.
-    let copies = wait_until("the last compaction has ended", BOUND, || {
-        let space = cluster.info("disk")["space"].take();
-        let shown =
-            ["stored", "inodes", "only_for_snapshots"].map(|part| space[part].as_u64().unwrap());
-        let copies = cluster.copies_stored();
-        let is_shown = shown.iter().sum::<u64>() == copies as u64 * BLOCK;
-        if is_shown { Ok(copies) } else { Err(format!("{copies} copies, {space}")) }
-    });
+    let (space, copies) = (cluster.info("disk")["space"].take(), cluster.copies_stored());
+    let shown =
+        ["stored", "inodes", "only_for_snapshots"].map(|part| space[part].as_u64().unwrap());
+    assert_eq!(shown.iter().sum::<u64>(), copies as u64 * BLOCK, "{space}");
 
     // Snapshots of a volume that does not change take nothing.
     let all: Vec<String> = (0..20).map(|number| format!("disk@same{number}")).collect();
     all.iter().for_each(|name| cluster.snapshot(&[name]));
-    cluster.wait_for_space(copies);
+    assert_eq!(cluster.copies_stored(), copies);
 }
 
 #[test]

@@ -59,6 +59,8 @@ fn only_as_many_deleted_volumes_go_as_there_is_need_for() {
         ..50 => Ok(()),
         used => Err(used),
     });
+    // It would purge the next one now.
+    cluster.run_worker("trash");
     assert!(cluster.ctl_line("audit").stdout.contains("purge volume old (ID 2) to make room"));
     cluster.ctl_line("volume undelete young").success();
     cluster.assert_filled("young", 8, "a");

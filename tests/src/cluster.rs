@@ -169,8 +169,18 @@ impl Cluster {
 
     /// As [`restart`](Self::restart), with further arguments.
     pub fn restart_with(&mut self, index: usize, arguments: &[&str]) {
+        self.restart_with_variables(index, arguments, &[]);
+    }
+
+    /// The same with environment variables.
+    pub fn restart_with_variables(
+        &mut self,
+        index: usize,
+        arguments: &[&str],
+        variables: &[(&str, &str)],
+    ) {
         let mut command = self.daemon_command(index);
-        command.args(arguments);
+        command.args(arguments).envs(variables.iter().copied());
         if index > 0 {
             let running = self.running().find(|&other| other != index);
             command.args(["--join", &self.address(running.unwrap_or(0))]);

@@ -23,6 +23,7 @@ mod server;
 mod tools;
 mod volumes;
 mod wait;
+mod workers;
 
 pub use cluster::{Cluster, ClusterOptions};
 pub use history::{History, PAGE, Prefix, Random};
