@@ -2,7 +2,8 @@
 //!
 //! Every daemon is responsible for the blocks in its own store. `driver` starts a pass when
 //! something has changed. `pass` asks the other peers for the states of their copies. `plan`
-//! decides what to do with each block. `coding` does both for blocks in pieces.
+//! decides what to do with each block. `coding` does both for blocks in pieces. `tally` counts
+//! what they find.
 
 mod coding;
 mod context;
@@ -14,6 +15,7 @@ mod push;
 mod redundancy;
 mod repair;
 mod scrub;
+mod tally;
 mod targets;
 #[cfg(test)]
 mod tests;

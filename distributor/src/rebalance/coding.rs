@@ -16,72 +16,92 @@ use tokio::time::Instant;
 use torus_blockstore::{BlockRef, PeerId};
 use torus_metadata::Queries;
 
-use self::plan::{Job, Plan, Site, Sites, plan};
-use super::pass::{MAX_PUSHES, Pass, Round};
-use super::plan::RemoteCopy;
+use self::plan::{PartPlan, Site, Sites, StewardJob, plan};
+use super::pass::{MAX_PUSHES, Pass};
+use super::plan::{LocalCopy, RemoteCopy};
 use super::push::paced;
 use super::redundancy::Copies;
+use super::tally::{Finding, Round};
 use super::targets::{Goal, Local};
 use crate::parts::{Part, Parts};
 use crate::{Request, Usage};
 
+/// What a look at some local parts has found.
+#[derive(Default)]
+pub(super) struct Checked {
+    /// The copies to which the usual rules apply.
+    pub(super) copies: Vec<Local>,
+    /// One for each of the other parts, except the deleted and the changed ones.
+    pub(super) findings: Vec<Finding>,
+    pub(super) tasks: Vec<Task>,
+    pub(super) deleted: Vec<BlockRef>,
+    /// Number of parts that are no longer as they were listed.
+    pub(super) changed: usize,
+    /// Whether a peer that is up has not answered.
+    pub(super) lacks_answers: bool,
+}
+
 /// A job, with how its block was counted.
-struct Task {
-    job: Job,
-    copies: Copies,
+pub(super) struct Task {
+    job: StewardJob,
+    pub(super) copies: Copies,
     /// Bytes in each of the parts to make.
-    size: u32,
+    pub(super) size: u32,
+}
+
+impl Task {
+    /// Number of parts to make.
+    pub(super) fn parts(&self) -> usize {
+        self.job.make.len()
+    }
+
+    /// The first round in which it is due.
+    pub(super) fn round(&self) -> Round {
+        if self.parts() == 0 { Round::Drop } else { Round::Copy(self.copies.margin()) }
+    }
 }
 
 impl Pass<'_> {
-    /// Handles the local parts that have a goal, and takes those out of `wrong` whose blocks are as they should be. Returns the
-    /// copies to which the usual rules apply.
-    pub(super) async fn check_coded(
-        &mut self,
-        mut local: Vec<Local>,
-        wrong: &mut BTreeSet<BlockRef>,
-    ) -> Vec<Local> {
+    /// Plans for the local parts that have a goal.
+    pub(super) async fn check_coded(&self, mut local: Vec<Local>) -> Checked {
         let can_be_coded =
             |goal: &Goal| goal.is_whole && goal.places.iter().all(|(_, peer)| self.is_up(*peer));
         let is_coded = |it: &mut Local| {
             it.goal.as_ref().is_some_and(|goal| it.name.piece().is_some() || can_be_coded(goal))
         };
         let mut coded: Vec<Local> = local.extract_if(.., is_coded).collect();
+        let mut checked = Checked { copies: local, ..Checked::default() };
         if coded.is_empty() {
-            return local;
+            return checked;
         }
         for (name, copies) in self.take_complete(&mut coded).await {
-            self.count_block(&copies, 0);
-            self.survey.iter_mut().for_each(|survey| survey.others.add(&copies, 0));
-            wrong.remove(&name);
+            checked.findings.push(Finding { is_right: true, ..Finding::idle(name, copies, 0) });
         }
-        let (block_size, mut tasks) =
-            (self.context.keeper.store().geometry().block_size, Vec::new());
-        for (part, plan) in self.plan_coded(coded).await {
+        let block_size = self.context.keeper.store().geometry().block_size;
+        for (part, plan) in self.plan_coded(coded, &mut checked).await {
             let piece_size =
                 part.goal.as_ref().and_then(|goal| Some(goal.code?.piece_size(block_size)));
             let size = piece_size.or(part.state.seal().map(|seal| seal.length)).unwrap_or(0);
             match plan {
-                Plan::AsCopy => local.push(part),
-                Plan::Wait { copies, is_pending } => {
-                    self.count_block(&copies, size);
-                    if copies.is_counted && copies.live == 0 {
-                        self.redundancy.unreadable_volume = Some(part.name.volume);
-                    }
-                    self.outcome.to_retry += u64::from(is_pending);
+                PartPlan::AsCopy => checked.copies.push(part),
+                PartPlan::Wait { copies, is_pending } => {
+                    let idle = Finding::idle(part.name, copies, size);
+                    checked.findings.push(Finding { is_pending, ..idle });
                 }
-                Plan::Work(copies, job) => {
-                    self.count_block(&copies, size);
-                    tasks.extend(self.schedule(Task { job, copies, size }));
+                PartPlan::Work(copies, job) => {
+                    // A job counts as one move, including its release.
+                    let (moves, local) = if job.make.is_empty() {
+                        (0, LocalCopy::Drop)
+                    } else {
+                        (1, LocalCopy::Keep)
+                    };
+                    let idle = Finding::idle(part.name, copies, size);
+                    checked.findings.push(Finding { has_gaps: true, moves, local, ..idle });
+                    checked.tasks.push(Task { job, copies, size });
                 }
             }
         }
-        for tasks in tasks.chunks(self.verified_at_once()) {
-            if self.is_current() {
-                self.work(tasks).await;
-            }
-        }
-        local
+        checked
     }
 
     fn is_up(&self, peer: PeerId) -> bool {
@@ -115,43 +135,41 @@ impl Pass<'_> {
 
     /// Plans by what all peers have. They answer at different moments, so a part that moves can be missed. So a block counts
     /// as degraded only after a second look.
-    async fn plan_coded(&mut self, coded: Vec<Local>) -> Vec<(Local, Plan)> {
-        let mut planned = self.look(coded).await;
-        let seems_degraded = |(_, plan): &mut (Local, Plan)| match plan {
-            Plan::Wait { copies, .. } | Plan::Work(copies, _) => {
-                self.round == Round::Count && copies.is_counted && copies.live < copies.wanted
+    async fn plan_coded(&self, coded: Vec<Local>, checked: &mut Checked) -> Vec<(Local, PartPlan)> {
+        let mut planned = self.look(coded, checked).await;
+        let seems_degraded = |(_, plan): &mut (Local, PartPlan)| match plan {
+            PartPlan::Wait { copies, .. } | PartPlan::Work(copies, _) => {
+                self.round() == Round::Count && copies.is_counted && copies.live < copies.wanted
             }
-            Plan::AsCopy => false,
+            PartPlan::AsCopy => false,
         };
         let again = planned.extract_if(.., seems_degraded).map(|(local, _)| local).collect();
-        planned.extend(self.look(again).await);
+        planned.extend(self.look(again, checked).await);
         planned
     }
 
-    async fn look(&mut self, coded: Vec<Local>) -> Vec<(Local, Plan)> {
+    async fn look(&self, coded: Vec<Local>, checked: &mut Checked) -> Vec<(Local, PartPlan)> {
         let sites = self.sites();
         let asked: Vec<PeerId> =
             sites.iter().filter(|(_, site)| site.is_up).map(|(peer, _)| *peer).collect();
         let blocks: BTreeSet<BlockRef> = coded.iter().map(|local| local.name.whole()).collect();
         let found = Parts::ask(&*self.context.peers, &asked, &Vec::from_iter(blocks)).await;
-        let (mut planned, mut deleted) = (Vec::new(), Vec::new());
+        let mut planned = Vec::new();
         for local in coded {
             let own =
                 Part { name: local.name, peer: self.context.this_peer, seal: local.state.seal() };
             match found.get(&own.name.whole()).zip(local.goal.as_ref()) {
                 Some((parts, _)) if parts.is_deleted && !parts.is_readable() => {
-                    deleted.push(own.name)
+                    checked.deleted.push(own.name);
                 }
                 Some((parts, goal)) if parts.found.contains(&own) => {
                     let plan = plan(own, goal, parts, &sites);
-                    // A peer that is up but slow must be asked again.
-                    self.outcome.found_gaps |= !parts.silent.is_empty();
+                    checked.lacks_answers |= !parts.silent.is_empty();
                     planned.push((local, plan));
                 }
-                _ => self.outcome.to_retry += 1,
+                _ => checked.changed += 1,
             }
         }
-        self.drop_deleted(deleted).await;
         planned
     }
 
@@ -175,24 +193,15 @@ impl Pass<'_> {
         sites.collect()
     }
 
-    /// Returns a task that belongs to this round.
-    fn schedule(&mut self, task: Task) -> Option<Task> {
-        let round =
-            if task.job.make.is_empty() { Round::Drop } else { Round::Copy(task.copies.margin()) };
-        self.outcome.found_gaps = true;
-        if self.round == Round::Count {
-            self.to_move += 1;
-            self.rounds.insert(round);
-        }
-        self.outcome.to_retry += u64::from(round > self.round);
-        (round <= self.round).then_some(task)
-    }
-
-    async fn work(&mut self, tasks: &[Task]) {
+    /// Returns the tasks whose blocks have all their parts now.
+    pub(super) async fn make_parts<'t>(
+        &self,
+        tasks: &'t [Task],
+        cooling_ends: Instant,
+    ) -> Vec<&'t Task> {
         let (context, mut running) = (self.context, Vec::new());
         for task @ Task { job, size, .. } in tasks {
             let bytes = job.make.len() as u64 * u64::from(*size);
-            let cooling_ends = self.cooling_ends();
             let is_made = async move {
                 job.make.is_empty()
                     || (job.urgency.is_due(cooling_ends)
@@ -201,20 +210,12 @@ impl Pass<'_> {
             running.push(is_made.map(move |is_made| is_made.then_some(task)).boxed());
         }
         let made: Vec<_> = stream::iter(running).buffer_unordered(MAX_PUSHES).collect().await;
-        let made: Vec<&Task> = made.into_iter().flatten().collect();
-        let done = made.len() - self.release(&made).await;
-        for Task { job, copies, size } in made {
-            context.keeper.progress().redundancy.gain_parts(copies, job.make.len(), *size);
-        }
-        self.outcome.made_progress |= done > 0;
-        self.outcome.to_retry += (tasks.len() - done) as u64;
-        self.to_move = self.to_move.saturating_sub(done as u64);
-        self.show_progress();
+        made.into_iter().flatten().collect()
     }
 
     /// Releases the surplus of the blocks whose places verify their parts. Returns for how many blocks that has failed.
-    async fn release(&self, tasks: &[&Task]) -> usize {
-        let jobs: Vec<&Job> =
+    pub(super) async fn release(&self, tasks: &[&Task]) -> usize {
+        let jobs: Vec<&StewardJob> =
             tasks.iter().map(|task| &task.job).filter(|job| !job.release.is_empty()).collect();
         let count = jobs.len();
         let mut jobs = self.outside_of_windows(jobs).await;
@@ -243,7 +244,7 @@ impl Pass<'_> {
 
     /// The jobs that release no copy which a recovery may look for. The view cannot tell: if it has missed the end of a restore,
     /// the new log looks cold too.
-    async fn outside_of_windows<'j>(&self, mut jobs: Vec<&'j Job>) -> Vec<&'j Job> {
+    async fn outside_of_windows<'j>(&self, mut jobs: Vec<&'j StewardJob>) -> Vec<&'j StewardJob> {
         let with_copies: Vec<_> =
             jobs.extract_if(.., |job| job.release.iter().any(Part::is_copy)).collect();
         if with_copies.is_empty() {

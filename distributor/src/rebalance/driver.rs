@@ -17,9 +17,10 @@ use torus_blockstore::{BlockRef, PeerId, VolumeId};
 use torus_metadata::{Known, Mark, MetadataService, Presence, Revision, RingVersion, View};
 
 use super::context::{Context, StoreWork};
-use super::pass::{Outcome, Pass, Survey};
+use super::pass::Pass;
 use super::repair::repair;
 use super::scrub::Scrubber;
+use super::tally::{Outcome, Survey};
 use super::windows::other_placements;
 use crate::keeper::Keeper;
 use crate::rings::Rings;

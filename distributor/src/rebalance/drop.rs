@@ -22,31 +22,35 @@ use crate::{Request, Response, StateQuery};
 /// timeout.
 const MAX_VERIFIED_BYTES: u64 = 16 << 20;
 
+/// What has become of misplaced copies. The others must be tried again.
+#[derive(Default)]
+pub(super) struct Drops {
+    pub(super) dropped: usize,
+    /// Number of copies that an open window needs.
+    pub(super) blocked: usize,
+}
+
 impl Pass<'_> {
-    /// Drops misplaced blocks if the conditions above are met.
-    pub(super) async fn drop_misplaced(&mut self, sealed: Vec<SealedBlock>) {
+    /// Drops misplaced blocks if the conditions above are met. `None` if the metadata does not answer.
+    pub(super) async fn drop_misplaced(&self, sealed: Vec<SealedBlock>) -> Option<Drops> {
+        let mut drops = Drops::default();
         if sealed.is_empty() {
-            return;
+            return Some(drops);
         }
         // The blocks were listed before this, so the metadata contains their windows.
-        let Ok(volumes) = self.context.metadata.volumes().await else {
-            self.outcome.is_interrupted = true;
-            self.outcome.to_retry += sealed.len() as u64;
-            return;
-        };
+        let volumes = self.context.metadata.volumes().await.ok()?;
         let mut droppable = Vec::new();
         for sealed in sealed {
             if self.is_in_open_window(&volumes, &sealed.block, self.context.this_peer).await {
-                self.outcome.blocked += 1;
+                drops.blocked += 1;
             } else {
                 droppable.push(sealed);
             }
         }
         for chunk in droppable.chunks(self.verified_at_once()) {
-            let dropped = self.confirm_and_drop(chunk).await;
-            self.outcome.made_progress |= dropped > 0;
-            self.outcome.to_retry += chunk.len() as u64 - dropped;
+            drops.dropped += self.confirm_and_drop(chunk).await;
         }
+        Some(drops)
     }
 
     /// Whether an open window places the block on a peer. Returns `true` if that is unknown.
@@ -101,7 +105,7 @@ impl Pass<'_> {
     }
 
     /// Drops the blocks that the other peers confirm. Returns their number.
-    async fn confirm_and_drop(&self, chunk: &[SealedBlock]) -> u64 {
+    async fn confirm_and_drop(&self, chunk: &[SealedBlock]) -> usize {
         let places = chunk
             .iter()
             .flat_map(|sealed| sealed.targets.peers.iter().map(|peer| (sealed.block, *peer)))
@@ -116,7 +120,7 @@ impl Pass<'_> {
         let dropped = self.context.run_blocking(move |keeper| {
             let mut dropped = 0;
             for block in blocks {
-                dropped += u64::from(keeper.drop_misplaced(block, version)?);
+                dropped += usize::from(keeper.drop_misplaced(block, version)?);
             }
             keeper.sync().map(|()| dropped)
         });

@@ -7,19 +7,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
-use tokio::time::Instant;
 use torus_base::Run;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
 use super::push::{Urgency, move_one};
-use super::redundancy::{Copies, Redundancy};
+use super::redundancy::Copies;
 use super::repair::settle;
+use super::tally::{Finding, Outcome, Round, Survey, Tally};
 use super::targets::{Finder, Local, Targets};
 use super::windows::other_placements;
 use crate::Placer;
@@ -30,91 +29,23 @@ const BATCH: usize = 512;
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
 
-/// The most blocks that are remembered as wrong.
-const MAX_WRONG: usize = 1 << 16;
-
-/// What the first round of a pass has found.
-pub(super) struct Survey {
-    /// The blocks that are not sealed on exactly the right peers.
-    wrong: Vec<BlockRef>,
-    /// The copies of the others.
-    pub(super) others: Redundancy,
-}
-
-/// The result of a pass.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Outcome {
-    /// Number of copies that must be tried again: moves that failed or that wait for another peer.
-    pub(super) to_retry: u64,
-    /// Number of copies that cannot be handled before their volume changes: misplaced ones that are
-    /// not sealed or in an open window, and copies of unknown volumes.
-    pub(super) blocked: u64,
-    /// Whether a copy in the right place is unsettled, and no peer knows its seal. That is the end of a log after a power
-    /// failure, and has nowhere to move. The next writer seals or deletes it.
-    pub(super) has_unsettled: bool,
-    /// Whether an open window uses another placement than the current ring, so that its new blocks
-    /// will have to be moved.
-    pub(super) has_other_placements: bool,
-    /// Whether a peer that answers lacked its copy. Only the next pass shows that it has one: another peer
-    /// that was to make it may have dropped its own instead, because the block was deleted.
-    pub(super) found_gaps: bool,
-    /// How long the first round took.
-    pub(super) counting: Duration,
-    /// Whether a copy was moved, settled or dropped.
-    pub(super) made_progress: bool,
-    /// Whether the ring changed during the pass, a peer failed during its moves, or the metadata service did not answer.
-    pub(super) is_interrupted: bool,
-}
-
-impl Outcome {
-    pub(super) fn is_unfinished(&self) -> bool {
-        self.to_retry > 0 || self.is_interrupted
-    }
-
-    /// Whether another pass is needed after a volume changes.
-    pub(super) fn waits_for_volumes(&self) -> bool {
-        self.blocked > 0 || self.has_unsettled || self.has_other_placements
-    }
-}
-
 pub(super) struct Pass<'a> {
     pub(super) context: &'a Context,
     run: &'a Run<'a>,
     pub(super) ring: Arc<Placer>,
-    pub(super) outcome: Outcome,
     finder: Finder,
-    pub(super) round: Round,
-    /// The rounds that must follow the first, and the number of copies to make or drop in them.
-    pub(super) rounds: BTreeSet<Round>,
-    pub(super) to_move: u64,
-    /// `None` if too many blocks are wrong.
-    pub(super) survey: Option<Survey>,
-    pub(super) redundancy: Redundancy,
-    on_one_host: u64,
+    tally: Tally<'a>,
     /// The peers on other hosts.
     elsewhere: BTreeSet<PeerId>,
     /// The peers that were up when the count began.
     counted: Vec<PeerId>,
-    began: Instant,
-    bytes_before: u64,
-}
-
-/// What a pass does in one round over the blocks. In this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Round {
-    /// Count copies, and settle unsettled ones.
-    Count,
-    /// Make the missing copies of blocks with at most this [margin](Copies::margin).
-    Copy(usize),
-    /// Drop misplaced copies.
-    Drop,
 }
 
 /// A sealed local block, with what to do and the copies that exist.
 struct Planned {
     sealed: SealedBlock,
     plan: BlockPlan,
-    copies: Copies,
+    finding: Finding,
     /// Whether it is on its way to the cold class, and has all its copies meanwhile.
     is_cooling: bool,
 }
@@ -139,54 +70,30 @@ impl<'a> Pass<'a> {
         else {
             return Outcome { is_interrupted: true, ..Outcome::default() };
         };
-        let bytes_before = context.keeper.progress().bytes_moved;
-        let (outcome, began) = (Outcome::default(), Instant::now());
         let (only, others) = survey.take().map(|last| (last.wrong, last.others)).unzip();
-        let others = others.unwrap_or_default();
+        let is_up = |peer: &PeerId| context.peers.is_up(*peer);
         let mut pass = Pass {
             context,
             run,
             elsewhere: context.elsewhere(ring.ring()),
             ring,
-            outcome,
             finder: Finder::new(context.this_peer),
-            round: Round::Count,
-            rounds: BTreeSet::new(),
-            to_move: 0,
-            survey: Some(Survey { wrong: Vec::new(), others }),
-            redundancy: others,
-            on_one_host: 0,
-            counted: context
-                .others()
-                .into_iter()
-                .filter(|peer| context.peers.is_up(*peer))
-                .collect(),
-            began,
-            bytes_before,
+            tally: Tally::new(&context.keeper, others.unwrap_or_default()),
+            counted: context.others().into_iter().filter(is_up).collect(),
         };
         *survey = pass.all_rounds(only.as_deref()).await;
-        let mut progress = context.keeper.progress();
-        progress.bytes_per_second = 0;
-        progress.blocks_to_move = pass.outcome.to_retry + pass.outcome.blocked;
-        pass.outcome
+        pass.tally.finish()
     }
 
     async fn all_rounds(&mut self, only: Option<&[BlockRef]>) -> Option<Survey> {
         self.check_blocks(only).await;
-        self.outcome.counting = self.began.elapsed();
-        let survey = self.survey.take();
-        if self.is_current() && !self.outcome.is_interrupted {
-            let mut progress = self.context.keeper.progress();
-            (progress.redundancy, progress.blocks_on_one_host) =
-                (self.redundancy, self.on_one_host);
-        }
-        for round in std::mem::take(&mut self.rounds) {
+        let (survey, rounds) = self.tally.end_count(self.is_current());
+        for round in rounds {
             if !self.is_current() {
-                self.outcome.is_interrupted = true;
+                self.tally.interrupt();
                 return None;
             }
-            // What is left is counted again.
-            (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
+            self.tally.begin_round(round);
             self.check_blocks(survey.as_ref().map(|survey| &*survey.wrong)).await;
         }
         survey
@@ -196,8 +103,8 @@ impl<'a> Pass<'a> {
         let store = Arc::clone(self.context.keeper.store());
         let is_placed_otherwise =
             |all: &_| other_placements(all, self.ring.version()).next().is_some();
-        self.outcome.has_other_placements =
-            self.context.view.read().all.iter().any(is_placed_otherwise);
+        let has_other_placements = self.context.view.read().all.iter().any(is_placed_otherwise);
+        self.tally.set_other_placements(has_other_placements);
         let mut unchecked = only.map_or(store.stored_blocks(), |blocks| blocks.len() as u64);
         let with_state = |block: &BlockRef| Some((*block, store.state(*block)?));
         let mut only = only.map(<[_]>::iter);
@@ -213,7 +120,7 @@ impl<'a> Pass<'a> {
             unchecked = unchecked.saturating_sub(batch.len() as u64);
             self.batch(batch).await;
             if !self.is_current() {
-                self.outcome.is_interrupted = true;
+                self.tally.interrupt();
                 return;
             }
         }
@@ -221,21 +128,20 @@ impl<'a> Pass<'a> {
 
     /// Whether the ring has not changed since the start of the pass, and no operator has paused it. Moves also end when a peer
     /// fails: they can take days, and the copies must be counted again.
-    pub(super) fn is_current(&self) -> bool {
+    fn is_current(&self) -> bool {
         let current = self.context.rings.current().map(|ring| ring.version());
         let is_up = |peer: &PeerId| self.context.peers.is_up(*peer);
         current == Some(self.ring.version())
             && !self.run.must_stop()
-            && (self.round == Round::Count || self.counted.iter().all(is_up))
+            && (self.round() == Round::Count || self.counted.iter().all(is_up))
     }
 
-    /// When the pass leaves the remaining cold data to the next one. That can take days, and must not hold up other work.
-    pub(super) fn cooling_ends(&self) -> Instant {
-        self.began + (self.outcome.counting * 20).max(Duration::from_secs(60))
+    pub(super) fn round(&self) -> Round {
+        self.tally.round()
     }
 
     async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
-        let mut wrong: BTreeSet<BlockRef> = batch.iter().map(|(block, _)| *block).collect();
+        self.tally.begin_batch(batch.iter().map(|(block, _)| *block).collect());
         let is_deleted = |id| self.context.view.read().all.iter().any(|all| all.is_deleted(id));
         let (deleted, present): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|(block, _)| is_deleted(block.volume));
@@ -243,11 +149,10 @@ impl<'a> Pass<'a> {
         let mut sealed = Vec::new();
         let mut unsettled = Vec::new();
         let Some(present) = self.with_targets(present) else {
-            self.outcome.is_interrupted = true;
+            self.tally.interrupt();
             return;
         };
-        for Local { name: block, state, targets, .. } in self.check_coded(present, &mut wrong).await
-        {
+        for Local { name: block, state, targets, .. } in self.handle_coded(present).await {
             match state {
                 BlockState::Sealed(seal) => sealed.push(SealedBlock { block, seal, targets }),
                 BlockState::Open { .. } if targets.peers.contains(&self.context.this_peer) => {}
@@ -265,17 +170,35 @@ impl<'a> Pass<'a> {
             self.plan(sealed, &replies)
         };
         let planned: Vec<Planned> = sealed.into_iter().map(plan).collect();
-        if let Some(survey) = &mut self.survey {
-            for Planned { sealed, plan, copies, .. } in &planned {
-                if copies.missing == 0 && !copies.is_on_one_host && plan.local == LocalCopy::Keep {
-                    survey.others.add(copies, sealed.seal.length);
-                    wrong.remove(&sealed.block);
-                }
-            }
-            survey.wrong.extend(wrong);
-        }
-        self.survey.take_if(|survey| survey.wrong.len() > MAX_WRONG);
+        planned.iter().for_each(|planned| self.tally.add(&planned.finding));
+        self.tally.end_batch();
         self.execute(planned).await;
+    }
+
+    /// Handles the parts of blocks that are in pieces, or should be. Returns the other copies.
+    async fn handle_coded(&mut self, local: Vec<Local>) -> Vec<Local> {
+        let mut checked = self.check_coded(local).await;
+        self.drop_deleted(checked.deleted).await;
+        checked.findings.iter().for_each(|finding| self.tally.add(finding));
+        if checked.lacks_answers {
+            self.tally.miss_answer();
+        }
+        let later = checked.tasks.extract_if(.., |task| task.round() > self.round()).count();
+        self.tally.retry(checked.changed + later);
+        for tasks in checked.tasks.chunks(self.verified_at_once()) {
+            if !self.is_current() {
+                break;
+            }
+            let made = self.make_parts(tasks, self.tally.cooling_ends()).await;
+            let done = made.len() - self.release(&made).await;
+            for task in made {
+                self.tally.gain_parts(&task.copies, task.parts(), task.size);
+            }
+            self.tally.moved(done);
+            self.tally.retry(tasks.len() - done);
+            self.tally.show_progress();
+        }
+        checked.copies
     }
 
     /// Adds the targets to those of the blocks whose volumes are known. `None` if the view has another ring, or is being
@@ -295,18 +218,18 @@ impl<'a> Pass<'a> {
             Some(Local::new(&self.ring, volume, (name, state), targets, block_size))
         };
         let found: Vec<_> = blocks.into_iter().filter_map(find).collect();
-        self.outcome.blocked += (count - found.len()) as u64;
+        self.tally.block(count - found.len());
         Some(found)
     }
 
-    fn plan(&mut self, sealed: SealedBlock, replies: &BTreeMap<PeerId, RemoteCopy>) -> Planned {
+    fn plan(&self, sealed: SealedBlock, replies: &BTreeMap<PeerId, RemoteCopy>) -> Planned {
         let (this_peer, SealedBlock { seal, targets, .. }) = (self.context.this_peer, &sealed);
         // Daemons before level 9 take no turns, and there is no cold data while they run.
         let turn = targets.cold.as_ref().map_or(0, |_| seal.crc as usize);
         let mut plan = plan_block(this_peer, *seal, &targets.peers, replies, turn);
         let lacks =
             |peer| matches!(replies.get(peer), Some(RemoteCopy::Missing | RemoteCopy::Unsealed));
-        self.outcome.found_gaps |= targets.peers.iter().any(lacks);
+        let has_gaps = targets.peers.iter().any(lacks);
         // A peer that is away has returned just now. It will get its blocks back.
         if targets.is_kept || self.ring.is_away(this_peer) {
             plan.local = LocalCopy::Keep;
@@ -317,10 +240,19 @@ impl<'a> Pass<'a> {
         let members = &self.ring.ring().members;
         let is_warm = |cold| members.iter().any(|it| !it.suits(cold) && has_copy(it.peer));
         let is_cooling = copies.live >= copies.wanted && targets.cold.as_ref().is_some_and(is_warm);
-        Planned { sealed, plan, copies, is_cooling }
+        let finding = Finding {
+            is_right: copies.missing == 0
+                && !copies.is_on_one_host
+                && plan.local == LocalCopy::Keep,
+            has_gaps,
+            moves: plan.steps.len(),
+            local: plan.local,
+            ..Finding::idle(sealed.block, copies, seal.length)
+        };
+        Planned { sealed, plan, finding, is_cooling }
     }
 
-    pub(super) async fn drop_deleted(&mut self, blocks: Vec<BlockRef>) {
+    async fn drop_deleted(&mut self, blocks: Vec<BlockRef>) {
         if blocks.is_empty() {
             return;
         }
@@ -329,7 +261,7 @@ impl<'a> Pass<'a> {
             keeper.sync()
         });
         if dropped.await != Some(Ok(())) {
-            self.outcome.to_retry += 1;
+            self.tally.retry(1);
         }
     }
 
@@ -346,9 +278,9 @@ impl<'a> Pass<'a> {
             let nothing = BTreeMap::new();
             let copies = copies.get(&block).unwrap_or(&nothing);
             if settle(self.context, block, copies).await {
-                self.outcome.made_progress = true;
+                self.tally.settled();
                 // The copy is sealed now. The next pass handles it.
-                self.outcome.to_retry += u64::from(!targets.contains(&self.context.this_peer));
+                self.tally.retry(usize::from(!targets.contains(&self.context.this_peer)));
                 continue;
             }
             let can_retry = copies.iter().any(|(peer, copy)| match copy {
@@ -357,11 +289,11 @@ impl<'a> Pass<'a> {
                 RemoteCopy::Missing | RemoteCopy::Unsealed => false,
             });
             if can_retry {
-                self.outcome.to_retry += 1;
+                self.tally.retry(1);
             } else if targets.contains(&self.context.this_peer) {
-                self.outcome.has_unsettled = true;
+                self.tally.leave_unsettled();
             } else {
-                self.outcome.blocked += 1;
+                self.tally.block(1);
             }
         }
     }
@@ -388,7 +320,7 @@ impl<'a> Pass<'a> {
             .filter_map(|(peer, copy)| (*copy == RemoteCopy::Unknown).then_some(*peer))
             .collect();
         let is_slow = |peer: &&PeerId| silent.contains(peer) && self.context.peers.is_up(**peer);
-        self.outcome.to_retry += asked.iter().filter(is_slow).count() as u64;
+        self.tally.retry(asked.iter().filter(is_slow).count());
         copies
     }
 
@@ -427,53 +359,26 @@ impl<'a> Pass<'a> {
                 tracing::warn!(%block, %peer, "another peer has different content for the block");
             }
         }
-        match self.round {
-            Round::Count => self.count(&planned),
+        match self.round() {
+            Round::Count => {}
             Round::Copy(most) => self.copy(planned, most).await,
             Round::Drop => self.drop_local(planned).await,
         }
-        self.show_progress();
-    }
-
-    /// Counts a block whose missing parts have `length` bytes each. Only the count of the first round is used.
-    pub(super) fn count_block(&mut self, copies: &Copies, length: u32) {
-        self.redundancy.add(copies, length);
-        self.on_one_host += u64::from(copies.is_counted && copies.is_on_one_host);
-    }
-
-    /// Counts the copies, and decides which rounds must follow.
-    fn count(&mut self, planned: &[Planned]) {
-        for Planned { sealed, plan, copies, .. } in planned {
-            self.count_block(copies, sealed.seal.length);
-            self.to_move += plan.steps.len() as u64;
-            if !plan.steps.is_empty() {
-                self.rounds.insert(Round::Copy(copies.margin()));
-            }
-            match plan.local {
-                LocalCopy::Keep => {}
-                LocalCopy::Drop => {
-                    self.to_move += 1;
-                    self.rounds.insert(Round::Drop);
-                }
-                LocalCopy::Wait => {
-                    self.to_move += 1;
-                    self.outcome.to_retry += 1;
-                }
-            }
-        }
+        self.tally.show_progress();
     }
 
     /// Pushes and settles copies on other peers, several at a time.
     async fn copy(&mut self, planned: Vec<Planned>, most: usize) {
         let is_healing = self.ring.has_absentees();
         let is_tight = self.context.keeper.usage().is_nearly_full();
-        let cooling_ends = self.cooling_ends();
+        let cooling_ends = self.tally.cooling_ends();
         let mut moves = Vec::new();
         let mut blocks = Vec::new();
-        for (at, Planned { sealed, plan, copies, is_cooling }) in planned.into_iter().enumerate() {
-            self.outcome.to_retry += u64::from(plan.local != LocalCopy::Keep);
+        for (at, Planned { sealed, plan, finding, is_cooling }) in planned.into_iter().enumerate() {
+            let copies = finding.copies;
+            self.tally.retry(usize::from(plan.local == LocalCopy::Drop));
             if copies.margin() > most {
-                self.outcome.to_retry += plan.steps.len() as u64;
+                self.tally.retry(plan.steps.len());
             } else {
                 for step in plan.steps {
                     let urgency = match copies.margin() {
@@ -502,20 +407,13 @@ impl<'a> Pass<'a> {
             moves.next().await
         {
             if has_succeeded {
-                self.to_move = self.to_move.saturating_sub(1);
-                self.outcome.made_progress = true;
                 let (length, copies) = &mut blocks[at];
-                let mut progress = self.context.keeper.progress();
-                progress.redundancy.gain(copies, *length);
-                if self.elsewhere.contains(&peer) && std::mem::take(&mut copies.is_on_one_host) {
-                    let counted = u64::from(copies.is_counted);
-                    progress.blocks_on_one_host =
-                        progress.blocks_on_one_host.saturating_sub(counted);
-                }
+                self.tally.moved(1);
+                self.tally.gain_copy(copies, *length, self.elsewhere.contains(&peer));
             } else {
-                self.outcome.to_retry += 1;
+                self.tally.retry(1);
             }
-            self.show_progress();
+            self.tally.show_progress();
             if !self.is_current() {
                 return;
             }
@@ -526,23 +424,20 @@ impl<'a> Pass<'a> {
     async fn drop_local(&mut self, planned: Vec<Planned>) {
         let mut misplaced = Vec::new();
         for Planned { sealed, plan, .. } in planned {
-            self.outcome.to_retry += plan.steps.len() as u64;
+            self.tally.retry(plan.steps.len());
             match plan.local {
-                LocalCopy::Keep => {}
+                LocalCopy::Keep | LocalCopy::Wait => {}
                 LocalCopy::Drop if plan.steps.is_empty() => misplaced.push(sealed),
-                LocalCopy::Drop | LocalCopy::Wait => self.outcome.to_retry += 1,
+                LocalCopy::Drop => self.tally.retry(1),
             }
         }
-        self.to_move = self.to_move.saturating_sub(misplaced.len() as u64);
-        self.drop_misplaced(misplaced).await;
-    }
-
-    pub(super) fn show_progress(&self) {
-        let mut progress = self.context.keeper.progress();
-        progress.blocks_to_move = self.to_move;
-        let moved = progress.bytes_moved - self.bytes_before;
-        let millis = self.began.elapsed().max(Duration::from_millis(1)).as_millis();
-        let rate = u64::try_from(u128::from(moved) * 1000 / millis);
-        progress.bytes_per_second = rate.unwrap_or(u64::MAX);
+        let count = misplaced.len();
+        let Some(drops) = self.drop_misplaced(misplaced).await else {
+            self.tally.interrupt();
+            return self.tally.retry(count);
+        };
+        self.tally.moved(drops.dropped);
+        self.tally.block(drops.blocked);
+        self.tally.retry(count - drops.dropped - drops.blocked);
     }
 }

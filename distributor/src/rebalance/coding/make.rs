@@ -54,7 +54,7 @@ pub(in crate::rebalance) fn put(part: Part, seal: Seal, data: Bytes, urgency: Ur
     }
 }
 
-impl super::plan::Job {
+impl super::plan::StewardJob {
     /// Returns whether all parts were stored.
     pub(super) async fn make_parts(&self, context: &Context) -> bool {
         let block_size = context.keeper.usage().geometry.block_size;

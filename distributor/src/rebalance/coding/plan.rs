@@ -33,7 +33,7 @@ pub(super) struct Site {
 }
 
 #[derive(Debug)]
-pub(super) enum Plan {
+pub(super) enum PartPlan {
     /// The rules for copies apply.
     AsCopy,
     /// There is nothing to do now. `is_pending`: the next pass may find that different.
@@ -41,12 +41,12 @@ pub(super) enum Plan {
         copies: Copies,
         is_pending: bool,
     },
-    Work(Copies, Job),
+    Work(Copies, StewardJob),
 }
 
 /// What a steward does for a block.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct StewardJob {
     pub(super) seal: Seal,
     pub(super) sources: Vec<Part>,
     pub(super) make: Vec<Part>,
@@ -57,9 +57,9 @@ pub(super) struct Job {
 }
 
 /// The plan for the part `own`, which must be among `parts`.
-pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Plan {
+pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> PartPlan {
     let of_piece = || parts.found.iter().find(|part| !part.is_copy())?.seal;
-    let Some(seal) = own.seal.or_else(of_piece) else { return Plan::AsCopy };
+    let Some(seal) = own.seal.or_else(of_piece) else { return PartPlan::AsCopy };
     let block = Block::new(seal, goal, parts, sites);
     let mut copies = block.copies();
     let urgency = block.urgency(&copies);
@@ -68,7 +68,7 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Plan
     let can_complete = goal.is_whole && make.len() == block.lacking.len();
     let is_complete = goal.is_whole && block.lacking.is_empty();
     if own.is_copy() && !(is_complete || (can_complete && own.seal.is_some())) {
-        return Plan::AsCopy;
+        return PartPlan::AsCopy;
     }
 
     let is_steward = block.steward() == Some(own);
@@ -93,12 +93,15 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Plan
     let is_acting = if is_complete { release.contains(&own) } else { is_steward };
     if is_acting && !(make.is_empty() && release.is_empty()) {
         let Block { sources, needed, .. } = block;
-        return Plan::Work(copies, Job { seal, sources, make, urgency, needed, release });
+        return PartPlan::Work(
+            copies,
+            StewardJob { seal, sources, make, urgency, needed, release },
+        );
     }
     // The return of a peer, and a change of the ring, start a pass anyway.
     let is_pending =
         !block.needed.contains(&own) || block.lacking.iter().any(|part| block.is_up(part.peer));
-    Plan::Wait { copies, is_pending }
+    PartPlan::Wait { copies, is_pending }
 }
 
 /// A block as it is, and as it should be.

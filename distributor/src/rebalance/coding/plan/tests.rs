@@ -68,20 +68,20 @@ fn check(found: &str, wanted: &str, expected: Expect) {
     let (parts, mut lines) = (Parts { found: parts(found), ..Parts::default() }, Vec::new());
     for own in &parts.found {
         let (holder, plan) = (show(&[*own]), plan(*own, &goal, &parts, &sites));
-        if let Plan::Wait { copies, .. } | Plan::Work(copies, _) = &plan
+        if let PartPlan::Wait { copies, .. } | PartPlan::Work(copies, _) = &plan
             && copies.is_counted
         {
             lines.push(format!("{holder} counts {} of {}", copies.live, copies.wanted));
         }
         match plan {
-            Plan::AsCopy => lines.push(format!("{holder} is a copy")),
-            Plan::Work(_, job) => lines.push(format!(
+            PartPlan::AsCopy => lines.push(format!("{holder} is a copy")),
+            PartPlan::Work(_, job) => lines.push(format!(
                 "{holder} makes [{}] as {:?}, releases [{}]",
                 show(&job.make),
                 job.urgency,
                 show(&job.release)
             )),
-            Plan::Wait { .. } => {}
+            PartPlan::Wait { .. } => {}
         }
     }
     expected.assert_eq(&lines.join("; "));

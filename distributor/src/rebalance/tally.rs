@@ -1,0 +1,270 @@
+//! Counts what a pass finds and does, for copies and for pieces, and shows that in the status of the peer.
+//!
+//! `torusctl wait --healthy` rests on these counts, so nothing else changes them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use torus_blockstore::BlockRef;
+
+use super::plan::LocalCopy;
+use super::redundancy::{Copies, Redundancy};
+use crate::keeper::Keeper;
+
+/// The most blocks that are remembered as wrong.
+const MAX_WRONG: usize = 1 << 16;
+
+/// What the first round of a pass has found.
+pub(super) struct Survey {
+    /// The blocks that are not sealed on exactly the right peers.
+    pub(super) wrong: Vec<BlockRef>,
+    /// The copies of the others.
+    pub(super) others: Redundancy,
+}
+
+/// The result of a pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Outcome {
+    /// Number of copies that must be tried again: moves that failed or that wait for another peer.
+    pub(super) to_retry: u64,
+    /// Number of copies that cannot be handled before their volume changes: misplaced ones that are
+    /// not sealed or in an open window, and copies of unknown volumes.
+    pub(super) blocked: u64,
+    /// Whether a copy in the right place is unsettled, and no peer knows its seal. That is the end of a log after a power
+    /// failure, and has nowhere to move. The next writer seals or deletes it.
+    pub(super) has_unsettled: bool,
+    /// Whether an open window uses another placement than the current ring, so that its new blocks
+    /// will have to be moved.
+    pub(super) has_other_placements: bool,
+    /// Whether a peer that answers lacked its copy. Only the next pass shows that it has one: another peer
+    /// that was to make it may have dropped its own instead, because the block was deleted.
+    pub(super) found_gaps: bool,
+    /// How long the first round took.
+    pub(super) counting: Duration,
+    /// Whether a copy was moved, settled or dropped.
+    pub(super) made_progress: bool,
+    /// Whether the ring changed during the pass, a peer failed during its moves, or the metadata service did not answer.
+    pub(super) is_interrupted: bool,
+}
+
+impl Outcome {
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.to_retry > 0 || self.is_interrupted
+    }
+
+    /// Whether another pass is needed after a volume changes.
+    pub(super) fn waits_for_volumes(&self) -> bool {
+        self.blocked > 0 || self.has_unsettled || self.has_other_placements
+    }
+}
+
+/// What a pass does in one round over the blocks. In this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Round {
+    /// Count copies, and settle unsettled ones.
+    Count,
+    /// Make the missing copies of blocks with at most this [margin](Copies::margin).
+    Copy(usize),
+    /// Drop misplaced copies.
+    Drop,
+}
+
+/// What a planner has found out about a local copy or piece.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Finding {
+    pub(super) name: BlockRef,
+    pub(super) copies: Copies,
+    /// Bytes in each of the parts that the block lacks.
+    pub(super) size: u32,
+    /// Whether the block is sealed on exactly the right peers.
+    pub(super) is_right: bool,
+    /// See [`Outcome::found_gaps`].
+    pub(super) has_gaps: bool,
+    /// Whether the next pass may find work for the block, although this one has none.
+    pub(super) is_pending: bool,
+    /// Number of moves that make the missing parts.
+    pub(super) moves: usize,
+    pub(super) local: LocalCopy,
+}
+
+impl Finding {
+    /// A block for which this peer has nothing to do.
+    pub(super) fn idle(name: BlockRef, copies: Copies, size: u32) -> Self {
+        Self {
+            name,
+            copies,
+            size,
+            is_right: false,
+            has_gaps: false,
+            is_pending: false,
+            moves: 0,
+            local: LocalCopy::Keep,
+        }
+    }
+}
+
+/// The counts of one pass.
+pub(super) struct Tally<'a> {
+    keeper: &'a Keeper,
+    outcome: Outcome,
+    round: Round,
+    /// The rounds that must follow the first, and the number of copies to make or drop in them.
+    rounds: BTreeSet<Round>,
+    to_move: u64,
+    /// `None` if too many blocks are wrong, and after the first round.
+    survey: Option<Survey>,
+    /// The blocks of this batch that are not known to be right.
+    doubtful: BTreeSet<BlockRef>,
+    redundancy: Redundancy,
+    on_one_host: u64,
+    began: Instant,
+    bytes_before: u64,
+}
+
+impl<'a> Tally<'a> {
+    /// `others` is the count of the blocks that this pass does not look at.
+    pub(super) fn new(keeper: &'a Keeper, others: Redundancy) -> Self {
+        Self {
+            keeper,
+            outcome: Outcome::default(),
+            round: Round::Count,
+            rounds: BTreeSet::new(),
+            to_move: 0,
+            survey: Some(Survey { wrong: Vec::new(), others }),
+            doubtful: BTreeSet::new(),
+            redundancy: others,
+            on_one_host: 0,
+            began: Instant::now(),
+            bytes_before: keeper.progress().bytes_moved,
+        }
+    }
+
+    pub(super) fn round(&self) -> Round {
+        self.round
+    }
+
+    /// When the pass leaves the remaining cold data to the next one. That can take days, and must
+    /// not hold up other work.
+    pub(super) fn cooling_ends(&self) -> Instant {
+        self.began + (self.outcome.counting * 20).max(Duration::from_secs(60))
+    }
+
+    /// These blocks count as wrong, unless a finding says otherwise before the end of the batch.
+    pub(super) fn begin_batch(&mut self, blocks: BTreeSet<BlockRef>) {
+        self.doubtful = blocks;
+    }
+
+    /// The first round counts the block, and decides which rounds must follow.
+    pub(super) fn add(&mut self, finding: &Finding) {
+        let Finding { name, ref copies, size, moves, local, .. } = *finding;
+        self.outcome.found_gaps |= finding.has_gaps;
+        self.retry(usize::from(finding.is_pending || local == LocalCopy::Wait));
+        if self.round != Round::Count {
+            return;
+        }
+        self.redundancy.add(copies, size);
+        self.on_one_host += u64::from(copies.is_counted && copies.is_on_one_host);
+        if copies.is_counted && copies.live == 0 {
+            self.redundancy.unreadable_volume = Some(name.volume);
+        }
+        if let Some(survey) = self.survey.as_mut().filter(|_| finding.is_right) {
+            survey.others.add(copies, size);
+            self.doubtful.remove(&name);
+        }
+        self.to_move += moves as u64 + u64::from(local != LocalCopy::Keep);
+        self.rounds.extend((moves > 0).then_some(Round::Copy(copies.margin())));
+        self.rounds.extend((local == LocalCopy::Drop).then_some(Round::Drop));
+    }
+
+    pub(super) fn end_batch(&mut self) {
+        if let Some(survey) = &mut self.survey {
+            survey.wrong.extend(&self.doubtful);
+        }
+        self.survey.take_if(|survey| survey.wrong.len() > MAX_WRONG);
+    }
+
+    /// Ends the first round, and shows its count if that is complete. Returns the other rounds.
+    pub(super) fn end_count(&mut self, is_current: bool) -> (Option<Survey>, BTreeSet<Round>) {
+        self.outcome.counting = self.began.elapsed();
+        if is_current && !self.outcome.is_interrupted {
+            let mut progress = self.keeper.progress();
+            progress.redundancy = self.redundancy;
+            progress.blocks_on_one_host = self.on_one_host;
+        }
+        (self.survey.take(), std::mem::take(&mut self.rounds))
+    }
+
+    /// What is left is counted again in each round.
+    pub(super) fn begin_round(&mut self, round: Round) {
+        (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
+    }
+
+    pub(super) fn finish(self) -> Outcome {
+        let mut progress = self.keeper.progress();
+        progress.bytes_per_second = 0;
+        progress.blocks_to_move = self.outcome.to_retry + self.outcome.blocked;
+        self.outcome
+    }
+
+    /// See [`Outcome::to_retry`].
+    pub(super) fn retry(&mut self, count: usize) {
+        self.outcome.to_retry += count as u64;
+    }
+
+    /// See [`Outcome::blocked`].
+    pub(super) fn block(&mut self, count: usize) {
+        self.outcome.blocked += count as u64;
+    }
+
+    pub(super) fn interrupt(&mut self) {
+        self.outcome.is_interrupted = true;
+    }
+
+    /// A peer that is up has not said what it has, and must be asked again.
+    pub(super) fn miss_answer(&mut self) {
+        self.outcome.found_gaps = true;
+    }
+
+    pub(super) fn leave_unsettled(&mut self) {
+        self.outcome.has_unsettled = true;
+    }
+
+    pub(super) fn set_other_placements(&mut self, has_any: bool) {
+        self.outcome.has_other_placements = has_any;
+    }
+
+    pub(super) fn settled(&mut self) {
+        self.outcome.made_progress = true;
+    }
+
+    /// So many of the moves and drops that the first round has found are done.
+    pub(super) fn moved(&mut self, count: usize) {
+        self.to_move = self.to_move.saturating_sub(count as u64);
+        self.outcome.made_progress |= count > 0;
+    }
+
+    /// A block has got another copy of `size` bytes, perhaps on another host.
+    pub(super) fn gain_copy(&self, copies: &mut Copies, size: u32, is_elsewhere: bool) {
+        let mut progress = self.keeper.progress();
+        progress.redundancy.gain(copies, size);
+        if is_elsewhere && std::mem::take(&mut copies.is_on_one_host) {
+            let counted = u64::from(copies.is_counted);
+            progress.blocks_on_one_host = progress.blocks_on_one_host.saturating_sub(counted);
+        }
+    }
+
+    /// A block has got `count` parts of `size` bytes.
+    pub(super) fn gain_parts(&self, copies: &Copies, count: usize, size: u32) {
+        self.keeper.progress().redundancy.gain_parts(copies, count, size);
+    }
+
+    pub(super) fn show_progress(&self) {
+        let mut progress = self.keeper.progress();
+        progress.blocks_to_move = self.to_move;
+        let moved = progress.bytes_moved - self.bytes_before;
+        let millis = self.began.elapsed().max(Duration::from_millis(1)).as_millis();
+        let rate = u64::try_from(u128::from(moved) * 1000 / millis);
+        progress.bytes_per_second = rate.unwrap_or(u64::MAX);
+    }
+}
