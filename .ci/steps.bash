@@ -31,27 +31,28 @@ run_target() { # TARGET [--show]
   commit=$(tested)
   read -ra arguments <<<"${variables[$1]}"
   rm -f "$results/$1.result"
-  echo "==> make $1 ${arguments[*]}" | tee "$log"
+  echo "==> make $1" "${arguments[@]}" | tee "$log"
   # Bash makes a background process ignore these signals, and tests send them.
   env --default-signal=INT,QUIT timeout --kill-after 1m "${limits[$1]}m" make --no-print-directory "$1" "${arguments[@]}" >>"$log" 2>&1 &
   running=$!
   [ $# = 1 ] || tail --lines +2 --follow --sleep-interval 0.2 --pid $running "$log" &
   wait $running || status=$?
-  # Make ends at once when the time is up, and may leave what it has started. That gets time to clean up.
-  timeout 1m sh -c "while kill -0 -$running; do sleep 0.2; done" 2>/dev/null || kill -KILL -- -$running 2>/dev/null || true
+  # After a failure, what make has started gets time to clean up. Nothing is left for the next target.
+  [ $status = 0 ] || timeout 1m sh -c "while kill -0 -$running; do sleep 0.2; done" 2>/dev/null || true
+  kill -KILL -- -$running 2>/dev/null || true
   running=
   wait
 
   reason=$(sed -n 's/^INCOMPLETE: //p' "$log" | tail -n 1)
   # Make exits with 2 after any failure, and prints the status of the recipe.
-  if [ $status = 124 ] || [ $status = 137 ]; then
-    result=TIMEOUT reason=$log
-  elif [ $status != 0 ] && ! grep -aq '^make.*: \*\*\* .* 77$' <(tail -n 1 "$log"); then
-    result=FAILED reason=$log
-  elif [ $status != 0 ] || [ -n "$reason" ]; then
-    result=incomplete reason=${reason:-$log}
+  if [ -n "$reason" ] && { [ $status = 0 ] || grep -aq '^make.*: \*\*\* .* 77$' <(tail -n 1 "$log"); }; then
+    result=incomplete
   else
-    result=passed reason=${variables[$1]}
+    case $status in
+      0) result=passed reason="${variables[$1]} ${OLD:+OLD=$OLD}" ;;
+      124 | 137) result=TIMEOUT reason=$log ;;
+      *) result=FAILED reason=$log ;;
+    esac
   fi
   echo "$result $((SECONDS - began)) $commit $reason" >"$results/$1.result"
   row "$1"
