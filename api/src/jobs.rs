@@ -90,7 +90,11 @@ impl Record {
     pub(crate) fn reply(&self) -> Option<Reply> {
         let lost = || {
             Failure::new(Code::Interrupted, "the daemon of this job has stopped or is cut off")
-.with_hint("check whether the change has taken effect, and if not, repeat it with a new key").into()
+                .with_hint(
+                    "check whether the change has taken effect, and if not, repeat it with a new \
+                     key",
+                )
+                .into()
         };
         self.reply.clone().or_else(|| (self.updated_ms + LOST_AFTER_MS < now_ms()).then(lost))
     }

@@ -27,13 +27,25 @@ pub fn description() -> Value {
     let failure = content("The request has failed.", outputs.subschema_for::<Error>());
     let mut schemas = inputs.take_definitions(true);
     schemas.extend(outputs.take_definitions(true));
-    let token = json!({ "type": "http", "scheme": "bearer", "description": "From 'torusctl login --ttl TIME'." });
+    let token = json!({
+        "type": "http",
+        "scheme": "bearer",
+        "description": "From 'torusctl login --ttl TIME'.",
+    });
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "Torus", "version": "1", "description": "Sizes are in bytes, and moments in milliseconds since 1970." },
+        "info": {
+            "title": "Torus",
+            "version": "1",
+            "description": "Sizes are in bytes, and moments in milliseconds since 1970.",
+        },
         "security": [{ "token": [] }],
         "paths": paths,
-        "components": { "schemas": schemas, "responses": { "Failure": failure }, "securitySchemes": { "token": token } },
+        "components": {
+            "schemas": schemas,
+            "responses": { "Failure": failure },
+            "securitySchemes": { "token": token },
+        },
     })
 }
 
@@ -69,7 +81,12 @@ fn parameters(operation: &Operation, inputs: &mut SchemaGenerator) -> Vec<Value>
     let fields = (operation.parameters)(inputs).to_value();
     let fields = fields["properties"].as_object().into_iter().flatten().map(|(name, schema)| {
         let is_in_path = operation.path.contains(&format!("{{{name}}}"));
-        json!({ "name": name, "in": if is_in_path { "path" } else { "query" }, "required": is_in_path, "schema": schema })
+        json!({
+            "name": name,
+            "in": if is_in_path { "path" } else { "query" },
+            "required": is_in_path,
+            "schema": schema,
+        })
     });
     let headers = [
         (
@@ -78,7 +95,10 @@ fn parameters(operation: &Operation, inputs: &mut SchemaGenerator) -> Vec<Value>
         ),
         ("Prefer", "With `respond-async`, the job is returned at once."),
     ];
-    let header = |(name, about)| json!({ "name": name, "in": "header", "description": about, "schema": { "type": "string" } });
+    let header = |(name, about)| {
+        let schema = json!({ "type": "string" });
+        json!({ "name": name, "in": "header", "description": about, "schema": schema })
+    };
     fields.chain(headers.into_iter().filter(|_| operation.is_change()).map(header)).collect()
 }
 

@@ -205,7 +205,8 @@ impl Agent {
         if let Some(copies) = volume.block_spec.copies().filter(is_too_many) {
             volume.block_spec = volume.block_spec.with_copies(None).unwrap_or_default();
             warnings.push(format!(
-                "Volume {name} had {copies} copies, for which this cluster has too few peers. It has as many as the cluster's other volumes."
+                "Volume {name} had {copies} copies, for which this cluster has too few peers. It \
+                 has as many as the cluster's other volumes."
             ));
         }
         let copies = volume.block_spec.copies().unwrap_or(ring.replication);

@@ -49,15 +49,19 @@ pub enum Error {
     #[error("cannot {verb} {url}")]
     Store { verb: &'static str, url: String, source: Cause },
     #[error(
-        "{url} is not the store that was added; check that it is mounted on every peer; if it has moved, run 'torusctl backup store set --url'; if it was wiped, 'torusctl backup store add --as-of' reads an earlier state of a bucket"
+        "{url} is not the store that was added; check that it is mounted on every peer; if it has \
+         moved, run 'torusctl backup store set --url'; if it was wiped, 'torusctl backup store \
+         add --as-of' reads an earlier state of a bucket"
     )]
     OtherStore { url: String },
     #[error(
-        "there is no backup store at {url}; check the address; if a bucket was wiped, --as-of reads an earlier state"
+        "there is no backup store at {url}; check the address; if a bucket was wiped, --as-of \
+         reads an earlier state"
     )]
     NoStoreAt { url: String },
     #[error(
-        "there was no backup store at {url} at that time, or the bucket has not kept its versions; check the address, or try another time"
+        "there was no backup store at {url} at that time, or the bucket has not kept its \
+         versions; check the address, or try another time"
     )]
     NoStoreThen { url: String },
     #[error("{url} returns incomplete listings; check its server, and try again")]
@@ -70,11 +74,13 @@ pub enum Error {
     #[error("object {name} of the store cannot be read")]
     Unreadable { name: String, source: Cause },
     #[error(
-        "backups of the metadata have no keys; repeat 'torusctl backup store add' for the store {name:?}"
+        "backups of the metadata have no keys; repeat 'torusctl backup store add' for the store \
+         {name:?}"
     )]
     KeysGone { name: String },
     #[error(
-        "backups of the metadata have no addresses; repeat 'torusctl volume import', or keep what is there with 'torusctl backup cancel --force'"
+        "backups of the metadata have no addresses; repeat 'torusctl volume import', or keep what \
+         is there with 'torusctl backup cancel --force'"
     )]
     AddressGone,
     #[error(
@@ -84,27 +90,32 @@ pub enum Error {
     #[error("the store was added with --read-only or --as-of")]
     ReadOnly,
     #[error(
-        "the store is append-only for this cluster; 'torusctl backup offline prune' deletes with other keys"
+        "the store is append-only for this cluster; 'torusctl backup offline prune' deletes with \
+         other keys"
     )]
     AppendOnly,
     #[error("there is no backup store {name:?}; see 'torusctl backup store list'")]
     NoSuchStore { name: String },
     #[error(
-        "this cluster already has the store {name:?}; 'torusctl backup store set' changes it, --name names another"
+        "this cluster already has the store {name:?}; 'torusctl backup store set' changes it, \
+         --name names another"
     )]
     StoreExists { name: String },
     #[error(
-        "schedules, jobs or mirrors use the store; see 'torusctl backup status' and 'torusctl mirror list'"
+        "schedules, jobs or mirrors use the store; see 'torusctl backup status' and 'torusctl \
+         mirror list'"
     )]
     StoreInUse,
     #[error("the store has no backup of {name}; see 'torusctl backup list'")]
     NoSuchBackup { name: String },
     #[error(
-        "several clusters have backups of {name}; choose one with --origin, as 'torusctl backup list' shows it"
+        "several clusters have backups of {name}; choose one with --origin, as 'torusctl backup \
+         list' shows it"
     )]
     SeveralOrigins { name: String },
     #[error(
-        "the backups of {name} do not show which is the newest, as a clock was wrong or the cluster was rolled back; name one as 'torusctl backup list' shows it"
+        "the backups of {name} do not show which is the newest, as a clock was wrong or the \
+         cluster was rolled back; name one as 'torusctl backup list' shows it"
     )]
     NoNewest { name: String },
     #[error(
@@ -118,11 +129,13 @@ pub enum Error {
     #[error("cannot read {url}")]
     Source { url: String, source: Cause },
     #[error(
-        "{url} has changed since the import began; restore its former content, or import it again under another name: deleting this volume loses what was written to it"
+        "{url} has changed since the import began; restore its former content, or import it again \
+         under another name: deleting this volume loses what was written to it"
     )]
     SourceChanged { url: String },
     #[error(
-        "volume {name:?} already exists, and is being imported from an image that differs from this one"
+        "volume {name:?} already exists, and is being imported from an image that differs from \
+         this one"
     )]
     OtherImage { name: String },
 

@@ -192,12 +192,14 @@ impl Mirror {
             }
             (Role::Demoted(_), ..) => {
                 return Err(
-                    "the other side is due to be promoted; if it will not be, add --force, which gives up what may have been written there",
+                    "the other side is due to be promoted; if it will not be, add --force, which \
+                     gives up what may have been written there",
                 );
             }
             _ => {
                 return Err(
-                    "the other side may still write; run 'torusctl mirror demote' there, or add --force if it is lost, which gives up its writes since the last copy",
+                    "the other side may still write; run 'torusctl mirror demote' there, or add \
+                     --force if it is lost, which gives up its writes since the last copy",
                 );
             }
         }

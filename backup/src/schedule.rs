@@ -33,7 +33,8 @@ pub struct Schedule(Vec<(u64, u32)>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
     #[error(
-        "write PERIOD:COUNT, like \"hourly:24 daily:7\"; a period is hourly, daily, weekly, monthly, yearly, or a time from 1s to 30days"
+        "write PERIOD:COUNT, like \"hourly:24 daily:7\"; a period is hourly, daily, weekly, \
+         monthly, yearly, or a time from 1s to 30days"
     )]
     Syntax,
     #[error("each period must keep at least 1, and all together at most {KEPT_MAX}")]

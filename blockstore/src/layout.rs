@@ -12,7 +12,8 @@ pub struct DiskClass(String);
 /// The name of a class is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{name:?} is not a class; write a name like ssd or hdd, of up to 32 letters, digits and '-', other than any, none and off"
+    "{name:?} is not a class; write a name like ssd or hdd, of up to 32 letters, digits and '-', \
+     other than any, none and off"
 )]
 pub struct ClassError {
     pub name: String,

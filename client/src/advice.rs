@@ -15,10 +15,11 @@ pub fn refused(refusal: &Refusal) -> Failure {
         Refusal::NoSuchVolume { .. } => "'torusctl volume list' lists the volumes",
         Refusal::InUse { .. } => "stop that program first",
         Refusal::ClassTooSmall { .. } => {
-            "'torusctl peer list' shows the classes; add disks of this one, or start peers with 'torusd --class'"
+            "'torusctl peer list' shows the classes; add disks of this one, or start peers with \
+             'torusd --class'"
         }
         Refusal::CodeTooWide { .. } => "add disks or hosts, or choose another --cold-code or class",
-Refusal::OldClient { .. } => {
+        Refusal::OldClient { .. } => {
             "upgrade and restart it; if it has ended, open and close the volume once"
         }
         Refusal::OnlyWriterShrinks => "it was made larger in the meantime; try again",

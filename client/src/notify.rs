@@ -76,13 +76,13 @@ impl Value for Receiver {
 }
 
 record! {
-pub fn record(row: &Row<Receiver>) -> ReceiverRecord {
-name: String = row.key.clone(),
-channel: String = row.value.description.clone(),
-after_ms: u64 = row.value.after_ms,
-delivered_ms: Option<u64> = row.value.delivered_ms,
-error: Option<String> = row.value.failure.clone(),
-}
+    pub fn record(row: &Row<Receiver>) -> ReceiverRecord {
+        name: String = row.key.clone(),
+        channel: String = row.value.description.clone(),
+        after_ms: u64 = row.value.after_ms,
+        delivered_ms: Option<u64> = row.value.delivered_ms,
+        error: Option<String> = row.value.failure.clone(),
+    }
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row<Receiver>>, Failure> {

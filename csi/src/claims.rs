@@ -171,7 +171,8 @@ impl Adoption {
         for volume @ Volume { name, .. } in volumes {
             let Some((namespace, claim)) = claim_of(volume) else {
                 let hint = format!(
-                    "choose one with 'torusctl volume set {name} --label {NAMESPACE}=NAME --label {CLAIM}=NAME'"
+                    "choose one with 'torusctl volume set {name} --label {NAMESPACE}=NAME --label \
+                     {CLAIM}=NAME'"
                 );
                 return Err(Failure::new(
                     Code::WrongState,
@@ -188,7 +189,10 @@ impl Adoption {
             if let Some(other) = claims.insert((namespace, claim.clone()), name) {
                 let error =
                     format!("both {name} and {other} have been the claim {claim} in {namespace}");
-                return Err(Failure::new(Code::Ambiguous, error).with_hint(format!("'torusctl backup list' shows which is newer; give the other a new claim with 'torusctl volume set VOLUME --label {CLAIM}=NAME'")));
+                return Err(Failure::new(Code::Ambiguous, error).with_hint(format!(
+                    "'torusctl backup list' shows which is newer; give the other a new claim with \
+                     'torusctl volume set VOLUME --label {CLAIM}=NAME'"
+                )));
             }
             if volume.key.is_some() && self.key_secret.is_none() {
                 return Err(Failure::usage(format!(
@@ -257,8 +261,18 @@ impl Adoption {
         // The provisioner deletes only volumes with this annotation.
         let annotations = json!({"pv.kubernetes.io/provisioned-by": self.driver});
         [
-            json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name, "annotations": annotations}, "spec": spec}),
-            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": claim}, "spec": of_claim}),
+            json!({
+                "apiVersion": "v1",
+                "kind": "PersistentVolume",
+                "metadata": {"name": name, "annotations": annotations},
+                "spec": spec,
+            }),
+            json!({
+                "apiVersion": "v1",
+                "kind": "PersistentVolumeClaim",
+                "metadata": {"namespace": namespace, "name": claim},
+                "spec": of_claim,
+            }),
         ]
     }
 }

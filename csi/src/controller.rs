@@ -44,7 +44,8 @@ serve_calls! {
 }
 
 serve_calls! {
-    group_controller_server::GroupController, Controller, group_controller_get_capabilities => features::of_group_controller();
+    group_controller_server::GroupController, Controller,
+    group_controller_get_capabilities => features::of_group_controller();
     create_volume_group_snapshot(wire::NewGroup) -> wire::GroupEntry = create_group;
     delete_volume_group_snapshot(wire::GroupId) -> wire::Nothing = delete_group;
     get_volume_group_snapshot(wire::GroupId) -> wire::GroupEntry = get_group;
@@ -86,7 +87,8 @@ impl Controller {
 
 fn no_volume(id: impl std::fmt::Display) -> Status {
     Status::not_found(format!(
-        "this controller has no volume {id}; if it was restored or created by hand, an admin hands it over with 'torusctl kubernetes claims'"
+        "this controller has no volume {id}; if it was restored or created by hand, an admin \
+         hands it over with 'torusctl kubernetes claims'"
     ))
 }
 

@@ -68,7 +68,10 @@ impl<T: Send + Sync + 'static> Service<T> {
         let running = self.thread.spawn_pinned(async move || {
             let _token = token;
             let result = call(&inner, request).await;
-            result.inspect_err(|status| tracing::warn!(call = name, code = ?status.code(), error = status.message(), "failed"))
+            result.inspect_err(|status| {
+                let (code, error) = (status.code(), status.message());
+                tracing::warn!(call = name, ?code, error, "failed");
+            })
         });
         running.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
@@ -76,7 +79,10 @@ impl<T: Send + Sync + 'static> Service<T> {
 
 /// Implements a gRPC service: `features` answers the first call, and each other one is a method of `$inner`.
 macro_rules! serve_calls {
-    ($service:path, $inner:ty, $list:ident => $features:expr; $($call:ident($request:ty) -> $answer:ty = $method:ident;)*) => {
+    (
+        $service:path, $inner:ty, $list:ident => $features:expr;
+        $($call:ident($request:ty) -> $answer:ty = $method:ident;)*
+    ) => {
         #[tonic::async_trait]
         impl $service for $crate::service::Service<$inner> {
             async fn $list(&self, _: tonic::Request<wire::Nothing>) -> $crate::service::Answer<wire::Features> {

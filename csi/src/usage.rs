@@ -81,7 +81,8 @@ impl Usage {
             0 => Ok(false),
             all if all == capabilities.len() => Ok(true),
             _ => Err(Status::invalid_argument(
-                "ReadOnlyMany cannot be combined with another access mode: make a second claim from a snapshot for the readers",
+                "ReadOnlyMany cannot be combined with another access mode: make a second claim \
+                 from a snapshot for the readers",
             )),
         }
     }

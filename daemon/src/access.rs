@@ -442,11 +442,16 @@ impl Access {
                 return answer;
             }
             MemberState::WaitingForInit => {
-                "a cluster can only be created on the host of its first daemon: run 'torusctl init' there"
+                "a cluster can only be created on the host of its first daemon: run 'torusctl \
+                 init' there"
                     .to_owned()
             }
             MemberState::Joining { members } => {
-                format!("it is joining the cluster of {}: run 'torusctl init' there", members.join(", "))
+                format!(
+                    "it is joining the cluster \
+                     of {}: run 'torusctl init' there",
+                    members.join(", ")
+                )
             }
             MemberState::Running { .. } | MemberState::Failed(_) => {
                 "it belongs to a cluster already".to_owned()

@@ -47,8 +47,8 @@ fn on_blocks(error: &BlockError) -> Option<&'static str> {
         },
         BlockError::InUse { .. } => "stop that process, or use another --data-dir",
         BlockError::Damaged { .. } => {
-            "check the disk; if that does not help, start a new peer in another data directory, and keep this one until \
-             'torusctl status' says that the cluster is healthy"
+            "check the disk; if that does not help, start a new peer in another data directory, \
+             and keep this one until 'torusctl status' says that the cluster is healthy"
         }
         BlockError::Version { .. } => "start the version of Torus that wrote it",
         BlockError::OtherPeer { .. } => {

@@ -64,7 +64,12 @@ pub struct Options {
     #[command(flatten)]
     pub nbd_security: NbdSecurity,
     /// Store no blocks, and only vote on the metadata: a third vote for a cluster of two hosts.
-    #[arg(long, env = "TORUS_NO_STORAGE", conflicts_with_all = ["size", "auto_join", "zone", "dev"], value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(
+        long,
+        env = "TORUS_NO_STORAGE",
+        conflicts_with_all = ["size", "auto_join", "zone", "dev"],
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
     pub no_storage: bool,
     /// Store blocks as soon as the daemon has joined, without 'torusctl peer add'.
     #[arg(long, env = "TORUS_AUTO_JOIN", value_parser = clap::builder::BoolishValueParser::new())]

@@ -28,24 +28,26 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlaceError {
     #[error(
-        "the daemon at {address} is the same peer as this one, so one data directory is a copy of the other, as on a \
-         cloned host; to start a new peer here, move the content of {} aside, and keep it until 'torusctl status' \
-         says that the cluster is healthy", .dir.display()
+        "the daemon at {address} is the same peer as this one, so one data directory is a copy of \
+         the other, as on a cloned host; to start a new peer here, move the content of {} aside, \
+         and keep it until 'torusctl status' says that the cluster is healthy", .dir.display()
     )]
     Copy { address: String, dir: PathBuf },
     #[error(
-        "another daemon runs at {address}; set --peer-address to an address of this host that is free"
+        "another daemon runs at {address}; set --peer-address to an address of this host that is \
+         free"
     )]
     Occupied { address: Address },
     #[error(
-        "{} has the data of peer {node}, which the cluster knows at {known}, but {given} is the address of peer {owner}; \
-         nothing was changed: put the disk back in its place, and start without --moved-from, or move the peer \
-         to a free --peer-address with --moved-from {known}", .dir.display()
+        "{} has the data of peer {node}, which the cluster knows at {known}, but {given} is the \
+         address of peer {owner}; nothing was changed: put the disk back in its place, and start \
+         without --moved-from, or move the peer to a free --peer-address with --moved-from \
+         {known}", .dir.display()
     )]
     OfAnotherPeer { dir: PathBuf, node: NodeId, known: Address, given: Address, owner: NodeId },
     #[error(
-        "{} has the data of peer {node}, which was removed from the cluster, so it cannot move; to start a new peer \
-         here, move the content of that directory aside", .dir.display()
+        "{} has the data of peer {node}, which was removed from the cluster, so it cannot move; \
+         to start a new peer here, move the content of that directory aside", .dir.display()
     )]
     Removed { dir: PathBuf, node: NodeId },
 }
@@ -137,9 +139,10 @@ impl Place {
         match (self.fit, own.owner_of(&self.address)) {
             (Fit::Unexplained, Some(owner)) => return Err(self.taken_by(own, owner)),
             (Fit::Swapped(owner), _) => tracing::warn!(
-                "{} has the data of peer {}, but the configuration is that of peer {owner}: disks are in each other's \
-                 mount points; this daemon runs at its own address {}, with the size and the class that it had; to keep \
-                 disks in their places, mount them by LABEL or UUID",
+                "{} has the data of peer {}, but the configuration is that of peer {owner}: disks \
+                 are in each other's mount points; this daemon runs at its own address {}, with \
+                 the size and the class that it had; to keep disks in their places, mount them by \
+                 LABEL or UUID",
                 self.dir.display(),
                 own.node,
                 own.address

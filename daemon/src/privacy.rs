@@ -42,8 +42,9 @@ pub(crate) fn check_token(file: &Path) {
     let is_open = |found: fs::Metadata| found.permissions().mode() & 0o007 != 0;
     if fs::metadata(file).is_ok_and(is_open) {
         tracing::warn!(
-            "other users can read the token in {}, and get the key of the cluster with it: remove it from there, and run \
-             'torusctl token revoke' when this daemon has joined; next time use --token-file with a file of mode 600",
+            "other users can read the token in {}, and get the key of the cluster with it: remove \
+             it from there, and run 'torusctl token revoke' when this daemon has joined; next \
+             time use --token-file with a file of mode 600",
             file.display()
         );
     }

@@ -109,8 +109,8 @@ impl Stamper<'_> {
 
     async fn catch_up(&self) {
         tracing::warn!(
-            "the store has gone back in time, as if its disk was restored from an older copy; recoveries do not rely on \
-             this peer until it has caught up"
+            "the store has gone back in time, as if its disk was restored from an older copy; \
+             recoveries do not rely on this peer until it has caught up"
         );
         self.keeper.standing.set_checked(false);
         let mut volumes = persist(|| self.metadata.volumes()).await.volumes;

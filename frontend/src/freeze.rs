@@ -182,7 +182,8 @@ impl Freezer {
             if let Ok(mut guard) = guard
                 && !guard.wait().await.is_ok_and(|status| status.success())
             {
-                tracing::error!(volumes = ?names, "the hook has failed to thaw the guest; check whether it is still frozen");
+                tracing::error!(volumes = ?names, "the hook has failed to thaw the guest; check \
+                    whether it is still frozen");
             }
         };
         tokio::join!(giving_up, thawing);

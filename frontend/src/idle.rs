@@ -120,7 +120,8 @@ impl Remembered {
             Err(error) => tracing::warn!(
                 volume,
                 %error,
-                "cannot remember a client: it must be in this network namespace, and the kernel needs the module unix_diag"
+                "cannot remember a client: it must be in this network namespace, and the kernel \
+                 needs the module unix_diag"
             ),
         }
     }

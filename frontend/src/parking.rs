@@ -55,7 +55,8 @@ impl Parking {
     /// the next server only after the result is dropped.
     pub(crate) async fn park(self, connections: UnboundedReceiver<Parked>) -> Option<UnixStream> {
         self.try_park(connections).await.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot keep the connections open; their clients must connect again");
+            tracing::error!(%error, "cannot keep the connections open; their clients must connect \
+                                     again");
             None
         })
     }

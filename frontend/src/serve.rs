@@ -51,7 +51,13 @@ pub struct Guests {
     #[arg(long, value_name = "PROGRAM", env = "TORUS_FREEZE_HOOK")]
     freeze_hook: Option<PathBuf>,
     /// How long freezing and the snapshot may take together.
-    #[arg(long, value_name = "TIME", env = "TORUS_FREEZE_TIMEOUT", default_value = "10s", value_parser = freeze_timeout)]
+    #[arg(
+        long,
+        value_name = "TIME",
+        env = "TORUS_FREEZE_TIMEOUT",
+        default_value = "10s",
+        value_parser = freeze_timeout
+    )]
     freeze_timeout: Duration,
 }
 

@@ -122,7 +122,10 @@ mod tests {
     proptest! {
         /// The requests do not depend on how the stream is split into reads.
         #[test]
-        fn requests_can_be_split_anywhere(lengths in prop::collection::vec(0u32..200_000, 1..6), cut in 1usize..70_000) {
+        fn requests_can_be_split_anywhere(
+            lengths in prop::collection::vec(0u32..200_000, 1..6),
+            cut in 1usize..70_000,
+        ) {
             let mut stream = Vec::new();
             for &length in &lengths {
                 stream.extend(header(CMD_WRITE, length).encode(false));
@@ -161,7 +164,8 @@ mod tests {
                         }
                     }
                 }
-                prop_assert_eq!(&headers[..], [header(CMD_WRITE, length), header(CMD_WRITE, length), header(CMD_READ, length)]);
+                let expected = [CMD_WRITE, CMD_WRITE, CMD_READ].map(|kind| header(kind, length));
+                prop_assert_eq!(&headers[..], expected);
             }
             prop_assert!(!inbox.is_inside_request());
         }

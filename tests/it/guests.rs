@@ -153,7 +153,8 @@ fn serve_guests(cluster: &mut Cluster) -> Process {
 
 fn serve_guests_with(cluster: &mut Cluster, options: &str) -> Process {
     let line = format!(
-        "nbdserve --shared --reconnect-on-grow --unix {0}/socket --remember-clients {0}/clients --journal {0}/journal {options}",
+        "nbdserve --shared --reconnect-on-grow --unix {0}/socket --remember-clients {0}/clients \
+         --journal {0}/journal {options}",
         cluster.folder().display()
     );
     let server = cluster.torusblk(&Vec::from_iter(line.split_whitespace()));

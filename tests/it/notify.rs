@@ -205,7 +205,11 @@ fn a_password_goes_only_to_a_mail_server_with_a_trusted_certificate() {
     let add = |cluster: &Cluster, password: &str| {
         let file = folder.join("password");
         fs::write(&file, password).unwrap();
-        cluster.ctl_line(&format!("notify add me --mail me@torus.invalid --smtp 127.0.0.1:{port} --smtp-user me --smtp-password-file {}", file.display()))
+        cluster.ctl_line(&format!(
+            "notify add me --mail me@torus.invalid --smtp 127.0.0.1:{port} --smtp-user me \
+             --smtp-password-file {}",
+            file.display()
+        ))
     };
     assert_refused(&add(&cluster, "open sesame"), FAILURE, "certificate");
     assert!(!smtp.log().contains("login of"), "{}", smtp.log());

@@ -88,7 +88,8 @@ mod tests {
             let (mut bits, mut model) = (BlockBits::default(), BTreeSet::new());
             for (inode, index, adds) in steps {
                 let volume = VolumeId::new(1).unwrap();
-                let block = BlockRef { volume, kind: BlockKind::Data, inode: INodeIndex(inode), index: BlockIndex(index) };
+                let (inode, index) = (INodeIndex(inode), BlockIndex(index));
+                let block = BlockRef { volume, kind: BlockKind::Data, inode, index };
                 assert_eq!(bits.contains(block), model.contains(&block));
                 match adds {
                     true => assert_eq!(bits.insert(block), model.insert(block)),

@@ -75,7 +75,8 @@ pub enum OpenError {
     #[error("there is no volume {name:?}; 'torusctl volume list' shows all volumes")]
     NoSuchVolume { name: String },
     #[error(
-        "volume {volume:?} has no snapshot {snapshot:?}; 'torusctl snapshot list {volume}' shows its snapshots"
+        "volume {volume:?} has no snapshot {snapshot:?}; 'torusctl snapshot list {volume}' shows \
+         its snapshots"
     )]
     NoSuchSnapshot { volume: String, snapshot: String },
     #[error("cannot decrypt volume {name:?}")]
@@ -86,7 +87,8 @@ pub enum OpenError {
     /// Another client has opened it since this host had it open, or the cluster [went back](Error::WentBack), and
     /// [`must_continue`](crate::Options::must_continue) is set.
     #[error(
-        "another client has opened volume {name:?} since this host used it, or the cluster was restored"
+        "another client has opened volume {name:?} since this host used it, or the cluster was \
+         restored"
     )]
     Outdated { name: String },
     /// Another client opened it during the recovery.
@@ -94,20 +96,23 @@ pub enum OpenError {
     TakenOver { name: String },
     /// Waiting longer may help. The log says what was missing.
     #[error(
-        "timed out waiting for enough peers to write to, or for the metadata service; see 'torusctl status'"
+        "timed out waiting for enough peers to write to, or for the metadata service; see \
+         'torusctl status'"
     )]
     TimedOut,
     /// The copies that were read are damaged, torn or from an earlier state of their disk, and others may have more.
     #[error(
-        "the last writes to volume {name:?} may be missing on the peers that answer; start {}, or give up \
-         what is lost for good, and these writes, with 'torusctl peer remove --force --lose-data'",
+        "the last writes to volume {name:?} may be missing on the peers that answer; start {}, or \
+         give up what is lost for good, and these writes, with 'torusctl peer remove --force \
+         --lose-data'",
         list(.peers)
     )]
     EndUnknown { name: String, peers: Vec<PeerId> },
     /// The volume was opened only to [maintain](crate::Options::keeps_writer) it, and that must not give up writes.
     #[error(
-        "only peers that have returned with an earlier state of their disks have the last writes to volume {name:?}; put the \
-         newer disks back, or open the volume to give up what they lack"
+        "only peers that have returned with an earlier state of their disks have the last writes \
+         to volume {name:?}; put the newer disks back, or open the volume to give up what they \
+         lack"
     )]
     WentBack { name: String },
     /// A volume needs a little space when it is opened for the first time, and the rest is kept for what frees

@@ -107,14 +107,22 @@ async fn leave_folder(task: &Task, former: Series) -> Result<Series> {
             .await
     })
     .await?;
-    let why = "sends everything again, because this cluster was rolled back; the former backups stay until you delete them";
+    let why = "sends everything again, because this cluster was rolled back; the former backups \
+               stay until you delete them";
     task.event("restarted", why).await;
     Ok(series)
 }
 
 /// Makes a full backup of one that would build on damaged objects.
 async fn start_again(task: &Task, error: &Error) -> Result<()> {
-    task.event("damaged", &format!("sends everything again, because {error}; 'torusctl backup verify' checks the older ones")).await;
+    task.event(
+        "damaged",
+        &format!(
+            "sends everything again, because {error}; 'torusctl backup verify' checks the older \
+             ones"
+        ),
+    )
+    .await;
     task.update(|job| {
         (job.work, job.parts) = (Work::Backup { is_full: true, begun: None }, vec![Part::default()])
     })

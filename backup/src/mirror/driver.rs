@@ -208,7 +208,8 @@ impl Round<'_> {
             }
             (Step::Become(next), _) => self.turn(*next).await,
             (Step::Wait, Some(other)) if own.has_parted_from(&other) => Err(self.row.error(
-                "the sides have no snapshot in common, as if one was restored from an older copy; remove it on both, and add it again",
+                "the sides have no snapshot in common, as if one was restored from an older copy; \
+                 remove it on both, and add it again",
             )),
             (Step::Wait, None) if own.common.is_some() => Err(self.row.error(
                 "the other side has left the store; if it was removed there, remove it here too",

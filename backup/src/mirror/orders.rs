@@ -114,7 +114,8 @@ impl Agent {
             }
         }
         if self.tables.get::<Job>(&Mirror::job_key(name)).await?.is_some() {
-            let why = "it was removed, but its former store does not know yet; see 'torusctl backup status', or use another --name";
+            let why = "it was removed, but its former store does not know yet; see 'torusctl \
+                       backup status', or use another --name";
             return Err(Error::Mirror { name: name.to_owned(), why });
         }
         let store = self.store(&own.store).await?;
@@ -130,7 +131,8 @@ impl Agent {
                 .await?
                 .is_some_and(|it| it.cluster != own.cluster)
             {
-                let why = "another cluster uses this name in the store; remove the mirror there, or add one with another --name";
+                let why = "another cluster uses this name in the store; remove the mirror there, \
+                           or add one with another --name";
                 return Err(Error::Mirror { name: name.to_owned(), why });
             }
         }
@@ -182,7 +184,10 @@ impl Agent {
         match row.value.role {
             Role::Standby | Role::Demoted(_) => return Ok(()),
             Role::Superseded if !discard => {
-                return Err(row.error("this side has writes that the other lacks; --discard drops them, 'torusctl mirror remove' keeps them"));
+                return Err(row.error(
+                    "this side has writes that the other lacks; --discard drops them, 'torusctl \
+                     mirror remove' keeps them",
+                ));
             }
             Role::Superseded => {
                 let other = row.other(&self.store(&row.value.store).await?).await?;

@@ -32,7 +32,11 @@ impl Agent {
         } else {
             let releases = match self.releases(&row).await {
                 Err(Error::SnapshotGone { .. }) => {
-                    warnings.push("Its last complete copy was deleted, so its volumes may have a mix of two copies.".to_owned());
+                    warnings.push(
+                        "Its last complete copy was deleted, so its volumes may have a mix of two \
+                         copies."
+                            .to_owned(),
+                    );
                     row.for_all(&VolumeEdit::Release)
                 }
                 releases => releases?,

@@ -68,7 +68,8 @@ impl Agent {
         answer.warnings.extend(left_out.iter().filter(|it| it.current_name.is_none()).map(|it| {
             let (volume, backup) = (&it.volume.name, it.name());
             format!(
-                "Another volume was also called {volume}, and was left out: 'torusctl backup restore {backup} --as NEW_NAME' restores it."
+                "Another volume was also called {volume}, and was left out: 'torusctl backup \
+                 restore {backup} --as NEW_NAME' restores it."
             )
         }));
         Ok((store, Answer { backups, ..answer }))
@@ -117,11 +118,18 @@ impl Agent {
             plan.kind == PlanKind::Own || backup.cluster != self.global.cluster
         });
         let (plans, dropped): (Vec<_>, Vec<_>) = own.partition(|(_, plan)| can_run(plan));
-        answer.warnings.extend(dropped.iter().map(|(_, Plan { schedule, store, day_start, .. })| {
-            let what = if store.is_some() { "backups" } else { "snapshots" };
-            let at = day_start.as_ref().map_or_else(String::new, |it| format!(" --at {} --time-zone {}", it.time(), it.zone()));
-            format!("Volume {name} has no schedule of its own for {what}; 'torusctl volume set {name} --{what} \"{schedule}\"{at}' sets the former one.")
-        }));
+        answer.warnings.extend(dropped.iter().map(
+            |(_, Plan { schedule, store, day_start, .. })| {
+                let what = if store.is_some() { "backups" } else { "snapshots" };
+                let at = day_start.as_ref().map_or_else(String::new, |it| {
+                    format!(" --at {} --time-zone {}", it.time(), it.zone())
+                });
+                format!(
+                    "Volume {name} has no schedule of its own for {what}; 'torusctl volume set \
+                     {name} --{what} \"{schedule}\"{at}' sets the former one."
+                )
+            },
+        ));
         let create = async || {
             let refusal = folder.hold(id, backup).await?;
             let edits = self.creations(vec![volume.clone()], &Feed::Preparing).await?;
@@ -151,7 +159,12 @@ impl Agent {
             folder.release(id).await?;
         }
         answer.warnings.extend(created?.map(|error| {
-            format!("Do not delete {} until it is restored, as the store cannot record that it is in use: {}.", backup.name(), error.line())
+            format!(
+                "Do not delete {} until it is restored, as the store cannot record that it is in \
+                 use: {}.",
+                backup.name(),
+                error.line()
+            )
         }));
         answer.jobs.push(job_key(id));
         Ok(())

@@ -159,7 +159,8 @@ impl Agent {
             (self.plans_for(store).await?, PlanKind::Default(label.map(str::to_owned)));
         former.retain(|it| it.value.kind == kind);
         if schedule.is_none() && label.is_some() && former.is_empty() {
-            let why = "it has no default to remove; 'torusctl volume set VOLUME --backups off' exempts a volume from that of the cluster";
+            let why = "it has no default to remove; 'torusctl volume set VOLUME --backups off' \
+                       exempts a volume from that of the cluster";
             return Err(Error::Invalid { what: "the label", why });
         }
         edits.extend(former.iter().map(Row::delete));

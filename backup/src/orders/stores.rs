@@ -95,7 +95,11 @@ impl Agent {
     pub(super) async fn check_versions(&self, name: &str) -> Option<String> {
         let is_vain = self.settings(name).await.ok()?.value.is_append_only
             && self.store(name).await.ok()?.lacks_versions().await;
-        is_vain.then(|| "Its bucket has no versioning, so these keys can still destroy the backups by overwriting them.".to_owned())
+        is_vain.then(|| {
+            "Its bucket has no versioning, so these keys can still destroy the backups by \
+             overwriting them."
+                .to_owned()
+        })
     }
 
     pub(super) async fn set_passphrase(&self, name: &str, passphrase: &[u8]) -> Result<()> {

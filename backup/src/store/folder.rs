@@ -58,8 +58,9 @@ fn explain(error: Cause) -> Cause {
     let kind = torus_base::causes(&*error).find_map(|it| it.downcast_ref().map(io::Error::kind));
     match kind {
         Some(kind @ io::ErrorKind::PermissionDenied) => {
-            let advice = "the user of torusd may have another UID here than where the store was written: chown its files, or \
-                          give a common group the right to write them";
+            let advice = "the user of torusd may have another UID here than where the store was \
+                          written: chown its files, or give a common group the right to write \
+                          them";
             io::Error::new(kind, format!("{error}; {advice}")).into()
         }
         _ => error,

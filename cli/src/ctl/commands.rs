@@ -90,7 +90,8 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     }
     if arguments.security.insecure && matches!(arguments.command, Command::Status(_)) {
         report.text.push_str(
-            "\nWARNING: this cluster is insecure: anyone who can connect to its daemons can read and delete all data.\n",
+            "\nWARNING: this cluster is insecure: anyone who can connect to its daemons can read \
+             and delete all data.\n",
         );
         report.json["insecure"] = true.into();
     }

@@ -125,7 +125,9 @@ fn of_profiles(text: &str, wanted: Option<&str>) -> Result<S3Keys, String> {
     };
     match (&values("aws_access_key_id")[..], &values("aws_secret_access_key")[..]) {
         ([id], [secret]) => Ok((id.clone(), secret.clone(), values("aws_session_token").pop())),
-        _ => Err("the file of --s3-keys must have one line aws_access_key_id=… and one line aws_secret_access_key=…".to_owned()),
+        _ => Err("the file of --s3-keys must have one line aws_access_key_id=… and one line \
+                  aws_secret_access_key=…"
+            .to_owned()),
     }
 }
 

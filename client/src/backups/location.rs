@@ -95,12 +95,14 @@ impl Location {
             || (!is_s3 && (self.endpoint.is_some() || self.region.is_some()))
         {
             return Err(Failure::usage(
-                "a store at s3://BUCKET/PATH needs --s3-keys; other stores do not accept --s3-keys, --endpoint or --region",
+                "a store at s3://BUCKET/PATH needs --s3-keys; other stores do not accept \
+                 --s3-keys, --endpoint or --region",
             ));
         }
         if settings.url.starts_with("ssh://") != secret.ssh.is_some() {
             return Err(Failure::usage(
-                "a store at ssh://USER@HOST/PATH needs --ssh-key and --known-hosts, which other stores do not accept",
+                "a store at ssh://USER@HOST/PATH needs --ssh-key and --known-hosts, which other \
+                 stores do not accept",
             ));
         }
         check_s3(

@@ -203,7 +203,10 @@ async fn check_copies(
         Code::Unsafe,
         format!("{lack} of some blocks of volume {}", last_copies::names(&found)),
     )
-    .with_hint("start a peer that has them, run 'torusctl volume purge' for a volume in the trash, or add --lose-data to give them up"))
+    .with_hint(
+        "start a peer that has them, run 'torusctl volume purge' for a volume in the trash, or \
+         add --lose-data to give them up",
+    ))
 }
 
 /// Deletes the registration of a peer that the ring no longer contains. Returns `false` if the log of a

@@ -82,8 +82,10 @@ pub fn check(
     let leaving = || metadata.ring.members.iter().filter(|it| ids(leaving).contains(&it.peer));
     for layout in metadata.layouts().iter().filter(|layout| leaving().any(|it| it.suits(layout))) {
         after.check_class(layout).map_err(|refusal| {
-            Failure::new(Code::Unsafe, format!("afterwards {refusal}"))
-                .with_hint("add a disk of that class first, or give its volumes another with 'torusctl volume set'")
+            Failure::new(Code::Unsafe, format!("afterwards {refusal}")).with_hint(
+                "add a disk of that class first, or give its volumes another with 'torusctl \
+                 volume set'",
+            )
         })?;
     }
     for coding in

@@ -71,16 +71,25 @@ pub fn shortage(
     }
     metadata.pools().into_iter().find_map(|pool| {
         let is_in_pool = |peer: &&Peer| pool.admits(peer.class());
-        let peers = || metadata.peers.iter().filter(is_in_pool).filter_map(|it| statuses.get(&it.id)?.as_ref().ok());
+        let peers = || {
+            metadata
+                .peers
+                .iter()
+                .filter(is_in_pool)
+                .filter_map(|it| statuses.get(&it.id)?.as_ref().ok())
+        };
         let used: u64 = peers().map(|status| status.used_blocks).sum();
         let used = used.saturating_mul(metadata.global.block_size.into());
         // In place of what the peers that are down have. It is not known for which class.
         let missing = peers().map(|status| status.redundancy.missing_bytes);
         let is_comparable = before.replication == after.replication && pool.class.is_none();
-        let stored = used.saturating_add(if is_comparable { missing.sum() } else { 0 }) / copies(before);
-        let room = usable_in(metadata, after, &Layout { copies: after.replication, ..pool.clone() });
+        let stored =
+            used.saturating_add(if is_comparable { missing.sum() } else { 0 }) / copies(before);
+        let room =
+            usable_in(metadata, after, &Layout { copies: after.replication, ..pool.clone() });
         (room < stored).then(|| format!(
-            "volumes store {}{}, and the hosts would have room for {}: add a disk to the smallest host",
+            "volumes store {}{}, and the hosts would have room for {}: add a disk to the smallest \
+             host",
             Bytes(stored),
             of_class(" on the class ", &pool),
             Bytes(room)

@@ -86,7 +86,8 @@ fn setting(key: &str, value: &str) -> Result<VolumeSetting, Status> {
     let Some((_, parse)) = PARAMETERS.iter().find(|(name, _)| *name == key) else {
         let known = PARAMETERS.map(|(name, _)| name).join(", ");
         return Err(Status::invalid_argument(format!(
-            "there is no parameter {key:?}; a storage class can have replication, {known}, encrypted, snapshots, backups, backupStore, at"
+            "there is no parameter {key:?}; a storage class can have replication, {known}, \
+             encrypted, snapshots, backups, backupStore, at"
         )));
     };
     explained(key, value, parse(value))

@@ -178,7 +178,13 @@ async fn report(
     );
     let event = json!({
         "metadata": {"name": format!("torus.{name}")},
-        "involvedObject": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim["namespace"], "name": claim["name"], "uid": claim["uid"]},
+        "involvedObject": {
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "namespace": claim["namespace"],
+            "name": claim["name"],
+            "uid": claim["uid"],
+        },
         "type": "Warning",
         "reason": reason,
         "message": format!("Pod {} {what}", text(pod, "/metadata/name")),
@@ -204,7 +210,10 @@ mod tests {
     fn only_pods_that_have_started_with_a_claim_use_it() {
         let mut pod = json!({
             "metadata": {"name": "web", "deletionTimestamp": "1970-01-01T00:01:00Z"},
-            "spec": {"volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "db"}}, {"name": "tmp", "ephemeral": {}}]},
+            "spec": {"volumes": [
+                {"name": "a", "persistentVolumeClaim": {"claimName": "db"}},
+                {"name": "tmp", "ephemeral": {}},
+            ]},
             "status": {"phase": "Pending", "containerStatuses": [{}]},
         });
         let used = |pod: &Value| ["db", "web-tmp", "web-a"].map(|claim| uses(pod, claim));

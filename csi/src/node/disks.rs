@@ -86,7 +86,8 @@ impl Node {
                 && attach::device_of(&source.parse().map_err(Failure::from)?)?.is_some() =>
             {
                 return Err(Status::failed_precondition(format!(
-                    "another driver or torusblk has a disk named {source} on this node; detach that, or rename the volume"
+                    "another driver or torusblk has a disk named {source} on this node; detach \
+                     that, or rename the volume"
                 )));
             }
             None => {

@@ -139,7 +139,8 @@ mod tests {
         let ext4 =
             "Inode count: 16\nBlock count:    100\nReserved block count: 5\nBlock size:  1024\n";
         assert_eq!(size_in(FileSystem::Ext4, ext4), Some(102_400));
-        let xfs = "meta-data=/dev/x isize=512 agsize=9 blks\ndata     =   bsize=4096   blocks=80, imaxpct=25\nlog =internal bsize=512 blocks=7\n";
+        let xfs = "meta-data=/dev/x isize=512 agsize=9 blks\ndata     =   bsize=4096   blocks=80, \
+                   imaxpct=25\nlog =internal bsize=512 blocks=7\n";
         assert_eq!(size_in(FileSystem::Xfs, xfs), Some(327_680));
         assert_eq!(size_in(FileSystem::Xfs, ext4), None);
     }

@@ -74,7 +74,12 @@ impl Node {
                 .execute(Command::RetireSnapshot { volume: volume.id, snapshot: former.id })
                 .await
             {
-                tracing::warn!(volume = volume.name, snapshot = former.name, %error, "cannot delete a former snapshot for readers");
+                tracing::warn!(
+                    volume = volume.name,
+                    snapshot = former.name,
+                    %error,
+                    "cannot delete a former snapshot for readers"
+                );
             }
         }
         Ok(name)

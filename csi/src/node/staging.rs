@@ -134,7 +134,10 @@ impl Node {
             } else if is_writable {
                 file_systems::check(*kind, &device).await.map_err(|failure| {
                     let (name, why) = (&volume.name, failure.line());
-                    Status::failed_precondition(format!("volume {name}: {why}; take a snapshot, attach it with torusblk, and run e2fsck"))
+                    Status::failed_precondition(format!(
+                        "volume {name}: {why}; take a snapshot, attach it with torusblk, and run \
+                         e2fsck"
+                    ))
                 })?;
             }
             file_systems::mount(*kind, &device, path, flags).await.map_err(|failure| {

@@ -85,7 +85,8 @@ pub(super) async fn of_api(
         None if is_local && request.method().is_safe() => None,
         None => {
             return forbidden(
-                "an insecure cluster has no credentials, so its API only reads, and only on its own hosts",
+                "an insecure cluster has no credentials, so its API only reads, and only on its \
+                 own hosts",
             );
         }
         Some(_) if !is_local && !visitor.has_tls => {
@@ -95,7 +96,8 @@ pub(super) async fn of_api(
         }
         Some(Some(user)) => Some(Arc::new(user)),
         Some(None) => {
-            let why = "the token is missing, wrong or expired: send what 'torusctl login' prints as 'Authorization: Bearer TOKEN'";
+            let why = "the token is missing, wrong or expired: send what 'torusctl login' prints \
+                       as 'Authorization: Bearer TOKEN'";
             return (BEARER, refusal(StatusCode::UNAUTHORIZED, Code::Forbidden, why))
                 .into_response();
         }

@@ -194,7 +194,8 @@ mod tests {
 What `/metrics` of each daemon has. [Monitoring](../monitoring.md) says how to use it. This table comes from the code:
 `UPDATE_EXPECT=1 cargo test --release -p torus-daemon --lib metrics` writes it.
 
-All daemons show the same `cluster`, `class`, `peer`, `credentials`, `volume` and `mirror` metrics, so take their `max`, and no `sum`.
+All daemons show the same `cluster`, `class`, `peer`, `credentials`, `volume` and `mirror` metrics, \
+so take their `max`, and no `sum`.
 The others are about the daemon that answers.
 
 | name | type | labels | meaning |

@@ -33,7 +33,8 @@ impl VolumeExports {
             Err(VolumeError::Outdated { .. }) => {
                 tracing::error!(
                     volume = name,
-                    "refusing the requests of a client: the volume was deleted, restored or used elsewhere; restart the client"
+                    "refusing the requests of a client: the volume was deleted, restored or used \
+                     elsewhere; restart the client"
                 );
                 return Ok(outdated);
             }

@@ -116,7 +116,12 @@ pub enum Refusal {
         volume: String,
     },
     /// Clones refer to blocks of the snapshot.
-    #[error("{clones} {} made from snapshot {snapshot:?} of volume {volume:?}; flatten or delete {} first", if *.clones == 1 { "clone was" } else { "clones were" }, if *.clones == 1 { "it" } else { "them" })]
+    #[error(
+        "{clones} {} made from snapshot {snapshot:?} of volume {volume:?}; flatten or delete {} \
+         first",
+        if *.clones == 1 { "clone was" } else { "clones were" },
+        if *.clones == 1 { "it" } else { "them" }
+    )]
     #[n(20)]
     HasClones {
         #[n(0)]
@@ -126,7 +131,11 @@ pub enum Refusal {
         #[n(2)]
         clones: u64,
     },
-    #[error("volume {volume:?} has {snapshots} {}; delete {} first, or use --force", if *.snapshots == 1 { "snapshot" } else { "snapshots" }, if *.snapshots == 1 { "it" } else { "them" })]
+    #[error(
+        "volume {volume:?} has {snapshots} {}; delete {} first, or use --force",
+        if *.snapshots == 1 { "snapshot" } else { "snapshots" },
+        if *.snapshots == 1 { "it" } else { "them" }
+    )]
     #[n(21)]
     HasSnapshots {
         #[n(0)]
@@ -178,7 +187,8 @@ pub enum Refusal {
         present: FeatureLevel,
     },
     #[error(
-        "the token is wrong, used up, revoked or expired; make a new one with 'torusctl token create'"
+        "the token is wrong, used up, revoked or expired; make a new one with 'torusctl token \
+         create'"
     )]
     #[n(29)]
     NoSuchToken,
@@ -196,7 +206,8 @@ pub enum Refusal {
         name: String,
     },
     #[error(
-        "volume {name:?} is the standby of a mirror, so only its snapshots can be used; see 'torusctl mirror list'"
+        "volume {name:?} is the standby of a mirror, so only its snapshots can be used; see \
+         'torusctl mirror list'"
     )]
     #[n(33)]
     Standby {
@@ -217,7 +228,8 @@ pub enum Refusal {
         copies: u32,
     },
     #[error(
-        "a program from before version 0.2 may be using volume {name:?}, and would misplace its blocks"
+        "a program from before version 0.2 may be using volume {name:?}, and would misplace its \
+         blocks"
     )]
     #[n(35)]
     OldClient {
@@ -254,7 +266,8 @@ fn too_wide(
     let possible =
         possible.iter().map(ToString::to_string).reduce(|all, code| format!("{all} or {code}"));
     format!(
-        "the code {code} needs {} peers, at most {} of them on one host, and {owner} has {peers} on {hosts} host{}, enough for {}",
+        "the code {code} needs {} peers, at most {} of them on one host, and {owner} has {peers} \
+         on {hosts} host{}, enough for {}",
         code.width(),
         code.parity(),
         if hosts == 1 { "" } else { "s" },

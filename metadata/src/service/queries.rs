@@ -36,7 +36,8 @@ pub trait Queries: MetadataService {
         fn settings() -> Option<(GlobalMetadata, Healing)> =
             Query::Cluster, Answer::Cluster { global, healing, .. } => global.zip(Some(healing));
         fn all_settings() -> Option<(GlobalMetadata, Healing, VolumeDefaults)> =
-            Query::Cluster, Answer::Cluster { global, healing, defaults, .. } => global.map(|global| (global, healing, defaults));
+            Query::Cluster, Answer::Cluster { global, healing, defaults, .. } =>
+                global.map(|global| (global, healing, defaults));
         fn volume_defaults() -> VolumeDefaults =
             Query::Cluster, Answer::Cluster { defaults, .. } => defaults;
         fn level() -> FeatureLevel = Query::Cluster, Answer::Cluster { level, .. } => level;

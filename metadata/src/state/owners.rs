@@ -67,7 +67,10 @@ impl Volume {
     }
 
     pub(super) fn set_mirror(&mut self, mirror: Option<String>) {
-        let is_former = |owner: &SnapshotOwner| matches!(owner, SnapshotOwner::Mirror(name) if Some(name) != mirror.as_ref());
+        let is_former = |owner: &SnapshotOwner| match owner {
+            SnapshotOwner::Mirror(name) => Some(name) != mirror.as_ref(),
+            _ => false,
+        };
         self.claims.retain(|(_, owner)| !is_former(owner));
         for snapshot in &mut self.snapshots {
             snapshot.owner.take_if(|owner| is_former(owner));

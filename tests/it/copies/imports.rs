@@ -84,8 +84,8 @@ fn answer(mut stream: &TcpStream, image: &[u8]) -> Option<()> {
     };
     let part = &image[first.parse::<usize>().ok()?..=last.parse().ok()?];
     let head = format!(
-        "HTTP/1.1 {status} -\r\nConnection: close\r\nETag: \"{path}{}\"\r\nLast-Modified: Mon, 05 Jan 2026 00:00:00 GMT\r\n\
-         Content-Range: bytes {first}-{last}/{}\r\n\r\n",
+        "HTTP/1.1 {status} -\r\nConnection: close\r\nETag: \"{path}{}\"\r\nLast-Modified: Mon, 05 \
+         Jan 2026 00:00:00 GMT\r\nContent-Range: bytes {first}-{last}/{}\r\n\r\n",
         VERSION.load(Ordering::Relaxed),
         image.len()
     );

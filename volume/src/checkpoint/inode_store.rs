@@ -19,7 +19,11 @@ pub enum LoadError {
     #[error("cannot read INode {inode} of volume {volume}", inode = .inode.inode.0, volume = .inode.volume)]
     Read { inode: INodeRef, source: PoolError },
     /// The checksum is right, but this version does not know the format.
-    #[error("INode {inode} of volume {volume} has a format that this version does not support", inode = .inode.inode.0, volume = .inode.volume)]
+    #[error(
+        "INode {inode} of volume {volume} has a format that this version does not support",
+        inode = .inode.inode.0,
+        volume = .inode.volume
+    )]
     Format { inode: INodeRef },
 }
 

@@ -22,22 +22,32 @@ impl Api {
     pub(super) async fn lock(&self, name: &str, until_ms: u64) -> Result<bool, Cause> {
         let until = Timestamp::from_second(until_ms.div_ceil(1000).try_into()?)?;
         let body = format!(
-            "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>COMPLIANCE</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>"
+            "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+             <Mode>COMPLIANCE</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>"
         );
         let Err(error) = self.request(Method::PUT, Some(name), QUERY, &body).await else {
             return Ok(true);
         };
         match error.downcast_ref().map(|it: &Refused| it.status) {
             // Servers refuse to shorten a lock, for example one that the bucket gives to each new object.
-            Some(StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) => match self.retention(name).await {
-                Ok(found) if found.mode == "GOVERNANCE" => {
-                    Err(format!("{error}; the bucket locks in governance mode, so change its default retention to compliance mode").into())
-                }
+            Some(StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) => match self
+                .retention(name)
+                .await
+            {
+                Ok(found) if found.mode == "GOVERNANCE" => Err(format!(
+                    "{error}; the bucket locks in governance mode, so change its default \
+                     retention to compliance mode"
+                )
+                .into()),
                 Ok(found) if found.until.parse().is_ok_and(|it: Timestamp| it >= until) => Ok(true),
                 _ => Err(error),
             },
             // The second is the answer for a delete marker. The first may also mean that the bucket has no locks.
-            Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) if self.is_missing(name).await => Ok(false),
+            Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED)
+                if self.is_missing(name).await =>
+            {
+                Ok(false)
+            }
             _ => Err(error),
         }
     }

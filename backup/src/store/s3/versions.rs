@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn the_last_change_up_to_a_time_counts() {
-        let more = "<IsTruncated>true</IsTruncated><NextKeyMarker>b</NextKeyMarker><NextVersionIdMarker>x2</NextVersionIdMarker>";
+        let more = "<IsTruncated>true</IsTruncated><NextKeyMarker>b</NextKeyMarker>\
+                    <NextVersionIdMarker>x2</NextVersionIdMarker>";
         let first = page("a/x3/5 a/2/4 a/1/1 b/x2/2", more);
         let second = page(
             "b/1/2 c/3/3 c/x2/3 c/1/2",

@@ -187,7 +187,8 @@ async fn verify(
             None,
         ),
         (_, damaged) => {
-            let advice = "make a new one; the intact parts of the damaged ones can be restored as long as you keep them";
+            let advice = "make a new one; the intact parts of the damaged ones can be restored as \
+                          long as you keep them";
             (
                 String::new(),
                 Some(
@@ -253,7 +254,8 @@ async fn restore(
     };
     let mut text: String = answer.backups.iter().map(line).collect();
     if !fill.wait && !answer.jobs.is_empty() {
-        text += "The peers copy the data in the background. The store is needed until 'torusctl backup wait' returns.\n";
+        text += "The peers copy the data in the background. The store is needed until 'torusctl \
+                 backup wait' returns.\n";
     }
     Ok(report(text, &answer))
 }

@@ -45,7 +45,8 @@ async fn execute(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, F
             let name =
                 mirrors::add(cluster, names, &volumes, to.as_ref(), *every, name.as_ref()).await?;
             let text = format!(
-                "Added mirror {name}. On the second cluster, add the same store and run 'torusctl mirror follow {name}'.\n"
+                "Added mirror {name}. On the second cluster, add the same store and run 'torusctl \
+                 mirror follow {name}'.\n"
             );
             report(&name, text)
         }
@@ -57,7 +58,8 @@ async fn execute(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, F
         MirrorCommand::Demote { mirror, discard } => {
             let text = match mirrors::demote(cluster, mirror, *discard, &Progress::idle()).await? {
                 Demoted::AllSent => format!(
-                    "The other cluster has all writes. Run 'torusctl mirror promote {mirror}' there.\n"
+                    "The other cluster has all writes. Run 'torusctl mirror promote {mirror}' \
+                     there.\n"
                 ),
                 Demoted::Standby => standby(mirror),
             };
@@ -77,7 +79,8 @@ async fn execute(cluster: &Cluster, command: &MirrorCommand) -> Result<Report, F
             let names = mirrors::without_schedules(cluster, &promoted).await?.join(" ");
             if !names.is_empty() {
                 text += &format!(
-                    "Schedules are not mirrored. 'torusctl volume set {names} --backups SCHEDULE' or --snapshots sets them here.\n"
+                    "Schedules are not mirrored. 'torusctl volume set {names} --backups SCHEDULE' \
+                     or --snapshots sets them here.\n"
                 );
             }
             report(mirror, text)

@@ -81,10 +81,15 @@ fn of_all(
         let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
         let resolves = group.members.iter().all(|it| it.resolves || !is_own(&it.address));
         let problem = match store {
-            Some(_) if has_left && *state == State::Down => Some(of_left(&name, &handle, writes_wait)),
-            _ if *state == State::Unreachable && !resolves => Some(ProblemCode::PeerUnreachable.problem(format!(
-                "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
-            ))),
+            Some(_) if has_left && *state == State::Down => {
+                Some(of_left(&name, &handle, writes_wait))
+            }
+            _ if *state == State::Unreachable && !resolves => {
+                Some(ProblemCode::PeerUnreachable.problem(format!(
+                    "{name} is up, but its name does not resolve on this host: check DNS or \
+                     /etc/hosts"
+                )))
+            }
             _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),
         };
         problems.extend(problem.map(|mut problem| {
@@ -122,8 +127,8 @@ fn of_left(name: &str, handle: &str, writes_wait: bool) -> Problem {
     let task = match writes_wait {
         true => "it can be forgotten when volumes can be written again".to_owned(),
         false => format!(
-            "run 'torusctl peer remove {handle} --force' again to forget it; if it remains listed, a volume may have its last \
-             writes only there, and --lose-data gives them up"
+            "run 'torusctl peer remove {handle} --force' again to forget it; if it remains \
+             listed, a volume may have its last writes only there, and --lose-data gives them up"
         ),
     };
     ProblemCode::PeerDown
@@ -149,14 +154,15 @@ fn of_absent(
         State::Unresolved => (
             PeerDown,
             format!(
-                "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be running"
+                "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be \
+                 running"
             ),
         ),
         State::Failed => (
             StoreFailed,
             format!(
-                "the store of {name} failed, so the peer counts as down: check its disk and its log, then \
-                 restart its daemon{remove}"
+                "the store of {name} failed, so the peer counts as down: check its disk and its \
+                 log, then restart its daemon{remove}"
             ),
         ),
         State::Unreachable => (
@@ -169,14 +175,16 @@ fn of_absent(
         State::Silent => (
             PeerDown,
             format!(
-                "{name} does not answer this host, but the cluster heard from it just now: try again in a few seconds; if this persists, check the network between this host and the peer"
+                "{name} does not answer this host, but the cluster heard from it just now: try \
+                 again in a few seconds; if this persists, check the network between this host \
+                 and the peer"
             ),
         ),
         State::Isolated => (
             PeerDown,
             format!(
-                "{name} answers, but cannot reach the metadata, so the other peers treat it as down: see its log, \
-                 and check the network between it and the other peers"
+                "{name} answers, but cannot reach the metadata, so the other peers treat it as \
+                 down: see its log, and check the network between it and the other peers"
             ),
         ),
         State::Slow => {

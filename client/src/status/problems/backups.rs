@@ -16,7 +16,8 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         let what = format!("the {} of {}", job.kind(), backups.names(&job.volumes).join(", "));
         let advice = match job.work {
             Work::Fill { origin: Origin::Address { .. }, .. } => {
-                "; if it fails because the image has a new address, repeat 'torusctl volume import' with that"
+                "; if it fails because the image has a new address, repeat 'torusctl volume \
+                 import' with that"
             }
             _ => "",
         };
@@ -37,7 +38,8 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
     let unverified = backups.targets.iter().filter(|it| it.is_unverified).count();
     if unverified > 0 {
         problems.push(ProblemCode::BackupUnverified.problem(format!(
-            "the backups of {} have not been verified on schedule: 'torusctl backup verify' does it now, or says what prevents it",
+            "the backups of {} have not been verified on schedule: 'torusctl backup verify' does \
+             it now, or says what prevents it",
             count(unverified, "volume")
         )));
     }
@@ -46,7 +48,8 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         let problem = target.problem.iter().map(|it| format!("{}: {it}", target.subject()));
         if let (Some(newest), None) = (target.damaged.last(), &target.problem) {
             problems.push(ProblemCode::OldBackupDamaged.problem(format!(
-                "{}: {} cannot be restored completely, the newest is {newest}: 'torusctl backup verify {}' lists them",
+                "{}: {} cannot be restored completely, the newest is {newest}: 'torusctl backup \
+                 verify {}' lists them",
                 target.subject(),
                 count(target.damaged.len(), "older backup"),
                 target.volume
@@ -62,19 +65,27 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
     for Row { key: name, value: mirror, .. } in &backups.mirrors {
         let problem = match (&mirror.role, &mirror.common) {
             (Role::Superseded, _) => Some(ProblemCode::MirrorSuperseded.problem(format!(
-                "the other side of mirror {name} was promoted by force: 'torusctl mirror demote {name} --discard' follows it \
-                 and drops the newer writes of this side, 'torusctl mirror remove {name}' keeps them"
+                "the other side of mirror {name} was promoted by force: 'torusctl mirror demote \
+                 {name} --discard' follows it and drops the newer writes of this side, 'torusctl \
+                 mirror remove {name}' keeps them"
             ))),
             (Role::Standby, None) => Some(ProblemCode::MirrorStarting.problem(format!(
-                "mirror {name} has no complete copy yet; 'torusctl backup status' shows its progress"
+                "mirror {name} has no complete copy yet; 'torusctl backup status' shows its \
+                 progress"
             ))),
             (_, None) => Some(ProblemCode::MirrorStarting.problem(format!(
-                "mirror {name} has no complete copy yet; run 'torusctl mirror follow {name}' on the second cluster if you have not yet"
+                "mirror {name} has no complete copy yet; run 'torusctl mirror follow {name}' on \
+                 the second cluster if you have not yet"
             ))),
-            (_, Some(point)) => (backups.age_ms(point.at_ms).saturating_sub(MIRROR_SLACK_MS) / 2 > mirror.every_ms).then(|| {
-                let age = span(backups.age_ms(point.at_ms));
-                ProblemCode::MirrorBehind.problem(format!("the copy of mirror {name} is {age} old: see 'torusctl mirror list' on both clusters"))
-            }),
+            (_, Some(point)) => (backups.age_ms(point.at_ms).saturating_sub(MIRROR_SLACK_MS) / 2
+                > mirror.every_ms)
+                .then(|| {
+                    let age = span(backups.age_ms(point.at_ms));
+                    ProblemCode::MirrorBehind.problem(format!(
+                        "the copy of mirror {name} is {age} old: see 'torusctl mirror list' on \
+                         both clusters"
+                    ))
+                }),
         };
         problems.extend(problem.map(|it| it.about(name)));
     }

@@ -19,7 +19,8 @@ pub(super) fn of_classes(store: &Store) -> Vec<Problem> {
         let lack = lack_of_class(ring, &layout, &running)?;
         let waiting = names(volumes.iter().filter(|it| it.layout(ring) == layout));
         Some(ProblemCode::PeersLost.problem(format!(
-            "{lack} can be used, so writes wait ({waiting}): start its peers, or choose another with 'torusctl volume set --class'"
+            "{lack} can be used, so writes wait ({waiting}): start its peers, or choose another \
+             with 'torusctl volume set --class'"
         )))
     });
     let layouts = metadata.layouts().into_iter().filter(|layout| layout.class.is_some());
@@ -58,10 +59,13 @@ fn of_cold_class(store: &Store, class: &DiskClass) -> Option<Problem> {
     let name = Some(class.to_string());
     let members = store.peers.peers.iter().filter(|row| row.member && row.class == name);
     let full: Vec<_> = members.filter(|row| row.is_nearly_full()).map(|row| &row.daemon).collect();
-    (!full.is_empty()).then(|| ProblemCode::ClassFull.problem(format!(
-        "the class {class} has no room for cold data on peer {}, so old data stays on the faster disks: add a disk of that class",
+    (!full.is_empty()).then(|| {
+        ProblemCode::ClassFull.problem(format!(
+        "the class {class} has no room for cold data on peer {}, so old data stays on the faster \
+         disks: add a disk of that class",
         handles(full)
-    )))
+    ))
+    })
 }
 
 /// Volumes without a class use all disks.
@@ -74,17 +78,22 @@ fn of_mixture(Metadata { ring, volumes, .. }: &Metadata) -> Option<Problem> {
     };
     let fast = classes().filter(|class| !class.is_slow()).find(has_all_copies)?;
     let slowed: Vec<_> = volumes.iter().filter(|it| it.classes.class.is_none()).collect();
-    (!slowed.is_empty()).then(|| ProblemCode::MixedClasses.problem(format!(
-        "flushes wait for disks of the class {slow} in {} without a class ({}): run 'torusctl volume set VOLUME --class {fast} \
-         --cold-class {slow}'",
-        count(slowed.len(), "volume"),
-        names(slowed.iter().copied())
-    )))
+    (!slowed.is_empty()).then(|| {
+        ProblemCode::MixedClasses.problem(format!(
+            "flushes wait for disks of the class {slow} in {} without a class ({}): run 'torusctl \
+             volume set VOLUME --class {fast} --cold-class {slow}'",
+            count(slowed.len(), "volume"),
+            names(slowed.iter().copied())
+        ))
+    })
 }
 
 fn of_defaults(Metadata { ring, defaults, level, .. }: &Metadata) -> Option<Problem> {
     let refusal = ring.check_new_classes(&defaults.classes, ring.replication, *level).err()?;
-    Some(ProblemCode::DefaultsUnusable.problem(format!("new volumes cannot get the defaults, because {refusal}: add disks, or change them with 'torusctl cluster set'")))
+    Some(ProblemCode::DefaultsUnusable.problem(format!(
+        "new volumes cannot get the defaults, because {refusal}: add disks, or change them with \
+         'torusctl cluster set'"
+    )))
 }
 
 pub(super) fn names<'a>(volumes: impl Iterator<Item = &'a Volume>) -> String {

@@ -24,15 +24,22 @@ fn of_places(metadata: &Metadata, coding: &Coding) -> Option<Problem> {
     let task = "or change the code with 'torusctl volume set --cold-code'";
     let message = match ring.check_code(coding) {
         Err(refusal) => format!(
-            "{refusal}, so some pieces have no place, and no more data is coded ({users}): start or add a peer, {task}"
+            "{refusal}, so some pieces have no place, and no more data is coded ({users}): start \
+             or add a peer, {task}"
         ),
         Ok(()) if Survival::of_coding(metadata, coding, &ring.present()).hosts == 0 => format!(
-            "some hosts are one machine, which can have more pieces of the code {} than may be lost ({users}): move their daemons, {task}",
+            "some hosts are one machine, which can have more pieces of the code {} than may be \
+             lost ({users}): move their daemons, {task}",
             coding.code
         ),
-        Ok(()) if !Candidates::new(ring, coding).survive_zone() => return Some(ProblemCode::PiecesShareZone.problem(format!(
-"data with the code {} does not survive the loss of a zone ({users}): add disks in other zones, {task}", coding.code))),
-Ok(()) => return None,
+        Ok(()) if !Candidates::new(ring, coding).survive_zone() => {
+            return Some(ProblemCode::PiecesShareZone.problem(format!(
+                "data with the code {} does not survive the loss of a zone ({users}): add disks \
+                 in other zones, {task}",
+                coding.code
+            )));
+        }
+        Ok(()) => return None,
     };
     Some(ProblemCode::CodeTooWide.problem(message))
 }
@@ -48,10 +55,15 @@ fn of_pieces(store: &Store) -> Option<Problem> {
         format!("{blocks} (of {}, and perhaps other volumes)", volume.name)
     });
     Some(match store.peers.peers.iter().all(|row| !row.member || row.is_up()) {
-        false => ProblemCode::PeersLost.problem(format!("the peers that are up have too few pieces of {blocks}, so reads of them wait: start the other peers")),
+        false => ProblemCode::PeersLost.problem(format!(
+            "the peers that are up have too few pieces of {blocks}, so reads of them wait: start \
+             the other peers"
+        )),
         true => ProblemCode::PiecesMissing.problem(format!(
-            "too few pieces are left of {blocks}, so that data is lost, unless it was deleted while a peer was down: \
-             run 'torusctl scrub' to see what must be restored from a backup")),
+            "too few pieces are left of {blocks}, so that data is lost, unless it was deleted \
+             while a peer was down: run 'torusctl scrub' to see what must be restored from a \
+             backup"
+        )),
     })
 }
 
@@ -63,8 +75,13 @@ fn of_room(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
         .map(|row| &row.daemon)
         .collect();
     let has_codes = peers.safety.redundancy.coded > 0 || !metadata.codings().is_empty();
-    (has_codes && !full.is_empty()).then(|| ProblemCode::CodingPaused.problem(format!(
-"blocks that need more room on peer {} are not coded, converted or turned back into copies: add a disk, or delete data", handles(full))))
+    (has_codes && !full.is_empty()).then(|| {
+        ProblemCode::CodingPaused.problem(format!(
+            "blocks that need more room on peer {} are not coded, converted or turned back into \
+             copies: add a disk, or delete data",
+            handles(full)
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -35,7 +35,8 @@ pub fn of_credentials(credentials: &IssuedCredentials, now_ms: u64) -> Option<Pr
     let (code, advice) = match phase {
         Phase::Expiring => (
             ProblemCode::CredentialsExpiring,
-            "if they are still needed, run any torusctl command with them as the owner of their file, which renews them",
+            "if they are still needed, run any torusctl command with them as the owner of their \
+             file, which renews them",
         ),
         Phase::Expired if now_ms - expires_ms < lifetime.notice_ms() => (
             ProblemCode::CredentialsExpired,

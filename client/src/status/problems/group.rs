@@ -21,8 +21,8 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
             "make the names of the peers resolve on all hosts".to_owned()
         } else if running < needed {
             format!(
-                "start peers until {needed} of {voters} voters are up; if they are gone for good, see \
-                 'torusctl recover --help'"
+                "start peers until {needed} of {voters} voters are up; if they are gone for good, \
+                 see 'torusctl recover --help'"
             )
         } else {
             otherwise.to_owned()
@@ -43,19 +43,21 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         );
     }
     if group.joint {
-        let message = "a change of the voters is not finished: wait a few seconds, or repeat the command \
-                       that began it";
+        let message = "a change of the voters is not finished: wait a few seconds, or repeat the \
+                       command that began it";
         add(ProblemCode::VotersChanging, message.to_owned());
     }
     let differing = group.members.iter().filter(|member| member.differs);
     let differing: Vec<_> = differing.map(|member| daemon(member).to_string()).collect();
     if !differing.is_empty() {
         let peers = differing.join(", ");
-        let task = "start the voters that are down; if there are none, compare their volumes, and see 'torusctl recover --help'";
+        let task = "start the voters that are down; if there are none, compare their volumes, and \
+                    see 'torusctl recover --help'";
         add(
             ProblemCode::MetadataDiffers,
             format!(
-                "the peers {peers} have different metadata, and no majority says which is right: {task}"
+                "the peers {peers} have different metadata, and no majority says which is right: \
+                 {task}"
             ),
         );
     }
@@ -115,7 +117,8 @@ fn of_clocks(group: &Group) -> Vec<Problem> {
     let problem = |(name, ms): (String, u64)| {
         let usual = contradiction(ms, all.clone())?;
         Some(ProblemCode::ClockWrong.problem(format!(
-            "the clock of {name} says {}, and others {}: correct the wrong one, as tokens and credentials expire too early or too late until then",
+            "the clock of {name} says {}, and others {}: correct the wrong one, as tokens and \
+             credentials expire too early or too late until then",
             utc(ms),
             utc(usual)
         )))

@@ -57,8 +57,8 @@ pub fn of_placement(metadata: &Metadata) -> Option<Problem> {
             "all copies of each block are on one host: add a disk on another one".to_owned()
         }
         (copies, Sharing::TooFew(found)) if copies == ring.replication => format!(
-            "{copies} copies of each block share {found} hosts or machines, so one has several: add a host, or run \
-             'torusctl ring set-replication {found}'"
+            "{copies} copies of each block share {found} hosts or machines, so one has several: \
+             add a host, or run 'torusctl ring set-replication {found}'"
         ),
         (_, Sharing::TooFew(found)) => {
             let volumes = volumes.iter().filter(|volume| volume.copies(ring) as usize > found);
@@ -69,11 +69,13 @@ pub fn of_placement(metadata: &Metadata) -> Option<Problem> {
             )
         }
         (_, Sharing::NotApart(machine)) if machine.len() > 1 => format!(
-            "two copies of a block can be on {}: restart its daemons with a --zone that no other host uses",
+            "two copies of a block can be on {}: restart its daemons with a --zone that no other \
+             host uses",
             name(&machine)
         ),
         (_, Sharing::NotApart(host)) => format!(
-            "the zones allow two copies of a block on {}: restart its daemons with one new --zone, with as many levels as the zones of the other hosts",
+            "the zones allow two copies of a block on {}: restart its daemons with one new \
+             --zone, with as many levels as the zones of the other hosts",
             name(&host)
         ),
     };

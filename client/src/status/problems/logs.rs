@@ -17,17 +17,20 @@ pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
     let tasks = [
         (
             open,
-            "the programs that use them copy these writes within a few seconds; if this persists, restart them",
+            "the programs that use them copy these writes within a few seconds; if this persists, \
+             restart them",
         ),
         (left, "they were not closed properly; open them again on the hosts that have used them"),
     ];
-    let exposed = tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
-        let names: Vec<_> = volumes.iter().map(|volume| &*volume.name).collect();
-        ProblemCode::WritesExposed.problem(format!(
-            "the last writes to these volumes have fewer copies than the peers could store: {}: {task}",
+    let exposed =
+        tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
+            let names: Vec<_> = volumes.iter().map(|volume| &*volume.name).collect();
+            ProblemCode::WritesExposed.problem(format!(
+            "the last writes to these volumes have fewer copies than the peers could store: {}: \
+             {task}",
             names.join(", ")
         ))
-    });
+        });
     peers.iter().filter_map(|peer| of_past(store, peer)).chain(exposed)
 }
 

@@ -33,8 +33,8 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     );
     if store.metadata.healing.is_in_maintenance {
         problems.push(ProblemCode::Maintenance.problem(
-            "during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance \
-             off' when it is over",
+            "during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster \
+             maintenance off' when it is over",
         ));
     }
     problems.extend(of_logs(store));
@@ -48,17 +48,21 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     let (usable, provisioned) = (store.usable(), store.provisioned());
     if 0 < usable && usable < provisioned {
         problems.push(ProblemCode::Overprovisioned.problem(format!(
-            "the volumes can grow to {}, and the peers have room for {}: add disks before they are full",
+            "the volumes can grow to {}, and the peers have room for {}: add disks before they \
+             are full",
             Bytes(provisioned),
             Bytes(usable)
         )));
     }
     let incomplete = store.metadata.volumes.iter().filter(|volume| volume.is_incomplete);
     problems.extend(incomplete.map(|Volume { name, .. }| {
-        ProblemCode::DataDamaged.problem(format!(
-            "volume {name} comes from a restore or import that was cancelled, so parts of it cannot be read: to keep the rest, \
-             overwrite the parts that 'torusctl scrub --volume {name}' lists, give up its older snapshots, and scrub again"
-        )).about(name)
+        ProblemCode::DataDamaged
+            .problem(format!(
+                "volume {name} comes from a restore or import that was cancelled, so parts of it \
+                 cannot be read: to keep the rest, overwrite the parts that 'torusctl scrub \
+                 --volume {name}' lists, give up its older snapshots, and scrub again"
+            ))
+            .about(name)
     }));
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
     problems.extend(leftovers.map(|volume| {
@@ -75,12 +79,15 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
 fn of_restored_metadata(store: &Store) -> Option<Problem> {
     let volumes = store.metadata.volumes.iter().filter(|it| it.compaction.lost_after.is_some());
     let names: Vec<_> = volumes.map(|volume| &*volume.name).collect();
-    (!names.is_empty()).then(|| ProblemCode::BlocksNotFound.problem(format!(
-        "since the metadata was restored, the peers have not found all blocks of these volumes and their snapshots: {}: \
-         join all peers; if this persists, copy what can still be read; 'torusctl metadata forget-lost' ends the search, and \
-         destroys the volumes that were created after the backup",
-        names.join(", ")
-    )))
+    (!names.is_empty()).then(|| {
+        ProblemCode::BlocksNotFound.problem(format!(
+            "since the metadata was restored, the peers have not found all blocks of these \
+             volumes and their snapshots: {}: join all peers; if this persists, copy what can \
+             still be read; 'torusctl metadata forget-lost' ends the search, and destroys the \
+             volumes that were created after the backup",
+            names.join(", ")
+        ))
+    })
 }
 
 fn of_ring(store: &Store) -> Option<Problem> {

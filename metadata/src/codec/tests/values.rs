@@ -52,7 +52,15 @@ prop_compose! {
         position in positions(),
     ) -> Head {
         let (inode, blocks, epoch, used_bytes) = numbers;
-        Head { volume, inode: INodeIndex(inode), blocks, epoch: Epoch(epoch), position, used_bytes, adopted: (inode % 2 == 0).then_some(INodeIndex(blocks)) }
+        Head {
+            volume,
+            inode: INodeIndex(inode),
+            blocks,
+            epoch: Epoch(epoch),
+            position,
+            used_bytes,
+            adopted: (inode % 2 == 0).then_some(INodeIndex(blocks)),
+        }
     }
 }
 
@@ -65,7 +73,21 @@ prop_compose! {
         readers in proptest::collection::btree_set(any::<u64>().prop_map(SessionId), 0..3),
     ) -> Snapshot {
         let (id, size, created_ms) = numbers;
-        Snapshot { id: SnapshotId(id), name, size, head, created_ms, needs_parent, readers, is_protected: id % 2 == 0, is_retired: id % 3 == 0, owner: (id % 5 == 0).then_some(crate::model::SnapshotOwner::Fill), lineage: size, own_bytes: size.checked_sub(id), new_readers: [SessionId(id)].into() }
+        Snapshot {
+            id: SnapshotId(id),
+            name,
+            size,
+            head,
+            created_ms,
+            needs_parent,
+            readers,
+            is_protected: id % 2 == 0,
+            is_retired: id % 3 == 0,
+            owner: (id % 5 == 0).then_some(crate::model::SnapshotOwner::Fill),
+            lineage: size,
+            own_bytes: size.checked_sub(id),
+            new_readers: [SessionId(id)].into(),
+        }
     }
 }
 

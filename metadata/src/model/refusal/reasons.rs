@@ -140,14 +140,18 @@ reasons! {
     41 LABEL_LIMIT "the label" "a volume can have at most 32"
     42 BANDWIDTH "the bandwidth" "it must be at least 64 KiB a second"
     43 BURST "the burst" "it must not be longer than an hour"
-    44 QUOTA "the size" "the volumes of this client would exceed its --max-size; delete one, or ask an admin"
+    44 QUOTA "the size" "the volumes of this client would exceed its --max-size; delete one, or \
+                         ask an admin"
     45 QUOTA_COUNT "the volume" "a client can have created at most 1000, including those in the trash"
     46 PEER_SITE "the peer's description" "its machine may have 255 bytes, and its paths 4096"
     47 MIRRORED "the change" "a mirror needs the volume or the snapshot; see 'torusctl mirror list'"
-    48 COMPRESS_ENCRYPTED "compression" "the volume is encrypted, and the sizes of compressed data would reveal its content"
+    48 COMPRESS_ENCRYPTED "compression" "the volume is encrypted, and the sizes of compressed \
+                                         data would reveal its content"
     49 COLD_AFTER "the time until data is cold" "it must be from 10 seconds to 10 years"
     50 COPIES "the replication" "the cluster has fewer peers that store blocks"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"
-    61 VOTES_GATHER "the promotion" "fewer hosts or zones could fail; name a voter of the same host with --instead-of"
-    62 VOTES_SLOW "the promotion" "votes go to fast disks where that is as safe, so this one would move back"
+    61 VOTES_GATHER "the promotion" "fewer hosts or zones could fail; name a voter of the same \
+                                     host with --instead-of"
+    62 VOTES_SLOW "the promotion" "votes go to fast disks where that is as safe, so this one \
+                                   would move back"
 }

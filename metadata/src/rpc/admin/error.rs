@@ -58,25 +58,28 @@ pub enum AdminError {
     AddressTaken { address: String },
     /// A cloned host has the same identity as the original. Only one of them can be in the cluster.
     #[error(
-        "the daemon has the identity of the one that runs at {address}, because its data directory was \
-         copied, as in a cloned host: stop the new daemon, move the content of its data directory aside, and start it again"
+        "the daemon has the identity of the one that runs at {address}, because its data \
+         directory was copied, as in a cloned host: stop the new daemon, move the content of its \
+         data directory aside, and start it again"
     )]
     IdentityTaken { address: String },
     /// Daemons of other hosts could not reach that member.
     #[error(
-        "the cluster's member at {address} can be reached from its own host only, so daemons on other \
-         hosts cannot join: restart that daemon with --moved-from {address} and --peer-address HOST:PORT, an address of its host"
+        "the cluster's member at {address} can be reached from its own host only, so daemons on \
+         other hosts cannot join: restart that daemon with --moved-from {address} and \
+         --peer-address HOST:PORT, an address of its host"
     )]
     LoopbackMember { address: String },
     /// The others could never reach it.
     #[error(
-        "the cluster has members on other hosts, which cannot reach {address}: start that daemon with \
-         --peer-address HOST:PORT, an address of its host"
+        "the cluster has members on other hosts, which cannot reach {address}: start that daemon \
+         with --peer-address HOST:PORT, an address of its host"
     )]
     LoopbackApplicant { address: String },
     /// It has no group: its metadata is gone when it ends.
     #[error(
-        "the daemon at {address} runs with --dev: it is a cluster of its own, and cannot have other peers"
+        "the daemon at {address} runs with --dev: it is a cluster of its own, and cannot have \
+         other peers"
     )]
     Alone { address: String },
     /// The invited daemon is down or has another address.
@@ -98,8 +101,9 @@ pub enum AdminError {
     #[error("no daemon of cluster {own} answers; another cluster has {found} now")]
     OnlyOtherClusters { own: Uuid, found: String },
     #[error(
-        "nothing answers at {down}, and cluster {found} at {address} has no member there, so it may be another one: \
-         if it is the right one, correct -C or TORUS_CLUSTER, or name its credentials with --credentials"
+        "nothing answers at {down}, and cluster {found} at {address} has no member there, so it \
+         may be another one: if it is the right one, correct -C or TORUS_CLUSTER, or name its \
+         credentials with --credentials"
     )]
     UnrelatedCluster { found: Uuid, address: String, down: String },
     #[error(

@@ -30,12 +30,20 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             format!("set volume {}: {}", name(volume), settings.join(", "))
         }
         Command::Provision(new) => match new.source {
-            Some((volume, id)) => format!("create volume {} from {}", new.name, snapshot(&volume, id)),
+            Some((volume, id)) => {
+                format!("create volume {} from {}", new.name, snapshot(&volume, id))
+            }
             None => format!("create volume {} of {}", new.name, Size(new.size)),
         },
-        Command::SetTenancy { volume, tenancy } => format!("give volume {} to {}", name(volume), tenancy.controller),
-        Command::EvictWriter { volume, .. } => format!("evict the writer of volume {}", name(volume)),
-        Command::DeleteVolume { volume, .. } | Command::TrashVolume { volume, .. } | Command::RetireVolume { volume, .. } => {
+        Command::SetTenancy { volume, tenancy } => {
+            format!("give volume {} to {}", name(volume), tenancy.controller)
+        }
+        Command::EvictWriter { volume, .. } => {
+            format!("evict the writer of volume {}", name(volume))
+        }
+        Command::DeleteVolume { volume, .. }
+        | Command::TrashVolume { volume, .. }
+        | Command::RetireVolume { volume, .. } => {
             format!("delete volume {}", name(volume))
         }
         Command::UndeleteVolume { volume, name: new } if *new == name(volume) => {
@@ -66,7 +74,8 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         Command::CommitFlattened { volume, request: None, .. } => {
             format!("flatten volume {}", name(volume))
         }
-        Command::DeleteSnapshot { volume, snapshot: id, .. } | Command::RetireSnapshot { volume, snapshot: id } => {
+        Command::DeleteSnapshot { volume, snapshot: id, .. }
+        | Command::RetireSnapshot { volume, snapshot: id } => {
             format!("delete snapshot {}", snapshot(volume, *id))
         }
         Command::RestoreSnapshot { volume, snapshot: id, .. } => {
@@ -91,10 +100,14 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         Command::SetRing(ring) => ring_changes(state, ring)
             .unwrap_or_else(|| format!("change the ring to version {}", ring.version.0)),
         Command::SetVotersMax(count) => format!("set the number of voters to {count}"),
-        Command::SetHealing(new) => setting_changes(&state.healing, &state.healing.changed_to(*new))?,
+        Command::SetHealing(new) => {
+            setting_changes(&state.healing, &state.healing.changed_to(*new))?
+        }
         Command::SetVolumeDefaults(new) => {
-            let changed = new.settings().into_iter().filter(|it| !state.defaults.settings().contains(it));
-            let changed = changed.map(|it| it.to_string()).reduce(|all, next| format!("{all}, {next}"))?;
+            let changed =
+                new.settings().into_iter().filter(|it| !state.defaults.settings().contains(it));
+            let changed =
+                changed.map(|it| it.to_string()).reduce(|all, next| format!("{all}, {next}"))?;
             format!("set the default of new volumes to {changed}")
         }
         Command::Transact(transaction) => {
@@ -114,6 +127,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             Some(known) => format!("revoke credentials {id} of {}", known.user),
             None => format!("revoke credentials {id}"),
         },
+        // For the commands that answer a request, `AskWriters` is in the trail.
         Command::Init { .. }
         | Command::AllocateNode { .. }
         | Command::RegisterPeer(_)
@@ -128,7 +142,6 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::ReserveINodes { .. }
         | Command::CommitWindow { .. }
         | Command::CommitHead { .. }
-        // `AskWriters` is in the trail.
         | Command::CommitSnapshot { request: Some(_), .. }
         | Command::CommitFlattened { request: Some(_), .. }
         | Command::ResizeVolume { request: Some(_), .. }

@@ -22,7 +22,8 @@ pub(super) async fn run(
         || (label.is_some() && new.given().next().is_none())
     {
         return Err(Failure::usage(
-            "give --backups or --snapshots a schedule like \"daily:7\", or 'off' to remove that default",
+            "give --backups or --snapshots a schedule like \"daily:7\", or 'off' to remove that \
+             default",
         ));
     }
     let start = new.time.start(cluster).await?;
@@ -44,7 +45,8 @@ pub(super) async fn run(
         false => tables::backups::defaults(&all),
     };
     if new.given().any(|it| it.own().is_some()) {
-        text += "A default first runs when its next period begins. 'torusctl backup status' shows which volumes have it.\n";
+        text += "A default first runs when its next period begins. 'torusctl backup status' shows \
+                 which volumes have it.\n";
     }
     if let Some(label) = label
         && !cluster.volumes().await?.iter().any(|it| it.has_label(label))

@@ -132,7 +132,8 @@ impl Config {
 
     /// The file of a further daemon on this host.
     pub(super) fn for_added(&self, settings: &Settings) -> String {
-        let mut text = "# Written by 'torusctl disk'. The keys are those of ../torusd.toml, whose settings were copied.\n"
+        let mut text = "# Written by 'torusctl disk'. The keys are those of ../torusd.toml, whose \
+                        settings were copied.\n"
             .to_owned();
         for Entry { key, span, .. } in &self.entries {
             if key != NBD_ADDRESS && !OWN.contains(&key.as_str()) {

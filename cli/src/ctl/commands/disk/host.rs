@@ -90,9 +90,15 @@ impl Host {
                 let dir = dir.display();
                 return Err(Failure::new(
                     Code::WrongState,
-                    format!("{dir} has the data of peer {peer}, but {service} is configured for peer {displaced}"),
+                    format!(
+                        "{dir} has the data of peer {peer}, but {service} is configured for peer \
+                         {displaced}"
+                    ),
                 )
-                .with_hint("stop the services, mount each disk in its own place, by LABEL or UUID, and start them again"));
+                .with_hint(
+                    "stop the services, mount each disk in its own place, by LABEL or UUID, and \
+                     start them again",
+                ));
             }
         }
         Ok(())

@@ -173,8 +173,10 @@ fn report(
 ) -> Report {
     let dir = old.dir.display();
     if successor != Some(&old.dir) {
-        to_do.push(format!("keep the disk until the peer has left 'torusctl peer list' and the cluster is healthy; then erase what is \
-             left in {dir}, such as the key of the cluster"));
+        to_do.push(format!(
+            "keep the disk until the peer has left 'torusctl peer list' and the cluster is \
+             healthy; then erase what is left in {dir}, such as the key of the cluster"
+        ));
     }
     let peer = old.peer.as_ref().map(|peer| format!(", which was peer {peer}"));
     let text = format!("Removed the disk in {dir}{}.\n{}", peer.unwrap_or_default(), added.text);

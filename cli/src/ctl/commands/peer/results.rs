@@ -56,16 +56,22 @@ pub(super) fn removed(result: Removed) -> Report {
     let is_needed = !listed.is_empty();
     if is_needed {
         text.push_str(&format!(
-            "Peer {} stays in 'torusctl peer list' until all volumes that were open have been written \
-             or closed; repeat the command then.\n",
+            "Peer {} stays in 'torusctl peer list' until all volumes that were open have been \
+             written or closed; repeat the command then.\n",
             names(listed)
         ));
     }
     text.extend(too_small(&ring).map(|task| format!("To do: {task}\n")));
     if is_running {
         text.push_str(match is_needed {
-            true => "To do: keep its daemon running until then, as it may have the last writes to those volumes\n",
-            false => "To do: stop its daemon, and keep its data directory until 'torusctl status' says that the cluster is healthy\n",
+            true => {
+                "To do: keep its daemon running until then, as it may have the last writes to \
+                 those volumes\n"
+            }
+            false => {
+                "To do: stop its daemon, and keep its data directory until 'torusctl status' says \
+                 that the cluster is healthy\n"
+            }
         });
     }
     text.extend(

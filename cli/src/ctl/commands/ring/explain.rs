@@ -116,7 +116,8 @@ fn report(
             code.parity()
         ),
         (None, RingKind::Ketama) => {
-            "It is placed by a hash of its name and the weights of the peers, with each copy in a different zone if possible."
+            "It is placed by a hash of its name and the weights of the peers, with each copy in a \
+             different zone if possible."
         }
         (None, _) => "It is placed by a hash of its name.",
     };

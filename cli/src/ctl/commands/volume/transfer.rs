@@ -26,7 +26,8 @@ pub(super) async fn import(cluster: &Cluster, arguments: &Import) -> Result<Repo
     let mut text = format!("Volume {name} of {} can be used.\n", Bytes(size));
     if !filled {
         text += &format!(
-            "The peers copy the image in the background. It must stay unchanged until 'torusctl backup wait {name}' returns.\n"
+            "The peers copy the image in the background. It must stay unchanged until 'torusctl \
+             backup wait {name}' returns.\n"
         );
     }
     Ok(Report::new(text, VolumeResult::Importing { volume: name, size, filled }))

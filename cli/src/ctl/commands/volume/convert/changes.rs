@@ -23,17 +23,20 @@ pub(super) enum Dependence {
 }
 
 const OF_HYPER_V: Dependence = Dependence::Unsupported(
-    "is a differencing disk, which has only the changes to its parent: merge them first, with Convert-VHD of Hyper-V or \
-     'xe vdi-export' of XenServer",
+    "is a differencing disk, which has only the changes to its parent: merge them first, with \
+     Convert-VHD of Hyper-V or 'xe vdi-export' of XenServer",
 );
 const OF_VIRTUALBOX: Dependence = Dependence::Unsupported(
-    "is a differencing disk, which has only the changes to its parent: merge them first, with 'VBoxManage clonemedium'",
+    "is a differencing disk, which has only the changes to its parent: merge them first, with \
+     'VBoxManage clonemedium'",
 );
 const OF_PARALLELS: Dependence = Dependence::Unsupported(
-    "is one of the snapshots in the DiskDescriptor.xml beside it: merge them first, with 'prl_disk_tool merge'",
+    "is one of the snapshots in the DiskDescriptor.xml beside it: merge them first, with \
+     'prl_disk_tool merge'",
 );
 const EXTENT: Dependence = Dependence::Unsupported(
-    "is only a part of a VMDK image, or the changes of a snapshot: import its descriptor, the small .vmdk file",
+    "is only a part of a VMDK image, or the changes of a snapshot: import its descriptor, the \
+     small .vmdk file",
 );
 
 /// `driver` is what qemu-img calls the format. Headers that are damaged are left to qemu-img.

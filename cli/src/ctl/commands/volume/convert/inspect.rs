@@ -28,15 +28,18 @@ pub(super) enum ConvertError {
     NotInstalled { path: PathBuf, format: &'static str },
     #[error("{0} is damaged or incomplete: 'qemu-img check {0}' shows the errors", .path.display())]
     Damaged { path: PathBuf },
-    #[error("{} is cut off: the image needs {needed} bytes of it, and it has {found}; copy it again", .path.display())]
+    #[error("{} is cut off: the image needs {needed} bytes of it, and it has {found}; copy it \
+             again", .path.display())]
     CutOff { path: PathBuf, needed: u64, found: u64 },
-    #[error("{} has only the changes to another image, which cannot be opened: put {} in its place, with its own parents", .path.display(), .parent.display())]
+    #[error("{} has only the changes to another image, which cannot be opened: put {} in its \
+             place, with its own parents", .path.display(), .parent.display())]
     NoParent { path: PathBuf, parent: PathBuf },
     #[error("{} {what}", .path.display())]
     Partial { path: PathBuf, what: &'static str },
     #[error("cannot read {}", .path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("{} is encrypted: decrypt it with 'qemu-img convert --object secret,…', and import the result", .path.display())]
+    #[error("{} is encrypted: decrypt it with 'qemu-img convert --object secret,…', and import \
+             the result", .path.display())]
     Encrypted { path: PathBuf },
     #[error("cannot run qemu-img")]
     Run(#[source] io::Error),
