@@ -1,4 +1,7 @@
-//! The taste that a machine can check: crate arrows, module docs, file lengths, left-overs.
+//! The taste that a machine can check: crate arrows, circles, module docs, sizes, left-overs.
+
+mod circles;
+mod width;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -162,7 +165,8 @@ fn files() -> Vec<PathBuf> {
                 name.to_string_lossy().starts_with('.') && name != ".ci" && name != ".cargo";
             match entry.file_type().expect("a file type") {
                 kind if kind.is_dir() && !hidden && name != "target" => folders.push(entry.path()),
-                kind if kind.is_file() => files.push(entry.path()),
+                // In a work tree of Git, this file says where the repository is.
+                kind if kind.is_file() && name != ".git" => files.push(entry.path()),
                 _ => {}
             }
         }
