@@ -66,7 +66,7 @@ async fn run_task(task: Task) -> bool {
     };
     let result = tokio::select! {
         biased;
-        result = catch_panic(Box::pin(work)) => result.unwrap_or(Err(Error::Panicked)),
+        result = catch_panic(work) => result.unwrap_or(Err(Error::Panicked)),
         () = task.report() => return true,
     };
     let Err(error) = result else { return true };

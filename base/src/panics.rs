@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::task::Poll;
 
 thread_local! {
@@ -44,9 +43,10 @@ impl OnPanic {
 pub struct Panic(pub String);
 
 /// Awaits `work`, or its panic. That does not cover the tasks that it spawns.
-pub async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, Panic> {
-    let mut work = pin!(work);
-    poll_fn(|context| {
+pub fn catch_panic<F: Future>(work: F) -> impl Future<Output = Result<F::Output, Panic>> {
+    // Otherwise each layer around a large future would copy it, and together they would overflow the stack.
+    let mut work = Box::pin(work);
+    poll_fn(move |context| {
         let poll = || OnPanic::Unwind.during(|| work.as_mut().poll(context));
         match catch_unwind(AssertUnwindSafe(poll)) {
             Ok(poll) => poll.map(Ok),
@@ -57,7 +57,6 @@ pub async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, Panic> {
             }
         }
     })
-    .await
 }
 
 #[cfg(test)]

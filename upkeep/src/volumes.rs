@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker};
 use torus_blockstore::{PeerId, VolumeId};
@@ -110,8 +111,8 @@ impl ChoreWorker {
         let (shared, chore) = (&self.shared, self.chore);
         let (done, mut began) = (self.done.entry(volume.id).or_default(), Instant::now());
         match chore {
-            Chore::Sweep => in_time(shared.sweep(services, volume)).await?,
-            Chore::Count => in_time(count(services, volume)).await?,
+            Chore::Sweep => in_time(Box::pin(shared.sweep(services, volume))).await?,
+            Chore::Count => in_time(Box::pin(count(services, volume))).await?,
             Chore::Compaction => {
                 // A panic must not leave them half changed.
                 let mut surveys = take(&mut done.surveys);
@@ -234,7 +235,7 @@ impl Shared {
             services.pool.space_reported().await?;
             Compactor::begin(services, volume, &self.options, surveys).await.map_err(setback)
         };
-        let Some(mut compactor) = in_time(begin).await? else { return Ok(()) };
+        let Some(mut compactor) = in_time(Box::pin(begin)).await? else { return Ok(()) };
         let syncs = || self.keeper.counters().syncs.count();
         loop {
             if let Some(it) = self.pacer.run(syncs, compactor.step()).await.map_err(setback)? {
@@ -261,7 +262,7 @@ async fn count(services: &Services, volume: &Volume) -> Result<(), Setback> {
     Ok(())
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, Setback>>) -> Result<T, Setback> {
+async fn in_time<T>(work: LocalBoxFuture<'_, Result<T, Setback>>) -> Result<T, Setback> {
     let late = |_| Setback::Failed(format!("it has not ended in {} s", TIMEOUT.as_secs()));
     timeout(TIMEOUT, work).await.map_err(late)?
 }
