@@ -1,12 +1,15 @@
 //! Values that several operations take.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::error::Error;
 
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, from_value};
 use torus_client::Failure;
 use torus_client::size::Bytes;
-use torus_client::volumes::settings::optional;
+use torus_client::volumes::settings::{Json, Setting, TABLE};
 use torus_metadata::VolumeSetting;
 
 /// Declares the parameters or the bodies of requests. A misspelt field is refused.
@@ -58,55 +61,70 @@ impl Size {
     }
 }
 
-/// The settings of a volume. Those that are missing or null stay as they are.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Settings {
-    /// The most requests per second; 0 is no limit.
-    iops: Option<u64>,
-    /// The most bytes per second; 0 is no limit.
-    bytes_per_second: Option<Size>,
-    burst_ms: Option<u64>,
-    /// An empty value removes a label.
-    labels: Option<BTreeMap<String, String>>,
-    compress: Option<bool>,
-    /// A class of disks, or `any`.
-    class: Option<String>,
-    /// A class of disks, or `off`.
-    cold_class: Option<String>,
-    /// `2+1`, `2+2`, `4+2` or `off`.
-    cold_code: Option<String>,
-    cold_after_ms: Option<u64>,
-    /// The number of copies; 0 is that of the cluster.
-    replication: Option<u32>,
+/// The settings of a volume, with a field for each row of their table.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "Map<String, Value>")]
+pub(crate) struct Settings(pub(crate) Vec<VolumeSetting>);
+
+impl TryFrom<Map<String, Value>> for Settings {
+    type Error = String;
+
+    fn try_from(mut fields: Map<String, Value>) -> Result<Self, String> {
+        let mut settings = Vec::new();
+        for row in TABLE {
+            let name = row.field.name;
+            if let Some(value) = fields.remove(name).filter(|value| !value.is_null()) {
+                settings.extend(read(row, value).map_err(|why| format!("`{name}`: {why}"))?);
+            }
+        }
+        let Some(unknown) = fields.keys().next() else { return Ok(Self(settings)) };
+        let known: Vec<_> = TABLE.iter().map(|row| format!("`{}`", row.field.name)).collect();
+        Err(format!("unknown field `{unknown}`, expected one of {}", known.join(", ")))
+    }
 }
 
-impl Settings {
-    pub(crate) fn all(self) -> Result<Vec<VolumeSetting>, Failure> {
-        let class = |text: Option<String>| {
-            text.as_deref().map(optional).transpose().map_err(Failure::usage)
+fn read(row: &Setting, value: Value) -> Result<Vec<VolumeSetting>, Box<dyn Error>> {
+    Ok(match row.field.json {
+        Json::Bool(setting) => vec![setting(from_value(value)?)],
+        Json::U32(setting) => vec![setting(from_value(value)?)],
+        Json::U64(setting) => vec![setting(from_value(value)?)],
+        Json::Size(setting) => {
+            vec![setting(from_value::<Size>(value)?.bytes().map_err(|it| it.line())?.0)]
+        }
+        Json::Text => vec![(row.parse)(&from_value::<String>(value)?)?],
+        Json::Map(setting) => {
+            let entries: BTreeMap<String, String> = from_value(value)?;
+            entries.into_iter().map(|(key, value)| setting(key, value)).collect()
+        }
+    })
+}
+
+impl JsonSchema for Settings {
+    fn schema_name() -> Cow<'static, str> {
+        "Settings".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let property = |row: &Setting| {
+            let mut schema = match row.field.json {
+                Json::Bool(_) => generator.subschema_for::<Option<bool>>(),
+                Json::U32(_) => generator.subschema_for::<Option<u32>>(),
+                Json::U64(_) => generator.subschema_for::<Option<u64>>(),
+                Json::Size(_) => generator.subschema_for::<Option<Size>>(),
+                Json::Text => generator.subschema_for::<Option<String>>(),
+                Json::Map(_) => generator.subschema_for::<Option<BTreeMap<String, String>>>(),
+            };
+            if let Some(help) = row.field.help {
+                schema.insert("description".to_owned(), help.into());
+            }
+            (row.field.name.to_owned(), schema.to_value())
         };
-        let single = [
-            self.iops.map(VolumeSetting::Iops),
-            self.bytes_per_second
-                .map(Size::bytes)
-                .transpose()?
-                .map(|it| VolumeSetting::BytesPerSecond(it.0)),
-            self.burst_ms.map(VolumeSetting::BurstMs),
-            self.compress.map(VolumeSetting::Compress),
-            class(self.class)?.map(VolumeSetting::Class),
-            class(self.cold_class)?.map(VolumeSetting::ColdClass),
-            self.cold_code
-                .as_deref()
-                .map(optional)
-                .transpose()
-                .map_err(Failure::usage)?
-                .map(VolumeSetting::ColdCode),
-            self.cold_after_ms.map(VolumeSetting::ColdAfterMs),
-            self.replication.map(|copies| VolumeSetting::Copies((copies > 0).then_some(copies))),
-        ];
-        let labels =
-            self.labels.into_iter().flatten().map(|(key, value)| VolumeSetting::Label(key, value));
-        Ok(single.into_iter().flatten().chain(labels).collect())
+        let properties: Map<_, _> = TABLE.iter().map(property).collect();
+        json_schema!({
+            "description": "The settings of a volume. Those that are missing or null stay as they are.",
+            "type": "object",
+            "properties": properties,
+            "additionalProperties": false,
+        })
     }
 }

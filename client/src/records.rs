@@ -21,6 +21,7 @@ use crate::declare::record;
 use crate::status::state::Role;
 use crate::volumes::lineage::{clones, clones_of, is_leftover, parent};
 use crate::volumes::settings::{self, SettingsRecord};
+pub use crate::volumes::settings::{DefaultsRecord, defaults};
 
 /// A record as a tree, to print it or to compare its fields.
 pub fn to_json(record: impl Serialize) -> Value {
@@ -41,14 +42,6 @@ record! {
         maintenance: bool = healing.is_in_maintenance,
         rebuild_rate: Option<u64> = healing.rebuild_rate,
         min_rebuild_rate: Option<u64> = healing.rebuild_rate_min,
-    }
-}
-
-record! {
-    pub fn defaults(defaults: &VolumeDefaults) -> DefaultsRecord {
-        compress: bool = defaults.is_compressed,
-        #[serde(flatten)]
-        classes: settings::ClassesRecord = settings::classes(&defaults.classes),
     }
 }
 

@@ -3,7 +3,7 @@
 import * as act from './actions.js';
 import { api } from './api.js';
 import { button, element, fill, fillFacts, withNote } from './dom.js';
-import { bytes, chart, labels, link, rate, span, time, whole } from './format.js';
+import { bytes, chart, link, rate, time, whole } from './format.js';
 import { actions, number, table, text, word } from './table.js';
 
 /** @typedef {import('./table.js').Row} Row */
@@ -37,20 +37,17 @@ const drawBackups = table('backups', [
 ], 2, true);
 
 /** @param {Row} page */
-export function drawVolume({ info, row, load, schedules, jobs, mirror }) {
+export function drawVolume({ info, settings, row, load, schedules, jobs, mirror }) {
   volume = info;
-  const cold = [info.cold_class, info.cold_code].filter(Boolean).join(', ');
   fill('name', info.name);
   fill('volume-actions', Object.entries({ Grow: act.grow, Limit: act.limit, Snapshot: act.snapshot, Clone: act.clone, Delete: act.deleteVolume })
     .map(([label, action]) => button(label, info.name, () => action(volume))));
   fillFacts('facts', [
     ['Size', withNote(bytes(info.size), `${bytes(info.used)} used`)],
-    ['Copies', withNote(whole(info.replication), [info.class, info.compress && 'compressed', info.encrypted && 'encrypted'].filter(Boolean).join(', '))],
-    ['Cold data', cold && `${cold}, after ${span(info.cold_after_ms)}`],
+    ['Copies', withNote(whole(info.replication), info.encrypted ? 'encrypted' : '')],
     ['Clients', withNote(info.shared_by.join('; ') || info.in_use_by || 'none', `connections: ${row.connections}`)],
     ['Load', row.iops == null ? null : withNote(rate(row.throughput), `${whole(row.iops)} IOPS`)],
-    ['Limits', row.limits ?? 'none'],
-    ['Labels', labels(info.labels).join(' ')],
+    ...settings,
     ['Clone of', info.parent && link(info.parent)],
     ['Mirror', mirror ? withNote(`${mirror.name}: ${mirror.role}`, mirror.copy_ms ? `copy of ${time(mirror.copy_ms)}` : 'no complete copy yet') : 'none'],
   ]);

@@ -142,14 +142,13 @@ async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Fai
 
 async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeChange, Failure> {
     let size = checks::volume(&body.name.0, body.size.bytes()?)?;
-    let new =
-        NewVolume { name: body.name.0, size, settings: body.settings.unwrap_or_default().all()? };
+    let new = NewVolume { name: body.name.0, size, settings: body.settings.unwrap_or_default().0 };
     Ok(VolumeChange::new(true, creation::create(&call.cluster, new, &Layers::default()).await?))
 }
 
 async fn set(call: &Call, path: OfVolume, body: Settings) -> Result<VolumeChange, Failure> {
     let before = path.find(call).await?;
-    let after = changes::change_settings(&call.cluster, &before, body.all()?).await?;
+    let after = changes::change_settings(&call.cluster, &before, body.0).await?;
     Ok(VolumeChange::new(settings::differ(&before, &after), after))
 }
 
@@ -179,11 +178,8 @@ async fn clone(call: &Call, path: OfVolume, body: Cloning) -> Result<VolumeChang
         Some(Name(snapshot)) => Source::Snapshot(SnapshotName { volume: path.volume.0, snapshot }),
         None => Source::Volume(path.volume.0),
     };
-    let new = NewVolume {
-        name: body.name.0,
-        size: 0,
-        settings: body.settings.unwrap_or_default().all()?,
-    };
+    let new =
+        NewVolume { name: body.name.0, size: 0, settings: body.settings.unwrap_or_default().0 };
     Ok(VolumeChange::new(true, creation::clone(&call.cluster, new, &source, call).await?))
 }
 

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::slice;
 use std::time::Duration;
 
-use torus_metadata::{Command, FeatureLevel, Queries, Task, Volume, VolumeSetting};
+use torus_metadata::{Command, Queries, Task, Volume, VolumeSetting};
 use torus_volume::change_secret;
 
 use super::opening::recover_left;
+use super::settings::row_of;
 use super::writers::perform;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
@@ -39,12 +40,10 @@ pub(super) async fn needed(
     cluster: &Cluster,
     mut settings: Vec<VolumeSetting>,
 ) -> Result<Vec<VolumeSetting>, Failure> {
-    use VolumeSetting::{Class, ColdClass, ColdCode, Compress};
-    let is_off = |it: &VolumeSetting| {
-        matches!(it, Compress(false) | Class(None) | ColdClass(None) | ColdCode(None))
-    };
-    if settings.iter().any(is_off) && cluster.query(Queries::level).await? < FeatureLevel::CLASSES {
-        settings.retain(|it| !is_off(it));
+    let is_off = |it: &VolumeSetting| row_of(it).off.as_ref() == Some(it);
+    if settings.iter().any(is_off) {
+        let level = cluster.query(Queries::level).await?;
+        settings.retain(|it| !is_off(it) || it.level() <= level);
     }
     Ok(settings)
 }

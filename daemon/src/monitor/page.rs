@@ -15,6 +15,7 @@ use torus_client::status::load::Load;
 use torus_client::status::overview::Store;
 use torus_client::status::peers::Row;
 use torus_client::status::problems::{Problem, Severity};
+use torus_client::volumes::settings;
 use torus_metadata::{Activity, Volume};
 use uuid::Uuid;
 
@@ -58,6 +59,8 @@ struct StoreSummary {
 struct VolumePage<'a> {
     row: VolumeRow<'a>,
     info: ListedRecord,
+    /// The heading and the text of each.
+    settings: Vec<(&'static str, Option<String>)>,
     load: Vec<[u64; 2]>,
     schedules: Vec<TargetRecord>,
     jobs: Vec<JobRecord>,
@@ -106,6 +109,7 @@ pub(super) fn volume_json(sample: &Sample, name: &str) -> Bytes {
         Some(VolumePage {
             row: volume(found, store, &activity),
             info: listed(found, metadata),
+            settings: settings::describe(found).into(),
             load: load(&activity, [found.id]),
             schedules: backups
                 .targets

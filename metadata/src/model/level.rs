@@ -205,19 +205,7 @@ impl VolumeEdit {
     }
 }
 
-/// The level of a command with these settings. There is no default, as a new setting needs a new one.
+/// The level of a command with these settings.
 fn with_settings(command: FeatureLevel, settings: &[VolumeSetting]) -> FeatureLevel {
-    let level = |setting: &VolumeSetting| match setting {
-        VolumeSetting::Iops(_)
-        | VolumeSetting::BytesPerSecond(_)
-        | VolumeSetting::BurstMs(_)
-        | VolumeSetting::Label(..) => FeatureLevel(6),
-        VolumeSetting::Compress(_) => FeatureLevel::COMPRESSION,
-        VolumeSetting::Class(_)
-        | VolumeSetting::ColdClass(_)
-        | VolumeSetting::ColdAfterMs(_)
-        | VolumeSetting::ColdCode(_)
-        | VolumeSetting::Copies(_) => FeatureLevel::CLASSES,
-    };
-    settings.iter().map(level).fold(command, FeatureLevel::max)
+    settings.iter().map(VolumeSetting::level).fold(command, FeatureLevel::max)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{DiskClass, ErasureCode, Size};
 
-use super::{Classes, Refusal, Volume};
+use super::{Classes, FeatureLevel, Refusal, Volume};
 
 const LABELS_MAX: usize = 32;
 /// With less, one large request would hold up a volume for hours.
@@ -64,9 +64,29 @@ pub enum VolumeSetting {
     ColdCode(#[n(0)] Option<ErasureCode>),
 }
 
+impl VolumeSetting {
+    /// The level that a command with this setting requires. There is no default, as a new setting needs a new one.
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Iops(_) | Self::BytesPerSecond(_) | Self::BurstMs(_) | Self::Label(..) => {
+                FeatureLevel(6)
+            }
+            Self::Compress(_) => FeatureLevel::COMPRESSION,
+            Self::Class(_)
+            | Self::ColdClass(_)
+            | Self::ColdAfterMs(_)
+            | Self::ColdCode(_)
+            | Self::Copies(_) => FeatureLevel::CLASSES,
+        }
+    }
+}
+
 impl Volume {
     /// Checks settings, and applies them in their order.
-    pub(crate) fn apply(&mut self, settings: Vec<VolumeSetting>) -> Result<(), Refusal> {
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`] for a value that is not allowed. The settings before it stay applied.
+    pub fn apply(&mut self, settings: Vec<VolumeSetting>) -> Result<(), Refusal> {
         for setting in settings {
             match setting {
                 VolumeSetting::Iops(iops) => self.limits.iops = iops,
@@ -107,6 +127,22 @@ impl Volume {
 }
 
 impl VolumeDefaults {
+    /// Makes this the setting of new volumes, if it is one that has a default.
+    pub fn apply(&mut self, setting: VolumeSetting) {
+        match setting {
+            VolumeSetting::Compress(is_on) => self.is_compressed = is_on,
+            VolumeSetting::Class(class) => self.classes.class = class,
+            VolumeSetting::ColdClass(class) => self.classes.cold_class = class,
+            VolumeSetting::ColdCode(code) => self.classes.cold_code = code,
+            VolumeSetting::ColdAfterMs(ms) => self.classes.cold_after_ms = Some(ms),
+            VolumeSetting::Iops(_)
+            | VolumeSetting::BytesPerSecond(_)
+            | VolumeSetting::BurstMs(_)
+            | VolumeSetting::Label(..)
+            | VolumeSetting::Copies(_) => {}
+        }
+    }
+
     /// The settings that give a volume these.
     pub(crate) fn settings(&self) -> [VolumeSetting; 5] {
         [

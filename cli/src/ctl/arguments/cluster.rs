@@ -1,14 +1,11 @@
 //! The arguments of the commands for the settings of a cluster.
 
-use std::fmt::Display;
 use std::str::FromStr;
-use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use torus_blockstore::{DiskClass, ErasureCode};
 use torus_client::clock::duration;
 use torus_client::size::{Bytes, SizeError};
-use torus_client::volumes::settings::optional;
+use torus_client::volumes::settings::NewDefault;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -41,32 +38,8 @@ pub(crate) enum Setting {
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },
-    /// Whether new volumes are compressed, unless they are encrypted. Existing ones do not change
-    Compress { state: Switch },
-    /// The class of peers that new volumes write to. Existing ones do not change
-    Class {
-        /// Such as ssd, or 'any'
-        #[arg(value_name = "CLASS")]
-        class: Optional<DiskClass>,
-    },
-    /// The class that the old data of new volumes moves to. Existing ones do not change
-    ColdClass {
-        /// Such as hdd, or 'off'
-        #[arg(value_name = "CLASS")]
-        class: Optional<DiskClass>,
-    },
-    /// The erasure code for the old data of new volumes. Existing ones do not change
-    ColdCode {
-        /// 2+1, 2+2, 4+2 or 'off'
-        #[arg(value_name = "CODE")]
-        code: Optional<ErasureCode>,
-    },
-    /// How long after it was written the data of new volumes is old
-    ColdAfter {
-        /// Such as 7d
-        #[arg(value_name = "TIME", value_parser = duration)]
-        time: Duration,
-    },
+    #[command(flatten)]
+    OfNewVolumes(NewDefault),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -82,18 +55,6 @@ pub(crate) struct HealAfter(pub(crate) Option<u64>);
 /// Bytes a second, or `None` for `auto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RebuildRate(pub(crate) Option<u64>);
-
-/// A class or a code, or `None` for `any` and `off`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Optional<T>(pub(crate) Option<T>);
-
-impl<T: FromStr<Err: Display>> FromStr for Optional<T> {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        optional(text).map(Self)
-    }
-}
 
 impl FromStr for RebuildRate {
     type Err = String;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use torus_client::clock::duration;
 use torus_client::status::problems::Severity;
-use torus_client::volumes::settings::{Settings, copies};
-use torus_metadata::{Volume, VolumeSetting};
+use torus_client::volumes::settings::{Replication, Settings};
+use torus_metadata::Volume;
 
 use super::backups::{Destination, Schedules};
 use crate::ctl::batch::Batch;
@@ -25,9 +25,8 @@ pub(crate) struct VolumeSettings {
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) settings: Settings,
-    /// Change how many peers store each block; 'default' is the cluster's number.
-    #[arg(long, value_name = "COPIES", value_parser = copies)]
-    pub(crate) replication: Option<VolumeSetting>,
+    #[command(flatten)]
+    pub(crate) replication: Replication,
     #[command(flatten)]
     pub(crate) schedules: Schedules,
     #[command(flatten)]

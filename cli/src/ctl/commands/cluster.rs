@@ -6,7 +6,7 @@ use torus_client::clock::span;
 use torus_client::cluster::Cluster;
 use torus_client::records;
 use torus_client::size::Bytes;
-use torus_client::volumes::settings::or_word;
+use torus_client::volumes::settings::{NewDefault, describe_defaults};
 use torus_metadata::{Command, Healing, Queries, Refusal, VolumeDefaults};
 
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
@@ -16,7 +16,6 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
     let settings = cluster.query(Queries::all_settings).await?;
     let (_, healing, defaults) = settings.ok_or_else(|| refused(&Refusal::NotInitialised))?;
     let (mut new, mut new_defaults) = (healing, defaults.clone());
-    let classes = &mut new_defaults.classes;
     match command {
         ClusterCommand::Get => {}
         ClusterCommand::Maintenance { state } => new.is_in_maintenance = *state == Switch::On,
@@ -24,24 +23,12 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
             Setting::HealAfter { time: HealAfter(ms) } => new.after_ms = *ms,
             Setting::RebuildRate { rate: RebuildRate(rate) } => new.rebuild_rate = *rate,
             Setting::MinRebuildRate { rate: RebuildRate(rate) } => new.rebuild_rate_min = *rate,
-            Setting::Compress { state } => new_defaults.is_compressed = *state == Switch::On,
-            Setting::Class { class } => classes.class.clone_from(&class.0),
-            Setting::ColdClass { class } => classes.cold_class.clone_from(&class.0),
-            Setting::ColdCode { code } => classes.cold_code = code.0,
-            Setting::ColdAfter { time } => {
-                classes.cold_after_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
-            }
+            Setting::OfNewVolumes(NewDefault(setting)) => new_defaults.apply(setting.clone()),
         },
     }
     match command {
         ClusterCommand::Get => return Ok(report(healing, &defaults)),
-        ClusterCommand::Set(
-            Setting::Compress { .. }
-            | Setting::Class { .. }
-            | Setting::ColdClass { .. }
-            | Setting::ColdCode { .. }
-            | Setting::ColdAfter { .. },
-        ) => {
+        ClusterCommand::Set(Setting::OfNewVolumes(_)) => {
             cluster.execute(Command::SetVolumeDefaults(new_defaults.clone())).await?;
         }
         ClusterCommand::Set(_) | ClusterCommand::Maintenance { .. } => {
@@ -60,17 +47,11 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
 fn report(healing: Healing, defaults: &VolumeDefaults) -> Report {
     let rate =
         |rate: Option<u64>| rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate)));
-    let switch = |is_on| if is_on { "on" } else { "off" }.to_owned();
     let lines = [
         ("heal-after", healing.after_ms.map_or("off".to_owned(), span)),
         ("rebuild-rate", rate(healing.rebuild_rate)),
         ("min-rebuild-rate", rate(healing.rebuild_rate_min)),
-        ("maintenance", switch(healing.is_in_maintenance)),
-        ("compress", switch(defaults.is_compressed)),
-        ("class", or_word(defaults.classes.class.as_ref(), "any")),
-        ("cold-class", or_word(defaults.classes.cold_class.as_ref(), "off")),
-        ("cold-code", or_word(defaults.classes.cold_code.as_ref(), "off")),
-        ("cold-after", span(defaults.classes.period_ms())),
+        ("maintenance", if healing.is_in_maintenance { "on" } else { "off" }.to_owned()),
     ];
     let meaning = match healing {
         Healing { is_in_maintenance: true, .. } => {
@@ -81,7 +62,9 @@ fn report(healing: Healing, defaults: &VolumeDefaults) -> Report {
         }
         _ => "Blocks of peers that are absent for longer than heal-after are copied to others.",
     };
-    let lines = lines.map(|(name, value)| format!("{name:18}{value}\n")).concat();
+    let lines = lines.map(|(name, value)| (name.to_owned(), value)).into_iter();
+    let lines = lines.chain(describe_defaults(defaults));
+    let lines: String = lines.map(|(name, value)| format!("{name:18}{value}\n")).collect();
     Report::new(format!("{lines}\n{meaning}\n"), records::cluster_settings(&healing, defaults))
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
     let (start, schedules) =
         (given.time.start(cluster).await?, plan(cluster, settings, &volumes).await?);
     let changes: Vec<_> =
-        settings.settings.all().into_iter().chain(settings.replication.clone()).collect();
+        settings.settings.all().into_iter().chain(settings.replication.0.clone()).collect();
     let (known, is_batch) = (read_for_notes(cluster, &changes).await?, volumes.len() > 1);
     let job = async |volume: &Volume| {
         let (before, volume) = (volume, change_settings(cluster, volume, changes.clone()).await);
@@ -49,7 +49,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
                 text += &format!(" {name}: {}.", cell(value, "none"));
             }
         }
-        if let Some((metadata, _)) = known.as_ref().filter(|_| settings.replication.is_some()) {
+        if let Some((metadata, _)) = known.as_ref().filter(|_| settings.replication.0.is_some()) {
             text += &format!(" Replication: {}.", volume.copies(&metadata.ring));
         }
         for (what, groups, new) in &schedules {

@@ -86,10 +86,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
     }
 
     let has_clones = volumes.iter().any(|volume| volume.parent.is_some());
-    let has_classes = volumes
-        .iter()
-        .any(|volume| volume.classes.class.is_some() || volume.classes.cold_class.is_some());
-    let has_codes = volumes.iter().any(|volume| volume.classes.cold_code.is_some());
+    let columns = settings::columns(volumes);
     let row = |volume: &Volume| {
         let mut cells = vec![
             volume.name.clone(),
@@ -98,16 +95,13 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
             volume.copies(&metadata.ring).to_string(),
             volume.snapshots.len().to_string(),
         ];
-        let classes = [&volume.classes.class, &volume.classes.cold_class];
-        cells.extend(classes.into_iter().filter(|_| has_classes).map(|it| cell(it.as_ref(), "-")));
-        cells.extend(has_codes.then(|| cell(volume.classes.cold_code, "-")));
+        cells.extend(columns.iter().map(|(_, value)| cell(value(volume), "-")));
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
         cells.push(cell(volume.user(), "-"));
         cells
     };
     let mut heading = vec!["NAME", ">SIZE", ">USED", ">REPLICATION", ">SNAPSHOTS"];
-    heading.extend(["CLASS", "COLD"].into_iter().filter(|_| has_classes));
-    heading.extend(has_codes.then_some("CODE"));
+    heading.extend(columns.iter().map(|(name, _)| *name));
     heading.extend(has_clones.then_some("CLONE OF"));
     heading.push("IN USE BY");
     let leftovers: String = volumes.iter().filter_map(leftover).collect();
