@@ -8,6 +8,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, from_value};
 use torus_client::Failure;
+use torus_client::backups::schedules::{NewSchedule, NewSchedules, day_start};
 use torus_client::size::Bytes;
 use torus_client::volumes::settings::{Json, Setting, TABLE};
 use torus_metadata::VolumeSetting;
@@ -58,6 +59,34 @@ impl Size {
             Self::Bytes(bytes) => Ok(Bytes(bytes)),
             Self::Text(text) => text.parse().map_err(Failure::usage),
         }
+    }
+}
+
+inputs! {
+    #[derive(Default)]
+    pub(crate) struct Schedules {
+        /// Like `hourly:24 daily:7`, or `off`, or `default`.
+        snapshots: Option<String>,
+        /// In the same form.
+        backups: Option<String>,
+        /// By default, the only one.
+        store: Option<String>,
+        /// When days begin, like `02:30 Europe/Berlin`.
+        at: Option<String>,
+    }
+}
+
+impl Schedules {
+    pub(crate) fn parse(self) -> Result<NewSchedules, Failure> {
+        let parse = |text: Option<String>| {
+            text.map(|it| it.parse::<NewSchedule>()).transpose().map_err(Failure::usage)
+        };
+        Ok(NewSchedules {
+            day_start: self.at.as_deref().map(day_start).transpose().map_err(Failure::usage)?,
+            snapshots: parse(self.snapshots)?,
+            backups: parse(self.backups)?,
+            store: self.store,
+        })
     }
 }
 
@@ -126,5 +155,36 @@ impl JsonSchema for Settings {
             "properties": properties,
             "additionalProperties": false,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn read(body: Value) -> String {
+        let text = |Settings(all)| all.iter().map(|it| format!("{it}; ")).collect();
+        from_value(body).map_or_else(|error| error.to_string(), text)
+    }
+
+    #[test]
+    fn each_type_of_field_is_read() {
+        let body = json!({
+            "iops": 5, "bytes_per_second": "1MiB", "burst_ms": null, "labels": { "a": "b", "c": "" },
+            "compress": false, "cold_code": "4+2", "replication": 0,
+        });
+        assert_eq!(
+            read(body),
+            "5 IOPS; 1.0 MiB/s; label a=b; label c=; no compression; cold code 4+2; the cluster's replication; "
+        );
+    }
+
+    #[test]
+    fn a_wrong_field_is_named() {
+        assert!(read(json!({ "iops": "5" })).starts_with("`iops`: invalid type"));
+        assert!(read(json!({ "cold_code": "9+9" })).starts_with("`cold_code`: "));
+        assert!(read(json!({ "copies": null })).starts_with("unknown field `copies`"));
     }
 }

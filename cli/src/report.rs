@@ -10,6 +10,8 @@ use serde::Serialize;
 use serde_json::Value;
 use torus_client::Failure;
 use torus_client::records::to_json;
+use torus_client::status::problems::Severity;
+use torus_client::volumes::warning::{Warning, WarningsRecord};
 use torus_host::output;
 
 /// The width of the terminal that tables must fit. Scripts get one line for each row.
@@ -23,6 +25,8 @@ pub(crate) struct Report {
     pub(crate) json: Value,
     /// What the user may want to do next. Only a terminal gets it.
     pub(crate) next_steps: Vec<String>,
+    /// For standard error, unless the JSON is printed.
+    pub(crate) warnings: Vec<String>,
     /// Whether to print to standard error, because standard output contains data.
     pub(crate) aside: bool,
     pub(crate) exit_code: u8,
@@ -37,6 +41,7 @@ impl Report {
             text: text.into(),
             json: to_json(record),
             next_steps: Vec::new(),
+            warnings: Vec::new(),
             aside: false,
             exit_code: 0,
             failure: None,
@@ -48,6 +53,20 @@ impl Report {
         if let Some(warning) = warning {
             self.text += &format!("Warning: {warning}\n");
             self.json["warnings"] = [warning].into();
+        }
+        self
+    }
+
+    /// Passes on the warnings of an operation. Notices describe its result, so they join the text.
+    pub(crate) fn with_warnings(mut self, warnings: Vec<Warning>) -> Self {
+        for warning in &warnings {
+            match warning.severity {
+                Severity::Notice => self.text += &format!("{}\n", warning.sentence()),
+                Severity::Warning | Severity::Critical => self.warnings.push(warning.text.clone()),
+            }
+        }
+        if let Value::Object(fields) = to_json(WarningsRecord::from(warnings)) {
+            fields.into_iter().for_each(|(name, value)| self.json[name] = value);
         }
         self
     }
@@ -75,6 +94,9 @@ impl Report {
             output::print_error(&text);
         } else {
             output::print(&text)?;
+        }
+        for warning in self.warnings.iter().filter(|_| !json) {
+            output::print_error(&format!("Warning: {warning}\n"));
         }
         self.failure.map_or(Ok(ExitCode::from(self.exit_code)), Err)
     }

@@ -1,4 +1,5 @@
-//! Operations on volumes and snapshots.
+//! Operations on volumes and snapshots. Front ends call [`operations`] for the changes that have guards or warnings;
+//! [`creation`] and [`changes`] are the bare steps of those.
 
 pub mod changes;
 pub mod content;
@@ -8,7 +9,10 @@ pub mod layers;
 pub mod lineage;
 pub mod notes;
 pub mod opening;
+pub mod operations;
+pub mod rules;
 pub mod selection;
 pub mod settings;
 pub mod snapshots;
+pub mod warning;
 pub mod writers;

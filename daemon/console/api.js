@@ -23,8 +23,8 @@ export async function api(path, options) {
 }
 
 /**
- * Makes a change, and waits for its end. A second call with the same `key` only waits.
- * @type {(change: Change, key: string, report: (progress: string) => void) => Promise<void>}
+ * Makes a change, and waits for its end. Returns its warnings. A second call with the same `key` only waits.
+ * @type {(change: Change, key: string, report: (progress: string) => void) => Promise<string[]>}
  */
 export async function perform([method, path, body], key, report) {
   const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': key };
@@ -36,4 +36,5 @@ export async function perform([method, path, body], key, report) {
     job = await api(`jobs/${job.id}`).catch(cause => Promise.reject(new Error(cause.message)));
   }
   if (job.error) throw new Refusal(job.error.error);
+  return (job.result ?? job).warnings ?? [];
 }

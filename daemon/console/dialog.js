@@ -46,9 +46,9 @@ export function ask(action) {
     refresh();
     fill(status, 'Working…');
     try {
-      await perform(action.change(values()), key, progress => fill(status, `${progress}… It goes on if you close this.`));
+      const warnings = await perform(action.change(values()), key, progress => fill(status, `${progress}… It goes on if you close this.`));
       dialog.close();
-      fill('notice', `${title}: done.`);
+      fill('notice', `${title}: done.`, warnings.map(text => element('span', { class: 'warning' }, ` Note: ${text}`)));
       dispatchEvent(new Event('changed'));
     } catch (error) {
       // Without an answer the change may have been made, so the next attempt keeps the key.

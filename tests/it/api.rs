@@ -84,6 +84,86 @@ fn callers_have_the_rights_of_their_credentials() {
         .assert_eq(&format!("{:#}\n", send(port, &[], "GET /openapi.json").1));
 }
 
+fn warning_codes(answer: &Value) -> Vec<&str> {
+    let warnings = answer["warning_details"].as_array().into_iter().flatten();
+    warnings.map(|it| it["code"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn the_api_and_torusctl_give_the_same_warnings() {
+    let mut cluster = single();
+    let (port, root) = (http_port(&mut cluster, 0), login(&cluster, "boss", "--role admin"));
+    // Each front end has volumes of its own. `%` stands for the first part of their names.
+    let script: [(&str, &str, &[&str]); _] = [
+        ("create %1 8MiB", r#"POST /volumes {"name": "%1", "size": "8MiB"}"#, &[]),
+        (
+            "create %3 8MiB --replication 3",
+            r#"POST /volumes {"name": "%3", "size": "8MiB", "settings": {"replication": 3}}"#,
+            &["too-few-peers"],
+        ),
+        (
+            "clone %1 %2 --replication 2",
+            r#"POST /volumes/%1/clone {"name": "%2", "settings": {"replication": 2}}"#,
+            &["too-few-peers", "shared-data-has-fewer-copies"],
+        ),
+        ("set %3 --replication 1", r#"PATCH /volumes/%3 {"replication": 1}"#, &[]),
+        (
+            "set %3 --cold-after 1h",
+            r#"PATCH /volumes/%3 {"cold_after_ms": 3600000}"#,
+            &["no-cold-data"],
+        ),
+        ("resize %3 16MiB", r#"POST /volumes/%3/resize {"size": "16MiB"}"#, &[]),
+        (
+            "resize %3 4MiB",
+            r#"POST /volumes/%3/resize {"size": "4MiB", "shrink": true}"#,
+            &["shrunk"],
+        ),
+    ];
+    for (command, request, expected) in script {
+        let said = cluster.ctl_line(&format!("--json volume {}", command.replace('%', "c")));
+        let by_command: Value = serde_json::from_str(&said.success().stdout).unwrap();
+        let (status, by_api) = send(port, &[&root], &request.replace('%', "a"));
+        assert_eq!(status, 200, "{request}: {by_api}");
+        for answer in [&by_command, &by_api] {
+            assert_eq!(warning_codes(answer), expected, "{command}: {answer}");
+            assert_eq!(answer["warnings"][0], answer["warning_details"][0]["text"]);
+        }
+        let volume = cluster.info(by_api["name"].as_str().unwrap());
+        assert_eq!(by_api["replication"], volume["replication"]);
+    }
+    assert_eq!(cluster.info("c2")["replication"], 2);
+
+    let said = cluster.ctl_line("volume create db 8MiB --replication 3").success();
+    assert_eq!(said.stdout, "Created volume db of 8.0 MiB.\n");
+    assert!(
+        said.stderr.contains("only 1 peer for its 3 copies, so the volume cannot be"),
+        "{said}"
+    );
+    let said = cluster.ctl_line("volume resize a3 c3 2MiB").success();
+    assert!(said.stderr.contains("Warning: a3: shrinking"), "{said}");
+}
+
+#[test]
+fn a_volume_is_created_with_its_schedules_or_not_at_all() {
+    let mut cluster = single();
+    let (port, root) = (http_port(&mut cluster, 0), login(&cluster, "boss", "--role admin"));
+    let create = |schedules: &str| {
+        let body = format!(r#"{{"name": "db", "size": "8MiB", "schedules": {schedules}}}"#);
+        send(port, &[&root], &format!("POST /volumes {body}")).0
+    };
+    assert_eq!(create(r#"{"backups": "daily:7"}"#), 404, "there is no store");
+    assert_eq!(create(r#"{"at": "02:30"}"#), 400);
+    assert_eq!(create(r#"{"snapshots": "daily:7", "at": "02:30"}"#), 200);
+    let info = cluster.ctl_line("volume info db").success();
+    assert!(info.stdout.contains("daily:7 at 02:30"), "{info}");
+
+    cluster.ctl_line("volume create wal 8MiB").success();
+    cluster.ctl_line("volume set db wal --snapshots daily:7 --together").success();
+    let (_, answer) =
+        send(port, &[&root], r#"PATCH /volumes/db/schedules {"snapshots": "daily:1"}"#);
+    assert_eq!(warning_codes(&answer), ["left-group"], "{answer}");
+}
+
 #[test]
 fn a_repeated_request_changes_nothing_on_any_daemon() {
     let mut cluster = Cluster::start(&ClusterOptions { size: "128MiB", ..Default::default() });

@@ -5,15 +5,17 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_backup::{Answer, StoreSettings};
 use torus_client::backups::jobs::{self, Created, Creation};
-use torus_client::backups::schedules::{Groups, NewSchedule, day_start};
+use torus_client::backups::schedules::{Groups, NewSchedules};
 use torus_client::backups::{self, Backups, Fill, Names};
 use torus_client::records::backups::{BackupRecord, StoreRecord, backup, store};
 use torus_client::records::status::{self, BackupsRecord};
 use torus_client::status::backups::BackupStatus;
+use torus_client::volumes::operations::set_schedule;
+use torus_client::volumes::warning::WarningsRecord;
 use torus_client::{Code, Failure};
 
 use super::volumes::OfVolume;
-use crate::input::{Empty, Name, inputs};
+use crate::input::{Empty, Name, Schedules, inputs};
 use crate::operation::{Call, Operation};
 
 pub(super) fn all() -> Vec<Operation> {
@@ -96,17 +98,6 @@ inputs! {
         #[serde(default)]
         wait: bool,
     }
-
-    struct Schedules {
-        /// Like `hourly:24 daily:7`, or `off`, or `default`.
-        snapshots: Option<String>,
-        /// In the same form.
-        backups: Option<String>,
-        /// By default, the only one.
-        store: Option<String>,
-        /// When days begin, like `02:30 Europe/Berlin`.
-        at: Option<String>,
-    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -118,6 +109,15 @@ struct Stores {
 struct BackupList {
     backups: Vec<BackupRecord>,
     warnings: Vec<String>,
+}
+
+/// The schedules of a volume after a change.
+#[derive(Serialize, JsonSchema)]
+struct ScheduleChange {
+    #[serde(flatten)]
+    status: BackupsRecord,
+    #[serde(flatten)]
+    warnings: WarningsRecord,
 }
 
 impl From<Answer> for BackupList {
@@ -197,24 +197,21 @@ async fn set_schedules(
     call: &Call,
     path: OfVolume,
     body: Schedules,
-) -> Result<BackupsRecord, Failure> {
+) -> Result<ScheduleChange, Failure> {
     let (cluster, volumes) = (&call.cluster, [path.find(call).await?]);
-    let start = body.at.as_deref().map(day_start).transpose().map_err(Failure::usage)?;
-    let parse = |text: Option<String>| {
-        text.map(|it| it.parse::<NewSchedule>()).transpose().map_err(Failure::usage)
-    };
-    let mut wanted = Vec::from_iter(parse(body.snapshots)?.map(|new| (None, new)));
-    if let Some(new) = parse(body.backups)? {
-        wanted.insert(0, (Some(cluster.store_name(body.store.as_ref()).await?), new));
+    let NewSchedules { snapshots, backups, store, day_start } = body.parse()?;
+    let mut wanted = Vec::from_iter(snapshots.map(|new| (None, new)));
+    if let Some(new) = backups {
+        wanted.insert(0, (Some(cluster.store_name(store.as_ref()).await?), new));
     }
     if wanted.is_empty() {
         return Err(Failure::usage("the body needs 'snapshots' or 'backups'"));
     }
+    let mut warnings = Vec::new();
     for (store, new) in wanted {
-        Groups::plan(cluster, &volumes, store, false)
-            .await?
-            .set(cluster, volumes[0].id, &new, start.as_ref())
-            .await?;
+        let groups = Groups::plan(cluster, &volumes, store, false).await?;
+        let set = set_schedule(cluster, &groups, volumes[0].id, &new, day_start.as_ref()).await?;
+        warnings.extend(set.warnings);
     }
-    schedules(call, path, Empty {}).await
+    Ok(ScheduleChange { status: schedules(call, path, Empty {}).await?, warnings: warnings.into() })
 }

@@ -6,7 +6,9 @@ use serde::Serialize;
 use torus_client::Failure;
 use torus_client::name::SnapshotName;
 use torus_client::records::{self, SnapshotRecord};
+use torus_client::volumes::operations::delete_snapshot;
 use torus_client::volumes::snapshots;
+use torus_client::volumes::warning::WarningsRecord;
 
 use super::WRITER_TIMEOUT;
 use super::volumes::OfVolume;
@@ -104,10 +106,11 @@ async fn protect(call: &Call, path: OfSnapshot, body: Protection) -> Result<Empt
     snapshots::protect(&call.cluster, &volume, &snapshot, body.protected).await.map(|()| Empty {})
 }
 
-async fn delete(call: &Call, path: OfSnapshot, _: Empty) -> Result<Empty, Failure> {
+async fn delete(call: &Call, path: OfSnapshot, _: Empty) -> Result<WarningsRecord, Failure> {
     let (volume, snapshot) = snapshots::find(&call.cluster, &path.name(call).await?).await?;
-    snapshots::delete(&call.cluster, &volume, &snapshot, false).await?;
-    snapshots::reclaim(&call.cluster, &volume.name).await.map(|_| Empty {})
+    let trash = call.cluster.trash().await?;
+    let deleted = delete_snapshot(&call.cluster, (&volume, &snapshot), false, &trash).await?;
+    snapshots::reclaim(&call.cluster, &volume.name).await.map(|_| deleted.warnings.into())
 }
 
 async fn restore(call: &Call, path: OfSnapshot, _: Empty) -> Result<Empty, Failure> {

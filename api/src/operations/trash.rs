@@ -61,8 +61,9 @@ async fn undelete(call: &Call, path: OfVolume, body: Undeletion) -> Result<Volum
     let volume = &deletion::find_deleted(&call.cluster, &[path.volume.0], None).await?[0];
     let name = body.name.as_ref().map_or(&volume.name, |name| &name.0);
     checks::volume_name(name)?;
+    let ring = call.cluster.ring().await?;
     deletion::undelete(&call.cluster, volume, name).await?;
-    Ok(VolumeChange::new(true, call.cluster.volume(name).await?))
+    Ok(VolumeChange::new(true, call.cluster.volume(name).await?, &ring, Vec::new()))
 }
 
 async fn purge(call: &Call, path: OfVolume, _: Empty) -> Result<Empty, Failure> {

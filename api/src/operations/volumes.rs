@@ -6,16 +6,17 @@ use serde::Serialize;
 use torus_client::metadata::Metadata;
 use torus_client::name::{SnapshotName, Source};
 use torus_client::records::volumes::{ListedRecord, listed};
-use torus_client::size::Bytes;
 use torus_client::volumes::changes;
-use torus_client::volumes::creation::{self, NewVolume};
+use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::layers::Layers;
+use torus_client::volumes::operations::{self, Creation, Origin, SettingsChange, Shrinking};
 use torus_client::volumes::settings::{self, SettingsRecord};
-use torus_client::{Code, Failure, checks};
-use torus_metadata::Volume;
+use torus_client::volumes::warning::{Warned, Warning, WarningsRecord};
+use torus_client::{Failure, checks};
+use torus_metadata::{Ring, Volume};
 
 use super::WRITER_TIMEOUT;
-use crate::input::{Empty, Name, Settings, Size, inputs};
+use crate::input::{Empty, Name, Schedules, Settings, Size, inputs};
 use crate::operation::{Call, Operation};
 
 pub(super) fn all() -> Vec<Operation> {
@@ -65,6 +66,7 @@ inputs! {
         name: Name,
         size: Size,
         settings: Option<Settings>,
+        schedules: Option<Schedules>,
     }
 
     struct Resizing {
@@ -83,6 +85,7 @@ inputs! {
         /// By default, the clone has the present content of the volume.
         snapshot: Option<Name>,
         settings: Option<Settings>,
+        schedules: Option<Schedules>,
     }
 }
 
@@ -108,17 +111,24 @@ pub(super) struct VolumeChange {
     size: u64,
     /// `false` if it was like this before.
     changed: bool,
+    /// The number of copies.
+    replication: u32,
     #[serde(flatten)]
     settings: SettingsRecord,
+    #[serde(flatten)]
+    warnings: WarningsRecord,
 }
 
 impl VolumeChange {
-    pub(super) fn new(changed: bool, volume: Volume) -> Self {
+    /// The ring is read before the change, so that nothing can fail after it.
+    pub(super) fn new(changed: bool, volume: Volume, ring: &Ring, warnings: Vec<Warning>) -> Self {
         Self {
             id: volume.id.get(),
             size: volume.size,
             changed,
+            replication: volume.copies(ring),
             settings: settings::record(&volume),
+            warnings: warnings.into(),
             name: volume.name,
         }
     }
@@ -143,34 +153,7 @@ async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Fai
 async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeChange, Failure> {
     let size = checks::volume(&body.name.0, body.size.bytes()?)?;
     let new = NewVolume { name: body.name.0, size, settings: body.settings.unwrap_or_default().0 };
-    Ok(VolumeChange::new(true, creation::create(&call.cluster, new, &Layers::default()).await?))
-}
-
-async fn set(call: &Call, path: OfVolume, body: Settings) -> Result<VolumeChange, Failure> {
-    let before = path.find(call).await?;
-    let after = changes::change_settings(&call.cluster, &before, body.0).await?;
-    Ok(VolumeChange::new(settings::differ(&before, &after), after))
-}
-
-async fn resize(call: &Call, path: OfVolume, body: Resizing) -> Result<VolumeChange, Failure> {
-    let (size, volume) = (checks::volume_size(body.size.bytes()?)?, path.find(call).await?);
-    if size < volume.size && !body.shrink {
-        let why = format!(
-            "volume {} has {}, and shrinking it can damage its file system",
-            volume.name,
-            Bytes(volume.size)
-        );
-        return Err(Failure::new(Code::Unsafe, why).with_hint(
-            "choose a larger size; to shrink it, use torusctl or the API's field 'shrink'",
-        ));
-    }
-    changes::resize(&call.cluster, &volume, size, false, WRITER_TIMEOUT, call).await?;
-    Ok(VolumeChange::new(size != volume.size, Volume { size, ..volume }))
-}
-
-async fn rename(call: &Call, path: OfVolume, body: Renaming) -> Result<VolumeChange, Failure> {
-    let former = changes::rename(&call.cluster, &path.volume.0, &body.name.0).await?;
-    Ok(VolumeChange::new(former != body.name.0, call.cluster.volume(&body.name.0).await?))
+    create_from(call, new, Origin::Empty(&Layers::default()), body.schedules).await
 }
 
 async fn clone(call: &Call, path: OfVolume, body: Cloning) -> Result<VolumeChange, Failure> {
@@ -178,12 +161,52 @@ async fn clone(call: &Call, path: OfVolume, body: Cloning) -> Result<VolumeChang
         Some(Name(snapshot)) => Source::Snapshot(SnapshotName { volume: path.volume.0, snapshot }),
         None => Source::Volume(path.volume.0),
     };
-    let new =
-        NewVolume { name: body.name.0, size: 0, settings: body.settings.unwrap_or_default().0 };
-    Ok(VolumeChange::new(true, creation::clone(&call.cluster, new, &source, call).await?))
+    let settings = body.settings.unwrap_or_default().0;
+    let new = NewVolume { name: body.name.0, size: 0, settings };
+    create_from(call, new, Origin::Clone(&source), body.schedules).await
+}
+
+async fn create_from(
+    call: &Call,
+    new: NewVolume,
+    origin: Origin<'_>,
+    schedules: Option<Schedules>,
+) -> Result<VolumeChange, Failure> {
+    let schedules = schedules.unwrap_or_default().parse()?;
+    let ring = call.cluster.ring().await?;
+    let creation = Creation { new, origin, schedules, may_exist: false };
+    let Warned { value, warnings } = operations::create(&call.cluster, creation, call).await?;
+    Ok(VolumeChange::new(value.has_changed, value.volume, &ring, warnings))
+}
+
+async fn set(call: &Call, path: OfVolume, body: Settings) -> Result<VolumeChange, Failure> {
+    let before = path.find(call).await?;
+    let ring = call.cluster.ring().await?;
+    let change = SettingsChange::prepare(&call.cluster, body.0).await?;
+    let Warned { value: after, warnings } = change.apply(&call.cluster, &before).await?;
+    Ok(VolumeChange::new(settings::differ(&before, &after), after, &ring, warnings))
+}
+
+async fn resize(call: &Call, path: OfVolume, body: Resizing) -> Result<VolumeChange, Failure> {
+    let (size, before) = (checks::volume_size(body.size.bytes()?)?, path.find(call).await?);
+    let ring = call.cluster.ring().await?;
+    let shrinking = if body.shrink { Shrinking::IfUnused } else { Shrinking::Refuse };
+    let Warned { value: after, warnings } =
+        operations::resize(&call.cluster, &before, size, shrinking, WRITER_TIMEOUT, call).await?;
+    Ok(VolumeChange::new(size != before.size, after, &ring, warnings))
+}
+
+async fn rename(call: &Call, path: OfVolume, body: Renaming) -> Result<VolumeChange, Failure> {
+    let ring = call.cluster.ring().await?;
+    let former = changes::rename(&call.cluster, &path.volume.0, &body.name.0).await?;
+    let volume = call.cluster.volume(&body.name.0).await?;
+    Ok(VolumeChange::new(former != body.name.0, volume, &ring, Vec::new()))
 }
 
 async fn flatten(call: &Call, path: OfVolume, _: Empty) -> Result<VolumeChange, Failure> {
     let volume = path.find(call).await?;
-    Ok(VolumeChange::new(changes::flatten(&call.cluster, &volume, call).await?, volume))
+    let ring = call.cluster.ring().await?;
+    let Warned { value: has_copied, warnings } =
+        operations::flatten(&call.cluster, &volume, call).await?;
+    Ok(VolumeChange::new(has_copied, volume, &ring, warnings))
 }

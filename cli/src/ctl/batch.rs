@@ -97,6 +97,8 @@ impl Batch {
                 Ok(report) => {
                     all.text += &report.text;
                     all.next_steps.extend(report.next_steps);
+                    let named = report.warnings.iter().map(|it| format!("{}: {it}", one.name()));
+                    all.warnings.extend(named);
                     results.push(report.json);
                 }
                 Err(error) => {

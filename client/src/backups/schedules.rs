@@ -12,6 +12,7 @@ pub use torus_backup::{Proposal, Schedule};
 use torus_blockstore::VolumeId;
 use torus_metadata::{FeatureLevel, Volume};
 
+use super::stores;
 use crate::Failure;
 use crate::cluster::Cluster;
 
@@ -80,6 +81,49 @@ impl TimeOfDay {
 pub fn day_start(text: &str) -> Result<DayStart, String> {
     let (clock, zone) = text.trim().split_once(' ').unwrap_or((text, "UTC"));
     DayStart::new(time(clock)?, zone.trim()).map_err(|error| error.to_string())
+}
+
+/// Refuses a time of day that no schedule would use.
+pub fn check_time(has_time: bool, given: [&Option<NewSchedule>; 2]) -> Result<(), Failure> {
+    match has_time && given.into_iter().flatten().all(|it| it.own().is_none()) {
+        true => Err(Failure::usage("--at needs a schedule in --backups or --snapshots")),
+        false => Ok(()),
+    }
+}
+
+/// The schedules that a user asks for. Those that are missing stay as they are, or follow the defaults.
+#[derive(Clone, Debug, Default)]
+pub struct NewSchedules {
+    pub snapshots: Option<NewSchedule>,
+    pub backups: Option<NewSchedule>,
+    /// By its name or its address. `None`: the only one.
+    pub store: Option<String>,
+    pub day_start: Option<DayStart>,
+}
+
+impl NewSchedules {
+    /// For a volume that is about to be created. Fails if it could not get them.
+    pub(crate) async fn proposal(self, cluster: &Cluster) -> Result<Proposal, Failure> {
+        let Self { snapshots, backups, store, day_start } = self;
+        check_time(day_start.is_some(), [&snapshots, &backups])?;
+        if store.is_some() && backups.is_none() {
+            return Err(Failure::usage("--store needs --backups"));
+        }
+        let store = match store.is_some() || backups.iter().any(|it| it.own().is_some()) {
+            true => Some(cluster.store_name(store.as_ref()).await?),
+            false => None,
+        };
+        if let Some(name) = &store
+            && stores::settings(cluster, name).await?.is_read_only
+        {
+            return Err(Failure::usage(format!(
+                "store {name} is read-only; name another with --store"
+            )));
+        }
+        let [snapshots, backups] = [snapshots, backups].map(|it| it?.proposed());
+        let proposal = Proposal { snapshots, backups, store, day_start };
+        propose(cluster, None, &proposal).await.map(|()| proposal)
+    }
 }
 
 /// Gives a new volume its first schedules. Without a volume, it only checks that this is possible.
@@ -229,6 +273,11 @@ impl Groups {
                     || start.is_some_and(|start| plan.day_start.as_ref() != Some(start))
             }
         }
+    }
+
+    /// What the schedules make.
+    pub(crate) fn kind(&self) -> &'static str {
+        if self.store.is_some() { "backups" } else { "snapshots" }
     }
 
     fn group_of(&self, volume: VolumeId) -> Vec<VolumeId> {

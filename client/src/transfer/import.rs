@@ -127,7 +127,7 @@ impl<'a> Job<'a> {
         if self.arguments.force {
             return Err(Failure::usage("--force is only for streams of changes"));
         }
-        New::create(self.cluster, self.arguments, size).await
+        New::create(self.cluster, self.arguments, size, self.observer).await
     }
 
     async fn image(&self, image: Image) -> Result<Imported, Failure> {

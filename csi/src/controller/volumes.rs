@@ -5,13 +5,15 @@
 
 use tonic::Status;
 use torus_blockstore::VolumeId;
-use torus_client::Failure;
-use torus_client::backups::schedules::propose;
+use torus_client::backups::schedules::{NewSchedules, propose};
 use torus_client::text::count;
-use torus_client::volumes::creation::{self, NewVolume};
+use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::deletion;
 use torus_client::volumes::layers::Layers;
-use torus_metadata::{Command, Domains, Queries, Refusal, Snapshot, Volume, VolumeSetting};
+use torus_client::volumes::operations::{self, Created, Creation, Origin};
+use torus_client::volumes::rules::too_few_hosts;
+use torus_client::volumes::warning::{Warned, Warning};
+use torus_metadata::{Command, Queries, Snapshot, Volume, VolumeSetting};
 
 use super::parameters::Parameters;
 use super::{Controller, deleted};
@@ -91,12 +93,12 @@ impl Controller {
             names::of_volume(&request.name),
             [&parameters.limits[..], &parameters.labels].concat(),
         );
-        let volume = match source {
+        let layers = Layers { replication: parameters.replication, ..Layers::default() };
+        let (size, origin) = match source {
             Some(source) => {
                 let (volume, snapshot) =
                     self.snapshot_of(source, &request.name, sizes, &parameters).await?;
-                let new = NewVolume { name, size: sizes.choose(Some(snapshot.size))?, settings };
-                creation::clone_snapshot(&self.cluster, new, volume, snapshot.id).await?
+                (sizes.choose(Some(snapshot.size))?, Origin::Snapshot(volume, snapshot.id))
             }
             None => {
                 let usage = Usage::of(request.capabilities.first(), FileSystem::default())?;
@@ -104,51 +106,30 @@ impl Controller {
                     .file_system
                     .map_or(sizes, |(kind, _)| sizes.fitting(kind))
                     .choose(None)?;
-                self.create_empty(
-                    NewVolume { name, size, settings },
-                    &parameters,
-                    request.secrets.get(KEY),
-                )
-                .await?
+                self.check_hosts(&parameters).await?;
+                (size, empty(&layers, &parameters, request.secrets.get(KEY))?)
             }
         };
+        // The schedules follow apart, as a repeated request needs them too.
+        let (new, schedules) = (NewVolume { name, size, settings }, NewSchedules::default());
+        let creation = Creation { new, origin, schedules, may_exist: false };
+        let Warned { value: Created { volume, .. }, warnings } =
+            operations::create(&self.cluster, creation, &()).await?;
         tracing::info!(volume = volume.name, "created");
+        for Warning { code, text, .. } in warnings {
+            tracing::warn!(volume = volume.name, %code, "{text}");
+        }
         Ok(volume)
     }
 
-    async fn create_empty(
-        &self,
-        new: NewVolume,
-        parameters: &Parameters,
-        key: Option<&String>,
-    ) -> Result<Volume, Status> {
-        let layers = Layers { replication: parameters.replication, ..Layers::default() };
-        if let Some(copies) = layers.replication {
-            let ring = self
-                .cluster
-                .query(|meta| meta.ring(None))
-                .await?
-                .ok_or_else(|| Failure::from(Refusal::NotInitialised))?;
-            let peers: Vec<_> = ring.members.iter().map(|it| it.peer).collect();
-            let hosts = Domains::of(&ring).hosts(&peers);
-            if copies as usize > hosts {
-                let hosts = count(hosts, "host");
-                return Err(Status::failed_precondition(format!(
-                    "the class has replication {copies}, but Torus stores blocks on {hosts}: use a class with fewer copies"
-                )));
-            }
-        }
-        Ok(match (parameters.is_encrypted, key) {
-            (false, _) => creation::create(&self.cluster, new, &layers).await?,
-            (true, Some(key)) => {
-                creation::create_encrypted(&self.cluster, new, &layers, key.clone().into()).await?
-            }
-            (true, None) => {
-                return Err(Status::invalid_argument(format!(
-                    "an encrypted class needs the parameters csi.storage.k8s.io/provisioner-secret-name and -namespace, for a secret with the entry {KEY:?}"
-                )));
-            }
-        })
+    /// A warning would not reach the owner of a claim, so a class with too many copies is refused.
+    async fn check_hosts(&self, class: &Parameters) -> Result<(), Status> {
+        let Some(copies) = class.replication else { return Ok(()) };
+        let Some(hosts) = too_few_hosts(copies, &self.cluster.ring().await?) else { return Ok(()) };
+        let hosts = count(hosts, "host");
+        Err(Status::failed_precondition(format!(
+            "the class has replication {copies}, but Torus stores blocks on {hosts}: use a class with fewer copies"
+        )))
     }
 
     /// The snapshot that the clone with this name is made of.
@@ -250,5 +231,20 @@ impl Controller {
                 wire::Validated { confirmed: None, message: status.message().to_owned() }
             }
         })
+    }
+}
+
+fn empty<'a>(
+    layers: &'a Layers,
+    class: &Parameters,
+    key: Option<&String>,
+) -> Result<Origin<'a>, Status> {
+    match (class.is_encrypted, key) {
+        (false, _) => Ok(Origin::Empty(layers)),
+        (true, Some(key)) => Ok(Origin::Encrypted(layers, key.clone().into())),
+        (true, None) => Err(Status::invalid_argument(format!(
+            "an encrypted class needs the parameters csi.storage.k8s.io/provisioner-secret-name \
+             and -namespace, for a secret with the entry {KEY:?}"
+        ))),
     }
 }

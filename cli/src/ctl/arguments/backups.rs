@@ -10,7 +10,7 @@ use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand};
 use torus_backup::Schedule;
 use torus_client::Failure;
-use torus_client::backups::schedules::{NewSchedule, TimeOfDay};
+use torus_client::backups::schedules::{NewSchedule, TimeOfDay, check_time};
 use torus_client::backups::stores::{NewStore, StoreChange};
 use torus_client::backups::{Backups, Fill, offline};
 use torus_client::clock::duration;
@@ -212,10 +212,7 @@ impl Schedules {
     }
 
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        match self.time.at.is_some() && self.given().all(|it| it.own().is_none()) {
-            true => Err(Failure::usage("--at needs a schedule in --backups or --snapshots")),
-            false => Ok(()),
-        }
+        check_time(self.time.at.is_some(), [&self.snapshots, &self.backups])
     }
 }
 

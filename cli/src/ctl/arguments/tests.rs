@@ -30,7 +30,7 @@ fn the_seeds_commands_are_understood() {
     check(
         "volume create-block myVolume 10GiB",
         expect![[
-            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
 }
@@ -124,7 +124,7 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume create-block disk 1GiB --replication 3 --block-spec crc",
         expect![[
-            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
     check(
@@ -143,13 +143,13 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume clone disk@mon copy",
         expect![[
-            r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
+            r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
         ]],
     );
     check(
         "volume clone disk copy",
         expect![[
-            r#"Volume(Clone { source: Volume("disk"), name: "copy", start: Start { settings: Settings { iops: None, bandwidth: None, burst: None, label: [], compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None } }, schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
+            r#"Volume(Clone { source: Volume("disk"), name: "copy", replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
         ]],
     );
     check(
@@ -161,13 +161,13 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume import disk.img disk --size 1GiB",
         expect![[
-            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: false, fill: Fill { wait: false, rate: None } } })"#
+            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression(None), tiers: Tiers([]), force: false, fill: Fill { wait: false, rate: None } } })"#
         ]],
     );
     check(
         "volume import - disk --replication 2 --force",
         expect![[
-            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression { compress: false, no_compress: false }, tiers: Tiers { class: None, cold_class: None, cold_code: None, cold_after: None }, force: true, fill: Fill { wait: false, rate: None } } })"#
+            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression(None), tiers: Tiers([]), force: true, fill: Fill { wait: false, rate: None } } })"#
         ]],
     );
     check(

@@ -11,7 +11,7 @@ use torus_client::size::Bytes;
 use torus_client::transfer::export::Export;
 use torus_client::transfer::import::Import;
 use torus_client::volumes::layers::Layers;
-use torus_client::volumes::settings::Settings;
+use torus_client::volumes::settings::{Replication, Settings};
 
 use super::backups::Schedules;
 use super::monitoring::{LabelFilter, VolumeSettings};
@@ -169,6 +169,8 @@ pub(crate) enum VolumeCommand {
         source: Source,
         #[arg(value_name = "NEW_NAME")]
         name: String,
+        #[command(flatten)]
+        replication: Replication,
         #[command(flatten)]
         start: Start,
     },

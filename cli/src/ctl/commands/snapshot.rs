@@ -11,7 +11,7 @@ use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
 use torus_client::records::volumes::VolumeResult;
-use torus_client::volumes::lineage::clones_of;
+use torus_client::volumes::operations::delete_snapshot;
 use torus_client::volumes::selection;
 use torus_client::volumes::snapshots::{self, Retired, Space, reclaim};
 use torus_metadata::{Snapshot, Volume};
@@ -100,18 +100,16 @@ async fn delete_all(
     let last: BTreeMap<_, _> = chosen.iter().map(|(volume, it)| (volume.id, it.id)).collect();
     let unreclaimed = Cell::new(None);
     let job = async |&(volume, snapshot): &(&Volume, &Snapshot)| {
-        snapshots::delete(cluster, volume, snapshot, force).await?;
+        let deleted = delete_snapshot(cluster, (volume, snapshot), force, &trash).await?;
         let name = format!("{}@{}", volume.name, snapshot.name);
         let mut text = format!("Deleted snapshot {name}.");
-        for clone in clones_of(volume, snapshot, &trash) {
-            text += &format!(" Its deleted clone {clone} was purged.");
-        }
         let is_last = last[&volume.id] == snapshot.id;
         unreclaimed.set((!is_last).then(|| volume.name.clone()));
         if is_last {
             text += &format!(" {}", describe(reclaim(cluster, &volume.name).await?));
         }
-        Ok(Report::new(text + "\n", VolumeResult::Deleted { deleted: &name }))
+        Ok(Report::new(text + "\n", VolumeResult::Deleted { deleted: &name })
+            .with_warnings(deleted.warnings))
     };
     let mut report = batch.each("delete", names, chosen, job).await?;
     // The command stopped halfway through a volume. The report has the failure that matters.

@@ -11,19 +11,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use torus_client::cluster::Cluster;
-
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
-use torus_client::volumes::changes::{self, Evicted};
-
-use torus_client::volumes::lineage::sharing_snapshots;
-use torus_client::volumes::selection;
-
+use torus_client::volumes::operations::{self, Shrinking};
+use torus_client::volumes::warning::{Warned, WarningCode};
+use torus_client::volumes::{changes, selection};
 use torus_client::{Failure, checks};
 use torus_metadata::Volume;
 
 use crate::ctl::arguments::VolumeCommand;
-
 use crate::ctl::progress::Progress;
 use crate::report::Report;
 
@@ -69,8 +65,8 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
-        VolumeCommand::Clone { source, name, start } => {
-            create::clone(cluster, source, name, start).await
+        VolumeCommand::Clone { source, name, replication, start } => {
+            create::clone(cluster, source, name, replication, start).await
         }
         VolumeCommand::Flatten { names, batch } => {
             let volumes = batch.volumes(cluster, names).await?;
@@ -101,47 +97,35 @@ async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let volume = cluster.volume(name).await?;
     let name = &volume.name;
     let owner = volume.user();
-    let taken = format!("Took volume {name} from {}.\n", owner.unwrap_or("its last client"));
-    let text = match changes::evict(cluster, &volume).await? {
-        Evicted::Nobody => format!("No program has volume {name} open.\n"),
-        Evicted::Fenced => taken,
-        Evicted::NotFenced(why) => format!(
-            "{taken}The peers accept its writes until the volume is opened again: {}.\n",
-            why.line()
-        ),
+    let Warned { value: was_open, warnings } = operations::evict(cluster, &volume).await?;
+    let text = match was_open {
+        true => format!("Took volume {name} from {}.\n", owner.unwrap_or("its last client")),
+        false => format!("No program has volume {name} open.\n"),
     };
-    Ok(Report::new(text, VolumeResult::Evicted { name, evicted: owner }))
+    Ok(Report::new(text, VolumeResult::Evicted { name, evicted: owner }).with_warnings(warnings))
 }
 
 async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
     // Those before it may have taken hours.
     let volume = &cluster.volume(&volume.name).await?;
     let (name, progress) = (&volume.name, Progress::idle());
-    if !changes::flatten(cluster, volume, &progress).await? {
-        let text = sharing_text(volume)
-            .unwrap_or_else(|| format!("Volume {name} shares no data with another volume.\n"));
-        return Ok(Report::new(text, VolumeResult::WasFlat { flattened: name, seconds: 0 })
-            .with_changed(false));
-    }
-    let seconds = progress.end().as_secs_f64();
-    let mut text =
-        format!("Volume {name} no longer shares data with its parent ({seconds:.1} s).\n");
-    let sharing = sharing_text(&cluster.volume(name).await?);
-    let snapshots_share = sharing.is_some();
-    text += &sharing.unwrap_or_default();
-    let json = VolumeResult::Flattened { flattened: name, seconds, snapshots_share };
-    Ok(Report::new(text, json).with_changed(true))
-}
-
-/// Names the snapshots of a flattened volume that still share data with its parent.
-fn sharing_text(volume: &Volume) -> Option<String> {
-    let names: Vec<String> = sharing_snapshots(volume).map(|name| name.to_string()).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "Its snapshots still share data with the parent, which can be deleted after them: {}.\n",
-            names.join(", ")
+    let Warned { value: has_copied, warnings } =
+        operations::flatten(cluster, volume, &progress).await?;
+    let snapshots_share = warnings.iter().any(|it| it.code == WarningCode::SnapshotsNeedParent);
+    let report = if has_copied {
+        let seconds = progress.end().as_secs_f64();
+        Report::new(
+            format!("Volume {name} no longer shares data with its parent ({seconds:.1} s).\n"),
+            VolumeResult::Flattened { flattened: name, seconds, snapshots_share },
         )
-    })
+    } else {
+        let text = match snapshots_share {
+            true => String::new(),
+            false => format!("Volume {name} shares no data with another volume.\n"),
+        };
+        Report::new(text, VolumeResult::WasFlat { flattened: name, seconds: 0 })
+    };
+    Ok(report.with_changed(has_copied).with_warnings(warnings))
 }
 
 fn names_and_size(words: &[String]) -> Result<(&[String], u64), Failure> {
@@ -160,12 +144,15 @@ async fn resize(
     limit: Duration,
 ) -> Result<Report, Failure> {
     let (name, former) = (&volume.name, volume.size);
-    changes::resize(cluster, volume, size, discard, limit, &Progress::idle()).await?;
+    let shrinking = if discard { Shrinking::Discard } else { Shrinking::IfUnused };
+    let resized =
+        operations::resize(cluster, volume, size, shrinking, limit, &Progress::idle()).await?;
     let text = format!(
         "Resized volume {name} from {} to {}. NBD clients see the new size when they reconnect.\n",
         Bytes(former),
         Bytes(size),
     );
     Ok(Report::new(text, VolumeResult::Resized { name, size, former_size: former })
-        .with_changed(size != former))
+        .with_changed(size != former)
+        .with_warnings(resized.warnings))
 }

@@ -15,6 +15,7 @@ use crate::transfer::Format;
 use crate::transfer::import::Import;
 use crate::volume_key;
 use crate::volumes::layers::block_spec;
+use crate::volumes::operations::warn_of_new;
 
 /// The argument as an address, unless it names a file.
 pub fn address(file: &Path) -> Option<&str> {
@@ -71,6 +72,8 @@ pub async fn run(
         rate: fill.rate.unwrap_or(0),
         compress,
     };
-    cluster.await_fills(&cluster.order(order).await?.jobs, fill.wait, observer).await?;
+    let jobs = cluster.order(order).await?.jobs;
+    warn_of_new(cluster, &cluster.volume(name).await?, &[], observer).await;
+    cluster.await_fills(&jobs, fill.wait, observer).await?;
     Ok(size)
 }

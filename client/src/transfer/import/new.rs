@@ -16,10 +16,12 @@ use crate::Failure;
 use crate::advice::refused;
 use crate::cluster::{Cluster, wait_for};
 use crate::name::temporary_name;
+use crate::observer::Observer;
 use crate::stream::Moment;
 use crate::transfer::import::Import;
 use crate::volumes::creation;
 use crate::volumes::opening::{interrupted, open};
+use crate::volumes::operations::warn_of_new;
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,20 +40,23 @@ impl<'a> New<'a> {
         cluster: &'a Cluster,
         arguments: &'a Import,
         size: u64,
+        observer: &dyn Observer,
     ) -> Result<Self, Failure> {
         let Import { name, layers, compression, tiers, .. } = arguments;
         if cluster.query(|meta| meta.volume_by_name(name)).await?.is_some() {
             return Err(refused(&Refusal::VolumeExists { name: name.to_owned() }));
         }
         let temporary = temporary_name(name);
-        let settings = compression
+        let settings: Vec<_> = compression
             .wanted()
             .map(VolumeSetting::Compress)
             .into_iter()
             .chain(tiers.all())
             .collect();
-        let new = creation::NewVolume { name: temporary.clone(), size, settings };
-        let volume = creation::create(cluster, new, layers).await?;
+        let new = creation::NewVolume { name: temporary.clone(), size, settings: settings.clone() };
+        let mut volume = creation::create(cluster, new, layers).await?;
+        volume.name.clone_from(name);
+        warn_of_new(cluster, &volume, &settings, observer).await;
         Ok(Self { cluster, name, temporary, volume: volume.id })
     }
 

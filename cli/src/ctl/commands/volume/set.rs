@@ -4,12 +4,11 @@ use torus_backup::{DayStart, Schedule};
 use torus_client::Failure;
 use torus_client::backups::schedules::{Groups, NewSchedule};
 use torus_client::cluster::Cluster;
-use torus_client::metadata::Metadata;
-use torus_client::peers::probe::{Statuses, statuses};
 use torus_client::records::volumes::{Schedules, VolumeResult};
-use torus_client::volumes::changes::change_settings;
-use torus_client::volumes::{notes, settings};
-use torus_metadata::{Volume, VolumeSetting};
+use torus_client::volumes::operations::{SettingsChange, set_schedule};
+use torus_client::volumes::settings;
+use torus_client::volumes::warning::Warned;
+use torus_metadata::Volume;
 
 use crate::ctl::arguments::VolumeSettings;
 
@@ -30,12 +29,12 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         (given.time.start(cluster).await?, plan(cluster, settings, &volumes).await?);
     let changes: Vec<_> =
         settings.settings.all().into_iter().chain(settings.replication.0.clone()).collect();
-    let (known, is_batch) = (read_for_notes(cluster, &changes).await?, volumes.len() > 1);
-    let job = async |volume: &Volume| {
-        let (before, volume) = (volume, change_settings(cluster, volume, changes.clone()).await);
-        let volume = volume.map_err(|it| {
-            if is_batch { it.context(format!("volume {}", before.name)) } else { it }
-        })?;
+    let change = SettingsChange::prepare(cluster, changes.clone()).await?;
+    let job = async |before: &Volume| {
+        let Warned { value: volume, mut warnings } =
+            change.apply(cluster, before).await.map_err(|it| {
+                if volumes.len() > 1 { it.context(format!("volume {}", before.name)) } else { it }
+            })?;
         let has_changed = settings::differ(before, &volume)
             || schedules
                 .iter()
@@ -49,17 +48,14 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
                 text += &format!(" {name}: {}.", cell(value, "none"));
             }
         }
-        if let Some((metadata, _)) = known.as_ref().filter(|_| settings.replication.0.is_some()) {
-            text += &format!(" Replication: {}.", volume.copies(&metadata.ring));
+        if let Some(ring) = change.ring().filter(|_| settings.replication.0.is_some()) {
+            text += &format!(" Replication: {}.", volume.copies(ring));
         }
         for (what, groups, new) in &schedules {
-            let start = groups.set(cluster, volume.id, new, start.as_ref()).await?;
-            text += &format!(" {what}: {}.", schedule_text(new, start.as_ref(), groups, &volume));
-        }
-        if let Some((metadata, statuses)) = &known {
-            let notes = notes::after_change(before, &volume, metadata, statuses).into_iter();
-            let notes = notes.chain(notes::compression_delay(&volume, &metadata.volumes));
-            text.extend(notes.map(|note| format!("\n{note}")));
+            let set = set_schedule(cluster, groups, volume.id, new, start.as_ref()).await?;
+            let schedule = schedule_text(new, set.value.as_ref(), groups, &volume);
+            text += &format!(" {what}: {schedule}.");
+            warnings.extend(set.warnings);
         }
         let recorded = |new: &NewSchedule| match new {
             NewSchedule::Default => Some("default".to_owned()),
@@ -71,7 +67,8 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
             text + "\n",
             VolumeResult::Changed { name: &volume.name, settings, schedules },
         )
-        .with_changed(has_changed))
+        .with_changed(has_changed)
+        .with_warnings(warnings))
     };
     batch.each("change", names, &volumes, job).await
 }
@@ -112,25 +109,9 @@ fn schedule_text(
         NewSchedule::Off => "off; those that exist stay".to_owned(),
         NewSchedule::Default => "the default, if one applies".to_owned(),
     };
-    let (with, without) = groups.others(volume.id);
-    for (how, others) in [("together", with), ("no longer together", without)] {
-        if new.own().is_some() && !others.is_empty() {
-            text += &format!(", {how} with {}", others.join(", "));
-        }
+    let (with, _) = groups.others(volume.id);
+    if new.own().is_some() && !with.is_empty() {
+        text += &format!(", together with {}", with.join(", "));
     }
     text
-}
-
-/// The cluster, unless only limits and labels change: those have no consequences to point out.
-async fn read_for_notes(
-    cluster: &Cluster,
-    changes: &[VolumeSetting],
-) -> Result<Option<(Metadata, Statuses)>, Failure> {
-    use VolumeSetting::{BurstMs, BytesPerSecond, Iops, Label};
-    if changes.iter().all(|it| matches!(it, Iops(_) | BytesPerSecond(_) | BurstMs(_) | Label(..))) {
-        return Ok(None);
-    }
-    let metadata = Metadata::read(cluster).await?;
-    let statuses = statuses(&metadata).await;
-    Ok(Some((metadata, statuses)))
 }
