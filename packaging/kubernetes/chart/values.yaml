@@ -19,7 +19,7 @@ storageClass:
   name: torus
   isDefault: false
   reclaimPolicy: Delete
-  # Also: replication, iops, bandwidth, burst, compress, class, coldClass, coldCode, coldAfter, snapshots, backups, backupStore, at, encrypted
+  # Also: snapshots, backups, backupStore, at, encrypted, and the settings in docs/reference/settings.md, like replication and iops
   parameters:
     csi.storage.k8s.io/fstype: ext4
 
