@@ -23,7 +23,9 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use torus_dial::{Caller, Dial, Identity, PeekedStream, Protocol, Socket};
+use torus_dial::{
+    Caller, Dial, Identity, PeekedStream, Protocol, Socket, plain_halves, server_halves,
+};
 
 use self::newcomers::{Newcomer, Newcomers};
 use crate::access::Access;
@@ -223,8 +225,7 @@ impl Port {
         let Some(access) = &self.access else {
             drop(newcomer);
             if protocol == Protocol::Data {
-                let (reader, writer) = stream.into_split();
-                storage.serve(reader, writer, None).await;
+                storage.serve(plain_halves(stream), None).await;
             } else {
                 let caller = Some(Caller { user: None, address });
                 self.pass_on(Box::new(stream), protocol, caller, place).await;
@@ -247,8 +248,9 @@ impl Port {
         };
         match protocol {
             Protocol::Data => {
-                let (reader, writer) = stream.into_inner();
-                storage.serve(reader, writer, user.map(|user| access.users.connected(user))).await;
+                storage
+                    .serve(server_halves(stream), user.map(|user| access.users.connected(user)))
+                    .await;
             }
             Protocol::Member if user.is_some() => {
                 return Err(io::Error::other("the client is not a peer, but uses their protocol"));

@@ -3,7 +3,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
@@ -12,6 +11,7 @@ use torus_blockstore::{
     BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
 };
 use torus_client::Failure;
+use torus_dial::Halves;
 use torus_distributor::{
     Identity, PeerServer, PeerSession, Peers, Purpose, Rebalancer, Request, Response, Stall,
     Status, StoreWork, TcpPeers, refuse,
@@ -176,15 +176,10 @@ impl Storage {
     }
 
     /// Serves a connection of the data protocol until it closes. `user`: `None` for a daemon.
-    pub(crate) async fn serve(
-        &self,
-        reader: impl AsyncRead + Send + Unpin,
-        writer: impl AsyncWrite + Send + Unpin + 'static,
-        user: Option<ConnectedUser>,
-    ) {
+    pub(crate) async fn serve(&self, halves: Halves, user: Option<ConnectedUser>) {
         let served = match self.open.get() {
-            Some(Ok(open)) => open.server.serve(reader, writer, user).await,
-            Some(Err(unopened)) => refuse(unopened.identity, reader, writer).await,
+            Some(Ok(open)) => open.server.serve_halves(halves, user).await,
+            Some(Err(unopened)) => refuse(unopened.identity, halves.0, halves.1).await,
             None => {
                 return tracing::debug!("rejected a data connection: the store is not open yet");
             }

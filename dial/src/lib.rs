@@ -31,7 +31,7 @@ pub use names::{is_own_address, is_own_socket};
 pub use peeked::{MEMBER, PeekedStream};
 pub use security::{
     Halves, Security, ask_for_credentials, authority_at, connect_for_data, has_several_clusters,
-    is_plain, newest_authority_at, secure_process,
+    is_plain, newest_authority_at, plain_halves, secure_process, server_halves,
 };
 pub use tls::{Protocol, TlsClient, TlsReader, TlsServer, TlsStream, TlsWriter, peer_tls};
 pub use web::WebTls;

@@ -8,9 +8,11 @@ use std::io;
 use futures::FutureExt;
 use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use uuid::Uuid;
 
 use crate::identity::{ANY_PEER, peer_name};
+use crate::tls::ServerStream;
 use crate::{CONNECT_TIMEOUT, Connecting, Protocol, Socket, TlsClient, tcp};
 
 /// How connections to daemons are secured.
@@ -119,6 +121,18 @@ pub async fn ask_for_credentials(
 /// The two directions of a connection.
 pub type Halves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
+/// Splits a connection without TLS.
+pub fn plain_halves(stream: TcpStream) -> Halves {
+    let (reader, writer) = stream.into_split();
+    (Box::new(reader), Box::new(writer))
+}
+
+/// Splits a connection that a daemon has accepted. Encryption is generic code, which is compiled where it is boxed.
+pub fn server_halves(stream: ServerStream) -> Halves {
+    let (reader, writer) = stream.into_inner();
+    (Box::new(reader), Box::new(writer))
+}
+
 /// Connects to the peer with this ID for the data protocol.
 ///
 /// # Errors
@@ -126,10 +140,7 @@ pub type Halves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send 
 pub async fn connect_for_data(address: &str, peer: Uuid) -> io::Result<Halves> {
     let stream = tcp(address.to_owned()).await?;
     Ok(match security()? {
-        None => {
-            let (reader, writer) = stream.into_split();
-            (Box::new(reader), Box::new(writer))
-        }
+        None => plain_halves(stream),
         Some(client) => {
             let stream = client.connect(stream, peer_name(peer), Protocol::Data).await?;
             let (reader, writer) = stream.into_inner();

@@ -16,6 +16,7 @@ mod tests;
 use std::sync::Arc;
 
 pub use connection::{ServeError, refuse};
+use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use torus_base::OnPanic;
 use torus_blockstore::{Append, BlockStore, FenceTable, LARGE_TRANSFER, PeerId};
+use torus_dial::Halves;
 use torus_metadata::{ConnectedUser, Stopwatch};
 use uuid::Uuid;
 
@@ -114,6 +116,15 @@ impl PeerServer {
         user: Option<ConnectedUser>,
     ) -> Result<(), ServeError> {
         connection::serve(self, reader, writer, user).await
+    }
+
+    /// Like [`serve`](Self::serve), which is compiled in the crate of its caller. This is compiled here, fully optimised.
+    pub fn serve_halves(
+        &self,
+        (reader, writer): Halves,
+        user: Option<ConnectedUser>,
+    ) -> BoxFuture<'_, Result<(), ServeError>> {
+        Box::pin(self.serve(reader, writer, user))
     }
 
     /// Executes a request of this process. Appends, and requests without disk I/O, are executed

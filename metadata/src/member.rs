@@ -41,6 +41,7 @@ use std::time::Duration;
 
 pub use divergence::Diverged;
 use futures::Stream;
+use futures::future::BoxFuture;
 pub use observer::Observer;
 #[cfg(feature = "raft")]
 pub use recovery::{OfflineMember, RecoverError};
@@ -184,7 +185,15 @@ impl Member {
     }
 
     /// As [`start`](Self::start), with other settings.
-    pub async fn start_with(options: MemberOptions, tuning: Tuning) -> Result<Self, StartError> {
+    pub fn start_with(
+        options: MemberOptions,
+        tuning: Tuning,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        // An `async fn` would be compiled in the crate of each caller, and all of Raft with it.
+        Box::pin(Self::open(options, tuning))
+    }
+
+    async fn open(options: MemberOptions, tuning: Tuning) -> Result<Self, StartError> {
         let failed = |source| StartError::Raft { dir: options.dir.clone(), source };
         let found = RaftNode::peek(&*tuning.storage, &options.dir).map_err(failed)?;
         let (requests, receiver) = mpsc::channel(16);
