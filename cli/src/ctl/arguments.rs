@@ -24,7 +24,7 @@ use clap_complete::Shell;
 pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
-pub(crate) use monitoring::{EventsArguments, IostatArguments, LabelFilter, VolumeSettings};
+pub(crate) use monitoring::{EventsArguments, IostatArguments, VolumeSettings};
 pub(crate) use notify::NotifyCommand;
 pub(crate) use peers::{MemberCommand, PeerCommand};
 pub(crate) use tokens::TokenCommand;
@@ -39,6 +39,8 @@ pub(crate) use users::{AuditArguments, AuthorityCommand, CredentialsCommand};
 pub(crate) use volumes::{
     CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand, VolumeFilter, VolumeOrder,
 };
+
+use super::batch::LabelFilter;
 
 /// Manage a Torus cluster.
 #[derive(Debug, Parser)]

@@ -8,7 +8,6 @@ use torus_client::volumes::selection::{self, is_pattern};
 use torus_client::{Code, Failure};
 use torus_metadata::{Snapshot, Volume};
 
-use super::arguments::LabelFilter;
 use crate::report::Report;
 
 /// The options of commands that take patterns.
@@ -19,6 +18,19 @@ pub(crate) struct Batch {
     /// Only list what the names select, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LabelFilter {
+    /// Only volumes with this label. With several, a volume needs all.
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    pub(crate) label: Vec<String>,
+}
+
+impl LabelFilter {
+    pub(crate) fn matches(&self, volume: &Volume) -> bool {
+        self.label.iter().all(|label| volume.has_label(label))
+    }
 }
 
 /// A volume or a snapshot.

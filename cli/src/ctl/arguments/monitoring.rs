@@ -6,10 +6,9 @@ use clap::{ArgGroup, Args};
 use torus_client::clock::duration;
 use torus_client::status::problems::Severity;
 use torus_client::volumes::settings::{Replication, Settings};
-use torus_metadata::Volume;
 
 use super::backups::{Destination, Schedules};
-use crate::ctl::batch::Batch;
+use crate::ctl::batch::{Batch, LabelFilter};
 
 /// The options of `volume set`, of which it needs at least one.
 fn changes() -> ArgGroup {
@@ -47,13 +46,6 @@ impl VolumeSettings {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct LabelFilter {
-    /// Only volumes with this label. With several, a volume needs all.
-    #[arg(long, value_name = "KEY[=VALUE]")]
-    pub(crate) label: Vec<String>,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct IostatArguments {
     /// A name, or a pattern like 'db-*' [default: those in use]
     pub(crate) volume: Option<String>,
@@ -80,10 +72,4 @@ pub(crate) struct EventsArguments {
     /// Print one line for each event, and wait for more
     #[arg(short, long)]
     pub(crate) follow: bool,
-}
-
-impl LabelFilter {
-    pub(crate) fn matches(&self, volume: &Volume) -> bool {
-        self.label.iter().all(|label| volume.has_label(label))
-    }
 }

@@ -14,8 +14,8 @@ use torus_client::volumes::layers::Layers;
 use torus_client::volumes::settings::{Replication, Settings};
 
 use super::backups::Schedules;
-use super::monitoring::{LabelFilter, VolumeSettings};
-use crate::ctl::batch::Batch;
+use super::monitoring::VolumeSettings;
+use crate::ctl::batch::{Batch, LabelFilter};
 use crate::ctl::repeat::{IfExists, IfNotExists};
 
 const VOLUME_EXAMPLES: &str = "\

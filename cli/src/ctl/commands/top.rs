@@ -17,7 +17,7 @@ use torus_client::status::overview::Overview;
 use torus_host::interrupt;
 
 use self::screen::{Content, Screen};
-use crate::ctl::arguments::LabelFilter;
+use crate::ctl::batch::LabelFilter;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

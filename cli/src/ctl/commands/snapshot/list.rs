@@ -14,7 +14,8 @@ use torus_client::{Failure, records};
 use torus_host::output;
 use torus_metadata::{Snapshot, Volume};
 
-use crate::ctl::arguments::{LabelFilter, SnapshotOrder};
+use crate::ctl::arguments::SnapshotOrder;
+use crate::ctl::batch::LabelFilter;
 use crate::report::{Report, cell, table};
 
 struct Row<'a> {
