@@ -27,7 +27,7 @@ and prints lines with only `compacted` or `interrupted`. Each of the `lost_block
 In the tables, `a.b` is the field `b` of the object `a`, `a[]` is an element of the array `a`, and `a.*` is any field of
 `a`. An *optional* field is left out in some answers. Sizes are in bytes, and names that end in `_ms` are durations in
 milliseconds, or points in time in milliseconds since 1970. Some commands add `warnings`, a list of strings, when there
-is something to warn about.
+is something to warn about. Changes of volumes then also add [`warning_details`](warnings.md).
 
 Some commands take several names or a pattern, and describe one volume or snapshot. They print the object that is shown
 here if they get one plain name, and otherwise a list of such objects in [`results`](#several-names).

@@ -21,6 +21,7 @@ fn volumes(answers: &Answers) {
          volume create secret 8MiB --encrypt --key-file $DIR/key
          volume set-key secret --key-file $DIR/key --new-key-file $DIR/key
          volume set disk --iops 1000 --bandwidth 100MiB --burst 10s --label team=web
+         volume set disk --cold-after 1h
          volume resize disk 8MiB
          snapshot create disk@one
          snapshot create disk@two
