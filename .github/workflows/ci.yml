@@ -7,7 +7,7 @@ on:
     branches: [main]
     tags: ['v*']
   pull_request:
-  # Only for the advisories, which appear without any change on our side.
+  # For the release check with new seeds, and for the advisories, which appear without any change on our side.
   schedule:
     - cron: '23 5 * * 1'
 
@@ -42,6 +42,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # The upgrade test builds the last release.
+          fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
           go-version: stable
@@ -50,10 +52,56 @@ jobs:
         with:
           init-shell: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      # As root, because the tests mount file systems and create networks.
+      # As root, because the tests mount file systems and create networks. Not strict on arm64, which has no User-Mode Linux.
       - run: >-
           sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin"
-          CARGO_TARGET_DIR=/var/tmp/torus-target TORUS_CI_STRICT=1 .ci/run
+          CARGO_TARGET_DIR=/var/tmp/torus-target TORUS_CI_STRICT=${{ runner.arch == 'X64' && '1' || '' }} .ci/run
+
+  # Each target of the release check gets a machine, because together they take longer than a job may. A tag needs only the upgrade.
+  targets:
+    if: github.event_name == 'schedule' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      list: ${{ steps.list.outputs.list }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          targets=$(awk '$1 == "release" { print $3 }' .ci/tiers.txt)
+          [ "$GITHUB_REF_TYPE" != tag ] || targets=test-upgrade
+          echo "list=$(jq -Rnc '[inputs]' <<<"$targets")" >>"$GITHUB_OUTPUT"
+
+  release-check:
+    needs: targets
+    strategy:
+      fail-fast: false
+      matrix:
+        target: ${{ fromJSON(needs.targets.outputs.list) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 200
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      # Some tests install a Debian system.
+      - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
+      - run: >-
+          sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin"
+          CARGO_TARGET_DIR=/var/tmp/torus-target make release-check ONLY=${{ matrix.target }}
+      - if: failure()
+        run: cat /var/tmp/torus-target/tiers/release/*.log
 
   advisories:
     runs-on: ubuntu-24.04
@@ -116,7 +164,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [test, advisories, package]
+    needs: [test, release-check, advisories, package]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
