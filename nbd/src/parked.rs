@@ -24,7 +24,7 @@ impl Parked {
 
 /// The result of the handshake, and where the transmission has stopped.
 #[derive(Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct State {
+pub(crate) struct ParkedState {
     #[n(0)]
     pub(crate) name: String,
     #[n(1)]
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let state = State {
+        let state = ParkedState {
             name: "a".to_owned(),
             headers: Headers::Extended,
             contexts: vec!["b".to_owned()],
@@ -64,6 +64,6 @@ mod tests {
         };
         let bytes = b"\x85\x61a\x02\x81\x61b\x41\x07\x82\x41\x08\x41\x09";
         assert_eq!(minicbor::to_vec(&state).unwrap(), bytes);
-        assert_eq!(minicbor::decode::<State>(bytes).unwrap(), state);
+        assert_eq!(minicbor::decode::<ParkedState>(bytes).unwrap(), state);
     }
 }

@@ -22,7 +22,7 @@ use crate::check::ConnectionParams;
 use crate::handshake::{Encryption, Handshake};
 use crate::listener::{Connection, Listener};
 use crate::negotiate::{Negotiated, Next, negotiate};
-use crate::parked::{Backlog, Parked, State};
+use crate::parked::{Backlog, Parked, ParkedState};
 use crate::places::{Permit, Places};
 use crate::reservation::Budget;
 use crate::roaming::{Helpers, Movable, Roaming, Socket};
@@ -280,7 +280,7 @@ struct ConnectionContext {
 
 impl ConnectionContext {
     /// `state` is that of a parked connection.
-    fn spawn(self, connection: Connection, state: Option<State>, tasks: &mut JoinSet<()>) {
+    fn spawn(self, connection: Connection, state: Option<ParkedState>, tasks: &mut JoinSet<()>) {
         match connection {
             Connection::Tcp(stream, peer) => {
                 tasks.spawn(self.roam(stream, state, debug_span!("nbd", %peer)))
@@ -289,7 +289,7 @@ impl ConnectionContext {
         };
     }
 
-    async fn roam(self, stream: impl Socket, state: Option<State>, span: Span) {
+    async fn roam(self, stream: impl Socket, state: Option<ParkedState>, span: Span) {
         let (stream, roaming) = (Movable::new(stream, &self.roaming), Arc::clone(&self.roaming));
         match state {
             Some(state) => roaming.run(self.resume(stream, state).instrument(span)).await,
@@ -385,7 +385,13 @@ impl ConnectionContext {
             && let Some(token) = export.park()
         {
             let ConnectionParams { headers, contexts, .. } = params;
-            self.park(&State { name, headers, contexts, token, backlog: std::mem::take(backlog) });
+            self.park(&ParkedState {
+                name,
+                headers,
+                contexts,
+                token,
+                backlog: std::mem::take(backlog),
+            });
         }
         close(stream, export.as_ref(), &end).await;
     }

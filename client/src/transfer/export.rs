@@ -53,7 +53,7 @@ pub async fn run(
     arguments: &Export,
     observer: &dyn Observer,
 ) -> Result<(u64, Tally), Failure> {
-    let mut plan = Plan::check(arguments).map_err(Failure::usage)?;
+    let mut plan = Selection::check(arguments).map_err(Failure::usage)?;
     let stop = observer.stop()?;
     // Checked before anything is opened.
     let place = OutputPath::check(&arguments.file, arguments.force)?;
@@ -87,14 +87,14 @@ pub async fn run(
 
 /// What to export.
 #[derive(Debug, PartialEq, Eq)]
-struct Plan {
+struct Selection {
     source: Source,
     format: Format,
     /// The snapshot that the source is compared with.
     since: Option<SnapshotName>,
 }
 
-impl Plan {
+impl Selection {
     fn check(arguments: &Export) -> Result<Self, String> {
         let source = arguments.source.clone();
         let Some(since) = &arguments.since else {
@@ -194,7 +194,7 @@ async fn lost(volume: &Volume) -> torus_volume::Error {
 async fn write(
     to: &Volume,
     from: Option<&Volume>,
-    plan: &Plan,
+    plan: &Selection,
     mut header: Header,
     place: OutputPath,
     observer: &dyn Observer,

@@ -13,7 +13,7 @@ use tracing::{error, warn};
 use super::ConnectionContext;
 use crate::check::ConnectionParams;
 use crate::listener::Connection;
-use crate::parked::{Parked, State};
+use crate::parked::{Parked, ParkedState};
 use crate::siblings::is_closed;
 use crate::{Export, OpenError};
 
@@ -21,7 +21,7 @@ use crate::{Export, OpenError};
 const RETRY: Duration = Duration::from_secs(1);
 
 /// `None` if the connection cannot be resumed.
-pub(super) fn unpack(parked: Parked) -> Option<(Connection, State)> {
+pub(super) fn unpack(parked: Parked) -> Option<(Connection, ParkedState)> {
     let unpacked = minicbor::decode(&parked.state)
         .map_err(io::Error::other)
         .and_then(|state| Ok((Connection::adopt(parked.socket)?, state)));
@@ -30,7 +30,7 @@ pub(super) fn unpack(parked: Parked) -> Option<(Connection, State)> {
 
 impl ConnectionContext {
     /// Passes the connection on. It must not be used afterwards.
-    pub(super) fn park(&self, state: &State) {
+    pub(super) fn park(&self, state: &ParkedState) {
         let (Some(parking), Some(socket)) = (&self.options.parking, self.socket) else { return };
         // SAFETY: the socket is open until the connection has ended.
         let socket = unsafe { BorrowedFd::borrow_raw(socket) };
@@ -43,7 +43,7 @@ impl ConnectionContext {
         }
     }
 
-    pub(super) async fn resume<S>(self, stream: S, state: State)
+    pub(super) async fn resume<S>(self, stream: S, state: ParkedState)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send,
     {
@@ -55,8 +55,8 @@ impl ConnectionContext {
     }
 
     /// The client cannot be told to try again, so its requests wait. A shutdown parks the connection again.
-    async fn reopen(&self, state: &State) -> Option<Arc<dyn Export>> {
-        let State { name, contexts, token, .. } = state;
+    async fn reopen(&self, state: &ParkedState) -> Option<Arc<dyn Export>> {
+        let ParkedState { name, contexts, token, .. } = state;
         while !self.shutdown.is_cancelled() {
             // The requests of a client that has ended may be older than what others have written since.
             if self.socket.is_some_and(is_closed) {

@@ -16,7 +16,7 @@ fn arguments(source: &str, format: Option<Format>, since: Option<&str>) -> Expor
 
 #[track_caller]
 fn check(source: &str, format: Option<Format>, since: Option<&str>, expected: Expect) {
-    let plan = Plan::check(&arguments(source, format, since));
+    let plan = Selection::check(&arguments(source, format, since));
     expected.assert_eq(&plan.map_or_else(|error| error, |plan| format!("{plan:?}")));
 }
 
@@ -26,14 +26,14 @@ fn an_export_is_an_image_unless_a_stream_is_asked_for() {
         "disk",
         None,
         None,
-        expect![[r#"Plan { source: Volume("disk"), format: Raw, since: None }"#]],
+        expect![[r#"Selection { source: Volume("disk"), format: Raw, since: None }"#]],
     );
     check(
         "disk@mon",
         None,
         None,
         expect![[
-            r#"Plan { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), format: Raw, since: None }"#
+            r#"Selection { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), format: Raw, since: None }"#
         ]],
     );
     check(
@@ -41,7 +41,7 @@ fn an_export_is_an_image_unless_a_stream_is_asked_for() {
         Some(Format::Stream),
         None,
         expect![[
-            r#"Plan { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), format: Stream, since: None }"#
+            r#"Selection { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), format: Stream, since: None }"#
         ]],
     );
 }
@@ -53,7 +53,7 @@ fn changes_are_a_stream_between_snapshots() {
         None,
         Some("mon"),
         expect![[
-            r#"Plan { source: Snapshot(SnapshotName { volume: "disk", snapshot: "tue" }), format: Stream, since: Some(SnapshotName { volume: "disk", snapshot: "mon" }) }"#
+            r#"Selection { source: Snapshot(SnapshotName { volume: "disk", snapshot: "tue" }), format: Stream, since: Some(SnapshotName { volume: "disk", snapshot: "mon" }) }"#
         ]],
     );
     check(
@@ -61,7 +61,7 @@ fn changes_are_a_stream_between_snapshots() {
         Some(Format::Stream),
         Some("disk@mon"),
         expect![[
-            r#"Plan { source: Snapshot(SnapshotName { volume: "disk", snapshot: "tue" }), format: Stream, since: Some(SnapshotName { volume: "disk", snapshot: "mon" }) }"#
+            r#"Selection { source: Snapshot(SnapshotName { volume: "disk", snapshot: "tue" }), format: Stream, since: Some(SnapshotName { volume: "disk", snapshot: "mon" }) }"#
         ]],
     );
     check(
