@@ -35,6 +35,7 @@ check-%: .ci/%
 	@tests/setup $(CHECK_SETUP)
 	@$<
 
+check-selftest: CHECK_SETUP = git
 check-fuzz: CHECK_SETUP = build
 check-notices: CHECK_SETUP = package
 
@@ -118,7 +119,7 @@ RELEASE_BEFORE = $(word 2,$(shell packaging/released))
 BUILD_OLD = old=$(or $(OLD),$$(bench/binaries-of --for-tests $(1)))
 
 test-upgrade: build
-	@tests/setup test
+	@tests/setup test git
 	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/scripts/upgrade "$$old" $(if $(SHORT),--short)
 ifeq ($(SHORT)$(OLD),)
 	@$(call BUILD_OLD,$(RELEASE_BEFORE)) && tests/scripts/upgrade "$$old"

@@ -3,6 +3,8 @@
 
 . .ci/tools.bash
 exec </dev/null
+# Only tiers.txt may shorten a target.
+unset MAKEFLAGS SHORT SEED SUITES RUNS
 results=$CARGO_TARGET_DIR/tiers/${tier:?}
 mkdir -p "$results"
 

@@ -9,11 +9,12 @@ cannot_run() { # REASON
   exit 77
 }
 
-# Whether PROGRAM is on the PATH. With micromamba, it first installs that version from conda-forge in the target folder.
+# Whether PROGRAM is on the PATH. With micromamba, it first installs that version from conda-forge in the target folder,
+# and ends the script if that fails.
 have() { # PROGRAM PACKAGE=VERSION
   local prefix=$CARGO_TARGET_DIR/tools/${2/=/-}
   if [ ! -x "$prefix/bin/$1" ] && command -v micromamba >/dev/null; then
-    micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$2" >&2
+    micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$2" >&2 || exit
   fi
   PATH=$prefix/bin:$PATH
   command -v "$1" >/dev/null

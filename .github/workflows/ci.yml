@@ -26,7 +26,6 @@ env:
   # Pinned, because each new version of clippy has new warnings, and warnings are errors.
   RUSTUP_TOOLCHAIN: 1.95.0
   # A runner is only guaranteed 14 GB of disk. The packaged programs are stripped anyway.
-  CARGO_INCREMENTAL: 0
   CARGO_PROFILE_RELEASE_DEBUG: 'false'
 
 jobs:
