@@ -341,7 +341,11 @@ mod tests {
         let (calls, mut called) = mpsc::channel(64);
         let places = Arc::new(Semaphore::new(CONTROL_CLIENTS));
         let port = Arc::new(Port {
-            storage: Arc::new(Storage::new(true, Arc::new(torus_metadata::TempService::new()))),
+            storage: Arc::new(Storage::new(
+                true,
+                Arc::new(torus_metadata::TempService::new()),
+                &Default::default(),
+            )),
             access: None,
             calls_runtime: Handle::current(),
             members,
