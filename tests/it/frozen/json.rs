@@ -21,8 +21,10 @@ With `--json`, a [command](commands.md) prints one JSON value. Later versions ma
 change its meaning. A command that fails prints an [object with a `code`](errors.md) to standard error. An export to
 standard output prints its result there too.
 
-Some fields appear too rarely for the tables below. `watch` adds `volume.changed`, the names of the fields that have changed,
-and prints lines with only `compacted` or `interrupted`. Each of the `lost_blocks` of `scrub` has `volume`, `block` and `offset`.
+Some fields appear too rarely for the tables below. `watch` adds `volume.changed`, \
+the names of the fields that have changed,
+and prints lines with only `compacted` or `interrupted`. \
+Each of the `lost_blocks` of `scrub` has `volume`, `block` and `offset`.
 
 In the tables, `a.b` is the field `b` of the object `a`, `a[]` is an element of the array `a`, and `a.*` is any field of
 `a`. An *optional* field is left out in some answers. Sizes are in bytes, and names that end in `_ms` are durations in

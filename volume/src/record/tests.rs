@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use torus_blockstore::{BlockKind, INodeIndex, VolumeId};
 
 use super::*;
+use crate::position::Position;
 
 fn block() -> BlockRef {
     BlockRef {

@@ -25,7 +25,8 @@ Examples:
   torusctl backup restore db@2026-12-20 --as db-restored";
 
 const OFFLINE_EXAMPLES: &str = "\
-These take the address and the keys of the store, as 'torusctl backup store add' does. A directory can be given by its path.
+These take the address and the keys of the store, as 'torusctl backup store add' does. \
+A directory can be given by its path.
 
 Examples:
   torusctl backup offline list s3://bucket/offsite --s3-keys keys --passphrase-file passphrase

@@ -96,8 +96,9 @@ mod tests {
             rebuild_rate: Some(50 << 20),
             rebuild_rate_min: None,
         };
+        let defaults = VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() };
         expect![[r#"{"class":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
-            .assert_eq(&report(off, &VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() }).json.to_string());
+            .assert_eq(&report(off, &defaults).json.to_string());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Jobs that fail, and backups and mirrors that are late.
 
-use torus_backup::{Origin, Role, Row, Work};
+use torus_backup::{Mirror, Origin, Role, Row, Work};
 
 use super::{Problem, ProblemCode};
 use crate::clock::span;
@@ -63,33 +63,38 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         }));
     }
     for Row { key: name, value: mirror, .. } in &backups.mirrors {
-        let problem = match (&mirror.role, &mirror.common) {
-            (Role::Superseded, _) => Some(ProblemCode::MirrorSuperseded.problem(format!(
-                "the other side of mirror {name} was promoted by force: 'torusctl mirror demote \
-                 {name} --discard' follows it and drops the newer writes of this side, 'torusctl \
-                 mirror remove {name}' keeps them"
-            ))),
-            (Role::Standby, None) => Some(ProblemCode::MirrorStarting.problem(format!(
-                "mirror {name} has no complete copy yet; 'torusctl backup status' shows its \
-                 progress"
-            ))),
-            (_, None) => Some(ProblemCode::MirrorStarting.problem(format!(
-                "mirror {name} has no complete copy yet; run 'torusctl mirror follow {name}' on \
-                 the second cluster if you have not yet"
-            ))),
-            (_, Some(point)) => (backups.age_ms(point.at_ms).saturating_sub(MIRROR_SLACK_MS) / 2
-                > mirror.every_ms)
-                .then(|| {
-                    let age = span(backups.age_ms(point.at_ms));
-                    ProblemCode::MirrorBehind.problem(format!(
-                        "the copy of mirror {name} is {age} old: see 'torusctl mirror list' on \
-                         both clusters"
-                    ))
-                }),
-        };
-        problems.extend(problem.map(|it| it.about(name)));
+        problems.extend(of_mirror(backups, name, mirror).map(|it| it.about(name)));
     }
     problems
+}
+
+fn of_mirror(backups: &BackupStatus, name: &str, mirror: &Mirror) -> Option<Problem> {
+    match (&mirror.role, &mirror.common) {
+        (Role::Superseded, _) => Some(ProblemCode::MirrorSuperseded.problem(format!(
+            "the other side of mirror {name} was promoted by force: 'torusctl mirror demote \
+                 {name} --discard' follows it and drops the newer writes of this side, 'torusctl \
+                 mirror remove {name}' keeps them"
+        ))),
+        (Role::Standby, None) => Some(ProblemCode::MirrorStarting.problem(format!(
+            "mirror {name} has no complete copy yet; 'torusctl backup status' shows its \
+                 progress"
+        ))),
+        (_, None) => Some(ProblemCode::MirrorStarting.problem(format!(
+            "mirror {name} has no complete copy yet; run 'torusctl mirror follow {name}' on \
+                 the second cluster if you have not yet"
+        ))),
+        (_, Some(point)) => {
+            let age_ms = backups.age_ms(point.at_ms);
+            let is_behind = age_ms.saturating_sub(MIRROR_SLACK_MS) / 2 > mirror.every_ms;
+            is_behind.then(|| {
+                ProblemCode::MirrorBehind.problem(format!(
+                    "the copy of mirror {name} is {} old: see 'torusctl mirror list' on both \
+                     clusters",
+                    span(age_ms)
+                ))
+            })
+        }
+    }
 }
 
 fn unlocked(backups: &BackupStatus) -> Option<Problem> {

@@ -51,7 +51,9 @@ pub async fn run(
         None => {}
         Some(Kind::Disk(format)) => {
             return Err(Failure::failed(format!(
-                "this is a {} image; import it as a file, or, unless it has only the changes to a parent, serve it with 'qemu-nbd --read-only --persistent -f {} IMAGE' and import that",
+                "this is a {} image; import it as a file, or, unless it has only the changes to a \
+                 parent, serve it with 'qemu-nbd --read-only --persistent -f {} IMAGE' and import \
+                 that",
                 format.name, format.driver
             )));
         }
