@@ -158,7 +158,7 @@ proptest! {
                 level: FeatureLevel(2),
                 revision,
                 healing: Healing::default(),
-                defaults: crate::model::VolumeDefaults { is_compressed: true, classes: values::classes() },
+                defaults: values::defaults(),
             },
             Answer::Volumes { trash: Vec::new(), volumes, last_volume_id, lost: vec![4..=9, 12..=12], revision },
             Answer::Volume { volume: Some(volume), revision },

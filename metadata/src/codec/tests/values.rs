@@ -123,6 +123,10 @@ fn parents() -> impl Strategy<Value = Parent> {
     })
 }
 
+pub(super) fn defaults() -> crate::model::VolumeDefaults {
+    crate::model::VolumeDefaults { is_compressed: true, classes: classes() }
+}
+
 pub(super) fn classes() -> Classes {
     Classes {
         class: "ssd".parse().ok(),
@@ -410,10 +414,7 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::MarkComplete(volume),
             Command::LockAnyVolume { volume, session, writer: None, former: Some(epoch) },
             Command::PinAnySnapshot { volume, snapshot, session },
-            Command::SetVolumeDefaults(crate::model::VolumeDefaults {
-                is_compressed: true,
-                classes: classes(),
-            }),
+            Command::SetVolumeDefaults(defaults()),
             Command::Cool { elapsed_ms: size },
             Command::RaiseFormat { volume, epoch, format: crate::model::VolumeFormat::New },
             Command::BeginCompaction(volume),
