@@ -122,12 +122,9 @@ impl Agent {
 
     /// Names a series in messages.
     pub(crate) fn subject(&self, series: &Series) -> String {
-        let name = self.host.view().read().volume(series.volume, |volume| volume.name.clone());
-        format!(
-            "volume {} in store {}",
-            name.unwrap_or_else(|| series.volume.to_string()),
-            series.store
-        )
+        let Series { volume, store, .. } = series;
+        let name = self.host.view().read().volume(*volume, |volume| volume.name.clone());
+        format!("volume {} (ID {volume}) in store {store}", name.as_deref().unwrap_or("?"))
     }
 
     pub(crate) fn services(&self) -> Rc<Services> {

@@ -101,6 +101,9 @@ struct Runner<'a> {
 
 impl Agent {
     /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
+    #[deprecated(
+        note = "it no longer frees space; use `work_among` and `torus_upkeep::tend_volumes`"
+    )]
     pub fn work(self: Rc<Self>, local: Tables) -> LocalBoxFuture<'static, ()> {
         self.work_among(Workers::default(), local)
     }

@@ -54,7 +54,7 @@ impl Worker for Packer {
         }
         self.is_allowed = self.is_allowed || self.metadata.level().await? >= LEVEL;
         if !self.is_allowed {
-            return Err(Setback::postponed("some peers must be upgraded first"));
+            return Err(Setback::until_upgraded());
         }
         let keeper = Arc::clone(&self.keeper);
         let batches = keeper.store().short_blocks().div_ceil(BATCH);

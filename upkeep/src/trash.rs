@@ -30,6 +30,8 @@ pub(crate) struct Purger {
     /// The snapshots that were [kept for the trash](kept_for_trash) at the last run.
     kept: BTreeSet<(VolumeId, SnapshotId)>,
     swept_at: Instant,
+    /// Whether the last run has waited for that. Then another must follow.
+    awaits_sweep: bool,
 }
 
 impl Purger {
@@ -39,7 +41,15 @@ impl Purger {
         address: String,
         now_ms: fn() -> u64,
     ) -> Self {
-        Self { keeper, view, address, now_ms, kept: BTreeSet::new(), swept_at: Instant::now() }
+        Self {
+            keeper,
+            view,
+            address,
+            now_ms,
+            kept: BTreeSet::new(),
+            swept_at: Instant::now(),
+            awaits_sweep: false,
+        }
     }
 
     async fn purge(&self, Volume { id, name, .. }: Volume) -> Result<(), Setback> {
@@ -62,7 +72,7 @@ impl Worker for Purger {
     }
 
     async fn wait(&mut self) {
-        if self.kept.is_empty() {
+        if self.kept.is_empty() && !self.awaits_sweep {
             self.view.wait_for(|known| known.all.as_ref()?.trash().next().map(drop)).await;
         }
         sleep(INTERVAL).await;
@@ -78,12 +88,14 @@ impl Worker for Purger {
             self.swept_at = Instant::now() + SWEEP_TIME;
         }
         self.kept = kept;
-        let is_short = || needs_room(self.keeper.usage());
+        let keeper = &self.keeper;
+        let is_short = || needs_room(keeper.usage());
+        self.awaits_sweep = is_short() && Instant::now() < self.swept_at;
+        if self.awaits_sweep {
+            return Err(Setback::postponed("a sweep may still free space"));
+        }
         if !is_short() {
             return Ok(());
-        }
-        if Instant::now() < self.swept_at {
-            return Err(Setback::postponed("a sweep may still free space"));
         }
         let stored = stored_volumes(&**self.keeper.store());
         let next =

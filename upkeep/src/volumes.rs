@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, timeout};
-use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker};
+use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, chain};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_distributor::Keeper;
 use torus_metadata::{
-    Command, ContentVersion, FeatureLevel, Feed, Known, Queries, View, Volume, VolumeFormat,
+    Command, ContentVersion, FeatureLevel, Feed, Known, Queries, Refusal, View, Volume,
+    VolumeFormat,
 };
 use torus_volume::{
     Compactor, Error, Options, Services, Surveys, is_slow_to_count, recover_forwardings,
@@ -107,7 +108,12 @@ impl ChoreWorker {
         }
     }
 
-    async fn tend(&mut self, services: &Services, volume: &Volume) -> Result<(), Setback> {
+    async fn tend(
+        &mut self,
+        services: &Services,
+        volume: &Volume,
+        must_stop: &dyn Fn() -> bool,
+    ) -> Result<(), Setback> {
         let (shared, chore) = (&self.shared, self.chore);
         let (done, mut began) = (self.done.entry(volume.id).or_default(), Instant::now());
         match chore {
@@ -116,7 +122,8 @@ impl ChoreWorker {
             Chore::Compaction => {
                 // A panic must not leave them half changed.
                 let mut surveys = take(&mut done.surveys);
-                let compacted = shared.compact(services, volume, &mut surveys, &mut began).await;
+                let compacted =
+                    shared.compact(services, volume, &mut surveys, &mut began, must_stop).await;
                 done.surveys = surveys;
                 compacted?;
             }
@@ -146,7 +153,7 @@ impl Worker for ChoreWorker {
             shared.view.catch_up().await?;
         }
         let due = self.due(&shared.view.read(), run.is_requested());
-        let mut services = None;
+        let (mut services, must_stop) = (None, run.stop_signal());
         for id in due.ok_or_else(|| Setback::postponed("this peer does not count as present"))? {
             let volume = shared.view.read().volume(id, Volume::clone);
             let Some(volume) = volume.filter(|volume| self.applies(volume)) else { continue };
@@ -154,9 +161,10 @@ impl Worker for ChoreWorker {
             let is_urgent = self.chore == Chore::Sweep && has_lost_forwardings(&volume);
             let backoff = if is_urgent { INTERVAL.into() } else { RETRY };
             let work = async {
-                self.tend(services.get_or_insert_with(|| shared.services()), &volume).await
+                self.tend(services.get_or_insert_with(|| shared.services()), &volume, &must_stop)
+                    .await
             };
-            run.attempt(format!("volume {}", volume.name), backoff, work).await;
+            run.attempt(format!("volume {} (ID {id})", volume.name), backoff, work).await;
         }
         Ok(())
     }
@@ -216,13 +224,14 @@ impl Shared {
         volume: &Volume,
         surveys: &mut Surveys,
         began: &mut Instant,
+        must_stop: &dyn Fn() -> bool,
     ) -> Result<(), Setback> {
-        if let Some(id) = volume.compaction.running {
-            // Its peer has died, or no longer has this volume.
-            let end = Command::EndCompaction { volume: volume.id, id, forwarding: None };
-            services.meta.execute(end).await?;
-            return Ok(());
-        }
+        // The last attempt has failed, or its peer has died or no longer has this volume.
+        let ended = match volume.compaction.running {
+            Some(_) => abandon_compaction(services, volume.id).await?,
+            None => Some(volume.clone()),
+        };
+        let Some(volume) = ended.as_ref() else { return Ok(()) };
         if let Some(clone) = old_clone(&self.view.read(), volume) {
             tracing::info!(
                 volume = volume.name,
@@ -237,7 +246,7 @@ impl Shared {
         };
         let Some(mut compactor) = in_time(Box::pin(begin)).await? else { return Ok(()) };
         let syncs = || self.keeper.counters().syncs.count();
-        loop {
+        while !must_stop() {
             if let Some(it) = self.pacer.run(syncs, compactor.step()).await.map_err(setback)? {
                 tracing::info!(
                     volume = volume.name,
@@ -249,12 +258,29 @@ impl Shared {
                 return Ok(());
             }
         }
+        drop(compactor);
+        abandon_compaction(services, volume.id).await?;
+        Err(Setback::postponed("it was paused before the end"))
     }
+}
+
+/// Ends the compaction of a volume without a result, if it has one. Returns the volume as it is then.
+async fn abandon_compaction(
+    services: &Services,
+    volume: VolumeId,
+) -> Result<Option<Volume>, Setback> {
+    let read = async || {
+        services.meta.volume_by_id(volume).await.map(|found| found.map(|(_, volume)| volume))
+    };
+    if let Some(id) = read().await?.and_then(|volume| volume.compaction.running) {
+        services.meta.execute(Command::EndCompaction { volume, id, forwarding: None }).await?;
+    }
+    Ok(read().await?)
 }
 
 async fn count(services: &Services, volume: &Volume) -> Result<(), Setback> {
     if !can_record(services).await? {
-        return Err(Setback::postponed("some peers must be upgraded first"));
+        return Err(Setback::until_upgraded());
     }
     let usage = snapshot_usage(services, volume).await.map_err(Error::from)?;
     let (all, own) = (usage.all, usage.own.into_iter().collect());
@@ -267,10 +293,10 @@ async fn in_time<T>(work: LocalBoxFuture<'_, Result<T, Setback>>) -> Result<T, S
     timeout(TIMEOUT, work).await.map_err(late)?
 }
 
-/// A full cluster is a problem of its own.
+/// A full cluster is a problem of its own. A conflict means that the volume has changed, or that older clients use it.
 fn setback(error: Error) -> Setback {
     match error {
-        Error::NoSpace => Setback::postponed(error.to_string()),
+        Error::NoSpace | Error::Refused(Refusal::Conflict) => Setback::Postponed(chain(&error)),
         error => error.into(),
     }
 }

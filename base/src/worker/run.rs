@@ -33,6 +33,12 @@ impl<'a> Run<'a> {
         self.control.read(|state| state.must_stop)
     }
 
+    /// Asks [`must_stop`](Self::must_stop) from within an [attempt](Self::attempt).
+    pub fn stop_signal(&self) -> impl Fn() -> bool + use<'a> {
+        let control = self.control;
+        move || control.read(|state| state.must_stop)
+    }
+
     /// Does the work for one of several subjects, such as `volume db`. A setback or a panic holds up only that subject: it
     /// is skipped until its pause is over. So each run must offer all subjects that need work.
     pub async fn attempt<T>(

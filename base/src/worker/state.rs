@@ -30,6 +30,11 @@ impl Setback {
         Self::Postponed(why.into())
     }
 
+    /// The work needs a later version of some other process.
+    pub fn until_upgraded() -> Self {
+        Self::postponed("some peers must be upgraded first")
+    }
+
     pub(super) fn is_failure(&self) -> bool {
         !matches!(self, Self::Postponed(_))
     }
@@ -128,9 +133,11 @@ impl State {
         let former = self.streaks.remove(&subject);
         let (earlier, since) = former.as_ref().and_then(|it| it.failures).unwrap_or((0, now));
         let failures = last.is_failure().then_some((earlier.saturating_add(1), since));
+        let kept_failing = former.as_ref().is_some_and(|it| it.keeps_failing);
         let keeps_failing = matches!(last, Setback::Panicked(_))
+            || (kept_failing && last.is_failure())
             || failures.is_some_and(|(count, _)| count >= FAILURES && now - since >= FAILING_TIME);
-        if keeps_failing && !former.as_ref().is_some_and(|it| it.keeps_failing) {
+        if keeps_failing && !kept_failing {
             tracing::warn!(worker, error, "a worker keeps failing");
         } else if last.is_failure() && earlier == 0 {
             tracing::info!(worker, error, "a worker has failed; retrying later");

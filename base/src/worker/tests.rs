@@ -200,3 +200,18 @@ async fn a_request_ends_with_its_worker() {
     let (result, ()) = tokio::join!(handle(&workers).run(), stop);
     assert_eq!(result, Err("the worker has stopped".to_owned()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_ordinary_failure_does_not_end_the_problem_of_a_panic() {
+    let has_run = Cell::new(false);
+    let work = async |_: &mut Run<'_>| {
+        assert!(has_run.replace(true), "the first run");
+        failed()
+    };
+    beside(work, async |workers| {
+        sleep(11 * SECOND).await;
+        let now = status(workers);
+        assert_eq!((now.keeps_failing, now.setback.as_deref()), (true, Some("broken")));
+    })
+    .await;
+}

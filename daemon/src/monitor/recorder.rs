@@ -89,7 +89,7 @@ impl Worker for Recorder<'_> {
             return Err(Setback::postponed("this peer reaches no majority"));
         }
         if member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
-            return Err(Setback::postponed("some peers must be upgraded first"));
+            return Err(Setback::until_upgraded());
         }
         let (is_leader, _) = *self.seen.insert(self.situation());
         self.record_outage().await?;

@@ -95,10 +95,10 @@ impl Worker for Scrubber {
             false => self.verify_next().await,
         }
         if run.is_requested() || self.saved_at.is_some_and(|at| at.elapsed() >= MAX_PAUSE) {
-            self.saved_at = Some(Instant::now());
             let position = self.context.keeper.counters().scrub;
             let save = move |keeper: &Keeper| keeper.store().save_scrub(&position);
             self.context.run_blocking(save).await.transpose()?;
+            self.saved_at = Some(Instant::now());
         }
         Ok(())
     }

@@ -187,7 +187,8 @@ impl<'a> Tally<'a> {
     /// Ends the first round, and shows its count if that is complete. Returns the other rounds.
     pub(super) fn end_count(&mut self, is_current: bool) -> (Option<Survey>, BTreeSet<Round>) {
         self.outcome.counting = self.began.elapsed();
-        if is_current && !self.outcome.is_interrupted {
+        self.outcome.is_interrupted |= !is_current;
+        if !self.outcome.is_interrupted {
             let mut progress = self.keeper.progress();
             progress.redundancy = self.redundancy;
             progress.blocks_on_one_host = self.on_one_host;

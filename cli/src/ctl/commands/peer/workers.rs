@@ -35,7 +35,10 @@ pub(super) async fn act(
     let text = match action {
         _ if done.is_empty() => String::new(),
         WorkerAction::Pause => {
-            format!("Paused the worker {name} on peer {done}. A restart of a peer resumes it.\n")
+            format!(
+                "Paused the worker {name} on peer {done}. No other peer takes over its work, and the jobs \
+                 that it has started go on. A restart of a peer resumes it.\n"
+            )
         }
         WorkerAction::Resume => format!("Resumed the worker {name} on peer {done}.\n"),
         WorkerAction::Run => format!("The worker {name} has done its work on peer {done}.\n"),
