@@ -54,6 +54,16 @@ fn an_nbd_export_is_used_while_it_is_copied_without_its_holes() {
     cluster.assert_filled("simple", 3, "x");
 }
 
+#[test]
+fn an_image_that_would_take_most_of_the_space_is_compressed_first() {
+    let cluster = Cluster::start(&ClusterOptions { size: "64MiB", ..options(1) });
+    fs::write(cluster.folder().join("letters"), "x".repeat(32 << 20)).unwrap();
+    let (_source, url) = nbd_server(&cluster, "nbdkit -f -i 127.0.0.1 file letters");
+    json(&cluster, &format!("volume import {url} db --compress --wait"));
+    assert!(cluster.used(0) < 8 << 20, "{} bytes are used", cluster.used(0));
+    cluster.assert_filled("db", 32, "x");
+}
+
 static VERSION: AtomicU32 = AtomicU32::new(1);
 /// Of the mirror that gets the next download.
 static TURN: AtomicU32 = AtomicU32::new(0);
