@@ -48,8 +48,8 @@ impl Report {
         }
     }
 
-    /// Adds a warning, if there is one, to the text and to the JSON object.
-    pub(crate) fn with_warning(mut self, warning: Option<String>) -> Self {
+    /// Adds a warning that has no code, if there is one, to the text and to the JSON object.
+    pub(crate) fn with_warning_in_text(mut self, warning: Option<String>) -> Self {
         if let Some(warning) = warning {
             self.text += &format!("Warning: {warning}\n");
             self.json["warnings"] = [warning].into();
@@ -65,6 +65,11 @@ impl Report {
                 Severity::Warning | Severity::Critical => self.warnings.push(warning.text.clone()),
             }
         }
+        self.with_recorded_warnings(warnings)
+    }
+
+    /// Adds warnings only to the JSON object.
+    pub(crate) fn with_recorded_warnings(mut self, warnings: Vec<Warning>) -> Self {
         if let Value::Object(fields) = to_json(WarningsRecord::from(warnings)) {
             fields.into_iter().for_each(|(name, value)| self.json[name] = value);
         }

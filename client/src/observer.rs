@@ -4,6 +4,8 @@ use std::io;
 
 use tokio_util::sync::CancellationToken;
 
+use crate::volumes::warning::Warning;
+
 /// Shows or records the progress of an operation. `()` ignores it, and never stops the operation.
 pub trait Observer: Sync {
     /// A step has begun, or its description has changed.
@@ -14,6 +16,11 @@ pub trait Observer: Sync {
 
     /// The operation goes on, but the user should look at something.
     fn warn(&self, _warning: &str) {}
+
+    /// The same with a code, for a warning that cannot wait for the result.
+    fn warn_of(&self, warning: Warning) {
+        self.warn(&format!("Warning: {}", warning.text));
+    }
 
     /// A token that is cancelled when the operation should stop. The operation asks for it when it begins a step that
     /// it can end in an orderly way, so a program can handle signals from then on.

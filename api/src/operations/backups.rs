@@ -11,6 +11,7 @@ use torus_client::records::backups::{BackupRecord, StoreRecord, backup, store};
 use torus_client::records::status::{self, BackupsRecord};
 use torus_client::status::backups::BackupStatus;
 use torus_client::volumes::operations::set_schedule;
+use torus_client::volumes::rules::ignored;
 use torus_client::volumes::warning::WarningsRecord;
 use torus_client::{Code, Failure};
 
@@ -199,7 +200,9 @@ async fn set_schedules(
     body: Schedules,
 ) -> Result<ScheduleChange, Failure> {
     let (cluster, volumes) = (&call.cluster, [path.find(call).await?]);
-    let NewSchedules { snapshots, backups, store, day_start } = body.parse()?;
+    let given = body.parse()?;
+    let mut warnings = Vec::from_iter(ignored(&given));
+    let NewSchedules { snapshots, backups, store, day_start } = given;
     let mut wanted = Vec::from_iter(snapshots.map(|new| (None, new)));
     if let Some(new) = backups {
         wanted.insert(0, (Some(cluster.store_name(store.as_ref()).await?), new));
@@ -207,7 +210,6 @@ async fn set_schedules(
     if wanted.is_empty() {
         return Err(Failure::usage("the body needs 'snapshots' or 'backups'"));
     }
-    let mut warnings = Vec::new();
     for (store, new) in wanted {
         let groups = Groups::plan(cluster, &volumes, store, false).await?;
         let set = set_schedule(cluster, &groups, volumes[0].id, &new, day_start.as_ref()).await?;

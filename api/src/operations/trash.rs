@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 use torus_client::metadata::Metadata;
-use torus_client::volumes::deletion;
+use torus_client::volumes::{deletion, operations};
 use torus_client::{Failure, checks};
 
 use super::volumes::{OfVolume, VolumeChange, Volumes};
@@ -62,8 +62,8 @@ async fn undelete(call: &Call, path: OfVolume, body: Undeletion) -> Result<Volum
     let name = body.name.as_ref().map_or(&volume.name, |name| &name.0);
     checks::volume_name(name)?;
     let ring = call.cluster.ring().await?;
-    deletion::undelete(&call.cluster, volume, name).await?;
-    Ok(VolumeChange::new(true, call.cluster.volume(name).await?, &ring, Vec::new()))
+    let undeleted = operations::undelete(&call.cluster, volume, name).await?;
+    Ok(VolumeChange::new(true, call.cluster.volume(name).await?, &ring, undeleted.warnings))
 }
 
 async fn purge(call: &Call, path: OfVolume, _: Empty) -> Result<Empty, Failure> {

@@ -1,13 +1,14 @@
 //! A progress bar on standard error, if that is a terminal.
 
 use std::io;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::sync::CancellationToken;
 use torus_client::cluster::now;
 use torus_client::observer::Observer;
+use torus_client::volumes::warning::Warning;
 use torus_host::{interrupt, output};
 
 /// How often the bar is redrawn.
@@ -22,6 +23,7 @@ pub(crate) struct Progress {
     bar: ProgressBar,
     /// When the first step began.
     began: OnceLock<Instant>,
+    warnings: Mutex<Vec<Warning>>,
 }
 
 impl Progress {
@@ -35,7 +37,12 @@ impl Progress {
     /// Shows nothing until an operation reports a step.
     pub(crate) fn idle() -> Self {
         let bar = ProgressBar::no_length().with_style(style(SPINNER));
-        Self { bar, began: OnceLock::new() }
+        Self { bar, began: OnceLock::new(), warnings: Mutex::default() }
+    }
+
+    /// Those with a code that it has printed.
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Removes the bar; returns how long it took.
@@ -65,6 +72,11 @@ impl Observer for Progress {
 
     fn stop(&self) -> io::Result<CancellationToken> {
         interrupt::token()
+    }
+
+    fn warn_of(&self, warning: Warning) {
+        self.warn(&format!("Warning: {}", warning.text));
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).push(warning);
     }
 
     fn warn(&self, warning: &str) {

@@ -86,7 +86,7 @@ pub fn day_start(text: &str) -> Result<DayStart, String> {
 /// Refuses a time of day that no schedule would use.
 pub fn check_time(has_time: bool, given: [&Option<NewSchedule>; 2]) -> Result<(), Failure> {
     match has_time && given.into_iter().flatten().all(|it| it.own().is_none()) {
-        true => Err(Failure::usage("--at needs a schedule in --backups or --snapshots")),
+        true => Err(Failure::usage("a time of day needs a schedule of backups or snapshots")),
         false => Ok(()),
     }
 }
@@ -102,13 +102,18 @@ pub struct NewSchedules {
 }
 
 impl NewSchedules {
+    /// Refuses a store or a time of day that no schedule would use.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.store.is_some() && self.backups.is_none() {
+            return Err(Failure::usage("a store needs a schedule of backups"));
+        }
+        check_time(self.day_start.is_some(), [&self.snapshots, &self.backups])
+    }
+
     /// For a volume that is about to be created. Fails if it could not get them.
     pub(crate) async fn proposal(self, cluster: &Cluster) -> Result<Proposal, Failure> {
+        self.check()?;
         let Self { snapshots, backups, store, day_start } = self;
-        check_time(day_start.is_some(), [&snapshots, &backups])?;
-        if store.is_some() && backups.is_none() {
-            return Err(Failure::usage("--store needs --backups"));
-        }
         let store = match store.is_some() || backups.iter().any(|it| it.own().is_some()) {
             true => Some(cluster.store_name(store.as_ref()).await?),
             false => None,

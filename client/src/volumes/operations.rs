@@ -14,7 +14,7 @@ use super::creation::{self, NewVolume};
 use super::layers::Layers;
 use super::settings::{Group, row_of};
 use super::warning::{Warned, Warning};
-use super::{rules, snapshots};
+use super::{deletion, rules, snapshots};
 use crate::backups::schedules::{self, Groups, NewSchedule, NewSchedules, Proposal};
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
@@ -107,7 +107,15 @@ pub(crate) async fn warn_of_new(
     observer: &dyn Observer,
 ) {
     for warning in check_new(cluster, volume, settings).await {
-        observer.warn(&format!("Warning: {}", warning.text));
+        observer.warn_of(warning);
+    }
+}
+
+/// The same for a volume that a daemon has created.
+pub(crate) async fn warn_of_named(cluster: &Cluster, name: &str, observer: &dyn Observer) {
+    match cluster.volume(name).await {
+        Ok(volume) => warn_of_new(cluster, &volume, &[], observer).await,
+        Err(failure) => observer.warn_of(rules::not_checked(&failure)),
     }
 }
 
@@ -117,7 +125,7 @@ async fn check_new(cluster: &Cluster, volume: &Volume, settings: &[VolumeSetting
     let warnings = async {
         let metadata = if volume.parent.is_some() && has(Group::Copies) {
             Metadata::read(cluster).await?
-        } else if has(Group::Storage) {
+        } else if volume.classes.are_set() || has(Group::Storage) {
             Metadata::without_volumes(cluster).await?
         } else {
             return Ok(Vec::from_iter(rules::shortage(volume, &cluster.ring().await?)));
@@ -146,7 +154,7 @@ async fn schedule(cluster: &Cluster, volume: &Volume, proposal: &Proposal) -> Re
     schedules::propose(cluster, Some(volume.id), proposal).await.map_err(|failure| {
         failure
             .context(format!("volume {} exists, but lacks its schedules", volume.name))
-            .with_hint("repeat the command with --if-not-exists, or set them separately")
+            .with_hint("set them as for any existing volume")
     })
 }
 
@@ -255,6 +263,15 @@ pub fn flatten<'a>(
         // Snapshots may have come and gone meanwhile.
         let after = cluster.find_volume(volume.id).await?;
         Ok(Warned::new(true, after.as_ref().and_then(rules::snapshots_need_parent)))
+    })
+}
+
+/// Brings a deleted volume back under this name. The cluster may have become smaller meanwhile.
+pub fn undelete<'a>(cluster: &'a Cluster, deleted: &'a Volume, name: &'a str) -> Operation<'a, ()> {
+    Box::pin(async move {
+        deletion::undelete(cluster, deleted, name).await?;
+        let volume = Volume { name: name.to_owned(), ..deleted.clone() };
+        Ok(Warned::new((), check_new(cluster, &volume, &[]).await))
     })
 }
 

@@ -6,6 +6,7 @@ use torus_metadata::{Candidates, Classes, Domains, Ring, Snapshot, Volume, Volum
 use super::lineage::{clones_of, sharing_snapshots};
 use super::warning::{Warning, WarningCode as Code};
 use crate::Failure;
+use crate::backups::schedules::NewSchedules;
 use crate::metadata::Metadata;
 use crate::peers::probe::Statuses;
 use crate::peers::space::free;
@@ -287,6 +288,12 @@ pub(super) fn left_group(what: &str, others: &[&str]) -> Option<Warning> {
             "to undo that, name them all in 'torusctl volume set --together'",
         )
     })
+}
+
+/// For a front end that has always accepted a request which [`check`](NewSchedules::check) refuses.
+pub fn ignored(schedules: &NewSchedules) -> Option<Warning> {
+    let why = schedules.check().err()?.line();
+    Some(Warning::new(Code::Ignored, format!("{why}, so it was ignored")))
 }
 
 pub(super) fn not_fenced(why: &Failure) -> Warning {

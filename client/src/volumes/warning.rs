@@ -5,7 +5,7 @@ use std::fmt::Display;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::status::problems::Severity;
+use crate::status::problem::Severity;
 
 /// What kind of warning it is. Programs use the names, such as `too-few-peers`, so these never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, strum::Display)]
@@ -38,8 +38,10 @@ pub enum WarningCode {
     Shrunk,
     /// An evicted program may still write until the volume is opened again.
     NotFenced,
-    /// The volume was created, but the cluster did not answer the checks for these warnings.
+    /// The volume exists now, but the cluster did not answer the checks for these warnings.
     NotChecked,
+    /// A part of the request has no effect without another one, and was ignored.
+    Ignored,
     /// The peers move or copy data in the background.
     DataMoves,
     /// Existing data stays in its class until it is cold.
@@ -74,7 +76,8 @@ impl WarningCode {
             | Self::SmallerThanRequested
             | Self::Shrunk
             | Self::NotFenced
-            | Self::NotChecked => Severity::Warning,
+            | Self::NotChecked
+            | Self::Ignored => Severity::Warning,
             Self::DataMoves
             | Self::DataStays
             | Self::CodeSurvives

@@ -15,7 +15,7 @@ use crate::transfer::Format;
 use crate::transfer::import::Import;
 use crate::volume_key;
 use crate::volumes::layers::block_spec;
-use crate::volumes::operations::warn_of_new;
+use crate::volumes::operations::warn_of_named;
 
 /// The argument as an address, unless it names a file.
 pub fn address(file: &Path) -> Option<&str> {
@@ -75,7 +75,7 @@ pub async fn run(
         compress,
     };
     let jobs = cluster.order(order).await?.jobs;
-    warn_of_new(cluster, &cluster.volume(name).await?, &[], observer).await;
+    warn_of_named(cluster, name, observer).await;
     cluster.await_fills(&jobs, fill.wait, observer).await?;
     Ok(size)
 }

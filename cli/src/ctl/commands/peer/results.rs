@@ -25,7 +25,8 @@ pub(super) fn added(result: Added) -> Report {
     let uuids = |peers: &[Peer]| peers.iter().map(|peer| peer.id.0).collect::<Vec<_>>();
     let (added, left_out) = (uuids(added), uuids(silent));
     let ring = records::ring(ring);
-    Report::new(text, PeerResult::Added { added, left_out, ring }).with_warning(shortage.clone())
+    Report::new(text, PeerResult::Added { added, left_out, ring })
+        .with_warning_in_text(shortage.clone())
 }
 
 pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
@@ -78,7 +79,7 @@ pub(super) fn removed(result: Removed) -> Report {
         other_address
             .map(|address| format!("To do: use another peer, as in torusctl -C {address}\n")),
     );
-    Report::new(text, json).with_warning(shortage)
+    Report::new(text, json).with_warning_in_text(shortage)
 }
 
 pub(super) fn verdict(Verdict { peers, reasons }: Verdict) -> Report {

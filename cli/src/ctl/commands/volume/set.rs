@@ -2,7 +2,7 @@
 
 use torus_backup::{DayStart, Schedule};
 use torus_client::Failure;
-use torus_client::backups::schedules::{Groups, NewSchedule};
+use torus_client::backups::schedules::{Groups, NewSchedule, NewSchedules};
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::{Schedules, VolumeResult};
 use torus_client::volumes::operations::{SettingsChange, set_schedule};
@@ -18,10 +18,10 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
     let VolumeSettings { names, schedules: given, target, .. } = settings;
     let (snapshots, backups) = (&given.snapshots, &given.backups);
     given.check()?;
-    if backups.is_none() && (target.store.is_some() || (target.together && snapshots.is_none())) {
-        return Err(Failure::usage(
-            "--store needs --backups, and --together needs that or --snapshots",
-        ));
+    let store = target.store.clone();
+    NewSchedules { backups: backups.clone(), store, ..NewSchedules::default() }.check()?;
+    if target.together && given.given().next().is_none() {
+        return Err(Failure::usage("--together needs --backups or --snapshots"));
     }
     let batch = settings.batch();
     let volumes = batch.volumes(cluster, names).await?;

@@ -19,7 +19,8 @@ pub(super) async fn import(cluster: &Cluster, arguments: &Import) -> Result<Repo
     let (name, progress) = (&arguments.name, Progress::idle());
     let Some(url) = live::address(&arguments.file) else {
         let imported = import::run::<DiskImage>(cluster, arguments, &progress).await?;
-        return Ok(import_report(name, &imported, progress.end()));
+        let warnings = progress.warnings();
+        return Ok(import_report(name, &imported, progress.end()).with_recorded_warnings(warnings));
     };
     let (size, filled) =
         (live::run(cluster, url, arguments, &progress).await?, arguments.fill.wait);
@@ -30,7 +31,8 @@ pub(super) async fn import(cluster: &Cluster, arguments: &Import) -> Result<Repo
              backup wait {name}' returns.\n"
         );
     }
-    Ok(Report::new(text, VolumeResult::Importing { volume: name, size, filled }))
+    Ok(Report::new(text, VolumeResult::Importing { volume: name, size, filled })
+        .with_recorded_warnings(progress.warnings()))
 }
 
 fn import_report(name: &str, imported: &Imported, elapsed: Duration) -> Report {

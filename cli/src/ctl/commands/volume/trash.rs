@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::volumes::deletion::{self, Deleted};
+use torus_client::volumes::operations;
 use torus_client::volumes::selection::check_names;
 use torus_client::{Failure, checks};
 use torus_metadata::Volume;
@@ -66,11 +67,12 @@ pub(super) async fn undelete(
     }
     let job = async |volume: &Volume| {
         let to = to.unwrap_or(&volume.name);
-        deletion::undelete(cluster, volume, to).await?;
+        let undeleted = operations::undelete(cluster, volume, to).await?;
         Ok(Report::new(
             format!("Volume {to} is back.\n"),
             VolumeResult::Undeleted { undeleted: &volume.name, name: to },
-        ))
+        )
+        .with_warnings(undeleted.warnings))
     };
     batch.each("undelete", names, &chosen, job).await
 }
