@@ -53,11 +53,12 @@ fn a_paused_worker_runs_only_on_request() {
         health.code == 1 && health.stdout.contains("rebalance is paused on peer 1, 2"),
         "{health}"
     );
-    let waited = cluster.ctl_line("wait --healthy --timeout 2s");
-    assert!(
-        waited.code != 0 && waited.stderr.matches("--resume rebalance").count() == 2,
-        "{waited}"
-    );
+    // The count of the copies holds until the pass for the deletion is due.
+    wait_until("a wait fails, and says why", BOUND, || {
+        let waited = cluster.ctl_line("wait --healthy --timeout 2s");
+        let says_why = waited.stderr.matches("--resume rebalance").count() == 2;
+        if waited.code != 0 && says_why { Ok(()) } else { Err(waited) }
+    });
     assert!(cluster.copies_stored() >= 16);
 
     cluster.ctl_line("peer workers --run rebalance").success();

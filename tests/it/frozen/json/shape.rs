@@ -52,7 +52,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "damaged_volume", "days_left", "seconds_left", "ended_ms", "scrubs.*[]", "rebuild_rate", "min_rebuild_rate",
         "limits.iops", "limits.bytes_per_second", "burst_ms", "stores[].bytes_per_second",
         "latency_micros", "last_ms", "copy_ms", "backup_ms", "verified_ms", "verify_every_ms",
-        "lock_for_ms", "as_of_ms", "locked_until_ms", "delivered_ms",
+        "lock_for_ms", "as_of_ms", "locked_until_ms", "delivered_ms", "last_error_age_ms", "last_success_age_ms",
         "Web page:volumes[].iops", "throughput", "latency",
     ]),
     ("string", &[
@@ -66,6 +66,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "torusctl member status:leader", "volumes[].store", "Web page:volumes[].limits",
         "volumes[].mirror", "deleted_volumes[].mirror", "volume.mirror", "torusctl volume:mirror",
         "snapshots[].owner", "Snapshot:owner", "receivers[].error",
+        "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason",
     ]),
     ("Head", &["volumes[].head", "deleted_volumes[].head", "torusctl volume:head"]),
     ("object", &["torusctl volume info:space"]),
