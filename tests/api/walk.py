@@ -62,7 +62,7 @@ def names(answer: object) -> list[str]:
 
 
 def volumes_and_snapshots() -> None:
-    new = models.VolumeCreation("old", "8MiB", models.Settings(compress=True))
+    new = models.VolumeCreation("old", "8MiB", settings=models.Settings(compress=True))
     done(create_volume.sync(client=client, body=new))
     assert expect(models.Error, create_volume.sync(client=client, body=new)).code == "already-exists"
     done(rename_volume.sync("old", client=client, body=models.Renaming("db")))
