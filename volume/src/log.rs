@@ -59,13 +59,13 @@ pub(crate) struct Witness {
     pub(crate) block: BlockRef,
     pub(crate) peers: Vec<PeerId>,
     pub(crate) offset: u32,
-    pub(crate) bytes: Bytes,
+    pub(crate) length: u32,
 }
 
 impl Witness {
-    /// `header` stands at `offset`. Its beginning differs from all that was there before.
+    /// `header` stands at `offset`.
     pub(crate) fn new(block: BlockRef, peers: Vec<PeerId>, offset: u32, header: &[u8]) -> Self {
-        Self { block, peers, offset, bytes: header.iter().take(64).copied().collect() }
+        Self { block, peers, offset, length: header.len().min(64) as u32 }
     }
 }
 

@@ -81,8 +81,8 @@ impl Cluster {
     }
 
     async fn look_for(&self, witness: &Witness) -> Finding {
-        let Witness { block, offset, ref peers, ref bytes } = *witness;
-        let range = ByteRange { offset, length: bytes.len() as u32 };
+        let Witness { block, offset, length, ref peers } = *witness;
+        let range = ByteRange { offset, length };
         let (silent, unreadable) = match self.pool.read(block, vec![range], Vec::new()).await {
             Err(PoolError::NoSuchBlock { .. }) => Default::default(),
             Err(PoolError::Unavailable { silent, .. }) => (silent, Vec::new()),
@@ -95,7 +95,7 @@ impl Cluster {
         let (places, mut is_forgotten) = (self.ring_places(block).await.unwrap_or_default(), false);
         for peer in asked {
             match self.pool.fetch(*peer, block).await {
-                Ok(Some((state, copy))) if is_whole(witness, state, &copy) => return Finding::Kept,
+                Ok(Some((state, copy))) if has_kept_seal(state, &copy) => return Finding::Kept,
                 // Any other peer may have passed it on.
                 Ok(_) => is_forgotten |= peers.contains(peer) && places.contains(peer),
                 // What a removed peer has taken with it, a user has given up.
@@ -112,8 +112,8 @@ impl Cluster {
     }
 }
 
-/// Whether a copy was once complete. It is empty if its peer cannot tell.
-fn is_whole(witness: &Witness, state: BlockState, copy: &[u8]) -> bool {
-    let rest = copy.get(witness.offset as usize..).unwrap_or_default();
-    state.seal().is_some() || copy.is_empty() || rest.starts_with(&witness.bytes)
+/// A copy without its seal is of no use even if it has all data: only a recovery can seal it again, and a new head would put it
+/// out of a recovery's reach. It is empty if its peer cannot tell.
+fn has_kept_seal(state: BlockState, copy: &[u8]) -> bool {
+    state.seal().is_some() || copy.is_empty()
 }

@@ -90,6 +90,14 @@ impl MemoryPool {
         }
     }
 
+    /// Takes the peers back to the moment before they sealed this block.
+    pub(super) fn forget_seal(&self, block: BlockRef) {
+        for peer in self.lock().values_mut() {
+            peer.copies.retain(|other, _| other.kind != block.kind || *other <= block);
+            peer.copies.get_mut(&block).unwrap().state = BlockState::Unsettled;
+        }
+    }
+
     /// Flips a byte in each of a peer's copies of this kind. Returns how many there were.
     pub(super) fn damage(&self, number: u128, kind: BlockKind, rng: &mut StdRng) -> usize {
         let mut peers = self.lock();

@@ -444,6 +444,22 @@ fn a_stale_writer_is_refused_by_the_peers() {
 }
 
 #[test]
+fn a_writer_stops_if_its_peers_have_forgotten_a_seal() {
+    let mut world = World::new(2, 2);
+    let volume = world.open();
+    // One block is sealed, and the next one is open.
+    for page in 0..24 {
+        world.run(volume.write(page * 4096, pattern(3, 8), true)).unwrap();
+    }
+    let sealed = world.pool.blocks().into_iter().find(|block| block.kind == BlockKind::Data);
+    world.pool.forget_seal(sealed.unwrap());
+    let result = world.run(volume.checkpoint());
+    assert!(matches!(result, Err(Error::WentBack)), "{result:?}");
+    let volume = world.open();
+    assert_eq!(world.run(read_all(&volume))[..64], [3; 64]);
+}
+
+#[test]
 fn a_damaged_copy_is_read_from_another_peer() {
     let mut world = World::new(2, 2);
     let volume = world.open();
