@@ -290,7 +290,7 @@ impl Client {
                 Ok(Reply::Response(_) | Reply::KeptAlive(_) | Reply::Activity(_)) => {
                     contacts.set_leader(address)
                 }
-                Ok(Reply::Answer(_)) => {}
+                Ok(Reply::Answer(_)) => contacts.prefer(address),
                 Err(_) => contacts.not_leader(address),
             }
             Ok(result)

@@ -22,7 +22,7 @@ pub(super) struct Contacts {
     leader: Option<String>,
     /// The leader could not be reached; until then the others are asked to pass calls on to it.
     relay_until: Option<Instant>,
-    /// Comes first while no leader is known.
+    /// Comes first while no leader is known: the member that has last answered a query.
     preferred: Option<String>,
     /// The member of the last watch, unless that failed.
     pub(super) watched: Option<String>,

@@ -126,6 +126,16 @@ async fn commands_queries_and_keep_alives_go_over_the_wire() {
 }
 
 #[tokio::test]
+async fn the_member_that_has_answered_a_query_gets_the_next() {
+    let (cut_off, _task) = serve_backend(WithoutHistory(Revision(0))).await;
+    let server = serve(TempService::new()).await;
+    let client = Client::new([cut_off.clone(), server.address.clone()]);
+    client.prefer(&cut_off);
+    client.query(Query::Cluster).await.unwrap();
+    assert_eq!(client.members(), [server.address, cut_off]);
+}
+
+#[tokio::test]
 async fn sessions_are_kept_open_together() {
     let calls = Arc::new(AtomicUsize::new(0));
     let (address, _task) = serve_backend(SecondHasEnded(calls.clone())).await;

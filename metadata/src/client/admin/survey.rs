@@ -94,7 +94,12 @@ impl AdminClient {
         let warning = warning(&answers, chosen, down);
         let found = strangers(&answers, chosen);
         let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
-        match own.rev().max_by_key(|(answer, _)| answer.members.len()) {
+        // One that was removed still lists the former members, but has no leader.
+        let rank = |(answer, status): &(Answer, GroupStatus)| {
+            let members = answer.members.len();
+            (members * 2 > self.addresses.len() && status.leader.is_some(), members)
+        };
+        match own.rev().max_by_key(rank) {
             Some((answer, status)) => Ok((answer.address, status, warning)),
             None => Err(AdminError::OnlyOtherClusters { own: chosen, found }),
         }
