@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use uuid::Uuid;
 
 use crate::identity::{ANY_PEER, peer_name};
-use crate::tls::ServerStream;
+use crate::tls::{ServerStream, Side, TlsStream};
 use crate::{CONNECT_TIMEOUT, Connecting, Protocol, Socket, TlsClient, tcp};
 
 /// How connections to daemons are secured.
@@ -127,8 +127,13 @@ pub fn plain_halves(stream: TcpStream) -> Halves {
     (Box::new(reader), Box::new(writer))
 }
 
-/// Splits a connection that a daemon has accepted. Encryption is generic code, which is compiled where it is boxed.
+/// Splits a connection that a daemon has accepted.
 pub fn server_halves(stream: ServerStream) -> Halves {
+    tls_halves(stream)
+}
+
+/// It is private because generic code is compiled in the crate that calls it, and encryption must be optimised.
+fn tls_halves(stream: TlsStream<impl Side>) -> Halves {
     let (reader, writer) = stream.into_inner();
     (Box::new(reader), Box::new(writer))
 }
@@ -141,10 +146,6 @@ pub async fn connect_for_data(address: &str, peer: Uuid) -> io::Result<Halves> {
     let stream = tcp(address.to_owned()).await?;
     Ok(match security()? {
         None => plain_halves(stream),
-        Some(client) => {
-            let stream = client.connect(stream, peer_name(peer), Protocol::Data).await?;
-            let (reader, writer) = stream.into_inner();
-            (Box::new(reader), Box::new(writer))
-        }
+        Some(client) => tls_halves(client.connect(stream, peer_name(peer), Protocol::Data).await?),
     })
 }

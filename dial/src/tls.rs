@@ -26,6 +26,7 @@ use rustls::{
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
+pub(crate) use self::stream::Side;
 pub use self::stream::{TlsReader, TlsStream, TlsWriter};
 use crate::authority::fingerprint_of;
 use crate::{Authority, Credentials, CredentialsError, Identity};
