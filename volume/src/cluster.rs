@@ -137,7 +137,7 @@ impl Cluster {
             stream::iter(0..bytes.len().div_ceil(block_size)).map(store).buffered(INODE_STORES);
         let peers: Vec<_> = stored.try_collect().await?;
         let peers = peers.into_iter().next().unwrap_or_default();
-        Ok(Witness::new(inode_block(inode, BlockIndex(0)), peers, 0, &bytes))
+        Ok(Witness { block: inode_block(inode, BlockIndex(0)), peers, offset: 0 })
     }
 
     /// Stores a block that no peer has yet, and returns its peers.

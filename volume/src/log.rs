@@ -53,20 +53,12 @@ pub(crate) struct OpenBlock {
     last_record: u32,
 }
 
-/// Some bytes of a block that these peers have sealed. They show whether the peers still have it.
+/// A block that these peers have sealed. A read at `offset` shows whether they still have it.
 #[derive(Clone, Debug)]
 pub(crate) struct Witness {
     pub(crate) block: BlockRef,
     pub(crate) peers: Vec<PeerId>,
     pub(crate) offset: u32,
-    pub(crate) length: u32,
-}
-
-impl Witness {
-    /// `header` stands at `offset`.
-    pub(crate) fn new(block: BlockRef, peers: Vec<PeerId>, offset: u32, header: &[u8]) -> Self {
-        Self { block, peers, offset, length: header.len().min(64) as u32 }
-    }
 }
 
 /// The full content of a closed block, to be sealed on peers.
@@ -454,8 +446,8 @@ impl OpenBlock {
     }
 
     fn into_witness(self) -> Option<Witness> {
-        let header = self.pieces.get(&self.last_record)?;
-        Some(Witness::new(self.block, self.peers, self.last_record, header))
+        let Self { block, peers, last_record: offset, pieces, .. } = self;
+        pieces.contains_key(&offset).then_some(Witness { block, peers, offset })
     }
 
     fn content(&self) -> Option<BlockContent> {

@@ -81,8 +81,8 @@ impl Cluster {
     }
 
     async fn look_for(&self, witness: &Witness) -> Finding {
-        let Witness { block, offset, length, ref peers } = *witness;
-        let range = ByteRange { offset, length };
+        let Witness { block, offset, ref peers } = *witness;
+        let range = ByteRange { offset, length: 1 };
         let (silent, unreadable) = match self.pool.read(block, vec![range], Vec::new()).await {
             Err(PoolError::NoSuchBlock { .. }) => Default::default(),
             Err(PoolError::Unavailable { silent, .. }) => (silent, Vec::new()),
