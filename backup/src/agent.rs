@@ -15,6 +15,7 @@ use torus_metadata::{
     Classes, Command, FeatureLevel, Feed, GlobalMetadata, Incident, MetadataService, Queries,
     Refusal, Share, Snapshot, SnapshotOwner, View, Volume, VolumeEdit,
 };
+use torus_upkeep::{VolumeHost, subject};
 use torus_volume::{Options, Services};
 
 use crate::error::{Cause, Result};
@@ -68,6 +69,35 @@ pub struct Agent {
     has_owners: Cell<bool>,
 }
 
+impl VolumeHost for Agent {
+    fn view(&self) -> &View {
+        self.host.view()
+    }
+
+    fn share(&self) -> Option<Share> {
+        self.view().read().share(self.host.peer()?.0)
+    }
+
+    fn syncs(&self) -> u64 {
+        self.host.peer().map_or(0, |(_, syncs)| syncs)
+    }
+
+    fn services(&self) -> Rc<Services> {
+        let services =
+            self.services.borrow().upgrade().unwrap_or_else(|| Rc::new(self.host.connect()));
+        self.services.replace(Rc::downgrade(&services));
+        services
+    }
+
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn block_size(&self) -> u32 {
+        self.global.block_size
+    }
+}
+
 impl Agent {
     pub fn new(
         host: Box<dyn Host>,
@@ -92,16 +122,6 @@ impl Agent {
         })
     }
 
-    /// How many syncs this peer has made for writers. Background work is paced by that.
-    pub(crate) fn syncs(&self) -> u64 {
-        self.host.peer().map_or(0, |(_, syncs)| syncs)
-    }
-
-    /// `None` unless this daemon stores blocks, and counts as present.
-    pub(crate) fn share(&self) -> Option<Share> {
-        self.host.view().read().share(self.host.peer()?.0)
-    }
-
     /// The series of this peer's share, in the stores that `need` work outside of jobs.
     pub(crate) async fn share_of_series(
         &self,
@@ -124,14 +144,7 @@ impl Agent {
     pub(crate) fn subject(&self, series: &Series) -> String {
         let Series { volume, store, .. } = series;
         let name = self.host.view().read().volume(*volume, |volume| volume.name.clone());
-        format!("volume {} (ID {volume}) in store {store}", name.as_deref().unwrap_or("?"))
-    }
-
-    pub(crate) fn services(&self) -> Rc<Services> {
-        let services =
-            self.services.borrow().upgrade().unwrap_or_else(|| Rc::new(self.host.connect()));
-        self.services.replace(Rc::downgrade(&services));
-        services
+        format!("{} in store {store}", subject(name.as_deref().unwrap_or("?"), *volume))
     }
 
     pub(crate) async fn settings(&self, name: &str) -> Result<Row<StoreSettings>> {

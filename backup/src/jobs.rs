@@ -18,11 +18,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::{RateLimit, Run, Setback, Worker, Workers, catch_panic};
 use torus_metadata::{Revision, SessionId, Share};
+use torus_upkeep::{VolumeHost, tend_volumes};
 
 use self::catch_up::CatchUp;
 use self::locks::{Locker, Locks};
@@ -100,15 +101,15 @@ struct Runner<'a> {
 }
 
 impl Agent {
-    /// Does jobs for ever. `local` may be behind, and should cost no request to another daemon.
-    #[deprecated(
-        note = "it no longer frees space; use `work_among` and `torus_upkeep::tend_volumes`"
-    )]
+    /// Does jobs and [frees the space of volumes](tend_volumes) for ever. `local` may be behind, and should cost no request to
+    /// another daemon.
     pub fn work(self: Rc<Self>, local: Tables) -> LocalBoxFuture<'static, ()> {
-        self.work_among(Workers::default(), local)
+        let workers = Workers::default();
+        let upkeep = tend_volumes(&workers, Rc::<Self>::clone(&self));
+        join(self.work_among(workers, local), upkeep).map(drop).boxed_local()
     }
 
-    /// The same, and adds its workers to `workers`.
+    /// Does only the jobs, and adds its workers to `workers`.
     pub fn work_among(
         self: Rc<Self>,
         workers: Workers,

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use torus_upkeep::VolumeHost;
 use torus_volume::{Change, PAGE, StoredReader};
 
 use crate::error::Result;

@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use torus_base::RateLimit;
 use torus_blockstore::VolumeId;
 use torus_metadata::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
+use torus_upkeep::VolumeHost;
 use torus_volume::{Services, StoredReader};
 
 use crate::agent::find_snapshot;

@@ -70,10 +70,9 @@ pub(crate) fn start(
             cluster,
         };
         let options = Options { map_bytes: 16 << 20, ..Options::new(owner("torusd"), now_ms) };
-        let agent =
-            Agent::new(Box::new(host), Arc::clone(&metadata), global.clone(), options.clone());
+        let agent = Agent::new(Box::new(host), Arc::clone(&metadata), global, options);
         spawn_local(Rc::clone(&agent).work_among(storage.workers.clone(), Tables(local)));
-        spawn_local(tend_volumes(storage, Arc::clone(&metadata), global, options));
+        spawn_local(tend_volumes(storage, Rc::clone(&agent)));
         let server = Rc::new(OrderServer { agent, metadata, users });
         while let Some(order) = orders.recv().await {
             spawn_local(Rc::clone(&server).serve(order));
@@ -91,27 +90,12 @@ pub(crate) fn start(
     Ok(routes)
 }
 
-async fn tend_volumes(
-    storage: Arc<Storage>,
-    metadata: Arc<dyn MetadataService>,
-    global: GlobalMetadata,
-    options: Options,
-) {
+/// A daemon without a store has no share of the volumes.
+async fn tend_volumes(storage: Arc<Storage>, agent: Rc<Agent>) {
     storage.opened().await;
-    let Some(server) = storage.server() else { return };
-    let (peer, keeper) = (server.identity().peer, Arc::clone(server.keeper()));
-    let (workers, view) = (storage.workers.clone(), storage.view.clone());
-    let connect = Box::new(move || connect(&storage, &metadata, &global));
-    torus_upkeep::tend_volumes(&workers, peer, keeper, view, options, connect).await;
-}
-
-fn connect(
-    storage: &Storage,
-    metadata: &Arc<dyn MetadataService>,
-    global: &GlobalMetadata,
-) -> Services {
-    let view = View::new(Arc::clone(metadata), Scope::InUse);
-    Connection::over(view, global.clone(), storage.server()).services
+    if storage.server().is_some() {
+        torus_upkeep::tend_volumes(&storage.workers, agent).await;
+    }
 }
 
 struct Daemon {
@@ -138,7 +122,8 @@ impl Host for Daemon {
     }
 
     fn connect(&self) -> Services {
-        connect(&self.storage, &self.metadata, &self.global)
+        let view = View::new(Arc::clone(&self.metadata), Scope::InUse);
+        Connection::over(view, self.global.clone(), self.storage.server()).services
     }
 
     async fn snapshot(

@@ -23,7 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("torus-metadata", &["torus-raft", "torus-dial", "torus-blockstore"]),
     ("torus-distributor", &["torus-blockstore", "torus-dial", "torus-metadata"]),
     ("torus-volume", &["torus-blockstore", "torus-metadata"]),
-    ("torus-backup", &["torus-blockstore", "torus-metadata", "torus-volume"]),
+    ("torus-backup", &["torus-blockstore", "torus-metadata", "torus-upkeep", "torus-volume"]),
     ("torus-host", &[]),
     (
         "torus-client",

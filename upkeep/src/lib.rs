@@ -10,14 +10,13 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, LocalBoxFuture, join, join_all};
 use torus_base::Workers;
-use torus_blockstore::PeerId;
 use torus_distributor::{Keeper, StoreWork};
 use torus_metadata::View;
-use torus_volume::{Options, Services};
 
 use self::packing::Packer;
 use self::trash::Purger;
 use self::volumes::{Chore, ChoreWorker, Shared};
+pub use self::volumes::{VolumeHost, subject};
 
 /// Runs the workers `packing` and `trash` for ever. `view` must have all volumes. `address` and `now_ms` are for the audit trail.
 pub fn tend_store(
@@ -33,17 +32,9 @@ pub fn tend_store(
     join(workers.drive(packer), workers.drive(purger)).map(drop).boxed()
 }
 
-/// Runs the workers `sweep`, `compaction` and `snapshot-space` for ever. `view` must have all volumes. `connect` makes new
-/// connections to all peers; an idle peer keeps none.
-pub fn tend_volumes(
-    workers: &Workers,
-    peer: PeerId,
-    keeper: Arc<Keeper>,
-    view: View,
-    options: Options,
-    connect: Box<dyn Fn() -> Services>,
-) -> LocalBoxFuture<'static, ()> {
-    let shared = Rc::new(Shared::new(peer, keeper, view, options, connect));
+/// Runs the workers `sweep`, `compaction` and `snapshot-space` for ever.
+pub fn tend_volumes(workers: &Workers, host: Rc<dyn VolumeHost>) -> LocalBoxFuture<'static, ()> {
+    let shared = Rc::new(Shared::new(host));
     let drive = |chore| workers.drive(ChoreWorker::new(Rc::clone(&shared), chore));
     join_all([Chore::Sweep, Chore::Compaction, Chore::Count].map(drive)).map(drop).boxed_local()
 }

@@ -1,20 +1,17 @@
 //! Looks after the space of volumes: sweeps those without a writer, compacts the blocks of snapshots and of closed volumes, and
-//! counts the space of many snapshots. Each peer does that for its [share](torus_metadata::Share).
+//! counts the space of many snapshots. Each peer does that for its [`Share`].
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, chain};
-use torus_blockstore::{PeerId, VolumeId};
-use torus_distributor::Keeper;
+use torus_blockstore::VolumeId;
 use torus_metadata::{
-    Command, ContentVersion, FeatureLevel, Feed, Known, Queries, Refusal, View, Volume,
+    Command, ContentVersion, FeatureLevel, Feed, Known, Queries, Refusal, Share, View, Volume,
     VolumeFormat,
 };
 use torus_volume::{
@@ -35,6 +32,25 @@ const PACE: Pace = Pace {
     rest_max: Duration::from_secs(1),
 };
 
+/// What the upkeep of volumes needs from its peer.
+pub trait VolumeHost {
+    /// It must have all volumes.
+    fn view(&self) -> &View;
+    /// `None` unless the peer stores blocks, and counts as present.
+    fn share(&self) -> Option<Share>;
+    /// How many syncs the peer has made for writers. Background work is paced by that.
+    fn syncs(&self) -> u64;
+    /// Connections to all peers. They end with their last user, so an idle peer has none.
+    fn services(&self) -> Rc<Services>;
+    fn options(&self) -> &Options;
+    fn block_size(&self) -> u32;
+}
+
+/// Names a volume in the status of a worker.
+pub fn subject(name: &str, id: VolumeId) -> String {
+    format!("volume {name} (ID {id})")
+}
+
 /// Each has its own worker, so a long compaction holds up no sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chore {
@@ -45,12 +61,7 @@ pub(crate) enum Chore {
 
 /// What the workers of one peer share.
 pub(crate) struct Shared {
-    peer: PeerId,
-    keeper: Arc<Keeper>,
-    view: View,
-    options: Options,
-    connect: Box<dyn Fn() -> Services>,
-    services: RefCell<Weak<Services>>,
+    host: Rc<dyn VolumeHost>,
     pacer: Pacer,
 }
 
@@ -76,8 +87,10 @@ impl ChoreWorker {
     }
 
     /// The volumes that need the chore. `None` while this peer has no share.
-    fn due(&mut self, known: &Known, is_requested: bool) -> Option<Vec<VolumeId>> {
-        let (share, all) = (known.share(self.shared.peer)?, known.all.as_ref()?);
+    fn due(&mut self, is_requested: bool) -> Option<Vec<VolumeId>> {
+        let share = self.shared.host.share()?;
+        let known = self.shared.host.view().read();
+        let all = known.all.as_ref()?;
         self.done.retain(|id, _| all.volumes.contains_key(id));
         let is_due = |volume: &&Volume| {
             self.done.get(&volume.id).is_none_or(|done| {
@@ -102,8 +115,7 @@ impl ChoreWorker {
                     || (volume.compaction.running.is_some() && volume.trashed.is_none())
             }
             Chore::Count => {
-                let block_size = self.shared.keeper.store().geometry().block_size;
-                volume.trashed.is_none() && is_slow_to_count(volume, block_size)
+                volume.trashed.is_none() && is_slow_to_count(volume, self.shared.host.block_size())
             }
         }
     }
@@ -148,23 +160,23 @@ impl Worker for ChoreWorker {
     }
 
     async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
-        let shared = Rc::clone(&self.shared);
+        let host = Rc::clone(&self.shared.host);
         if run.is_requested() {
-            shared.view.catch_up().await?;
+            host.view().catch_up().await?;
         }
-        let due = self.due(&shared.view.read(), run.is_requested());
+        let due = self.due(run.is_requested());
         let (mut services, must_stop) = (None, run.stop_signal());
         for id in due.ok_or_else(|| Setback::postponed("this peer does not count as present"))? {
-            let volume = shared.view.read().volume(id, Volume::clone);
+            let volume = host.view().read().volume(id, Volume::clone);
             let Some(volume) = volume.filter(|volume| self.applies(volume)) else { continue };
             // Reads may be waiting for a forwarding that was lost.
             let is_urgent = self.chore == Chore::Sweep && has_lost_forwardings(&volume);
             let backoff = if is_urgent { INTERVAL.into() } else { RETRY };
             let work = async {
-                self.tend(services.get_or_insert_with(|| shared.services()), &volume, &must_stop)
+                self.tend(services.get_or_insert_with(|| host.services()), &volume, &must_stop)
                     .await
             };
-            run.attempt(format!("volume {} (ID {id})", volume.name), backoff, work).await;
+            run.attempt(subject(&volume.name, id), backoff, work).await;
         }
         Ok(())
     }
@@ -183,31 +195,17 @@ impl Chore {
 }
 
 impl Shared {
-    pub(crate) fn new(
-        peer: PeerId,
-        keeper: Arc<Keeper>,
-        view: View,
-        options: Options,
-        connect: Box<dyn Fn() -> Services>,
-    ) -> Self {
-        let (services, pacer) = (RefCell::default(), Pacer::new(PACE));
-        Self { peer, keeper, view, options, connect, services, pacer }
-    }
-
-    fn services(&self) -> Rc<Services> {
-        let services =
-            self.services.borrow().upgrade().unwrap_or_else(|| Rc::new((self.connect)()));
-        self.services.replace(Rc::downgrade(&services));
-        services
+    pub(crate) fn new(host: Rc<dyn VolumeHost>) -> Self {
+        Self { host, pacer: Pacer::new(PACE) }
     }
 
     async fn sweep(&self, services: &Services, volume: &Volume) -> Result<(), Setback> {
         let missed = || Setback::postponed("some peers do not answer; see 'torusctl status'");
         if has_lost_forwardings(volume) && can_record(services).await? {
-            let is_complete = recover_forwardings(services, volume, &self.options).await?;
+            let is_complete = recover_forwardings(services, volume, self.host.options()).await?;
             return if is_complete { Ok(()) } else { Err(missed()) };
         }
-        if !sweep_closed(services, volume, &self.options).await? {
+        if !sweep_closed(services, volume, self.host.options()).await? {
             return Err(missed());
         }
         if volume.lineage > 0 && volume.trashed.is_none() {
@@ -232,7 +230,7 @@ impl Shared {
             None => Some(volume.clone()),
         };
         let Some(volume) = ended.as_ref() else { return Ok(()) };
-        if let Some(clone) = old_clone(&self.view.read(), volume) {
+        if let Some(clone) = old_clone(&self.host.view().read(), volume) {
             tracing::info!(
                 volume = volume.name,
                 clone,
@@ -242,10 +240,10 @@ impl Shared {
         }
         let begin = async {
             services.pool.space_reported().await?;
-            Compactor::begin(services, volume, &self.options, surveys).await.map_err(setback)
+            Compactor::begin(services, volume, self.host.options(), surveys).await.map_err(setback)
         };
         let Some(mut compactor) = in_time(Box::pin(begin)).await? else { return Ok(()) };
-        let syncs = || self.keeper.counters().syncs.count();
+        let syncs = || self.host.syncs();
         while !must_stop() {
             if let Some(it) = self.pacer.run(syncs, compactor.step()).await.map_err(setback)? {
                 tracing::info!(

@@ -3,6 +3,7 @@
 
 use torus_blockstore::Size;
 use torus_metadata::{SnapshotOwner, Volume};
+use torus_upkeep::VolumeHost;
 use torus_volume::PAGE;
 
 use crate::agent::find_snapshot;

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use torus_base::{Backoff, Run, Setback, Worker};
 use torus_blockstore::PeerId;
 use torus_metadata::{Known, Peer, Presence, Volume};
+use torus_upkeep::{VolumeHost, subject};
 use torus_volume::{Options, log_needs, open};
 
 use crate::Agent;
@@ -29,7 +30,7 @@ impl Worker for CatchUp<'_> {
     async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
         let left = left_behind(self.0, &self.0.host.view().read());
         for volume in left {
-            run.attempt(format!("volume {}", volume.name), RETRY, recover(self.0, &volume)).await;
+            run.attempt(subject(&volume.name, volume.id), RETRY, recover(self.0, &volume)).await;
         }
         Ok(())
     }

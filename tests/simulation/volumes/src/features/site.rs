@@ -18,7 +18,7 @@ use torus_blockstore::PeerId;
 use torus_distributor::StoreWork;
 use torus_metadata::{Command, Outcome, Queries, Scope, Task, View, Volume};
 use torus_simulation::Chance;
-use torus_upkeep::{tend_store, tend_volumes};
+use torus_upkeep::tend_store;
 use torus_volume::Services;
 
 use super::{Checked, line, persist, require};
@@ -120,24 +120,13 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
         let process = Arc::clone(&client.process);
         let view = View::new(Arc::clone(&metadata), Scope::All);
         view.start();
-        let (workers, keeper, services) =
-            (Workers::default(), incarnation.keeper(), client.services.clone());
         let store = tend_store(
-            &workers,
-            keeper,
+            &Workers::default(),
+            incarnation.keeper(),
             StoreWork::InPlace,
             &view,
             index.to_string(),
             options.wall_clock,
-        );
-        let connect = Box::new(move || services.clone());
-        let volumes = tend_volumes(
-            &workers,
-            node.peer(),
-            Arc::clone(keeper),
-            view.clone(),
-            options.clone(),
-            connect,
         );
         let daemon = Daemon { client, view, peer: node.peer() };
         let agent = Agent::new(Box::new(daemon), Arc::clone(&metadata), global.clone(), options);
@@ -150,9 +139,8 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
         tokio::select! {
             biased;
             () = ended => process.kill(),
-            () = agent.work_among(workers.clone(), Tables(metadata)) => {}
+            () = agent.work(Tables(metadata)) => {}
             () = store => {}
-            () = volumes => {}
         }
         site.upgrade().map(|site| site.agents.borrow_mut().remove(&index));
     }
