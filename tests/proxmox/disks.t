@@ -65,6 +65,14 @@ subtest disks => sub {
     io('read -P 1 0 1M', 'vm-101-disk-0');
 };
 
+subtest warnings => sub {
+    my @warnings;
+    local $SIG{__WARN__} = sub($warning) { push @warnings, $warning };
+    plugin->alloc_image('pve.4', { 'torus-replication' => 4 }, 100, 'raw', undef, 4);
+    like("@warnings", qr/only 3 peers for its 4 copies/);
+    plugin->free_image('pve.4', {}, 'vm-100-disk-0');
+};
+
 subtest names => sub {
     for my $name (map { "vm-102-$_" } qw(state-before_update state-suspend-2026-01-31 cloudinit fleece-0 pvc-0b6e-41f2.raw)) {
         is(allocate(102, $name), $name);

@@ -10,7 +10,7 @@ use v5.36;
 use List::Util qw(any max min);
 
 use PVE::Cluster;
-use PVE::Storage::Custom::Torus::Command qw(torusctl torusctl_within);
+use PVE::Storage::Custom::Torus::Command qw(change torusctl torusctl_within);
 use PVE::Storage::Custom::Torus::Kernel;
 use PVE::Storage::Custom::Torus::Qemu;
 
@@ -143,7 +143,7 @@ sub alloc_image($class, $storage, $config, $vmid, $format, $name, $kibibytes, @)
     $name ||= $class->find_free_diskname($storage, $config, $vmid);
     die "the name '$name' must begin with vm-$vmid-\n" if index($name, "vm-$vmid-") != 0;
     my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class replication);
-    torusctl(qw(volume create), volume($storage, $name), checked("${kibibytes}KiB"), @settings);
+    change(qw(volume create), volume($storage, $name), checked("${kibibytes}KiB"), @settings);
     return $name;
 }
 
@@ -173,7 +173,7 @@ sub volume_resize($class, $config, $storage, $name, $bytes, $pid = 0, $snapshot 
     die "a snapshot cannot be resized\n" if $snapshot;
     my $volume = volume($storage, $name);
     my @running = $pid ? PVE::Storage::Custom::Torus::Qemu::growable_disk($pid, $volume) : ();
-    torusctl(qw(volume resize), $volume, checked("${bytes}B"));
+    change(qw(volume resize), $volume, checked("${bytes}B"));
     PVE::Storage::Custom::Torus::Qemu::grow(@running, $bytes) if @running;
     PVE::Storage::Custom::Torus::Kernel::await_size($volume, $bytes);
     return;
@@ -233,7 +233,7 @@ sub create_base($class, $storage, $config, $name, @) {
 sub clone_image($class, $config, $storage, $name, $vmid, $snapshot = undef, @) {
     die "only templates can have linked clones\n" if !$class->volume_has_feature($config, 'clone', $storage, $name, $snapshot);
     my $disk = $class->find_free_diskname($storage, $config, $vmid);
-    torusctl(qw(volume clone), volume($storage, $name, $TEMPLATE), volume($storage, $disk));
+    change(qw(volume clone), volume($storage, $name, $TEMPLATE), volume($storage, $disk));
     return join_name((split_name($name))[1], $disk);
 }
 

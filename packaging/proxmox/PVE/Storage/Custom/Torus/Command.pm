@@ -10,7 +10,7 @@ use IPC::Open3 qw(open3);
 use JSON::XS qw(decode_json);
 use Time::HiRes qw(sleep time);
 
-our @EXPORT_OK = qw(read_file retry run torusctl torusctl_within);
+our @EXPORT_OK = qw(change read_file retry run torusctl torusctl_within);
 
 # Proxmox aborts what holds the lock of a storage for a minute.
 my $LIMIT_SECONDS = 40;
@@ -76,6 +76,13 @@ sub torusctl_within($seconds, @arguments) {
 
 sub torusctl(@arguments) {
     return torusctl_within($LIMIT_SECONDS, @arguments);
+}
+
+# For a change of a volume. Its warnings go to the log of Proxmox's task.
+sub change(@arguments) {
+    my $details = torusctl(@arguments)->{warning_details} // [];
+    warn "torusctl @arguments: $_->{text}\n" for grep { $_->{severity} ne 'notice' } @$details;
+    return;
 }
 
 1;
