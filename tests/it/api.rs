@@ -132,6 +132,9 @@ fn the_api_and_torusctl_give_the_same_warnings() {
         assert_eq!(by_api["replication"], volume["replication"]);
     }
     assert_eq!(cluster.info("c2")["replication"], 2);
+    for shown in [cluster.info("c2"), send(port, &[&root], "GET /volumes/a2").1] {
+        assert_eq!(warning_codes(&shown), ["shared-data-has-fewer-copies"], "{shown}");
+    }
 
     let said = cluster.ctl_line("volume create db 8MiB --replication 3").success();
     assert_eq!(said.stdout, "Created volume db of 8.0 MiB.\n");

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_client::metadata::Metadata;
 use torus_client::name::{SnapshotName, Source};
-use torus_client::records::volumes::{ListedRecord, listed};
+use torus_client::records::volumes::{ListedRecord, listed, shown};
 use torus_client::volumes::changes;
 use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::layers::Layers;
@@ -147,7 +147,7 @@ async fn list(call: &Call, filter: Filter, _: Empty) -> Result<Volumes, Failure>
 }
 
 async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Failure> {
-    Ok(listed(&path.find(call).await?, &Metadata::read(&call.cluster).await?))
+    Ok(shown(&path.find(call).await?, &Metadata::read(&call.cluster).await?))
 }
 
 async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeChange, Failure> {

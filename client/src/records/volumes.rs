@@ -13,8 +13,9 @@ use crate::declare::record;
 use crate::metadata::Metadata;
 use crate::status::load::Load;
 use crate::volumes::content::Tally;
-use crate::volumes::deletion;
 use crate::volumes::settings::SettingsRecord;
+use crate::volumes::warning::WarningsRecord;
+use crate::volumes::{deletion, rules};
 
 /// The result of a command for a volume or a snapshot.
 #[derive(Debug, Serialize)]
@@ -154,7 +155,14 @@ record! {
         #[serde(flatten)]
         deletion: Option<Deletion> = deletion::deleted_ms(volume)
             .map(|deleted_ms| Deletion { deleted_ms, left_ms: volume.trashed.map(|it| it.left_ms) }),
+        #[serde(flatten)]
+        warnings: WarningsRecord = WarningsRecord::default(),
     }
+}
+
+/// For a single volume, which also has its warnings.
+pub fn shown(volume: &Volume, metadata: &Metadata) -> ListedRecord {
+    ListedRecord { warnings: rules::standing(volume, metadata).into(), ..listed(volume, metadata) }
 }
 
 record! {

@@ -72,6 +72,12 @@ pub(super) fn after_change(
     }
 }
 
+/// For a volume that is shown: why its settings do not have their full effect.
+pub fn standing(volume: &Volume, metadata: &Metadata) -> Vec<Warning> {
+    let delay = compression_delay(volume, &metadata.volumes);
+    delay.into_iter().chain(fewer_shared_copies(volume, metadata)).collect()
+}
+
 /// The shortage comes first, and replaces a vaguer warning of its kind.
 fn with_shortage(mut warnings: Vec<Warning>, volume: &Volume, ring: &Ring) -> Vec<Warning> {
     if let Some(shortage) = shortage(volume, ring) {

@@ -164,7 +164,8 @@ mod tests {
 <!-- Generated from client/src/volumes/warning.rs. Update it with UPDATE_EXPECT=1 make check. -->
 
 A change of a volume can succeed with warnings. `torusctl --json` and the [API](../api.md) then add two fields to
-their answer: `warnings` has the texts, and `warning_details` has an object for each. The CSI driver logs them.
+their answer: `warnings` has the texts, and `warning_details` has an object for each. The CSI driver and the
+Proxmox plugin log them. `volume info` and `GET /volumes/{volume}` repeat `compression-delayed` and `shared-data-has-fewer-copies` while they hold.
 
 | field | meaning |
 |---|---|

@@ -8,12 +8,12 @@ use space::Space;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
-use torus_client::records::volumes::{VolumeResult, listed};
+use torus_client::records::volumes::{VolumeResult, listed, shown};
 use torus_client::size::Bytes;
 use torus_client::status::backups::BackupStatus;
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
-use torus_client::volumes::{deletion, notes, settings};
+use torus_client::volumes::{deletion, rules, settings};
 use torus_client::{Failure, records};
 use torus_metadata::{Snapshot, Volume};
 
@@ -73,7 +73,7 @@ pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failur
     }
     let json = VolumeResult::Info {
         space: space.ok().map(|space| space.record(&volume)),
-        volume: Box::new(listed(&volume, &metadata)),
+        volume: Box::new(shown(&volume, &metadata)),
         backups: records::status::backups(&copies),
     };
     Ok(Report::new(text, json))
@@ -156,11 +156,8 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         format!("{name:width$}  {value}\n")
     };
     let text: String = lines.into_iter().map(line).collect();
-    let notes = [
-        notes::compression_delay(volume, &metadata.volumes),
-        notes::fewer_shared_copies(volume, metadata),
-    ];
-    let notes: String = notes.into_iter().flatten().map(|note| note + "\n").collect();
+    let notes: String =
+        rules::standing(volume, metadata).iter().map(|it| it.sentence() + "\n").collect();
     text + &leftover(volume).unwrap_or_default() + &notes
 }
 
