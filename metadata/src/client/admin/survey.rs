@@ -22,9 +22,21 @@ struct Answer {
     cluster: Uuid,
     /// The addresses of its group.
     members: BTreeSet<String>,
+    /// A daemon that was removed may still list the former members, but has no leader.
+    has_leader: bool,
 }
 
 impl Answer {
+    /// Whether its group is large enough for most of the addresses that were `asked`.
+    fn is_large(&self, asked: usize) -> bool {
+        self.members.len() * 2 > asked
+    }
+
+    /// The daemon with the highest rank gets the first call.
+    fn rank(&self, asked: usize) -> (bool, usize) {
+        (self.is_large(asked) && self.has_leader, self.members.len())
+    }
+
     fn has_all(&self, addresses: &[String]) -> bool {
         addresses.iter().all(|address| self.members.contains(address))
     }
@@ -56,6 +68,9 @@ impl AdminClient {
                     timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None)
                 }
                 None => asked.next().await,
+                Some(own) if !own.has_leader => {
+                    timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None)
+                }
                 Some(_) if self.cluster().is_some() => None,
                 Some(own) if silent.iter().all(|it| own.members.contains(*it)) => None,
                 Some(_) => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
@@ -65,8 +80,8 @@ impl AdminClient {
             match answer {
                 Ok(Ok(status)) => {
                     let members = status.members.iter().map(|it| it.address.clone()).collect();
-                    let address = address.to_owned();
-                    answers.push(Answer { address, cluster: status.cluster, members });
+                    let (address, has_leader) = (address.to_owned(), status.leader.is_some());
+                    answers.push(Answer { address, cluster: status.cluster, members, has_leader });
                     statuses.push(status);
                 }
                 Ok(Err(reason)) => denied = Some(reason.at(address)),
@@ -94,12 +109,7 @@ impl AdminClient {
         let warning = warning(&answers, chosen, down);
         let found = strangers(&answers, chosen);
         let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
-        // One that was removed still lists the former members, but has no leader.
-        let rank = |(answer, status): &(Answer, GroupStatus)| {
-            let members = answer.members.len();
-            (members * 2 > self.addresses.len() && status.leader.is_some(), members)
-        };
-        match own.rev().max_by_key(rank) {
+        match own.rev().max_by_key(|(answer, _)| answer.rank(self.addresses.len())) {
             Some((answer, status)) => Ok((answer.address, status, warning)),
             None => Err(AdminError::OnlyOtherClusters { own: chosen, found }),
         }
@@ -110,7 +120,8 @@ impl AdminClient {
     fn certain<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
         let asked = self.addresses.len();
         let cluster = self.cluster().or_else(|| majority(answers, asked))?;
-        answers.iter().find(|it| it.cluster == cluster && it.members.len() * 2 > asked)
+        let own = answers.iter().filter(|it| it.cluster == cluster && it.is_large(asked));
+        own.rev().max_by_key(|it| it.has_leader)
     }
 }
 
@@ -165,11 +176,13 @@ mod tests {
     use super::*;
 
     /// Each answer is like `a1abc`: the daemon at `a` belongs to cluster 1, whose members are at `a`, `b` and `c`.
+    /// With `?` at its end, it knows no leader.
     fn parse(answers: &str) -> Vec<Answer> {
         let parse = |answer: &str| Answer {
             address: answer[..1].to_owned(),
             cluster: Uuid::from_u128(answer[1..2].parse().unwrap()),
-            members: answer[2..].chars().map(String::from).collect(),
+            members: answer[2..].trim_end_matches('?').chars().map(String::from).collect(),
+            has_leader: !answer.ends_with('?'),
         };
         answers.split(' ').map(parse).collect()
     }
@@ -209,6 +222,13 @@ mod tests {
         for (answers, down) in [("a1a", ""), ("a1ab", "bc"), ("a1xyz", "bc"), ("a1ab b1ab", "c")] {
             assert_eq!(warning(answers, down), None, "{answers}");
         }
+    }
+
+    #[test]
+    fn a_removed_daemon_is_not_asked_first() {
+        let first = |answers| parse(answers).into_iter().max_by_key(|it| it.rank(4)).unwrap();
+        assert_eq!(first("a1acd b1abcd?").address, "a");
+        assert_eq!(first("a1a b1abcd?").address, "b", "a has continued on its own");
     }
 
     #[test]
