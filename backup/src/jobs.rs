@@ -158,14 +158,19 @@ impl Worker for Runner<'_> {
         while let Some(Ok((id, is_ok))) = self.tasks.try_join_next() {
             self.ended(id, is_ok);
         }
-        self.has_work = match self.agent.share() {
-            None => false,
-            Some(share) => match self.step(&share).await {
-                Err(error) if error.is_conflict() => true,
-                has_work => has_work.map_err(Error::setback)?,
-            },
+        self.has_work = false;
+        let Some(share) = self.agent.share() else { return Ok(()) };
+        self.has_work = match self.step(&share).await {
+            Err(error) if error.is_conflict() => true,
+            has_work => has_work.map_err(Error::setback)?,
         };
-        Ok(())
+        match self.jobs.1.values().find(|it| it.value.failure.is_some()) {
+            Some(job) => Err(Setback::Postponed(format!(
+                "the {} fails; see 'torusctl backup status'",
+                job.value.kind()
+            ))),
+            None => Ok(()),
+        }
     }
 }
 

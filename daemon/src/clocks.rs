@@ -10,12 +10,13 @@ use torus_client::clock::{contradiction, now_ms, utc};
 use torus_metadata::{AdminClient, MetadataService, Queries};
 
 const INTERVAL: Duration = Duration::from_secs(30);
+const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Clocks {
     metadata: Arc<dyn MetadataService>,
     /// The address of this daemon.
     own: String,
-    /// `None` before the first run.
+    /// `None` until the clocks were compared.
     was_wrong: Option<bool>,
 }
 
@@ -31,13 +32,11 @@ impl Worker for Clocks {
     }
 
     async fn wait(&mut self) {
-        if self.was_wrong.is_some() {
-            sleep(INTERVAL).await;
-        }
+        sleep(if self.was_wrong.is_some() { INTERVAL } else { FIRST_INTERVAL }).await;
     }
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
-        let was_wrong = *self.was_wrong.get_or_insert(false);
+        let was_wrong = self.was_wrong == Some(true);
         // A daemon may wait for its cluster for a long time.
         let group =
             self.metadata.group().await.map_err(|error| Setback::Postponed(chain(&error)))?;

@@ -9,7 +9,9 @@ use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
 use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
 use torus_distributor::{Keeper, Usage, reserve_blocks};
-use torus_metadata::{AuditEntry, Command, Parent, SnapshotId, View, Volume, VolumeList};
+use torus_metadata::{
+    AuditEntry, Command, Error, Parent, Refusal, SnapshotId, View, Volume, VolumeList,
+};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a sweep may take to free space, before the next volume is purged.
@@ -54,7 +56,11 @@ impl Purger {
 
     async fn purge(&self, Volume { id, name, .. }: Volume) -> Result<(), Setback> {
         let metadata = self.view.service();
-        metadata.execute(Command::PurgeVolume(id)).await?;
+        match metadata.execute(Command::PurgeVolume(id)).await {
+            // Another peer was quicker.
+            Err(Error::Refused(Refusal::NoSuchVolumeId { .. })) => return Ok(()),
+            purged => purged?,
+        };
         tracing::warn!(name, "purged a deleted volume, because this peer needs its space");
         let change = format!("purge volume {name} (ID {id}) to make room");
         let (user, host) = ("peer".to_owned(), self.address.clone());

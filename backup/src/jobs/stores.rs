@@ -112,10 +112,13 @@ impl Worker for StoreChecker<'_> {
             if !self.checks.is_empty() {
                 return Err(Setback::postponed("a store does not answer; see 'torusctl status'"));
             }
+            // The local copy may lack their results.
+            self.agent.tables.refresh(&mut self.stores).await?;
         }
-        // A store that cannot be opened is a problem of its own.
         let last = |store| self.checked.get(&address_of(store))?.as_ref();
-        Ok(self.stores.1.values().filter_map(last).try_for_each(|it| it.result.clone())?)
+        self.stores.1.values().filter_map(last).try_for_each(|it| it.result.clone())?;
+        let failure = self.stores.1.values().find_map(|it| it.value.checks.get(&own)?.as_ref());
+        failure.map_or(Ok(()), |line| Err(Setback::postponed(line)))
     }
 }
 

@@ -123,9 +123,12 @@ impl Worker for Receivers {
                 self.panic = Some((Instant::now(), panic));
             }
         }
-        // A message that is not delivered is a problem of its own.
-        match &self.panic {
-            Some((at, panic)) if at.elapsed() < RETRY => Err(panic.clone().into()),
+        let failing = self.stored.1.values().find(|it| it.value.failure.is_some());
+        match (&self.panic, failing) {
+            (Some((at, panic)), _) if at.elapsed() < RETRY => Err(panic.clone().into()),
+            (_, Some(Row { key, .. })) => Err(Setback::Postponed(format!(
+                "messages do not reach {key}; see 'torusctl notify list'"
+            ))),
             _ => Ok(()),
         }
     }

@@ -269,7 +269,9 @@ impl Worker for Passes {
         }
         match outcome.to_retry {
             0 => Ok(()),
-            _ => Err(Setback::postponed("some copies wait for other peers; see 'torusctl status'")),
+            _ => Err(Setback::postponed(
+                "copies wait for a peer or for space; see 'torusctl status'",
+            )),
         }
     }
 

@@ -44,7 +44,8 @@ impl Scrubber {
         }
     }
 
-    async fn verify_next(&self) {
+    /// Returns whether the copy is damaged.
+    async fn verify_next(&self) -> bool {
         let (context, keeper) = (&self.context, &self.context.keeper);
         let mut position = keeper.counters().scrub;
         let next = keeper.store().list(position.last, 1).pop();
@@ -53,28 +54,34 @@ impl Scrubber {
         if reaches(before, position.last, position.start) {
             (position.verified, position.ended_ms) = (0, Some(now_ms()));
         }
+        let mut is_damaged = false;
         if let Some((block, BlockState::Sealed(_))) = next
             && context.run_blocking(move |keeper| keeper.is_good(block)).await == Some(false)
         {
             tracing::warn!(%block, "the scrub found a damaged copy");
             keeper.suspect(block);
+            is_damaged = true;
         }
         keeper.counters().scrub = position;
+        is_damaged
     }
 
-    /// Verifies every block once, as fast as the clients allow.
-    async fn verify_all(&self, run: &Run<'_>) {
+    /// Verifies every block once, as fast as the clients allow. Returns how many copies are damaged.
+    async fn verify_all(&self, run: &Run<'_>) -> u64 {
         let Context { keeper, pacer, .. } = &self.context;
         {
             let position = &mut keeper.counters().scrub;
             (position.start, position.verified) = (position.last, 0);
         }
+        let mut damaged = 0;
         while !run.must_stop() {
-            pacer.run(|| keeper.client_load.hold_ups(), self.verify_next()).await;
+            let verify = pacer.run(|| keeper.client_load.hold_ups(), self.verify_next());
+            damaged += u64::from(verify.await);
             if keeper.counters().scrub.verified == 0 {
-                return;
+                break;
             }
         }
+        damaged
     }
 }
 
@@ -90,9 +97,11 @@ impl Worker for Scrubber {
 
     async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
         self.load_position().await;
-        match run.is_requested() {
-            true => self.verify_all(run).await,
-            false => self.verify_next().await,
+        let mut damaged = 0;
+        if run.is_requested() {
+            damaged = self.verify_all(run).await;
+        } else {
+            self.verify_next().await;
         }
         if run.is_requested() || self.saved_at.is_some_and(|at| at.elapsed() >= MAX_PAUSE) {
             let position = self.context.keeper.counters().scrub;
@@ -100,7 +109,12 @@ impl Worker for Scrubber {
             self.context.run_blocking(save).await.transpose()?;
             self.saved_at = Some(Instant::now());
         }
-        Ok(())
+        match damaged {
+            0 => Ok(()),
+            _ => Err(Setback::Postponed(format!(
+                "it has found damaged copies ({damaged}); 'torusctl scrub' waits for their repair"
+            ))),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use torus_backup::{Agent, Answer, Host, Order, Tables};
 use torus_base::Workers;
 use torus_blockstore::PeerId;
-use torus_distributor::StoreWork;
+use torus_distributor::{Keeper, StoreWork};
 use torus_metadata::{Command, Outcome, Queries, Scope, Task, View, Volume};
 use torus_simulation::Chance;
 use torus_upkeep::tend_store;
@@ -128,7 +128,8 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
             index.to_string(),
             options.wall_clock,
         );
-        let daemon = Daemon { client, view, peer: node.peer() };
+        let keeper = Arc::clone(incarnation.keeper());
+        let daemon = Daemon { client, view, peer: node.peer(), keeper };
         let agent = Agent::new(Box::new(daemon), Arc::clone(&metadata), global.clone(), options);
         site.upgrade().map(|site| site.agents.borrow_mut().insert(index, Rc::clone(&agent)));
         let ended = async {
@@ -150,6 +151,7 @@ struct Daemon {
     client: Client,
     view: View,
     peer: PeerId,
+    keeper: Arc<Keeper>,
 }
 
 #[async_trait(?Send)]
@@ -159,7 +161,7 @@ impl Host for Daemon {
     }
 
     fn peer(&self) -> Option<(PeerId, u64)> {
-        Some((self.peer, 0))
+        Some((self.peer, self.keeper.counters().syncs.count()))
     }
 
     fn changed(&self) -> LocalBoxFuture<'_, ()> {
