@@ -11,6 +11,7 @@ use crate::advice::refused;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
 use crate::size::Bytes;
+use crate::status::problems::workers::await_worker;
 use crate::{Code, Failure};
 
 const POLL: Duration = Duration::from_millis(50);
@@ -61,6 +62,15 @@ impl Cluster {
 
     /// Waits until a job has ended, or `is_enough`.
     pub async fn await_job(
+        &self,
+        key: &str,
+        observer: &dyn Observer,
+        is_enough: impl AsyncFn(&Job) -> Result<bool, Failure>,
+    ) -> Result<(), Failure> {
+        await_worker("jobs", self, observer, self.follow_job(key, observer, is_enough)).await
+    }
+
+    async fn follow_job(
         &self,
         key: &str,
         observer: &dyn Observer,

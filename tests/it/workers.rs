@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, wait_until};
+use torus_tests::{Cluster, ClusterOptions, free_port, wait_until};
 
 use crate::classes::wait_for_problem;
 use crate::refused::{FAILURE, USAGE, assert_refused};
@@ -60,6 +60,7 @@ fn a_paused_worker_runs_only_on_request() {
         if waited.code != 0 && says_why { Ok(()) } else { Err(waited) }
     });
     assert!(cluster.copies_stored() >= 16);
+    assert!(cluster.ctl_line("status").stdout.contains("may be outdated"));
 
     cluster.ctl_line("peer workers --run rebalance").success();
     assert_eq!(cluster.copies_stored(), 0);
@@ -76,7 +77,7 @@ fn a_paused_worker_runs_only_on_request() {
 
 #[test]
 fn a_requested_scrub_verifies_every_block() {
-    let mut cluster = cluster(2);
+    let cluster = cluster(2);
     cluster.fill("disk", 4, "Z");
     let path = cluster.data_dir(0).join("block/data-current.blk");
     let content = std::fs::read(&path).unwrap();
@@ -84,8 +85,54 @@ fn a_requested_scrub_verifies_every_block() {
     let store = OpenOptions::new().write(true).open(path).unwrap();
     store.write_all_at(b"x", page as u64 * 4096).unwrap();
     store.sync_all().unwrap();
-    cluster.run_worker("scrub");
-    assert!(cluster.said(0).contains("the scrub found a damaged copy"));
+    let scrub = || cluster.ctl(&["peer", "workers", &cluster.address(0), "--run", "scrub"]);
+    assert_refused(&scrub(), FAILURE, "found damaged copies (1)");
+    cluster.ctl_line("scrub").success();
+    scrub().success();
+}
+
+#[test]
+fn work_that_fails_in_a_task_is_no_success_of_its_worker() {
+    let cluster = cluster(1);
+    cluster.fill("disk", 1, "a");
+    let store = cluster.folder().join("store");
+    std::fs::create_dir(&store).unwrap();
+    cluster.ctl_line(&format!("backup store add file://{}", store.display())).success();
+    cluster.run_worker("store-checks");
+    std::fs::rename(&store, cluster.folder().join("away")).unwrap();
+    cluster.ctl_line("volume set disk --backups 1h:2").success();
+    let hook = format!("http://127.0.0.1:{}/", free_port());
+    cluster.ctl_line(&format!("notify add pager --webhook {hook} --no-test --after 1s")).success();
+    for (name, why) in
+        [("store-checks", "store"), ("jobs", "the backup fails"), ("notifications", "reach pager")]
+    {
+        wait_until(&format!("{name} says why"), BOUND, || {
+            let reason = cluster.worker(0, name)["reason"].to_string();
+            if reason.contains(why) { Ok(()) } else { Err(reason) }
+        });
+    }
+    assert_eq!(cluster.ctl_line("peer workers --run store-checks").code, FAILURE);
+}
+
+#[test]
+fn a_command_says_that_it_waits_for_a_paused_worker() {
+    let options =
+        ClusterOptions { daemons: 2, replication: 1, size: "128MiB", ..Default::default() };
+    let mut cluster = Cluster::start(&options);
+    cluster.fill("disk", 16, "a");
+    let store = cluster.folder().join("store");
+    std::fs::create_dir(&store).unwrap();
+    cluster.ctl_line(&format!("backup store add file://{}", store.display())).success();
+    for (name, line) in [("jobs", "backup create disk"), ("rebalance", "peer drain 2")] {
+        cluster.pause_worker(name);
+        let mut waiting = cluster.ctl_begin(&Vec::from_iter(line.split(' ')));
+        wait_until("it warns", BOUND, || {
+            let said = waiting.log();
+            if said.contains(&format!("--resume {name}")) { Ok(()) } else { Err(said) }
+        });
+        cluster.resume_worker(name);
+        assert_eq!(waiting.wait(BOUND), 0, "{}", waiting.log());
+    }
 }
 
 #[test]
@@ -103,6 +150,7 @@ fn only_admins_act_and_a_peer_that_is_down_fails_no_list() {
     let list = cluster.ctl_line("peer workers").success();
     assert!(list.stdout.contains("is not listed: it does not answer"), "{list}");
     assert_eq!(list.stdout.matches(" rebalance ").count(), 2, "{list}");
+    assert_eq!(cluster.ctl(&["peer", "workers", &cluster.address(2)]).code, FAILURE);
     let paused = cluster.ctl_line("peer workers --pause scrub");
     assert!(paused.code == FAILURE && paused.stdout.starts_with("Paused"), "{paused}");
 }

@@ -17,6 +17,7 @@ use crate::peers::probe::{Statuses, statuses};
 use crate::peers::rings::change;
 use crate::peers::space::{shortage, usable_in};
 use crate::size::Bytes;
+use crate::status::problems::workers::await_worker;
 use crate::text::{count, of_class};
 use crate::volumes::opening::recover_left;
 use crate::{Code, Failure};
@@ -158,6 +159,17 @@ fn check_hosts(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Result
 
 /// Waits until the peers have no blocks any more, according to the ring of this version.
 pub(super) async fn wait_until_empty(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    leaving: &[Daemon],
+    ring: RingVersion,
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let emptied = follow_move(cluster, metadata, leaving, ring, observer);
+    await_worker("rebalance", cluster, observer, emptied).await
+}
+
+async fn follow_move(
     cluster: &Cluster,
     metadata: &Metadata,
     leaving: &[Daemon],

@@ -238,13 +238,16 @@ impl Peers {
         };
         let matters = |row: &&Row| row.stores_blocks() && (row.member || row.work.is_some());
         let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
+        let mut safety = Safety::of(statuses, &metadata.ring);
+        let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
+        safety.is_paused = paused.any(|name| name == "rebalance");
         Self {
             ring,
             balanced: peers.iter().filter(matters).all(is_settled),
             size: storing().filter_map(|row| row.size).sum(),
             used: storing().filter_map(|row| row.used).sum(),
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
-            safety: Safety::of(statuses, &metadata.ring),
+            safety,
             free: Free::of(metadata, statuses),
             classes: classes(metadata, statuses),
             peers,

@@ -10,7 +10,7 @@ mod group;
 mod hosts;
 mod logs;
 mod store;
-mod workers;
+pub(crate) mod workers;
 
 pub use backups::of_backups;
 pub use expiry::{of_certificate, of_credentials};

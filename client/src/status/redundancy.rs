@@ -20,6 +20,8 @@ pub struct Safety {
     pub on_one_host: u64,
     /// Whether a peer does not answer that the ring puts blocks on. The others may not have counted without it yet.
     is_partial: bool,
+    /// Whether a peer does not count, so that its last count may overlap with those of the others.
+    pub(super) is_paused: bool,
 }
 
 impl Safety {
@@ -32,7 +34,7 @@ impl Safety {
                 used_blocks: sum.used_blocks.saturating_add(status.used_blocks),
                 bytes_per_second: sum.bytes_per_second.saturating_add(status.bytes_per_second),
                 on_one_host: sum.on_one_host.saturating_add(status.blocks_on_one_host),
-                is_partial,
+                ..sum
             }
         })
     }
@@ -89,6 +91,9 @@ impl Safety {
                 let (rate, left) = (Bytes(self.bytes_per_second), span(seconds.max(1) * 1000));
                 line.push_str(&format!(" at {rate}/s, {left} left"));
             }
+        }
+        if self.is_paused {
+            line.push_str("; may be outdated, as the worker rebalance is paused");
         }
         line
     }

@@ -32,10 +32,11 @@ pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<
         Ok(reason.is_empty().then_some(()))
     });
     match healthy.await? {
-        Some(()) => Ok(Report::new(
-            "The cluster is healthy.\n",
-            ClusterResult::Healthy { health: "healthy" },
-        )),
+        Some(()) => {
+            let but = if workers.is_empty() { "" } else { ", apart from its workers" };
+            let text = format!("The cluster is healthy{but}.\n");
+            Ok(Report::new(text, ClusterResult::Healthy { health: "healthy" }))
+        }
         None => {
             let reasons = [vec![reason], workers].concat().join("; ");
             Err(Failure::new(Code::TimedOut, format!("the cluster is not healthy yet: {reasons}")))

@@ -1,11 +1,43 @@
 //! Workers that keep failing, or that are paused.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tokio::time::sleep;
 use torus_metadata::TroubledWorkers;
 
 use super::{Problem, ProblemCode};
+use crate::cluster::Cluster;
+use crate::observer::Observer;
 use crate::status::group::Group;
+
+/// When a command first asks about the worker that it waits for, and how often after that.
+const PATIENCE: Duration = Duration::from_secs(3);
+const REMINDER: Duration = Duration::from_secs(60);
+
+/// Awaits something that the worker with this name must do, and warns meanwhile if it is paused or keeps failing.
+pub(crate) async fn await_worker<T>(
+    name: &str,
+    cluster: &Cluster,
+    observer: &dyn Observer,
+    done: impl Future<Output = T>,
+) -> T {
+    let warn = async {
+        sleep(PATIENCE).await;
+        loop {
+            // If the cluster does not answer, `done` reports that.
+            let problems = Group::read(cluster).await.map(|group| of_workers(&group));
+            for problem in problems.iter().flatten().filter(|it| it.subject == name) {
+                observer.warn(&format!("Warning: {}", problem.message));
+            }
+            sleep(REMINDER).await;
+        }
+    };
+    tokio::select! {
+        done = done => done,
+        never = warn => never,
+    }
+}
 
 /// One problem for each worker, on however many peers.
 pub(super) fn of_workers(group: &Group) -> Vec<Problem> {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use torus_client::Failure;
 use torus_client::clock::span;
 use torus_client::cluster::Cluster;
 use torus_client::metadata::handles;
 use torus_client::peer_name::PeerName;
 use torus_client::peers::workers::{self, PeerWorkers, Worker};
+use torus_client::{Code, Failure};
 use torus_metadata::WorkerAction;
 
 use crate::report::{Report, cell, table};
@@ -20,7 +20,11 @@ struct WorkersResult<'a> {
 
 pub(super) async fn list(cluster: &Cluster, peer: Option<&PeerName>) -> Result<Report, Failure> {
     let peers = workers::list(cluster, peer).await?;
-    Ok(Report::new(text(&peers), WorkersResult { peers: &peers }))
+    let mut report = Report::new(text(&peers), WorkersResult { peers: &peers });
+    if peers.iter().all(|it| it.error.is_some()) {
+        report.failure = Some(Failure::new(Code::Unavailable, "no peer has listed its workers"));
+    }
+    Ok(report)
 }
 
 pub(super) async fn act(
@@ -48,7 +52,7 @@ pub(super) async fn act(
         Some(error?.context(format!("worker {name} on peer {daemon}")))
     });
     report.failure = failures.next();
-    report.text.extend(failures.map(|failure| format!("Also failed: {}\n", failure.line())));
+    report.text.extend(failures.map(|failure| format!("Failed: {}\n", failure.line())));
     Ok(report)
 }
 
