@@ -144,6 +144,12 @@ fn the_api_and_torusctl_give_the_same_warnings() {
     );
     let said = cluster.ctl_line("volume resize a3 c3 2MiB").success();
     assert!(said.stderr.contains("Warning: a3: shrinking"), "{said}");
+
+    let said = cluster.ctl_line("volume import /bin/true db --size 1GiB --if-not-exists").success();
+    assert!(said.stderr.contains("it has only 8.0 MiB"), "{said}");
+    let said = cluster.ctl_line("volume import /bin/true image --replication 3");
+    assert!(said.code == 1 && said.stderr.contains("too few peers"), "{said}");
+    assert!(!cluster.ctl_line("volume list").stdout.contains("image"));
 }
 
 #[test]

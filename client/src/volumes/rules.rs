@@ -24,25 +24,30 @@ pub fn too_few_hosts(copies: u32, ring: &Ring) -> Option<usize> {
     Some(Domains::of(ring).hosts(&peers)).filter(|hosts| copies as usize > *hosts)
 }
 
+/// Whether the ring has enough peers for a write to a volume.
+pub(crate) fn is_writable(volume: &Volume, ring: &Ring) -> bool {
+    let peers: Vec<_> = ring.members.iter().map(|it| it.peer).collect();
+    Domains::of(ring).suffice(&peers, volume.copies(ring) as usize)
+}
+
 /// Whether the ring is too small for the copies of a volume.
 pub(super) fn shortage(volume: &Volume, ring: &Ring) -> Option<Warning> {
-    let peers: Vec<_> = ring.members.iter().map(|it| it.peer).collect();
     let copies = volume.copies(ring);
-    let (code, noun, number) = if copies as usize > peers.len() {
-        (Code::TooFewPeers, "peer", peers.len())
+    let (code, noun, number) = if copies as usize > ring.members.len() {
+        (Code::TooFewPeers, "peer", ring.members.len())
     } else {
         // A cluster on one host would otherwise repeat this for each volume. It is a matter of the cluster's status.
         (Code::CopiesShareHost, "host", too_few_hosts(volume.block_spec.copies()?, ring)?)
     };
-    let is_writable = Domains::of(ring).suffice(&peers, copies as usize);
-    let effect = if is_writable { "" } else { ", so the volume cannot be written" };
+    let effect = if is_writable(volume, ring) { "" } else { ", so the volume cannot be written" };
     let (found, copies) = (count(number, noun), count(copies, "copy"));
     Some(Warning::with_hint(
         code,
         format!("the cluster has only {found} for its {copies}{effect};"),
         format!(
-            "add {noun}s, or lower that with 'torusctl volume set {} --replication'",
-            volume.name
+            "add {noun}s, or lower that with 'torusctl volume set {} --replication {}'",
+            volume.name,
+            number.max(1)
         ),
     ))
 }
@@ -112,11 +117,13 @@ pub(super) fn fewer_shared_copies(volume: &Volume, metadata: &Metadata) -> Optio
     let ring = &metadata.ring;
     let owner = metadata.ancestors(volume).min_by_key(|it| it.copies(ring))?;
     let copies = count(owner.copies(ring), "copy");
+    let is_flat = volume.parent.is_some_and(|parent| !parent.needed_by_head);
+    let or = if is_flat { "delete the snapshots that share it" } else { "flatten this one" };
     (owner.copies(ring) < volume.copies(ring)).then(|| {
         Warning::with_hint(
             Code::SharedDataHasFewerCopies,
             format!("the data that it shares with {} has only {copies}:", owner.name),
-            "raise the replication of that volume, or flatten this one",
+            format!("raise the replication of that volume, or {or}"),
         )
     })
 }
@@ -181,9 +188,8 @@ pub(super) fn of_placement(
 
 fn no_cold_data(classes: &Classes, has_new_age: bool) -> Option<Warning> {
     (!classes.has_cold_data() && (classes.cold_class.is_some() || has_new_age)).then(|| {
-        let needs = "a --cold-code, or a --cold-class that differs from its class";
-        let fact = format!("no data moves by age until it has {needs}");
-        Warning { hint: Some(format!("give it {needs}")), ..Warning::new(Code::NoColdData, fact) }
+        let hint = "give it a --cold-code, or a --cold-class that differs from its class";
+        Warning::with_hint(Code::NoColdData, "no data moves by age yet;", hint)
     })
 }
 
@@ -248,7 +254,7 @@ fn weaknesses_of_code(volume: &Volume, ring: &Ring) -> Vec<Warning> {
 }
 
 /// For a volume that exists already, where one of this size was to be created.
-pub(super) fn smaller_than(volume: &Volume, size: u64) -> Option<Warning> {
+pub fn smaller_than(volume: &Volume, size: u64) -> Option<Warning> {
     (volume.size < size).then(|| {
         let lead = format!("it has only {};", Bytes(volume.size));
         Warning::with_hint(Code::SmallerThanRequested, lead, "'torusctl volume resize' grows it")
@@ -346,7 +352,7 @@ mod tests {
             "crc,rep=3",
             "",
             expect![
-                "too-few-peers: the cluster has only 2 peers for its 3 copies; add peers, or lower that with 'torusctl volume set db --replication'."
+                "too-few-peers: the cluster has only 2 peers for its 3 copies; add peers, or lower that with 'torusctl volume set db --replication 2'."
             ],
         );
         check(
@@ -354,7 +360,7 @@ mod tests {
             "crc,rep=3",
             "",
             expect![
-                "too-few-peers: the cluster has only 1 peer for its 3 copies, so the volume cannot be written; add peers, or lower that with 'torusctl volume set db --replication'."
+                "too-few-peers: the cluster has only 1 peer for its 3 copies, so the volume cannot be written; add peers, or lower that with 'torusctl volume set db --replication 1'."
             ],
         );
         check(
@@ -362,7 +368,7 @@ mod tests {
             "crc",
             "",
             expect![
-                "too-few-peers: the cluster has only 1 peer for its 2 copies; add peers, or lower that with 'torusctl volume set db --replication'."
+                "too-few-peers: the cluster has only 1 peer for its 2 copies; add peers, or lower that with 'torusctl volume set db --replication 1'."
             ],
         );
         check(
@@ -370,7 +376,7 @@ mod tests {
             "crc,rep=3",
             "",
             expect![
-                "copies-share-host: the cluster has only 2 hosts for its 3 copies; add hosts, or lower that with 'torusctl volume set db --replication'."
+                "copies-share-host: the cluster has only 2 hosts for its 3 copies; add hosts, or lower that with 'torusctl volume set db --replication 2'."
             ],
         );
         check("a* a", "crc", "", expect![""]);

@@ -135,7 +135,7 @@ impl<T> Warned<T> {
     }
 }
 
-/// The warnings of a change. Both fields are left out if there are none.
+/// The warnings of a change, or of a single volume. Both fields are left out if there are none.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct WarningsRecord {
     /// The text of each of the `warning_details`.

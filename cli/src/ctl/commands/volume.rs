@@ -15,7 +15,7 @@ use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
-use torus_client::volumes::{changes, selection};
+use torus_client::volumes::{changes, rules, selection};
 use torus_client::{Failure, checks};
 use torus_metadata::Volume;
 
@@ -76,7 +76,12 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         }
         VolumeCommand::Import { import, existing } => {
             let imported = transfer::import(cluster, import).await;
-            existing.accept_filled(cluster, &import.name, &import.fill, imported).await
+            let warning = match import.size.filter(|_| existing.would_excuse(&imported)) {
+                Some(size) => rules::smaller_than(&cluster.volume(&import.name).await?, size.0),
+                None => None,
+            };
+            let report = existing.accept_filled(cluster, &import.name, &import.fill, imported);
+            Ok(report.await?.with_warnings(Vec::from_iter(warning)))
         }
         VolumeCommand::Export(arguments) => transfer::export(cluster, arguments).await,
     }

@@ -12,16 +12,18 @@ use torus_metadata::{Command, Queries, Refusal, VolumeSetting};
 use torus_volume::Volume;
 
 use super::fill::fill;
-use crate::Failure;
 use crate::advice::refused;
 use crate::cluster::{Cluster, wait_for};
 use crate::name::temporary_name;
 use crate::observer::Observer;
 use crate::stream::Moment;
+use crate::text::count;
 use crate::transfer::import::Import;
 use crate::volumes::creation;
 use crate::volumes::opening::{interrupted, open};
 use crate::volumes::operations::warn_of_new;
+use crate::volumes::rules::is_writable;
+use crate::{Code, Failure};
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,10 +56,18 @@ impl<'a> New<'a> {
             .chain(tiers.all())
             .collect();
         let new = creation::NewVolume { name: temporary.clone(), size, settings: settings.clone() };
+        let ring = cluster.ring().await?;
         let mut volume = creation::create(cluster, new, layers).await?;
+        let created = Self { cluster, name, temporary, volume: volume.id };
+        if !is_writable(&volume, &ring) {
+            let copies = count(volume.copies(&ring), "copy");
+            let why = format!("the cluster has too few peers to write a volume with {copies}");
+            let hint = "add peers, or choose a lower --replication";
+            return Err(created.delete(Failure::new(Code::WrongState, why).with_hint(hint)).await);
+        }
         volume.name.clone_from(name);
         warn_of_new(cluster, &volume, &settings, observer).await;
-        Ok(Self { cluster, name, temporary, volume: volume.id })
+        Ok(created)
     }
 
     /// Opens the volume for `work`, takes a snapshot if one is wanted, and renames the volume. If
