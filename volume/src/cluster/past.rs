@@ -2,7 +2,7 @@
 //!
 //! Its map refers to blocks that no peer has any more. A new head would make that the volume's content, and free the blocks
 //! of the state that was restored. Nothing else tells the writer, as the metadata may have gone back too. So before the head or
-//! the log moves, it reads a few bytes of the last things that it has stored.
+//! the log moves, it reads a byte of the last things that it has stored.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
