@@ -47,9 +47,13 @@ impl Aged {
     /// Compacts until most of the pages that only deleted snapshots had are freed. A run compacts some blocks.
     fn compact(&self) {
         wait_until("the pages are freed", BOUND, || {
-            let run = self.cluster.ctl_line("peer workers --run compaction");
-            let copies = self.cluster.copies_stored();
-            if copies <= 3 * BLOCKS * 14 / 10 { Ok(()) } else { Err(format!("{copies}: {run}")) }
+            let compacted = self.cluster.ctl_line("peer workers --run compaction");
+            // By itself, a sweep that was slow rests for minutes.
+            let swept = self.cluster.ctl_line("peer workers --run sweep");
+            match self.cluster.copies_stored() {
+                copies if copies <= 3 * BLOCKS * 14 / 10 => Ok(()),
+                copies => Err(format!("{copies}: {compacted}{swept}")),
+            }
         });
     }
 
