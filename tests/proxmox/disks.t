@@ -42,7 +42,12 @@ subtest storage => sub {
 subtest disks => sub {
     is(allocate(100), "vm-100-disk-$_") for 0, 1;
     allocate(1000, 'vm-1000-of-100-too');
-    plugin->alloc_image('pve.2', { 'torus-replication' => 2, 'torus-class' => 'ssd' }, 100, 'raw', undef, 4);
+    {
+        my @warnings;
+        local $SIG{__WARN__} = sub($warning) { push @warnings, $warning };
+        plugin->alloc_image('pve.2', { 'torus-replication' => 2, 'torus-class' => 'ssd' }, 100, 'raw', undef, 4);
+        like("@warnings", qr/only 1 host for its 2 copies/);
+    }
     is_deeply([torusctl(qw(volume info pve.2.vm-100-disk-0))->@{qw(replication class)}], [2, 'ssd']);
     is_deeply(listed(100), [qw(pve:vm-100-disk-0 pve:vm-100-disk-1)]);
     is_deeply(listed(undef, ['pve:vm-100-disk-1']), ['pve:vm-100-disk-1']);
@@ -63,14 +68,6 @@ subtest disks => sub {
     is_deeply(listed(101), []);
     torusctl(qw(volume undelete pve.vm-101-disk-0));
     io('read -P 1 0 1M', 'vm-101-disk-0');
-};
-
-subtest warnings => sub {
-    my @warnings;
-    local $SIG{__WARN__} = sub($warning) { push @warnings, $warning };
-    plugin->alloc_image('pve.4', { 'torus-replication' => 4 }, 100, 'raw', undef, 4);
-    like("@warnings", qr/only 3 peers for its 4 copies/);
-    plugin->free_image('pve.4', {}, 'vm-100-disk-0');
 };
 
 subtest names => sub {
