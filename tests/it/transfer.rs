@@ -49,7 +49,8 @@ fn assert_same(one: &Path, other: &Path) {
 fn shell(cluster: &Cluster, line: &str) -> Outcome {
     let ctl = format!("{} -C {}", text(&binary("torusctl")), cluster.members());
     let line = format!("set -o pipefail; ctl='{ctl}'; cd '{}'; {line}", text(cluster.folder()));
-    run(Path::new("/bin/bash"), ["-c", &line], BOUND)
+    // Some lines pass a gibibyte through a pipe.
+    run(Path::new("/bin/bash"), ["-c", &line], 5 * BOUND)
 }
 
 /// Starts an import from a pipe that `feeder` fills and does not close.
