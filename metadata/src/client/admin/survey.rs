@@ -42,6 +42,14 @@ impl Answer {
     }
 }
 
+/// How long to wait for the next answer.
+enum Patience {
+    Full,
+    /// It can only add a warning, or a better daemon of the same cluster.
+    Brief,
+    Over,
+}
+
 impl AdminClient {
     /// The group as the first member sees it that answers, and the address of this member. All are
     /// asked at once.
@@ -63,17 +71,10 @@ impl AdminClient {
         let (mut answers, mut statuses) = (Vec::new(), Vec::new());
         let (mut round, mut denied) = (Round::default(), None);
         loop {
-            let next = match self.certain(&answers) {
-                None if answers.iter().any(|it: &Answer| it.has_all(&self.addresses)) => {
-                    timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None)
-                }
-                None => asked.next().await,
-                Some(own) if !own.has_leader => {
-                    timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None)
-                }
-                Some(_) if self.cluster().is_some() => None,
-                Some(own) if silent.iter().all(|it| own.members.contains(*it)) => None,
-                Some(_) => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
+            let next = match self.patience(&answers, &silent) {
+                Patience::Full => asked.next().await,
+                Patience::Brief => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
+                Patience::Over => None,
             };
             let Some((address, answer)) = next else { break };
             silent.remove(address);
@@ -115,13 +116,24 @@ impl AdminClient {
         }
     }
 
+    fn patience(&self, answers: &[Answer], silent: &BTreeSet<&str>) -> Patience {
+        let may_meet_strangers = |own: &Answer| {
+            self.cluster().is_none() && silent.iter().any(|it| !own.members.contains(*it))
+        };
+        match self.certain(answers) {
+            Some(own) if own.has_leader && !may_meet_strangers(own) => Patience::Over,
+            None if !answers.iter().any(|it| it.has_all(&self.addresses)) => Patience::Full,
+            _ => Patience::Brief,
+        }
+    }
+
     /// An answer that no later one can overrule. A daemon whose group is too small for most of the addresses may have been
     /// removed from it.
     fn certain<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
         let asked = self.addresses.len();
         let cluster = self.cluster().or_else(|| majority(answers, asked))?;
-        let own = answers.iter().filter(|it| it.cluster == cluster && it.is_large(asked));
-        own.rev().max_by_key(|it| it.has_leader)
+        let own = answers.iter().filter(|it| it.cluster == cluster);
+        own.rev().max_by_key(|it| it.rank(asked)).filter(|it| it.is_large(asked))
     }
 }
 
