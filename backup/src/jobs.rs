@@ -42,6 +42,9 @@ const LABEL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause of a peer after a failure of a job. Readers may wait for it.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// The name of the worker that runs jobs.
+pub const JOBS_WORKER: &str = "jobs";
+
 /// Parts of one class share the places of a peer. So a store that hangs holds up no other, and no snapshot.
 type Class = (JobKind, Option<String>, bool);
 
@@ -132,7 +135,7 @@ impl Agent {
 
 impl Worker for Runner<'_> {
     fn name(&self) -> &'static str {
-        "jobs"
+        JOBS_WORKER
     }
 
     async fn wait(&mut self) {

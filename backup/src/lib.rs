@@ -34,6 +34,7 @@ mod task;
 pub use agent::{Agent, Host};
 pub use day_start::DayStart;
 pub use error::Error;
+pub use jobs::JOBS_WORKER;
 pub use manifest::{Description, Manifest};
 pub use mirror::{Mirror, Role};
 pub use offline::{BackupReader, OfflineStore};

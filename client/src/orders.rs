@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_backup::{Answer, Job, Order, StoreSettings, Tables};
+use torus_backup::{Answer, JOBS_WORKER, Job, Order, StoreSettings, Tables};
 use torus_base::chain;
 use torus_metadata::{FeatureLevel, Feed};
 
@@ -67,7 +67,7 @@ impl Cluster {
         observer: &dyn Observer,
         is_enough: impl AsyncFn(&Job) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        await_worker("jobs", self, observer, self.follow_job(key, observer, is_enough)).await
+        await_worker(JOBS_WORKER, self, observer, self.follow_job(key, observer, is_enough)).await
     }
 
     async fn follow_job(

@@ -54,7 +54,7 @@ pub use peers::{Health, HealthMap, PeerFuture, Peers, Purpose, TcpPeers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;
 pub use protocol::{Request, Response, StateQuery, Status};
-pub use rebalance::{Rebalancer, Redundancy, StoreWork};
+pub use rebalance::{REBALANCE_WORKER, Rebalancer, Redundancy, StoreWork};
 pub use ring::Placer;
 pub use server::{Identity, PeerServer, ServeError, refuse};
 pub use session::PeerSession;

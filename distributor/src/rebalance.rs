@@ -22,6 +22,6 @@ mod tests;
 mod windows;
 
 pub use context::StoreWork;
-pub use driver::Rebalancer;
+pub use driver::{REBALANCE_WORKER, Rebalancer};
 pub use redundancy::Redundancy;
 pub(crate) use scrub::scrub_progress;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::{Layout, PeerId};
-use torus_distributor::Usage;
+use torus_distributor::{REBALANCE_WORKER, Usage};
 use torus_metadata::{Domains, Peer, Queries, Ring, RingMember, RingVersion};
 
 use crate::cluster::{Cluster, now};
@@ -166,7 +166,7 @@ pub(super) async fn wait_until_empty(
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
     let emptied = follow_move(cluster, metadata, leaving, ring, observer);
-    await_worker("rebalance", cluster, observer, emptied).await
+    await_worker(REBALANCE_WORKER, cluster, observer, emptied).await
 }
 
 async fn follow_move(

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Geometry, PeerId};
-use torus_distributor::{PeerError, Refusal, Status, reserve_blocks};
+use torus_distributor::{PeerError, REBALANCE_WORKER, Refusal, Status, reserve_blocks};
 use torus_metadata::{Peer, Presence, Site};
 
 use super::classes::{Class, classes};
@@ -240,7 +240,7 @@ impl Peers {
         let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
         let mut safety = Safety::of(statuses, &metadata.ring);
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
-        safety.is_paused = paused.any(|name| name == "rebalance");
+        safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);
         Self {
             ring,
             balanced: peers.iter().filter(matters).all(is_settled),

@@ -40,6 +40,9 @@ const ROUTINE_MAX: Duration = Duration::from_secs(4 * 3600);
 /// made no progress.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
+/// The name of the worker that moves and repairs blocks.
+pub const REBALANCE_WORKER: &str = "rebalance";
+
 /// While clients are [held up](crate::load), copies take a third of the time, also on a slow disk.
 const PACE: Pace = Pace {
     active_for: Duration::from_millis(200),
@@ -195,7 +198,7 @@ impl Passes {
 
 impl Worker for Passes {
     fn name(&self) -> &'static str {
-        "rebalance"
+        REBALANCE_WORKER
     }
 
     async fn wait(&mut self) {
