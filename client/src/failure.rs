@@ -38,6 +38,13 @@ impl Failure {
         Self::failed(Described { code, message: message.into(), hint: None, original: None })
     }
 
+    /// The same for an error that a caller may want to look at, with [`cause`](Self::cause).
+    pub(crate) fn coded(code: Code, error: impl Into<Cause>) -> Self {
+        let original = Self::failed(error);
+        let message = original.line();
+        Self::failed(Described { code, message, hint: None, original: Some(original) })
+    }
+
     /// An error because of invalid arguments.
     pub fn usage(error: impl Into<Cause>) -> Self {
         Self::Usage(error.into())

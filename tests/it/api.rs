@@ -145,8 +145,10 @@ fn the_api_and_torusctl_give_the_same_warnings() {
     let said = cluster.ctl_line("volume resize a3 c3 2MiB").success();
     assert!(said.stderr.contains("Warning: a3: shrinking"), "{said}");
 
-    let said = cluster.ctl_line("volume import /bin/true db --size 1GiB --if-not-exists").success();
-    assert!(said.stderr.contains("it has only 8.0 MiB"), "{said}");
+    let image = cluster.folder().join("image");
+    std::fs::File::create(&image).unwrap().set_len(9 << 20).unwrap();
+    let said = cluster.ctl(&["volume", "import", image.to_str().unwrap(), "db", "--if-not-exists"]);
+    assert!(said.code == 0 && said.stderr.contains("it has only 8.0 MiB"), "{said}");
     let said = cluster.ctl_line("volume import /bin/true image --replication 3");
     assert!(said.code == 1 && said.stderr.contains("too few peers"), "{said}");
     assert!(!cluster.ctl_line("volume list").stdout.contains("image"));

@@ -18,7 +18,8 @@ use futures::{Stream, TryStreamExt, stream};
 use image::{Image, Incoming};
 pub use kind::DiskFormat;
 use kind::Kind;
-use new::New;
+pub use new::NameTaken;
+use new::{FIRST_SIZE, New};
 use old::Old;
 use tokio_util::sync::CancellationToken;
 use torus_volume::{Error, Volume};
@@ -35,9 +36,6 @@ use crate::volumes::content::{IN_FLIGHT, Tally};
 use crate::volumes::layers::Layers;
 use crate::volumes::opening::interrupted;
 use crate::volumes::settings::{Compression, Tiers};
-
-/// The first size of a volume if that of the image is not known.
-const FIRST_SIZE: Bytes = Bytes(1 << 30);
 
 #[derive(Debug, Args)]
 pub struct Import {
@@ -123,7 +121,7 @@ struct Job<'a> {
 
 impl<'a> Job<'a> {
     /// Creates the volume that a full import fills.
-    async fn create(&self, size: u64) -> Result<New<'a>, Failure> {
+    async fn create(&self, size: Option<u64>) -> Result<New<'a>, Failure> {
         if self.arguments.force {
             return Err(Failure::usage("--force is only for streams of changes"));
         }
@@ -133,8 +131,9 @@ impl<'a> Job<'a> {
     async fn image(&self, image: Image) -> Result<Imported, Failure> {
         let known = size_of(image.size, self.arguments.size).map_err(Failure::usage)?;
         let size = checks::volume(&self.arguments.name, known.unwrap_or(FIRST_SIZE))?;
-        let new = self.create(size).await?;
-        let chunks = image.chunks(known.map(|_| size));
+        let known = known.map(|_| size);
+        let new = self.create(known).await?;
+        let chunks = image.chunks(known);
         let work = async |volume: &Volume| match known {
             Some(_) => write(volume, chunks, size, self.observer).await.map(|tally| (size, tally)),
             None => write_and_grow(volume, chunks, self.observer).await,
@@ -146,7 +145,7 @@ impl<'a> Job<'a> {
     async fn disk(&self, image: impl Converter) -> Result<Imported, Failure> {
         let size = size_of(Some(image.size()), self.arguments.size).map_err(Failure::usage)?;
         let size = checks::volume(&self.arguments.name, size.unwrap_or(Bytes(image.size())))?;
-        let new = self.create(size).await?;
+        let new = self.create(Some(size)).await?;
         let work = async |name: &str| image.copy(self.cluster, name).await;
         let tally = new.fill_by_name(self.stop, work).await?;
         Ok(Imported { size, tally, snapshot: None })
@@ -164,7 +163,7 @@ impl<'a> Job<'a> {
         let work = async |volume: &Volume| write(volume, chunks(stream), size, self.observer).await;
         let snapshot = (!to.name.is_empty()).then_some(&to);
         let tally = if header.from.is_none() {
-            self.create(size).await?.fill(snapshot, self.stop, work).await?
+            self.create(Some(size)).await?.fill(snapshot, self.stop, work).await?
         } else if *layers == Layers::default()
             && compression.wanted().is_none()
             && tiers.all().is_empty()

@@ -254,7 +254,7 @@ fn weaknesses_of_code(volume: &Volume, ring: &Ring) -> Vec<Warning> {
 }
 
 /// For a volume that exists already, where one of this size was to be created.
-pub fn smaller_than(volume: &Volume, size: u64) -> Option<Warning> {
+pub(crate) fn smaller_than(volume: &Volume, size: u64) -> Option<Warning> {
     (volume.size < size).then(|| {
         let lead = format!("it has only {};", Bytes(volume.size));
         Warning::with_hint(Code::SmallerThanRequested, lead, "'torusctl volume resize' grows it")

@@ -13,9 +13,10 @@ use std::time::Duration;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
+use torus_client::transfer::import::NameTaken;
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
-use torus_client::volumes::{changes, rules, selection};
+use torus_client::volumes::{changes, selection};
 use torus_client::{Failure, checks};
 use torus_metadata::Volume;
 
@@ -76,10 +77,8 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         }
         VolumeCommand::Import { import, existing } => {
             let imported = transfer::import(cluster, import).await;
-            let warning = match import.size.filter(|_| existing.would_excuse(&imported)) {
-                Some(size) => rules::smaller_than(&cluster.volume(&import.name).await?, size.0),
-                None => None,
-            };
+            let taken = imported.as_ref().err().and_then(Failure::cause::<NameTaken>);
+            let warning = taken.and_then(|it| it.warning.clone());
             let report = existing.accept_filled(cluster, &import.name, &import.fill, imported);
             Ok(report.await?.with_warnings(Vec::from_iter(warning)))
         }
