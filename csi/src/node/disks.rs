@@ -137,14 +137,16 @@ impl Node {
                 Attach::Nbd
                     if attach::device_of(&name(&disk)?)?.is_some() && disk.lost.is_none() =>
                 {
-                    // Without a process, the writes in the journal would not reach the peers.
-                    if !self.is_served(folder) {
+                    // Without a process, the writes in the journal would not reach the peers. Those of an outdated
+                    // disk never will.
+                    let is_outdated = folder.read::<Ending>()?.is_some_and(|it| it.is_outdated);
+                    if !is_outdated && !self.is_served(folder) {
                         return Err(Failure::failed(format!(
                             "{} waits for its process",
                             disk.source
                         )));
                     }
-                    attach::detach(&disk.source, false).await?;
+                    attach::detach(&disk.source, is_outdated).await?;
                 }
                 Attach::Nbd => {}
                 Attach::Fuse if !loops::detach(folder).await? => return Ok(None),

@@ -174,6 +174,9 @@ func TestWhatANodeHasGotIsRevokedWithIt(t *testing.T) {
 	until(t, "they are refused", func() bool {
 		return sh(t, "torusctl --credentials "+node.dir+"/credentials.pem volume list 2>&1 | grep -c revoked || true") == "1"
 	})
+	if *attach == "nbd" {
+		until(t, "the disk's process has ended", func() bool { return sh(t, "ls "+node.dir+"/notes/*/ | grep -c ending || true") == "1" })
+	}
 	unmount()
 	sh(t, "torusctl volume evict stolen")
 }
