@@ -149,6 +149,8 @@ fn the_api_and_torusctl_give_the_same_warnings() {
     std::fs::File::create(&image).unwrap().set_len(9 << 20).unwrap();
     let said = cluster.ctl(&["volume", "import", image.to_str().unwrap(), "db", "--if-not-exists"]);
     assert!(said.code == 0 && said.stderr.contains("it has only 8.0 MiB"), "{said}");
+    let said = cluster.ctl_line("volume import /bin/true db --if-not-exists --encrypt");
+    assert!(said.code == 1 && said.stderr.contains("is not encrypted"), "{said}");
     let said = cluster.ctl_line("volume import /bin/true image --replication 3");
     assert!(said.code == 1 && said.stderr.contains("too few peers"), "{said}");
     assert!(!cluster.ctl_line("volume list").stdout.contains("image"));

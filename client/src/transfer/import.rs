@@ -18,8 +18,7 @@ use futures::{Stream, TryStreamExt, stream};
 use image::{Image, Incoming};
 pub use kind::DiskFormat;
 use kind::Kind;
-pub use new::NameTaken;
-use new::{FIRST_SIZE, New};
+use new::New;
 use old::Old;
 use tokio_util::sync::CancellationToken;
 use torus_volume::{Error, Volume};
@@ -35,7 +34,12 @@ use crate::stream::{Chunk, Moment, StreamError};
 use crate::volumes::content::{IN_FLIGHT, Tally};
 use crate::volumes::layers::Layers;
 use crate::volumes::opening::interrupted;
+use crate::volumes::rules;
 use crate::volumes::settings::{Compression, Tiers};
+use crate::volumes::warning::Warning;
+
+/// The first size of a volume if that of the image is not known.
+const FIRST_SIZE: Bytes = Bytes(1 << 30);
 
 #[derive(Debug, Args)]
 pub struct Import {
@@ -112,6 +116,20 @@ pub async fn run<C: Converter>(
     }
 }
 
+/// The size that the volume of a failed import would have had.
+struct Wanted(u64);
+
+/// Accepts the volume whose name has made an import fail, as `--if-not-exists` does.
+pub async fn accept_existing(
+    cluster: &Cluster,
+    arguments: &Import,
+    failure: &Failure,
+) -> Result<Option<Warning>, Failure> {
+    let size = failure.detail().map(|Wanted(size)| *size).or(arguments.size.map(|it| it.0));
+    let volume = cluster.volume(&arguments.name).await?;
+    rules::accept_existing(&volume, size.unwrap_or(0), arguments.layers.encrypt)
+}
+
 struct Job<'a> {
     cluster: &'a Cluster,
     arguments: &'a Import,
@@ -125,7 +143,9 @@ impl<'a> Job<'a> {
         if self.arguments.force {
             return Err(Failure::usage("--force is only for streams of changes"));
         }
-        New::create(self.cluster, self.arguments, size, self.observer).await
+        let new =
+            New::create(self.cluster, self.arguments, size.unwrap_or(FIRST_SIZE.0), self.observer);
+        new.await.map_err(|it| it.with_detail(Wanted(size.unwrap_or(0))))
     }
 
     async fn image(&self, image: Image) -> Result<Imported, Failure> {

@@ -86,12 +86,8 @@ pub fn create<'a>(
             }
             Err(failure) if may_exist && excusable.contains(&failure.code()) => {
                 let volume = cluster.volume(&asked.name).await.or(Err(failure))?;
-                if needs_key && volume.key.is_none() {
-                    let why = format!("volume {} exists, and is not encrypted", asked.name);
-                    return Err(Failure::new(Code::AlreadyExists, why));
-                }
+                let warning = rules::accept_existing(&volume, asked.size, needs_key)?;
                 let has_changed = add_schedules(cluster, &volume, &proposal).await?;
-                let warning = rules::smaller_than(&volume, asked.size);
                 Ok(Warned::new(Created { volume, is_new: false, has_changed }, warning))
             }
             Err(failure) => Err(failure),

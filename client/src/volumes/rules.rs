@@ -254,11 +254,19 @@ fn weaknesses_of_code(volume: &Volume, ring: &Ring) -> Vec<Warning> {
 }
 
 /// For a volume that exists already, where one of this size was to be created.
-pub(crate) fn smaller_than(volume: &Volume, size: u64) -> Option<Warning> {
-    (volume.size < size).then(|| {
+pub(crate) fn accept_existing(
+    volume: &Volume,
+    size: u64,
+    needs_key: bool,
+) -> Result<Option<Warning>, Failure> {
+    if needs_key && volume.key.is_none() {
+        let why = format!("volume {} exists, and is not encrypted", volume.name);
+        return Err(Failure::new(crate::Code::AlreadyExists, why));
+    }
+    Ok((volume.size < size).then(|| {
         let lead = format!("it has only {};", Bytes(volume.size));
         Warning::with_hint(Code::SmallerThanRequested, lead, "'torusctl volume resize' grows it")
-    })
+    }))
 }
 
 /// For a volume that had this size before.

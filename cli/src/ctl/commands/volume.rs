@@ -13,7 +13,7 @@ use std::time::Duration;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
-use torus_client::transfer::import::NameTaken;
+use torus_client::transfer::import::accept_existing;
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
 use torus_client::volumes::{changes, selection};
@@ -77,8 +77,12 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         }
         VolumeCommand::Import { import, existing } => {
             let imported = transfer::import(cluster, import).await;
-            let taken = imported.as_ref().err().and_then(Failure::cause::<NameTaken>);
-            let warning = taken.and_then(|it| it.warning.clone());
+            let warning = match &imported {
+                Err(failure) if existing.would_excuse(&imported) => {
+                    accept_existing(cluster, import, failure).await?
+                }
+                _ => None,
+            };
             let report = existing.accept_filled(cluster, &import.name, &import.fill, imported);
             Ok(report.await?.with_warnings(Vec::from_iter(warning)))
         }

@@ -5,8 +5,8 @@ use std::path::Path;
 use torus_backup::Order;
 
 use super::kind::Kind;
-use super::new::check_name;
-use super::size_of;
+use super::{Wanted, size_of};
+use crate::Failure;
 use crate::checks;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
@@ -16,7 +16,6 @@ use crate::transfer::import::Import;
 use crate::volume_key;
 use crate::volumes::layers::block_spec;
 use crate::volumes::operations::warn_of_named;
-use crate::{Code, Failure};
 
 /// The argument as an address, unless it names a file.
 pub fn address(file: &Path) -> Option<&str> {
@@ -75,12 +74,7 @@ pub async fn run(
         rate: fill.rate.unwrap_or(0),
         compress,
     };
-    let answer = cluster.order(order).await;
-    // Only afterwards: the order moves a running import of this name to the new address.
-    if answer.as_ref().is_err_and(|it| it.code() == Code::AlreadyExists) {
-        check_name(cluster, name, Some(size)).await?;
-    }
-    let jobs = answer?.jobs;
+    let jobs = cluster.order(order).await.map_err(|it| it.with_detail(Wanted(size)))?.jobs;
     warn_of_named(cluster, name, observer).await;
     cluster.await_fills(&jobs, fill.wait, observer).await?;
     Ok(size)

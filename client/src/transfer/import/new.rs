@@ -16,43 +16,17 @@ use crate::advice::refused;
 use crate::cluster::{Cluster, wait_for};
 use crate::name::temporary_name;
 use crate::observer::Observer;
-use crate::size::Bytes;
 use crate::stream::Moment;
 use crate::text::count;
 use crate::transfer::import::Import;
 use crate::volumes::creation;
 use crate::volumes::opening::{interrupted, open};
 use crate::volumes::operations::warn_of_new;
-use crate::volumes::rules::{is_writable, smaller_than};
-use crate::volumes::warning::Warning;
+use crate::volumes::rules::is_writable;
 use crate::{Code, Failure};
 
 /// How long to wait until the volume can be deleted after a failure: its session has to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The size with which a volume begins if that of the image is not known.
-pub(super) const FIRST_SIZE: Bytes = Bytes(1 << 30);
-
-/// There is a volume with the name of the new one.
-#[derive(Debug, thiserror::Error)]
-#[error("{refusal}")]
-pub struct NameTaken {
-    refusal: Refusal,
-    /// For a caller that accepts this volume instead.
-    pub warning: Option<Warning>,
-}
-
-/// Fails with [`NameTaken`]. `size` is that of the new volume, if it is known.
-pub(super) async fn check_name(
-    cluster: &Cluster,
-    name: &str,
-    size: Option<u64>,
-) -> Result<(), Failure> {
-    let Some(other) = cluster.query(|meta| meta.volume_by_name(name)).await? else { return Ok(()) };
-    let warning = size.and_then(|size| smaller_than(&other, size));
-    let taken = NameTaken { refusal: Refusal::VolumeExists { name: name.to_owned() }, warning };
-    Err(Failure::coded(Code::AlreadyExists, taken).with_hint("choose another name"))
-}
 
 /// A volume that is being filled and has a temporary name.
 pub(super) struct New<'a> {
@@ -67,12 +41,14 @@ impl<'a> New<'a> {
     pub(super) async fn create(
         cluster: &'a Cluster,
         arguments: &'a Import,
-        size: Option<u64>,
+        size: u64,
         observer: &dyn Observer,
     ) -> Result<Self, Failure> {
         let Import { name, layers, compression, tiers, .. } = arguments;
-        check_name(cluster, name, size).await?;
-        let (temporary, size) = (temporary_name(name), size.unwrap_or(FIRST_SIZE.0));
+        if cluster.query(|meta| meta.volume_by_name(name)).await?.is_some() {
+            return Err(refused(&Refusal::VolumeExists { name: name.to_owned() }));
+        }
+        let temporary = temporary_name(name);
         let settings: Vec<_> = compression
             .wanted()
             .map(VolumeSetting::Compress)
