@@ -22,10 +22,6 @@
         reason = "only the raft service uses the log, its snapshots and the members"
     )
 )]
-#![cfg_attr(
-    not(any(feature = "member", test)),
-    expect(unused_imports, reason = "as above; tests without the feature use them")
-)]
 
 mod clock;
 mod codec;
