@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use torus_tests::{NbdClient, Process, binary, free_port, run, tool, wait_until};
+use torus_tests::{Folder, NbdClient, Process, binary, free_port, run, tool, wait_until};
 
 use crate::refused::{FAILURE, USAGE, assert_refused};
 
@@ -36,7 +36,7 @@ fn assert_empty(folder: &Path) {
 
 #[test]
 fn what_it_proposes_works_and_nothing_is_written_to_disk() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = Folder::create();
     let (its, ours) = (folder.path().join("its"), folder.path().join("ours"));
     fs::create_dir(&its).unwrap();
     fs::create_dir(&ours).unwrap();

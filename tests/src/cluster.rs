@@ -9,9 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::clocks::Clocks;
+use crate::folder::Folder;
 use crate::ports;
 use crate::process::{Outcome, Process, run};
 use crate::server::NbdServer;
@@ -25,8 +25,6 @@ const HEALTH_BOUND: Duration = Duration::from_secs(90);
 const STOP_BOUND: Duration = Duration::from_secs(20);
 /// Time until the lock of a killed client is free, as its session must expire.
 const LOCK_BOUND: Duration = Duration::from_secs(30);
-/// Lines of each log that a failed test prints.
-const LOG_LINES: usize = 60;
 
 /// Options of a test cluster.
 #[derive(Clone, Debug)]
@@ -66,7 +64,7 @@ impl Default for ClusterOptions {
 /// Daemons, their clients, and a folder with all their files.
 #[derive(Debug)]
 pub struct Cluster {
-    folder: TempDir,
+    folder: Folder,
     daemons: Vec<Daemon>,
     /// Number of clients started so far, which numbers their logs.
     started: usize,
@@ -108,7 +106,7 @@ impl Cluster {
     /// A cluster without daemons.
     #[track_caller]
     pub fn bare(size: &'static str) -> Self {
-        let folder = tempfile::Builder::new().prefix("torus-").tempdir().expect("a folder");
+        let folder = Folder::create();
         Self {
             folder,
             daemons: Vec::new(),
@@ -531,29 +529,6 @@ impl Cluster {
 
     fn log(&self, name: &str) -> PathBuf {
         self.folder.path().join(format!("{name}.log"))
-    }
-
-    /// Prints the end of all logs.
-    fn show_logs(&self) {
-        let files = fs::read_dir(self.folder.path()).expect("our own folder");
-        let mut logs: Vec<_> = files.filter_map(|file| Some(file.ok()?.path())).collect();
-        logs.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
-        logs.sort();
-        for path in logs {
-            let text = fs::read_to_string(&path).unwrap_or_default();
-            let lines: Vec<_> = text.lines().collect();
-            let from = lines.len().saturating_sub(LOG_LINES);
-            let file = path.file_name().unwrap_or_default().display();
-            eprintln!("---- {file}, from line {}\n{}", from + 1, lines[from..].join("\n"));
-        }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            self.show_logs();
-        }
     }
 }
 

@@ -12,6 +12,7 @@
 
 mod clocks;
 mod cluster;
+mod folder;
 mod history;
 mod image;
 pub mod linear;
@@ -26,6 +27,7 @@ mod wait;
 mod workers;
 
 pub use cluster::{Cluster, ClusterOptions};
+pub use folder::Folder;
 pub use history::{History, PAGE, Prefix, Random};
 pub use image::Image;
 pub use nbd::NbdClient;
