@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use torus_tests::{
-    Cluster, ClusterOptions, Outcome, Process, Stopwatch, binary, config_home, free_port, run,
-    slack, tool, wait_until,
+    Cluster, ClusterOptions, Folder, Outcome, Process, Stopwatch, binary, config_home, free_port,
+    run, slack, tool, wait_until,
 };
 
 use crate::refused::{FAILURE, USAGE, assert_refused};
@@ -228,7 +228,7 @@ fn wait_for_token(data_dir: &Path) -> String {
 #[test]
 #[ignore = "needs root"]
 fn status_tells_a_dead_peer_from_one_that_only_this_host_cannot_reach() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = Folder::create();
     let host = Host::start(folder.path());
     let address = |index: usize| format!("{}:{}", Host::ADDRESS, 40000 + index);
     let first = address(0);
@@ -267,7 +267,7 @@ fn status_tells_a_dead_peer_from_one_that_only_this_host_cannot_reach() {
 #[test]
 #[ignore = "needs root"]
 fn a_daemon_finds_the_address_at_which_the_cluster_reaches_it() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = Folder::create();
     let host = Host::start(folder.path());
     let start = |name: &str, more: &[&str]| {
         let mut command = host.command("torusd");
@@ -305,4 +305,27 @@ fn a_daemon_finds_the_address_at_which_the_cluster_reaches_it() {
     // It stays there, also when nobody tells it the way any more.
     let _second = start("second", &["--listen-address", "0.0.0.0:40001"]);
     is_up();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_page_does_not_take_the_port_of_its_own_daemon() {
+    let folder = Folder::create();
+    let host = Host::start(folder.path());
+    // Of these, the kernel chooses 40001 for a listener if it can: an odd one in the lower half
+    // (`inet_csk_find_open_port` in net/ipv4/inet_connection_sock.c).
+    let narrow = "echo 40000 40003 > /proc/sys/net/ipv4/ip_local_port_range";
+    let target = host.0.id().to_string();
+    run(&tool("nsenter"), ["--net", "--target", &target, "sh", "-c", narrow], BOUND).success();
+    // The first one gets the default port of the page.
+    let _daemons = ["5000", "40001"].map(|port| {
+        let mut command = host.command("torusd");
+        command.arg("--data-dir").arg(folder.path().join(port)).arg("--no-storage");
+        command.args(["--peer-address", &format!("127.0.0.1:{port}")]);
+        let daemon = Process::start(port, &mut command, &folder.path().join(format!("{port}.log")));
+        wait_until("it serves its page", BOUND, || {
+            daemon.log().contains("serving the page").then_some(()).ok_or("it does not")
+        });
+        daemon
+    });
 }
