@@ -137,16 +137,14 @@ impl Node {
                 Attach::Nbd
                     if attach::device_of(&name(&disk)?)?.is_some() && disk.lost.is_none() =>
                 {
-                    // Without a process, the writes in the journal would not reach the peers. Those of an outdated
-                    // disk never will.
-                    let is_outdated = folder.read::<Ending>()?.is_some_and(|it| it.is_outdated);
-                    if !is_outdated && !self.is_served(folder) {
-                        return Err(Failure::failed(format!(
-                            "{} waits for its process",
-                            disk.source
-                        )));
+                    if !drop_if_outdated(folder, &disk).await? {
+                        // Without a process, the writes in the journal would not reach the peers.
+                        if !self.is_served(folder) {
+                            let why = format!("{} waits for its process", disk.source);
+                            return Err(Failure::failed(why));
+                        }
+                        attach::detach(&disk.source, false).await?;
                     }
-                    attach::detach(&disk.source, is_outdated).await?;
                 }
                 Attach::Nbd => {}
                 Attach::Fuse if !loops::detach(folder).await? => return Ok(None),
@@ -191,20 +189,18 @@ impl Node {
             return Ok(());
         }
         let is_there = disk.attach == Attach::Nbd && attach::device_of(&name(&disk)?)?.is_some();
-        let why = match folder.read::<Ending>()? {
-            // The call that attaches it says why that has failed.
-            _ if disk.device.is_none() && !is_there => return Ok(()),
-            _ if !is_there => "its disk has ended",
-            Some(Ending { is_outdated: true, .. }) => {
-                // Its pods could not even be stopped while their I/O waits.
-                attach::detach(&disk.source, true).await?;
-                "it was taken from the node"
-            }
-            _ => {
-                tracing::warn!(volume = disk.source, "the disk has no process; starting one");
-                self.meta(folder).await?;
-                return Ok(self.start(folder, &disk)?);
-            }
+        // The call that attaches it says why that has failed.
+        if disk.device.is_none() && !is_there {
+            return Ok(());
+        }
+        let why = if !is_there {
+            "its disk has ended"
+        } else if drop_if_outdated(folder, &disk).await? {
+            "it was taken from the node"
+        } else {
+            tracing::warn!(volume = disk.source, "the disk has no process; starting one");
+            self.meta(folder).await?;
+            return Ok(self.start(folder, &disk)?);
         };
         let why = format!(
             "volume {} can no longer be used on this node, because {why}; its pods here must be restarted",
@@ -266,6 +262,16 @@ impl Node {
         self.processes.running().insert(folder.clone(), child);
         Ok(())
     }
+}
+
+/// Detaches a disk by force if it was taken from this node, and returns whether it was. Its writes will never reach the
+/// peers, and its pods could not even be stopped while their I/O waits.
+async fn drop_if_outdated(folder: &Folder, disk: &Disk) -> Result<bool, Failure> {
+    let is_outdated = folder.read::<Ending>()?.is_some_and(|it| it.is_outdated);
+    if is_outdated {
+        attach::detach(&disk.source, true).await?;
+    }
+    Ok(is_outdated)
 }
 
 fn name(disk: &Disk) -> Result<Source, Failure> {
