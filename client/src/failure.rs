@@ -4,7 +4,6 @@
 mod classify;
 mod code;
 
-use std::any::Any;
 use std::error::Error;
 use std::fmt;
 
@@ -13,7 +12,6 @@ use torus_base::{causes, chain};
 pub use self::code::Code;
 
 type Cause = Box<dyn Error + Send + Sync>;
-type Detail = Box<dyn Any + Send + Sync>;
 
 /// Why an operation has failed. `?` converts any error, and those of Torus keep their [code](Self::code).
 #[derive(Debug)]
@@ -32,14 +30,12 @@ struct Described {
     hint: Option<String>,
     /// The failure that this one describes. The message includes it.
     original: Option<Failure>,
-    detail: Option<Detail>,
 }
 
 impl Failure {
     /// A failure of a known kind.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        let message = message.into();
-        Self::failed(Described { code, message, hint: None, original: None, detail: None })
+        Self::failed(Described { code, message: message.into(), hint: None, original: None })
     }
 
     /// An error because of invalid arguments.
@@ -55,26 +51,17 @@ impl Failure {
     /// Says what to do. An earlier hint becomes a part of the message.
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
         let message = self.line();
-        self.describe(message, Some(hint.into()), None)
+        self.describe(message, Some(hint.into()))
     }
 
     /// Says which step has failed, before the message. That is a failure of the whole operation, also if the request of the step
     /// was invalid.
     pub fn context(self, step: impl fmt::Display) -> Self {
-        let (message, hint) = self.message_and_hint();
+        let message = self.described().map_or_else(|| self.line(), |known| known.message.clone());
+        let hint = self.hint().map(str::to_owned);
         let (Self::Usage(error) | Self::Failed(error)) =
-            self.describe(format!("{step}: {message}"), hint, None);
+            self.describe(format!("{step}: {message}"), hint);
         Self::Failed(error)
-    }
-
-    /// Adds something for the code that handles this failure. People do not see it.
-    pub(crate) fn with_detail(self, detail: impl Any + Send + Sync) -> Self {
-        let (message, hint) = self.message_and_hint();
-        self.describe(message, hint, Some(Box::new(detail)))
-    }
-
-    pub(crate) fn detail<T: Any>(&self) -> Option<&T> {
-        self.described()?.detail.as_ref()?.downcast_ref()
     }
 
     pub fn code(&self) -> Code {
@@ -118,20 +105,9 @@ impl Failure {
         self.error().downcast_ref()
     }
 
-    fn message_and_hint(&self) -> (String, Option<String>) {
-        let message = self.described().map_or_else(|| self.line(), |known| known.message.clone());
-        (message, self.hint().map(str::to_owned))
-    }
-
-    fn describe(self, message: String, hint: Option<String>, detail: Option<Detail>) -> Self {
+    fn describe(self, message: String, hint: Option<String>) -> Self {
         let variant = if matches!(self, Self::Usage(_)) { Self::Usage } else { Self::Failed };
-        variant(Box::new(Described {
-            code: self.code(),
-            message,
-            hint,
-            original: Some(self),
-            detail,
-        }))
+        variant(Box::new(Described { code: self.code(), message, hint, original: Some(self) }))
     }
 }
 

@@ -14,6 +14,9 @@ pub trait Observer: Sync {
     /// `done` of `total` bytes of this step were moved. The total may grow.
     fn advance(&self, _done: u64, _total: u64) {}
 
+    /// An import has found the size of the volume that it is about to create.
+    fn found_size(&self, _bytes: u64) {}
+
     /// The operation goes on, but the user should look at something.
     fn warn(&self, _warning: &str) {}
 

@@ -147,8 +147,10 @@ fn the_api_and_torusctl_give_the_same_warnings() {
 
     let image = cluster.folder().join("image");
     std::fs::File::create(&image).unwrap().set_len(9 << 20).unwrap();
-    let said = cluster.ctl(&["volume", "import", image.to_str().unwrap(), "db", "--if-not-exists"]);
-    assert!(said.code == 0 && said.stderr.contains("it has only 8.0 MiB"), "{said}");
+    for source in [image.to_str().unwrap(), "/bin/true --size 1GiB"] {
+        let said = cluster.ctl_line(&format!("volume import {source} db --if-not-exists"));
+        assert!(said.code == 0 && said.stderr.contains("it has only 8.0 MiB"), "{said}");
+    }
     let said = cluster.ctl_line("volume import /bin/true db --if-not-exists --encrypt");
     assert!(said.code == 1 && said.stderr.contains("is not encrypted"), "{said}");
     let said = cluster.ctl_line("volume import /bin/true image --replication 3");

@@ -23,6 +23,7 @@ pub(crate) struct Progress {
     bar: ProgressBar,
     /// When the first step began.
     began: OnceLock<Instant>,
+    size: OnceLock<u64>,
     warnings: Mutex<Vec<Warning>>,
 }
 
@@ -37,7 +38,12 @@ impl Progress {
     /// Shows nothing until an operation reports a step.
     pub(crate) fn idle() -> Self {
         let bar = ProgressBar::no_length().with_style(style(SPINNER));
-        Self { bar, began: OnceLock::new(), warnings: Mutex::default() }
+        Self { bar, began: OnceLock::new(), size: OnceLock::new(), warnings: Mutex::default() }
+    }
+
+    /// The size that an import has found.
+    pub(crate) fn size(&self) -> Option<u64> {
+        self.size.get().copied()
     }
 
     /// Those with a code that it has printed.
@@ -47,6 +53,10 @@ impl Progress {
 
     /// Removes the bar; returns how long it took.
     pub(crate) fn end(self) -> Duration {
+        self.elapsed()
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
         self.began.get().map_or(Duration::ZERO, Instant::elapsed)
     }
 }
@@ -68,6 +78,10 @@ impl Observer for Progress {
         if done > self.bar.position() {
             self.bar.set_position(done);
         }
+    }
+
+    fn found_size(&self, bytes: u64) {
+        self.size.get_or_init(|| bytes);
     }
 
     fn stop(&self) -> io::Result<CancellationToken> {

@@ -39,7 +39,7 @@ use crate::volumes::settings::{Compression, Tiers};
 use crate::volumes::warning::Warning;
 
 /// The first size of a volume if that of the image is not known.
-const FIRST_SIZE: Bytes = Bytes(1 << 30);
+const FIRST_SIZE: u64 = 1 << 30;
 
 #[derive(Debug, Args)]
 pub struct Import {
@@ -116,18 +116,16 @@ pub async fn run<C: Converter>(
     }
 }
 
-/// The size that the volume of a failed import would have had.
-struct Wanted(u64);
-
-/// Accepts the volume whose name has made an import fail, as `--if-not-exists` does.
+/// Accepts the volume whose name has made an import fail, as `--if-not-exists` does. `size` is what the import has
+/// [found](Observer::found_size).
 pub async fn accept_existing(
     cluster: &Cluster,
     arguments: &Import,
-    failure: &Failure,
+    size: Option<u64>,
 ) -> Result<Option<Warning>, Failure> {
-    let size = failure.detail().map(|Wanted(size)| *size).or(arguments.size.map(|it| it.0));
     let volume = cluster.volume(&arguments.name).await?;
-    rules::accept_existing(&volume, size.unwrap_or(0), arguments.layers.encrypt)
+    let size = size.or(arguments.size.map(|it| it.0)).unwrap_or(volume.size);
+    rules::accept_existing(&volume, size, arguments.layers.encrypt)
 }
 
 struct Job<'a> {
@@ -143,19 +141,22 @@ impl<'a> Job<'a> {
         if self.arguments.force {
             return Err(Failure::usage("--force is only for streams of changes"));
         }
-        let new =
-            New::create(self.cluster, self.arguments, size.unwrap_or(FIRST_SIZE.0), self.observer);
-        new.await.map_err(|it| it.with_detail(Wanted(size.unwrap_or(0))))
+        if let Some(size) = size {
+            self.observer.found_size(size);
+        }
+        New::create(self.cluster, self.arguments, size.unwrap_or(FIRST_SIZE), self.observer).await
     }
 
     async fn image(&self, image: Image) -> Result<Imported, Failure> {
         let known = size_of(image.size, self.arguments.size).map_err(Failure::usage)?;
-        let size = checks::volume(&self.arguments.name, known.unwrap_or(FIRST_SIZE))?;
-        let known = known.map(|_| size);
+        checks::volume_name(&self.arguments.name)?;
+        let known = known.map(|size| checks::volume(&self.arguments.name, size)).transpose()?;
         let new = self.create(known).await?;
         let chunks = image.chunks(known);
         let work = async |volume: &Volume| match known {
-            Some(_) => write(volume, chunks, size, self.observer).await.map(|tally| (size, tally)),
+            Some(size) => {
+                write(volume, chunks, size, self.observer).await.map(|tally| (size, tally))
+            }
             None => write_and_grow(volume, chunks, self.observer).await,
         };
         let (size, tally) = new.fill(None, self.stop, work).await?;

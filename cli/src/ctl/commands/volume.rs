@@ -13,7 +13,6 @@ use std::time::Duration;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
-use torus_client::transfer::import::accept_existing;
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
 use torus_client::volumes::{changes, selection};
@@ -76,15 +75,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
                 .await
         }
         VolumeCommand::Import { import, existing } => {
-            let imported = transfer::import(cluster, import).await;
-            let warning = match &imported {
-                Err(failure) if existing.would_excuse(&imported) => {
-                    accept_existing(cluster, import, failure).await?
-                }
-                _ => None,
-            };
-            let report = existing.accept_filled(cluster, &import.name, &import.fill, imported);
-            Ok(report.await?.with_warnings(Vec::from_iter(warning)))
+            transfer::import(cluster, import, *existing).await
         }
         VolumeCommand::Export(arguments) => transfer::export(cluster, arguments).await,
     }

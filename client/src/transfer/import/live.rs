@@ -5,7 +5,7 @@ use std::path::Path;
 use torus_backup::Order;
 
 use super::kind::Kind;
-use super::{Wanted, size_of};
+use super::size_of;
 use crate::Failure;
 use crate::checks;
 use crate::cluster::Cluster;
@@ -66,6 +66,7 @@ pub async fn run(
     }
     let size = size_of(Some(image.bytes), arguments.size).map_err(Failure::usage)?;
     let size = checks::volume(name, size.unwrap_or(Bytes(image.bytes)))?;
+    observer.found_size(size);
     let order = Order::Import {
         url: url.to_owned(),
         name: name.clone(),
@@ -74,7 +75,7 @@ pub async fn run(
         rate: fill.rate.unwrap_or(0),
         compress,
     };
-    let jobs = cluster.order(order).await.map_err(|it| it.with_detail(Wanted(size)))?.jobs;
+    let jobs = cluster.order(order).await?.jobs;
     warn_of_named(cluster, name, observer).await;
     cluster.await_fills(&jobs, fill.wait, observer).await?;
     Ok(size)

@@ -13,17 +13,38 @@ use torus_client::volumes::content::Tally;
 
 use super::convert::DiskImage;
 use crate::ctl::progress::Progress;
+use crate::ctl::repeat::IfNotExists;
 use crate::report::Report;
 
-pub(super) async fn import(cluster: &Cluster, arguments: &Import) -> Result<Report, Failure> {
-    let (name, progress) = (&arguments.name, Progress::idle());
-    let Some(url) = live::address(&arguments.file) else {
-        let imported = import::run::<DiskImage>(cluster, arguments, &progress).await?;
-        let warnings = progress.warnings();
-        return Ok(import_report(name, &imported, progress.end()).with_recorded_warnings(warnings));
+pub(super) async fn import(
+    cluster: &Cluster,
+    arguments: &Import,
+    existing: IfNotExists,
+) -> Result<Report, Failure> {
+    let progress = Progress::idle();
+    let imported = import_new(cluster, arguments, &progress).await;
+    let size = progress.size();
+    progress.end();
+    let warning = match existing.would_excuse(&imported) {
+        true => import::accept_existing(cluster, arguments, size).await?,
+        false => None,
     };
-    let (size, filled) =
-        (live::run(cluster, url, arguments, &progress).await?, arguments.fill.wait);
+    let report = existing.accept_filled(cluster, &arguments.name, &arguments.fill, imported);
+    Ok(report.await?.with_warnings(Vec::from_iter(warning)))
+}
+
+async fn import_new(
+    cluster: &Cluster,
+    arguments: &Import,
+    progress: &Progress,
+) -> Result<Report, Failure> {
+    let name = &arguments.name;
+    let Some(url) = live::address(&arguments.file) else {
+        let imported = import::run::<DiskImage>(cluster, arguments, progress).await?;
+        let report = import_report(name, &imported, progress.elapsed());
+        return Ok(report.with_recorded_warnings(progress.warnings()));
+    };
+    let (size, filled) = (live::run(cluster, url, arguments, progress).await?, arguments.fill.wait);
     let mut text = format!("Volume {name} of {} can be used.\n", Bytes(size));
     if !filled {
         text += &format!(
