@@ -49,7 +49,9 @@ impl Storage for RocksStorage {
         if !families.iter().any(|family| family == META) {
             return Ok(None);
         }
-        let mut options = torus_rocksdb::Options::default();
+        // Without the option that tracks log files, RocksDB crashes if the manifest names one: it records their
+        // removal even when it may only read (`DBImpl::Recover` in db/db_impl/db_impl_open.cc, version 11.8).
+        let mut options = options();
         // What is read was written first. The end of the log may be torn, or just being written.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         let db = DB::open_cf_for_read_only(&options, dir, families, false).map_err(with_kind)?;

@@ -233,6 +233,21 @@ fn the_identity_can_be_read_while_the_log_is_open() {
 }
 
 #[test]
+fn the_identity_can_be_read_after_rocksdb_has_begun_another_file() {
+    let dir = TempDir::new().unwrap();
+    let database = Database::open(&RocksStorage, dir.path()).unwrap();
+    let identity = Identity::first([9; 16], 5);
+    database.set_identity(identity, Origin::Join).unwrap();
+    // More than a memtable holds. The identity is in another one, which keeps the first file in use.
+    for index in 1..=12 {
+        let entry = Change::PutEntry { index, value: &vec![1; 1 << 20] };
+        database.with(|open| open.write(&[entry], true)).unwrap();
+    }
+    database.close();
+    assert_eq!(Database::peek(&RocksStorage, dir.path()).unwrap().unwrap().identity, identity);
+}
+
+#[test]
 fn a_log_of_a_later_format_is_rejected() {
     let dir = TempDir::new().unwrap();
     let database = Database::open(&RocksStorage, dir.path()).unwrap();
