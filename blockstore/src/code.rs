@@ -2,12 +2,10 @@
 //!
 //! The code K+M cuts a sealed data block, padded with zeros to the block size, into K *data pieces*, and adds M *parity
 //! pieces* of the same size. Any K of them give the block. A piece has the name of its block with the kind
-//! [`Piece`](BlockKind::Piece). A *part* of a block is a copy or a piece of it.
+//! [`Piece`](crate::BlockKind::Piece). A *part* of a block is a copy or a piece of it.
 
 use std::fmt;
 use std::str::FromStr;
-
-use crate::{BlockKind, BlockRef};
 
 /// How many data pieces and parity pieces a block is stored in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -97,39 +95,16 @@ impl Piece {
         self.number.into()
     }
 
-    /// The name of this piece of a block.
-    pub fn of(self, block: BlockRef) -> BlockRef {
-        BlockRef { kind: BlockKind::Piece(self), ..block }
-    }
-
     /// The field `kind` of its name.
     pub(crate) fn encode(self) -> u64 {
         u32::from_le_bytes([2, self.code.data << 4 | self.code.parity, self.number, 0]).into()
     }
 }
 
-impl BlockRef {
-    /// Which piece this is the name of, if any.
-    pub fn piece(self) -> Option<Piece> {
-        if let BlockKind::Piece(piece) = self.kind { Some(piece) } else { None }
-    }
-
-    /// The block that this is a part of.
-    #[must_use]
-    pub fn whole(self) -> Self {
-        self.piece().map_or(self, |_| Self { kind: BlockKind::Data, ..self })
-    }
-
-    /// This name and, for a data block, the names of all pieces that it may have.
-    pub fn parts(self) -> impl Iterator<Item = Self> {
-        let pieces = Piece::all().take_while(move |_| self.kind == BlockKind::Data);
-        [self].into_iter().chain(pieces.map(move |piece| piece.of(self)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::BlockRef;
 
     #[test]
     fn golden_name() {

@@ -1,8 +1,8 @@
 //! The fields of binary formats, also for other crates. Integers are little-endian.
 
-use bytes::{Buf, BufMut};
+mod blocks;
 
-use crate::{BlockRef, BlockState, ByteRange, Epoch, INodeRef, Seal, VolumeId};
+use bytes::{Buf, BufMut};
 
 /// A field, or several in a row.
 pub trait Field: Sized {
@@ -56,68 +56,6 @@ impl<const N: usize> Field for [u8; N] {
     }
 }
 
-impl Field for Epoch {
-    fn put(&self, out: &mut impl BufMut) {
-        self.0.put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        u64::take(from).map(Self)
-    }
-}
-
-impl Field for VolumeId {
-    fn put(&self, out: &mut impl BufMut) {
-        self.get().put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        u64::take(from).and_then(Self::new)
-    }
-}
-
-impl Field for BlockRef {
-    fn put(&self, out: &mut impl BufMut) {
-        self.encode().put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        Self::decode(&Field::take(from)?).ok()
-    }
-}
-
-impl Field for INodeRef {
-    fn put(&self, out: &mut impl BufMut) {
-        self.encode().put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        Self::decode(&Field::take(from)?).ok()
-    }
-}
-
-impl Field for Seal {
-    fn put(&self, out: &mut impl BufMut) {
-        (self.length, self.crc).put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        let (length, crc) = Field::take(from)?;
-        Some(Self { length, crc })
-    }
-}
-
-impl Field for ByteRange {
-    fn put(&self, out: &mut impl BufMut) {
-        (self.offset, self.length).put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        let (offset, length) = Field::take(from)?;
-        Some(Self { offset, length })
-    }
-}
-
 impl<A: Field, B: Field> Field for (A, B) {
     fn put(&self, out: &mut impl BufMut) {
         self.0.put(out);
@@ -167,30 +105,6 @@ impl<T: Field> Field for Vec<T> {
             items.push(T::take(from)?);
         }
         Some(items)
-    }
-}
-
-/// 12 bytes: `u32` kind (0 missing, 1 open, 2 unsettled, 3 sealed), `u32` length, `u32` CRC. Values
-/// that a kind does not have are 0.
-impl Field for Option<BlockState> {
-    fn put(&self, out: &mut impl BufMut) {
-        let (kind, length, crc): (u32, u32, u32) = match *self {
-            None => (0, 0, 0),
-            Some(BlockState::Open { length }) => (1, length, 0),
-            Some(BlockState::Unsettled) => (2, 0, 0),
-            Some(BlockState::Sealed(seal)) => (3, seal.length, seal.crc),
-        };
-        (kind, length, crc).put(out);
-    }
-
-    fn take(from: &mut impl Buf) -> Option<Self> {
-        match Field::take(from)? {
-            (0_u32, 0, 0) => Some(None),
-            (1, length, 0) => Some(Some(BlockState::Open { length })),
-            (2, 0, 0) => Some(Some(BlockState::Unsettled)),
-            (3, length, crc) => Some(Some(BlockState::Sealed(Seal { length, crc }))),
-            _ => None,
-        }
     }
 }
 

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::disk::{DirLock, Disk};
-use crate::mfile::owner;
 use crate::small_file::{SmallFile, replace_file};
+use crate::superblock::owner;
 use crate::{Error, PeerId};
 
 const PEER: SmallFile<[u8; 16]> = SmallFile::new(b"TORUSPID", 1);

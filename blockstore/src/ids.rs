@@ -230,6 +230,32 @@ impl FromStr for PeerId {
     }
 }
 
+impl Piece {
+    /// The name of this piece of a block.
+    pub fn of(self, block: BlockRef) -> BlockRef {
+        BlockRef { kind: BlockKind::Piece(self), ..block }
+    }
+}
+
+impl BlockRef {
+    /// Which piece this is the name of, if any.
+    pub fn piece(self) -> Option<Piece> {
+        if let BlockKind::Piece(piece) = self.kind { Some(piece) } else { None }
+    }
+
+    /// The block that this is a part of.
+    #[must_use]
+    pub fn whole(self) -> Self {
+        self.piece().map_or(self, |_| Self { kind: BlockKind::Data, ..self })
+    }
+
+    /// This name and, for a data block, the names of all pieces that it may have.
+    pub fn parts(self) -> impl Iterator<Item = Self> {
+        let pieces = Piece::all().take_while(move |_| self.kind == BlockKind::Data);
+        [self].into_iter().chain(pieces.map(move |piece| piece.of(self)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,6 +24,7 @@ mod small_file;
 mod spec;
 mod stamp;
 mod store;
+mod superblock;
 mod temp;
 
 pub use code::{CodeError, ErasureCode, Piece};
@@ -45,8 +46,7 @@ pub use pool::{
     Append, BlockPool, ByteRange, Placement, PoolError, PoolFuture, Protection, ReplicationError,
     Space, Spread,
 };
-pub use scrub::ScrubPosition;
 pub use size::Size;
 pub use spec::{BlockLayer, BlockLayerKind, BlockSpec, SpecError};
-pub use store::{BlockState, BlockStore, Geometry, LARGE_TRANSFER, Seal};
+pub use store::{BlockState, BlockStore, Geometry, LARGE_TRANSFER, ScrubPosition, Seal};
 pub use temp::Temp;

@@ -54,12 +54,10 @@ mod piece_table;
 mod pieces;
 mod recover;
 mod slot;
-mod superblock;
 mod tables;
 
 use blocks::Entry;
 use commit::{CommitResult, GroupCommit};
-pub(crate) use files::owner;
 use index::{Changes, FreeSlot, Index};
 use piece_table::PieceTable;
 use recover::{Content, checksum, recover};

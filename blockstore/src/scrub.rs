@@ -8,20 +8,11 @@
 //! |     56 |    8 | ended    | the end of the last round in ms since 1970, or 0       |
 
 use crate::small_file::{SmallFile, replace_file};
-use crate::{BlockRef, Error, PeerIdentity};
+use crate::{BlockRef, Error, PeerIdentity, ScrubPosition};
 
 type Name = [u8; BlockRef::LEN];
 
 const FILE: SmallFile<(Name, Name, [u64; 2])> = SmallFile::new(b"TORUSSCR", 1);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScrubPosition {
-    /// `None` is before the first block.
-    pub start: Option<BlockRef>,
-    pub last: Option<BlockRef>,
-    pub verified: u64,
-    pub ended_ms: Option<u64>,
-}
 
 impl ScrubPosition {
     /// `None` if there is no intact file. Then the scrub begins anew.

@@ -4,7 +4,6 @@
 //! checksum are fixed. Sealed blocks never change. All methods may be called from any thread, but
 //! only one caller at a time may append to a block.
 
-use crate::ScrubPosition;
 use crate::{BlockRef, Error};
 
 /// The size of a store.
@@ -288,3 +287,13 @@ pub(crate) fn check_crc(block: BlockRef, expected: u32, found: u32) -> Result<()
 
 #[cfg(test)]
 pub(crate) mod conformance;
+
+/// How far the scrub of a store is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubPosition {
+    /// `None` is before the first block.
+    pub start: Option<BlockRef>,
+    pub last: Option<BlockRef>,
+    pub verified: u64,
+    pub ended_ms: Option<u64>,
+}

@@ -9,14 +9,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::slot::{FREE, SEAL_LEN};
-use super::superblock::Superblock;
 use super::tables::{Table, Tables};
 use crate::disk::{Disk, DiskFile};
 use crate::small_file::{replace_file, temporary_path, write_file};
-use crate::{BlockRef, Error, FenceTable, Geometry, MfileOptions, PeerId, PeerIdentity};
+use crate::superblock::{SUPERBLOCK, Superblock};
+use crate::{BlockRef, Error, FenceTable, Geometry, MfileOptions, PeerIdentity};
 
 const DATA_FILE: &str = "data-current.blk";
-const SUPERBLOCK: &str = "superblock";
 
 /// The open files of a store.
 pub(super) struct Files {
@@ -230,15 +229,6 @@ fn allocate(
         allocated => allocated.map_err(Error::io("reserve", path)),
     }?;
     file.sync().map_err(Error::io("sync", path))
-}
-
-/// The peer whose blocks are in `dir`.
-pub(crate) fn owner(disk: &dyn Disk, dir: &Path) -> Result<PeerId, Error> {
-    let path = dir.join(SUPERBLOCK);
-    match disk.exists(&path).map_err(Error::io("access", &path))? {
-        true => Ok(Superblock::read(disk, &path)?.peer),
-        false => Err(Error::Foreign { path: dir.to_owned() }),
-    }
 }
 
 /// The superblock of the store. `None` if there is no store, or if it has lost its superblock.

@@ -15,24 +15,34 @@ use crate::disk::Disk;
 use crate::small_file::SmallFile;
 use crate::{Error, Geometry, PeerId};
 
+pub(crate) const SUPERBLOCK: &str = "superblock";
 const FILE: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Superblock {
-    pub(super) geometry: Geometry,
-    pub(super) peer: PeerId,
+pub(crate) struct Superblock {
+    pub(crate) geometry: Geometry,
+    pub(crate) peer: PeerId,
 }
 
 impl Superblock {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let Geometry { block_size, capacity_blocks } = self.geometry;
         FILE.encode(&(block_size, capacity_blocks, self.peer.encode()))
     }
 
-    pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Self, Error> {
+    pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Self, Error> {
         let (block_size, capacity_blocks, peer) = FILE.read(disk, path)?;
         let geometry = Geometry { block_size, capacity_blocks };
         Ok(Self { geometry, peer: PeerId::decode(peer) })
+    }
+}
+
+/// The peer whose blocks are in `dir`.
+pub(crate) fn owner(disk: &dyn Disk, dir: &Path) -> Result<PeerId, Error> {
+    let path = dir.join(SUPERBLOCK);
+    match disk.exists(&path).map_err(Error::io("access", &path))? {
+        true => Ok(Superblock::read(disk, &path)?.peer),
+        false => Err(Error::Foreign { path: dir.to_owned() }),
     }
 }
 
