@@ -3,6 +3,7 @@
 //! A valid request lies within the export, is aligned and permitted, and has only flags that its
 //! command supports.
 
+use crate::export::MAX_PAYLOAD;
 use crate::wire::Headers;
 use crate::wire::request::{
     CMD_BLOCK_STATUS, CMD_CACHE, CMD_DISC, CMD_FLUSH, CMD_READ, CMD_TRIM, CMD_WRITE,
@@ -10,10 +11,6 @@ use crate::wire::request::{
     FLAG_REQ_ONE, RequestHeader,
 };
 use crate::{Errno, ExportInfo};
-
-/// The longest payload of a request, in bytes. libnbd sends that much; clients that do not ask for
-/// the limit send at most half of it.
-pub(crate) const MAX_PAYLOAD: u32 = 64 << 20;
 
 /// The parameters of a connection that are needed to validate its requests.
 #[derive(Clone, Debug)]

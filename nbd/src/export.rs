@@ -7,6 +7,10 @@ use bytes::Bytes;
 
 use crate::{Errno, ExportError, OpenError};
 
+/// The longest payload of a request, in bytes. libnbd sends that much; clients that do not ask for
+/// the limit send at most half of it.
+pub(crate) const MAX_PAYLOAD: u32 = 64 << 20;
+
 /// The metadata context that every export has: which ranges are allocated.
 pub const ALLOCATION: &str = "base:allocation";
 
@@ -39,7 +43,7 @@ impl ExportInfo {
             read_only: false,
             min_block: 1,
             preferred_block: 4096,
-            max_block: crate::check::MAX_PAYLOAD,
+            max_block: MAX_PAYLOAD,
             multi_conn: false,
             description: String::new(),
             contexts: Vec::new(),

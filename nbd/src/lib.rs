@@ -30,7 +30,6 @@ mod transmission;
 
 mod listener;
 pub mod memory;
-mod places;
 mod scratch;
 mod server;
 mod tls;

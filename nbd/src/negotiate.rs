@@ -190,7 +190,7 @@ async fn resolve(exports: &dyn Exports, name: &str) -> Result<String, OpenError>
 
 /// Limits the maximum payload to what the server supports.
 fn bounded(mut info: ExportInfo) -> ExportInfo {
-    info.max_block = info.max_block.min(crate::check::MAX_PAYLOAD);
+    info.max_block = info.max_block.min(crate::export::MAX_PAYLOAD);
     info
 }
 

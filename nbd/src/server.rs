@@ -1,6 +1,7 @@
 //! The server: accepts connections, serves them, and shuts them down in an orderly way.
 
 mod parking;
+mod places;
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -18,12 +19,12 @@ use tokio_util::sync::CancellationToken;
 use torus_base::chain;
 use tracing::{Instrument, Span, debug, debug_span, warn};
 
+use self::places::{Permit, Places};
 use crate::check::ConnectionParams;
 use crate::handshake::{Encryption, Handshake};
 use crate::listener::{Connection, Listener};
 use crate::negotiate::{Negotiated, Next, negotiate};
 use crate::parked::{Backlog, Parked, ParkedState};
-use crate::places::{Permit, Places};
 use crate::reservation::Budget;
 use crate::roaming::{Helpers, Movable, Roaming, Socket};
 use crate::siblings::{Families, Member, Siblings};

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::identity::Identity;
 use crate::machine::Unsupported;
-use crate::options::Identity;
 use crate::storage::Cause;
 
 /// Why a node could not be started. The folder is unchanged unless the variant says otherwise.

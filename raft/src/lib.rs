@@ -16,6 +16,7 @@ mod config;
 mod digest;
 mod divergence;
 mod error;
+mod identity;
 mod log;
 mod machine;
 mod member;
@@ -34,13 +35,14 @@ pub use error::{
     DecodeError, Divergence, Error, Failure, Leader, MemberError, ReadError, SnapshotError,
     WriteError,
 };
+pub use identity::Identity;
 pub use log::Peeked;
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
 pub use machine::{Response, SnapshotWriter, StateMachine, Unsupported};
 pub use member::{Member, Role};
 pub use node::{Position, RaftNode, RecoveredState};
-pub use options::{Identity, Options, Timing};
+pub use options::{Options, Timing};
 #[cfg(feature = "planted")]
 pub use planted::IGNORES_FORKS;
 pub use status::{Leadership, Status};

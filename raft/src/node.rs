@@ -24,14 +24,15 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::apply::{Machine, Raft};
-use crate::config::{COMMAND_SIZE_MAX, Command, Metrics, TypeConfig, engine};
+use crate::config::{COMMAND_SIZE_MAX, Command, Metrics, TypeConfig};
 use crate::digest::Digests;
 use crate::divergence;
 use crate::error::{Error, Failure, Leader, ReadError, WriteError};
+use crate::identity::Identity;
 use crate::log::{Database, LogStore, Origin, Peeked};
 use crate::machine::{Response, StateMachine};
 use crate::metrics::Watcher;
-use crate::options::{Identity, Options};
+use crate::options::{Options, engine};
 use crate::snapshot::SnapshotStore;
 use crate::space::Space;
 use crate::status;

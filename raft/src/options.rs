@@ -5,31 +5,8 @@ use std::sync::Arc;
 
 use torus_dial::Dial;
 
+use crate::error::Error;
 use crate::storage::Storage;
-
-/// The identity of a node. It never changes during the life of its data directory.
-///
-/// A node ID is never reused. A wiped node that came back under its old ID could vote twice in one
-/// term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The application's ID for the replicated state. It stays the same when another group
-    /// continues with the state.
-    pub cluster: [u8; 16],
-    /// The Raft group. The first group has the cluster's ID; a group that was [created from an old
-    /// state](crate::RaftNode::create_from_state) has a random one. Members of different groups
-    /// reject each other's messages.
-    pub group: [u8; 16],
-    /// The member, at least 1.
-    pub node: u64,
-}
-
-impl Identity {
-    /// A node of a cluster's first group.
-    pub fn first(cluster: [u8; 16], node: u64) -> Self {
-        Self { cluster, group: cluster, node }
-    }
-}
 
 /// What one node needs besides its identity.
 #[derive(Clone, Debug)]
@@ -98,4 +75,33 @@ impl Default for Timing {
     fn default() -> Self {
         Self { heartbeat_ms: 200, election_min_ms: 400, election_max_ms: 650 }
     }
+}
+
+/// The openraft configuration for these options.
+pub(crate) fn engine(options: &Options) -> Result<openraft::Config, Error> {
+    let timing = options.timing;
+    openraft::Config {
+        cluster_name: "torus".to_owned(),
+        heartbeat_interval: timing.heartbeat_ms,
+        election_timeout_min: timing.election_min_ms,
+        election_timeout_max: timing.election_max_ms,
+        install_snapshot_timeout: 60_000,
+        max_payload_entries: 256,
+        purge_batch_size: options.keep_entries.clamp(1, 1024),
+        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(options.snapshot_after),
+        max_in_snapshot_log_to_keep: options.keep_entries,
+        replication_lag_threshold: options.snapshot_after.saturating_mul(2),
+        enable_pre_vote: Some(true),
+        // A restarted leader must win an election again. Restoring its leadership from the
+        // stored vote would assume a lease that no follower has granted.
+        enable_leader_restore: Some(false),
+        // A member whose log has gone back may have forgotten more than entries: see
+        // `node::readmission`.
+        allow_log_reversion: None,
+        // openraft requires at least the lease plus the longest election time.
+        quorum_loss_probe_interval: Some(timing.election_max_ms.saturating_mul(3)),
+        ..openraft::Config::default()
+    }
+    .validate()
+    .map_err(|source| Error::Timing { source: Box::new(source) })
 }

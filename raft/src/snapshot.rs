@@ -19,8 +19,8 @@
 mod file;
 mod store;
 
-pub(crate) use file::{SnapshotFile, body, read_meta};
-pub(crate) use store::{SnapshotStore, TempFile};
+pub(crate) use file::{SnapshotFile, TempFile, body, read_meta};
+pub(crate) use store::SnapshotStore;
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,6 @@
 //! has the data. Then the volume can be used at once, and its readers ask for the blocks that are still to come.
 
 mod builder;
-mod compressed;
 mod layout;
 mod packer;
 mod reader;

@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::config::LogId;
 use crate::error::{DecodeError, Divergence, Error};
-use crate::options::Identity;
+use crate::identity::Identity;
 use crate::storage::{Cause, Change, Records, Storage};
 use crate::wire::{self, proto};
 

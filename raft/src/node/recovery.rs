@@ -19,9 +19,10 @@ use super::{RaftNode, check_no_gap, log_dir, run_blocking, snapshot_dir, stores}
 use crate::apply::Machine;
 use crate::config::{LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 use crate::error::Error;
+use crate::identity::Identity;
 use crate::log::{Database, LogStore, Origin};
 use crate::machine::{SnapshotWriter, StateMachine};
-use crate::options::{Identity, Options};
+use crate::options::Options;
 use crate::snapshot::SnapshotStore;
 use crate::space::Space;
 use crate::storage::Blocking;

@@ -17,11 +17,11 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 
 use super::RaftNode;
-use crate::config::engine;
 use crate::error::{Error, MemberError, WriteError};
+use crate::identity::Identity;
 use crate::machine::{SnapshotWriter, StateMachine, Unsupported};
 use crate::member::Role;
-use crate::options::{Identity, Options, Timing};
+use crate::options::{Options, Timing, engine};
 use crate::status::Status;
 
 pub(super) const CLUSTER: [u8; 16] = [7; 16];

@@ -1,7 +1,8 @@
 //! Reads and writes snapshot files. The parent module describes their format.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::path::PathBuf;
 
 use prost::Message;
 
@@ -21,7 +22,7 @@ const BUFFER: usize = 256 << 10;
 pub(crate) struct SnapshotFile {
     pub(crate) file: File,
     /// Set while the file is not part of the [store](super::SnapshotStore).
-    pub(crate) temp: Option<super::TempFile>,
+    pub(crate) temp: Option<TempFile>,
 }
 
 /// Writes a snapshot of `group` to `file`, without syncing it.
@@ -128,5 +129,24 @@ impl<W: Write> Write for Summed<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
+    }
+}
+
+/// A temporary file. It is removed on drop, unless it has become a snapshot.
+#[derive(Debug)]
+pub(crate) struct TempFile {
+    pub(super) path: PathBuf,
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        match fs::remove_file(&self.path) {
+            Err(err) if err.kind() != io::ErrorKind::NotFound => {
+                // The next start removes it.
+                let path = self.path.display();
+                tracing::warn!(%path, error = %err, "cannot remove a temporary snapshot file");
+            }
+            _ => {}
+        }
     }
 }

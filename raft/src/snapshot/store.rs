@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::file::{self, SnapshotFile};
+use super::file::{self, SnapshotFile, TempFile};
 use crate::config::{LogId, SnapshotMeta};
 use crate::error::{Error, SnapshotError};
 use crate::machine::SnapshotWriter;
@@ -33,25 +33,6 @@ pub(crate) struct SnapshotStore {
 struct Current {
     meta: SnapshotMeta,
     path: PathBuf,
-}
-
-/// A temporary file. It is removed on drop, unless it has become a snapshot.
-#[derive(Debug)]
-pub(crate) struct TempFile {
-    path: PathBuf,
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        match fs::remove_file(&self.path) {
-            Err(err) if err.kind() != io::ErrorKind::NotFound => {
-                // The next start removes it.
-                let path = self.path.display();
-                tracing::warn!(%path, error = %err, "cannot remove a temporary snapshot file");
-            }
-            _ => {}
-        }
-    }
 }
 
 impl SnapshotStore {

@@ -13,8 +13,9 @@ use torus_dial::Dial;
 
 use super::connection::{Connection, MAGIC};
 use crate::RaftNode;
+use crate::identity::Identity;
 use crate::machine::{SnapshotWriter, StateMachine};
-use crate::options::{Identity, Options};
+use crate::options::Options;
 use crate::wire::proto::request::Call;
 use crate::wire::proto::response::Outcome;
 use crate::wire::proto::{self, Append, LogId, Request, Snapshot, Vote};

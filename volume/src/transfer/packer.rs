@@ -1,11 +1,13 @@
 //! Packs pages into whole blocks without a log, and keeps their map.
 
+mod compressed;
+
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeRef, Seal};
 use torus_metadata::Volume;
 
-use super::compressed::PartialBlock;
+use self::compressed::PartialBlock;
 use super::{BlockLayout, store};
 use crate::Error;
 use crate::checkpoint::{LoadError, MAX_REWRITE};
@@ -29,7 +31,7 @@ pub(crate) struct Packer {
     pub(crate) pending: Vec<StoredPage>,
     /// Set for good once a page was compressed where it came from: its copy must not take more space than it frees.
     pub(crate) compresses: bool,
-    pub(super) partial: Option<PartialBlock>,
+    partial: Option<PartialBlock>,
 }
 
 impl Packer {
@@ -49,14 +51,14 @@ impl Packer {
         block
     }
 
-    pub(super) fn next_block(&mut self) -> BlockRef {
+    fn next_block(&mut self) -> BlockRef {
         let (Identity { volume, inode, .. }, index) = (self.cluster.identity, self.next);
         self.next.0 += 1;
         BlockRef { volume, kind: BlockKind::Data, inode, index }
     }
 
     /// Each record comes with the position of its first page.
-    pub(super) fn add_block(
+    fn add_block(
         &mut self,
         block: BlockRef,
         length: u32,

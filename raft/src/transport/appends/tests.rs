@@ -16,7 +16,7 @@ use super::super::connection::MAGIC;
 use super::super::link::Network;
 use super::*;
 use crate::config::{Entry, LeaderId, Payload, Vote};
-use crate::options::Identity;
+use crate::identity::Identity;
 use crate::snapshot::SnapshotFile;
 use crate::storage::Blocking;
 

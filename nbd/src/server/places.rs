@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::ServerOptions;
+use super::ServerOptions;
 
 /// Held by a connection.
 pub(crate) type Permit = Arc<()>;
