@@ -7,11 +7,15 @@ mod command;
 mod compaction;
 mod domains;
 mod event;
+mod feed;
+mod head;
 pub(crate) mod healing;
 mod importing;
 mod level;
+mod limits;
 mod outcome;
 mod owner;
+mod placement;
 mod query;
 mod records;
 pub(crate) mod refusal;
@@ -29,23 +33,27 @@ pub use self::activity::{
     Activity, Counters, Latency, Meter, Minute, Operation, Reading, Report, Requests, Scrub,
     Stopwatch, VolumeActivity,
 };
-pub use self::classes::{Classes, Cooling, Mark, layouts};
+pub use self::classes::{Classes, Cooling, Mark};
 pub use self::coding::{Candidates, Coding};
 pub use self::command::Command;
-pub use self::compaction::{Compaction, ContentVersion, Forwarding, LastKnown, VolumeFormat};
+pub use self::compaction::{Compaction, Forwarding, LastKnown, VolumeFormat};
 pub use self::domains::{Domains, machines, majority, spare_domains};
 pub use self::event::{Event, EventKind};
+pub use self::feed::Feed;
+pub use self::head::{Head, LogPosition};
 pub use self::healing::{Healing, Obstacle, heal, obstacle};
 pub use self::importing::{final_name, temporary_name};
+pub use self::limits::Limits;
 pub use self::outcome::{Applied, Outcome, Response};
 pub use self::owner::SnapshotOwner;
+pub use self::placement::layouts;
 pub use self::query::{Answer, Query, VolumeList};
-pub use self::records::{Feed, Record, RecordEdit, Table, Transaction, VolumeEdit};
+pub use self::records::{Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};
-pub use self::settings::{Limits, VolumeDefaults, VolumeSetting};
+pub use self::settings::{Provision, VolumeDefaults, VolumeSetting};
 pub use self::volume::{
-    Head, Lock, LogPosition, Parent, ProtectedKey, Provision, Retired, Snapshot, Step, Task,
-    Tenancy, Trashed, Volume, Window, WriterAnswer, WriterRequest,
+    ContentVersion, Lock, Parent, ProtectedKey, Retired, Snapshot, Step, Task, Tenancy, Trashed,
+    Volume, Window, WriterAnswer, WriterRequest,
 };
 
 /// The longest name of a volume or a snapshot.

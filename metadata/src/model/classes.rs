@@ -1,23 +1,11 @@
-//! Which class of disks has the blocks of a volume, and which of them are cold. Pure. `docs/decisions/classes.md` has the
-//! design.
-//!
-//! Invariants: the layout of a block follows from its name and the volume's record. Under one version of the ring, only
-//! the mark changes it. A peer may know an older mark than others, so one that has a block's
-//! [cold place](Volume::kept_layout) never drops its copy.
+//! The classes of disks, and the marks that say which data is cold. Pure. `docs/decisions/classes.md` has the design.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{
-    BlockIndex, BlockKind, BlockRef, DiskClass, ErasureCode, INodeIndex, Layout, PeerId,
-};
+use torus_blockstore::{BlockIndex, BlockRef, DiskClass, ErasureCode, INodeIndex, Layout, PeerId};
 
-use super::{
-    Coding, Domains, FeatureLevel, Feed, Forwarding, Peer, Refusal, Ring, RingMember, Volume,
-    Window,
-};
-use crate::planted::{InjectedBug, is_planted};
+use super::{Coding, Domains, FeatureLevel, Forwarding, Peer, Refusal, Ring, RingMember};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -112,110 +100,6 @@ pub struct Cooling {
     /// it is cold: otherwise it would move twice, and might not fit.
     #[n(2)]
     pub staying: Option<(Mark, Option<DiskClass>)>,
-}
-
-impl Volume {
-    /// The layout of new data.
-    pub fn layout(&self, ring: &Ring) -> Layout {
-        Layout { class: self.classes.class.clone(), copies: self.copies(ring) }
-    }
-
-    /// Whether its windows must record their layout. Clients from before level 9 would misplace its blocks.
-    pub fn has_own_layout(&self) -> bool {
-        self.classes.are_set() || self.original_spec.is_some()
-    }
-
-    /// The layout of windows that record none.
-    pub fn original_layout(&self, ring: &Ring) -> Layout {
-        let spec = self.original_spec.as_ref().unwrap_or(&self.block_spec);
-        Layout::anywhere(spec.copies().unwrap_or(ring.replication))
-    }
-
-    /// The layout of one of its windows, which `ring` has placed.
-    pub fn window_layout(&self, window: &Window, ring: &Ring) -> Layout {
-        window.layout.clone().unwrap_or_else(|| self.original_layout(ring))
-    }
-
-    /// The layout that a block should have now.
-    pub fn layout_of(&self, block: &BlockRef, ring: &Ring) -> Layout {
-        let cold = self.cold_layout(block, ring).filter(|_| self.is_cold(block));
-        cold.unwrap_or_else(|| self.young_layout(block, ring))
-    }
-
-    /// The layout that a block has until it is cold.
-    pub fn young_layout(&self, block: &BlockRef, ring: &Ring) -> Layout {
-        match &self.cooling.staying {
-            Some((mark, class)) if block.kind == BlockKind::Data && mark.covers(block) => {
-                Layout { class: class.clone(), copies: self.copies(ring) }
-            }
-            _ => self.layout(ring),
-        }
-    }
-
-    /// The layout that a block has once it is cold, if it ever is.
-    fn cold_layout(&self, block: &BlockRef, ring: &Ring) -> Option<Layout> {
-        let class = self.classes.cold().filter(|_| block.kind == BlockKind::Data)?;
-        Some(Layout { class: Some(class.clone()), copies: self.copies(ring) })
-    }
-
-    /// The layout whose peers keep a block, beside those of its present one.
-    pub fn kept_layout(&self, block: &BlockRef, ring: &Ring) -> Option<Layout> {
-        self.cold_layout(block, ring).filter(|_| !is_planted(InjectedBug::ColdPlaceDrops))
-    }
-
-    /// How the block of this copy or piece should be coded now, unless it is short. A piece proves that its block is cold,
-    /// whatever mark is known here.
-    pub fn coding_of(&self, name: &BlockRef) -> Option<Coding> {
-        let is_coded = name.piece().is_some() && !is_planted(InjectedBug::YoungPiecesDropped);
-        self.classes.coding().filter(|_| is_coded || self.is_cold(&name.whole()))
-    }
-
-    /// The same for a block whose length is known, if it is sealed. Short blocks keep their copies.
-    pub fn coding_at_length(
-        &self,
-        name: &BlockRef,
-        length: Option<u32>,
-        block_size: u32,
-    ) -> Option<Coding> {
-        self.coding_of(name)
-            .filter(|_| length.is_none_or(|length| ErasureCode::applies_to(length, block_size)))
-    }
-
-    /// Whether a block is old enough for the cold class and the code.
-    pub fn is_cold(&self, block: &BlockRef) -> bool {
-        self.classes.has_cold_data()
-            && block.kind == BlockKind::Data
-            && (self.is_loading() || self.cooling.cold.is_some_and(|mark| mark.covers(block)))
-    }
-
-    /// All layouts that its blocks should have.
-    pub fn layouts(&self, ring: &Ring) -> impl Iterator<Item = Layout> {
-        let copies = self.copies(ring);
-        let staying = self.cooling.staying.clone().map(|(_, class)| Layout { class, copies });
-        self.classes.layouts(copies).chain(staying)
-    }
-
-    /// Whether peers are storing its first content. That is cold from the start, as it may not fit the other class.
-    pub fn is_loading(&self) -> bool {
-        match self.feed {
-            Some(Feed::Preparing) => true,
-            Some(Feed::Standby) => self.snapshots.is_empty(),
-            Some(Feed::Filling { .. }) | None => false,
-        }
-    }
-
-    /// The mark of its head, unless that is its parent's. No recovery reads a block before it.
-    pub(crate) fn present_mark(&self) -> Option<Mark> {
-        let position = self.head.as_ref().filter(|head| head.volume == self.id)?.position;
-        let block = BlockIndex(position.block.0 + u64::from(is_planted(InjectedBug::MarkAhead)));
-        Some(Mark { log: (position.inode, block), reserved: self.inode_index })
-    }
-}
-
-/// The layouts that the blocks of these volumes should have, and that of a volume without settings.
-pub fn layouts<'a>(ring: &Ring, volumes: impl IntoIterator<Item = &'a Volume>) -> BTreeSet<Layout> {
-    let own = volumes.into_iter().flat_map(|volume| volume.layouts(ring));
-    own.chain([Layout::anywhere(ring.replication)]).collect()
 }
 
 impl Peer {

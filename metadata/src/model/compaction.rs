@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use torus_blockstore::{Epoch, INodeIndex};
 
-use super::{Head, SnapshotId, Volume};
+use super::{Head, SnapshotId};
 
 /// Which clients can use a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -73,23 +73,6 @@ pub struct Forwarding {
     pub targets: u64,
 }
 
-/// Changes whenever blocks of a closed volume may have become unneeded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ContentVersion {
-    #[n(0)]
-    epoch: Epoch,
-    #[n(1)]
-    inode_index: INodeIndex,
-    #[n(2)]
-    last_snapshot_id: SnapshotId,
-    #[n(3)]
-    snapshots: u64,
-    #[n(4)]
-    forwardings: u64,
-    #[n(5)]
-    is_settled: bool,
-}
-
 impl Forwarding {
     /// Is set in the INode index of all blocks of a forwarding. So they sort behind the log, and no rule for it applies to them.
     pub const FLAG: u64 = 1 << 63;
@@ -101,25 +84,5 @@ impl Forwarding {
     /// Whether the map of this checkpoint names the targets itself.
     pub fn is_adopted_by(&self, head: &Head) -> bool {
         Some(self.id) <= head.adopted
-    }
-}
-
-impl Volume {
-    pub fn content_version(&self) -> ContentVersion {
-        let Compaction { forwardings, running, lost_after, .. } = &self.compaction;
-        ContentVersion {
-            epoch: self.epoch,
-            inode_index: self.inode_index,
-            last_snapshot_id: self.last_snapshot_id,
-            snapshots: self.snapshots.len() as u64,
-            forwardings: forwardings.len() as u64,
-            is_settled: running.is_none() && lost_after.is_none(),
-        }
-    }
-
-    /// Any of its blocks may be unneeded from now on.
-    pub(crate) fn mark_unclean(&mut self) {
-        self.is_clean = false;
-        self.unswept.clear();
     }
 }

@@ -4,26 +4,14 @@ use std::fmt;
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{DiskClass, ErasureCode, Size};
+use torus_blockstore::{BlockSpec, DiskClass, ErasureCode, Size, VolumeId};
 
-use super::{Classes, FeatureLevel, Refusal, Volume};
+use super::{Classes, FeatureLevel, Limits, ProtectedKey, Refusal, SnapshotId, Tenancy, Volume};
 
 const LABELS_MAX: usize = 32;
 /// With less, one large request would hold up a volume for hours.
 const BANDWIDTH_MIN: u64 = 64 << 10;
 const BURST_MAX_MS: u64 = 3_600_000;
-
-/// How fast NBD clients may use a volume. 0 is no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Limits {
-    #[n(0)]
-    pub iops: u64,
-    #[n(1)]
-    pub bytes_per_second: u64,
-    /// A quiet volume saves up what the limits allow in this time.
-    #[n(2)]
-    pub burst_ms: u64,
-}
 
 /// What new volumes get unless they say otherwise. Clones and restored volumes have the settings of their source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -62,6 +50,30 @@ pub enum VolumeSetting {
     Copies(#[n(0)] Option<u32>),
     #[n(9)]
     ColdCode(#[n(0)] Option<ErasureCode>),
+}
+
+/// A volume that is created together with its settings.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Provision {
+    #[n(0)]
+    pub name: String,
+    /// A clone is at least as large as its snapshot.
+    #[n(1)]
+    pub size: u64,
+    /// `None`: that of the cluster. A clone has that of its parent.
+    #[n(2)]
+    pub spec: Option<BlockSpec>,
+    /// The snapshot to clone. One that was taken [for a clone](super::Snapshot::FOR_CLONE) is retired.
+    #[n(3)]
+    pub source: Option<(VolumeId, SnapshotId)>,
+    #[n(4)]
+    pub settings: Vec<VolumeSetting>,
+    /// Daemons set it for controllers.
+    #[n(5)]
+    pub tenancy: Option<Tenancy>,
+    /// A clone has that of its parent.
+    #[n(6)]
+    pub key: Option<ProtectedKey>,
 }
 
 impl VolumeSetting {
@@ -152,12 +164,6 @@ impl VolumeDefaults {
             VolumeSetting::ColdAfterMs(self.classes.period_ms()),
             VolumeSetting::ColdCode(self.classes.cold_code),
         ]
-    }
-}
-
-impl Limits {
-    pub fn are_set(&self) -> bool {
-        self.iops > 0 || self.bytes_per_second > 0
     }
 }
 

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{
-    BlockIndex, BlockSpec, Epoch, INodeIndex, INodeRef, Layout, PeerId, VolumeId,
-};
+use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
 use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Classes, Compaction, Cooling, Feed, Limits, Revision, Ring, RingVersion, SessionId, SnapshotId,
-    SnapshotOwner, VolumeFormat, VolumeSetting, WriterId, WriterRequestId,
+    Classes, Compaction, Cooling, Feed, Head, Limits, LogPosition, Revision, Ring, RingVersion,
+    SessionId, SnapshotId, SnapshotOwner, VolumeFormat, WriterId, WriterRequestId,
 };
 
 /// A block volume.
@@ -162,30 +160,6 @@ pub struct Tenancy {
     pub ticket: Uuid,
 }
 
-/// A volume that is created together with its settings.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Provision {
-    #[n(0)]
-    pub name: String,
-    /// A clone is at least as large as its snapshot.
-    #[n(1)]
-    pub size: u64,
-    /// `None`: that of the cluster. A clone has that of its parent.
-    #[n(2)]
-    pub spec: Option<BlockSpec>,
-    /// The snapshot to clone. One that was taken [for a clone](Snapshot::FOR_CLONE) is retired.
-    #[n(3)]
-    pub source: Option<(VolumeId, SnapshotId)>,
-    #[n(4)]
-    pub settings: Vec<VolumeSetting>,
-    /// Daemons set it for controllers.
-    #[n(5)]
-    pub tenancy: Option<Tenancy>,
-    /// A clone has that of its parent.
-    #[n(6)]
-    pub key: Option<ProtectedKey>,
-}
-
 /// The stay of a deleted volume in the trash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Trashed {
@@ -291,6 +265,24 @@ impl Volume {
     /// The head, if it has all data: the volume has no writer and no log to recover.
     pub fn closed_head(&self) -> Option<&Head> {
         self.head.as_ref().filter(|_| self.lock.is_none() && self.windows.is_empty())
+    }
+
+    pub fn content_version(&self) -> ContentVersion {
+        let Compaction { forwardings, running, lost_after, .. } = &self.compaction;
+        ContentVersion {
+            epoch: self.epoch,
+            inode_index: self.inode_index,
+            last_snapshot_id: self.last_snapshot_id,
+            snapshots: self.snapshots.len() as u64,
+            forwardings: forwardings.len() as u64,
+            is_settled: running.is_none() && lost_after.is_none(),
+        }
+    }
+
+    /// Any of its blocks may be unneeded from now on.
+    pub(crate) fn mark_unclean(&mut self) {
+        self.is_clean = false;
+        self.unswept.clear();
     }
 
     /// How many copies its blocks should have: its own number, or that of the ring.
@@ -472,53 +464,6 @@ pub struct WriterAnswer {
     pub error: Option<String>,
 }
 
-/// A committed checkpoint.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Head {
-    /// The volume that the INode belongs to. In a clone without a checkpoint of its own it is
-    /// another volume.
-    #[n(0)]
-    pub volume: VolumeId,
-    /// The INode index of its blocks.
-    #[n(1)]
-    pub inode: INodeIndex,
-    /// How many INode blocks it added; the last one contains its root.
-    #[n(2)]
-    pub blocks: u64,
-    /// The epoch that wrote it.
-    #[n(3)]
-    pub epoch: Epoch,
-    /// Where the log continues after it.
-    #[n(4)]
-    pub position: LogPosition,
-    /// Bytes of data that `volume` has in blocks of its own; shown in lists of volumes.
-    #[n(5)]
-    pub used_bytes: u64,
-    /// Its map names no source of the volume's [forwardings](super::Forwarding) up to this one.
-    #[n(6)]
-    pub adopted: Option<INodeIndex>,
-}
-
-impl Head {
-    /// Its INode.
-    pub fn inode_ref(&self) -> INodeRef {
-        INodeRef { volume: self.volume, inode: self.inode }
-    }
-}
-
-/// A point between two records of a volume's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct LogPosition {
-    /// The generation (INode index of the data blocks).
-    #[n(0)]
-    pub inode: INodeIndex,
-    #[n(1)]
-    pub block: BlockIndex,
-    /// Offset in the block, in bytes.
-    #[n(2)]
-    pub offset: u32,
-}
-
 /// Permission to write data blocks `first..first + count` of one generation. They can only be on
 /// the peers that it determines.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -559,4 +504,21 @@ pub struct Lock {
     #[n(3)]
     #[cbor(default)]
     pub is_wanted: bool,
+}
+
+/// Changes whenever blocks of a closed volume may have become unneeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ContentVersion {
+    #[n(0)]
+    epoch: Epoch,
+    #[n(1)]
+    inode_index: INodeIndex,
+    #[n(2)]
+    last_snapshot_id: SnapshotId,
+    #[n(3)]
+    snapshots: u64,
+    #[n(4)]
+    forwardings: u64,
+    #[n(5)]
+    is_settled: bool,
 }
