@@ -10,6 +10,7 @@ mod gate;
 mod handover;
 mod position;
 mod reopening;
+mod resume;
 mod slots;
 mod space;
 mod zeroes;

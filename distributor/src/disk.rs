@@ -9,11 +9,9 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::watch::Sender;
 use tokio::time::{sleep, timeout};
-use torus_blockstore::{Epoch, VolumeId};
 
-use crate::{Keeper, Refusal};
+use crate::{Attempt, Keeper, Refusal, Stall};
 
 /// The pause between two attempts.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -21,59 +19,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// A sync may have to write much data first.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// What is tried.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Attempt {
-    Read,
-    Sync,
-    /// Makes everything durable, and then this stamp.
-    Stamp(u64),
-    /// Raises a fence that the store may have forgotten.
-    Fence(VolumeId, Epoch),
-}
-
-/// Why a disk is not used now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stall {
-    #[error("the disk does not answer")]
-    Silent,
-    #[error("the disk fails all reads")]
-    Unreadable,
-}
-
-/// Whether the disk is used now.
-pub(crate) struct Usability(Sender<Option<Stall>>);
-
-impl Default for Usability {
-    fn default() -> Self {
-        Self(Sender::new(None))
-    }
-}
-
-impl Usability {
-    pub(crate) fn stall(&self) -> Option<Stall> {
-        *self.0.borrow()
-    }
-
-    /// Returns when the disk is stalled, or when it is not.
-    pub(crate) async fn wait_until(&self, is_stalled: bool) {
-        let mut state = self.0.subscribe();
-        // The sender lives as long as `self`.
-        drop(state.wait_for(|stall| stall.is_some() == is_stalled).await);
-    }
-
-    fn set(&self, found: Option<Stall>) {
-        let is_new = self.0.send_if_modified(|stall| std::mem::replace(stall, found) != found);
-        match found {
-            Some(stall) if is_new => {
-                tracing::error!("{stall}, so this peer counts as down: check the disk");
-            }
-            None if is_new => tracing::info!("the disk works again"),
-            _ => {}
-        }
-    }
-}
 
 /// Watches the disk of `keeper`. `attempt` must call [`Keeper::attempt`], and wait while the disk hangs.
 pub(crate) async fn watch(

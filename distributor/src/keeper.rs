@@ -46,10 +46,9 @@ use torus_blockstore::{
 };
 use torus_metadata::{Revision, RingVersion};
 
+use crate::condition::{Standing, Usability};
 use crate::counters::StoreCounters;
-use crate::disk::Usability;
 use crate::load::ClientLoad;
-use crate::stamp::Standing;
 use crate::{Attempt, Refusal, Request, Response, Stall, StateQuery, Status, Usage};
 
 /// The epoch of repair requests. No writer has it.

@@ -24,6 +24,7 @@ mod protocol;
 
 mod space;
 
+mod condition;
 mod counters;
 mod keeper;
 mod load;
@@ -45,16 +46,16 @@ mod stamp;
 #[cfg(test)]
 mod testing;
 
+pub use condition::{Attempt, Stall};
 pub use counters::{Count, StoreCounters, Traffic};
-pub use disk::{Attempt, Stall};
 pub use error::{FrameError, PeerError, Refusal};
 pub use keeper::{Due, Keeper};
 pub use parts::{Part, Parts};
 pub use peers::{Health, HealthMap, PeerFuture, Peers, Purpose, TcpPeers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;
-pub use protocol::{Request, Response, StateQuery, Status};
-pub use rebalance::{REBALANCE_WORKER, Rebalancer, Redundancy, StoreWork};
+pub use protocol::{Redundancy, Request, Response, StateQuery, Status};
+pub use rebalance::{REBALANCE_WORKER, Rebalancer, StoreWork};
 pub use ring::Placer;
 pub use server::{Identity, PeerServer, ServeError, refuse};
 pub use session::PeerSession;

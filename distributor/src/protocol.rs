@@ -7,11 +7,13 @@
 
 pub(crate) mod frame;
 pub(crate) mod hello;
+mod redundancy;
 mod request;
 mod response;
 
 use torus_blockstore::ByteRange;
 
+pub use redundancy::Redundancy;
 pub(crate) use request::{APPEND, DELETE};
 pub use request::{Request, StateQuery};
 pub use response::{Response, Status};

@@ -23,5 +23,4 @@ mod windows;
 
 pub use context::StoreWork;
 pub use driver::{REBALANCE_WORKER, Rebalancer};
-pub use redundancy::Redundancy;
 pub(crate) use scrub::scrub_progress;

@@ -14,7 +14,8 @@ use torus_metadata::{
     Applied, Command, Error as MetadataError, MetadataService, Outcome, Refusal, Report, SessionId,
 };
 
-use crate::disk::{Attempt, watch};
+use crate::condition::Attempt;
+use crate::disk::watch;
 use crate::rebalance::scrub_progress;
 use crate::stamp::Stamper;
 use crate::{Keeper, Refusal as PeerRefusal};

@@ -9,11 +9,10 @@
 //! repeated if it is interrupted.
 
 use std::fmt::Display;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use torus_base::until_ok;
 use torus_blockstore::Epoch;
@@ -30,33 +29,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const BURST: u32 = 8;
 /// The least time between two stamps, or two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
-
-/// What a keeper knows about the age of its store.
-pub(crate) struct Standing {
-    /// The one that is on the disk.
-    stamp: AtomicU64,
-    is_checked: AtomicBool,
-    promised: Notify,
-}
-
-impl Standing {
-    pub(crate) fn new(stamp: u64) -> Self {
-        Self { stamp: stamp.into(), is_checked: true.into(), promised: Notify::new() }
-    }
-
-    pub(crate) fn set_checked(&self, is_checked: bool) {
-        self.is_checked.store(is_checked, Ordering::Release);
-    }
-
-    pub(crate) fn require_checked(&self) -> Result<(), Refusal> {
-        self.is_checked.load(Ordering::Acquire).then_some(()).ok_or(Refusal::Unchecked)
-    }
-
-    /// The store has something now that it must not forget after its next sync.
-    pub(crate) fn note_promise(&self) {
-        self.promised.notify_one();
-    }
-}
 
 /// Keeps the stamp of a store during one session.
 pub(crate) struct Stamper<'a> {

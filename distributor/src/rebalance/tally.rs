@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use torus_blockstore::BlockRef;
 
 use super::plan::LocalCopy;
-use super::redundancy::{Copies, Redundancy};
+use super::redundancy::Copies;
+use crate::Redundancy;
 use crate::keeper::Keeper;
 
 /// The most blocks that are remembered as wrong.
