@@ -31,7 +31,7 @@ use self::looks::{IDLE_TICK, Known, REST};
 use self::stores::StoreChecker;
 use self::verification::Verifier;
 use crate::error::Result;
-use crate::records::JobKind;
+use crate::job::JobKind;
 use crate::task::Task;
 use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
 
@@ -65,7 +65,7 @@ async fn run_task(task: Task) -> bool {
             Work::Backup { is_full, begun: None } => backup::begin(&task, *is_full).await,
             Work::Backup { begun: Some(begun), .. } => backup::send(&task, begun).await,
             Work::Fill { origin, rate } => fill::run(&task, origin, *rate).await,
-            Work::Mirror(name) => mirror::run(&task, name).await,
+            Work::Mirror(name) => mirror::driver::run(&task, name).await,
         }
     };
     let result = tokio::select! {

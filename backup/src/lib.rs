@@ -8,6 +8,7 @@ mod day_start;
 mod defaults;
 mod error;
 mod ids;
+mod job;
 mod records;
 mod schedule;
 mod tables;
@@ -34,14 +35,13 @@ mod task;
 pub use agent::{Agent, Host};
 pub use day_start::DayStart;
 pub use error::Error;
+pub use job::{Job, Origin, Part, Work};
 pub use jobs::JOBS_WORKER;
 pub use manifest::{Description, Manifest};
 pub use mirror::{Mirror, Role};
 pub use offline::{BackupReader, OfflineStore};
 pub use orders::{Answer, Choice, Order, Proposal};
-pub use records::{
-    Job, LastBackup, Lock, Origin, Part, Plan, PlanKind, Point, Secret, Series, StoreSettings, Work,
-};
+pub use records::{LastBackup, Lock, Plan, PlanKind, Point, Secret, Series, StoreSettings};
 pub use schedule::{Schedule, ScheduleError};
 pub use store::Backend;
 pub use tables::{Row, Tables, Value, insert};

@@ -8,7 +8,7 @@
 //! Each promotion begins a higher *term*: an odd one on the side that has added the mirror, an even one on the other. A
 //! side that sees a higher term stops writing. A record of the other side may be outdated; that only causes a delay.
 
-mod driver;
+pub(crate) mod driver;
 mod orders;
 mod removal;
 #[cfg(test)]
@@ -19,7 +19,6 @@ use torus_blockstore::VolumeId;
 use torus_metadata::Snapshot;
 use uuid::Uuid;
 
-pub(crate) use self::driver::run;
 use crate::ids::ObjectId;
 use crate::{Description, Point};
 

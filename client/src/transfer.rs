@@ -2,6 +2,7 @@
 
 pub mod export;
 pub mod import;
+pub(crate) mod output_error;
 pub mod output_file;
 
 use clap::ValueEnum;

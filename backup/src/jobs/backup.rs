@@ -8,7 +8,7 @@ use torus_volume::PAGE;
 
 use crate::agent::find_snapshot;
 use crate::error::Result;
-use crate::records::Begun;
+use crate::job::Begun;
 use crate::segment::{Root, SEGMENT_PAGES};
 use crate::send::Sender;
 use crate::series::Folder;

@@ -7,7 +7,7 @@ use torus_metadata::{AdminError, Error as MetadataError, ReasonKind, Refusal};
 use torus_volume::{Error as VolumeError, OpenError};
 
 use super::code::Code;
-use crate::transfer::output_file::OutputError;
+use crate::transfer::output_error::OutputError;
 
 /// The code of an error of a known type. `None` also if its cause decides.
 pub(super) fn code_of(error: &(dyn Error + 'static)) -> Option<Code> {

@@ -103,7 +103,7 @@ pub async fn run<C: Converter>(
     let opening = tokio::task::spawn_blocking(move || Image::open(&path, format));
     let (kind, image) = stop.run_until_cancelled(opening).await.ok_or_else(interrupted)???;
     observer.step(format!("importing {}", arguments.name));
-    let import = Job { cluster, arguments, observer, stop: &stop };
+    let import = Importer { cluster, arguments, observer, stop: &stop };
     match kind {
         Kind::Raw | Kind::Compressed { .. } | Kind::Archive(_) | Kind::NoDisk(_) => {
             import.image(image).await
@@ -128,14 +128,14 @@ pub async fn accept_existing(
     rules::accept_existing(&volume, size, arguments.layers.encrypt)
 }
 
-struct Job<'a> {
+struct Importer<'a> {
     cluster: &'a Cluster,
     arguments: &'a Import,
     observer: &'a dyn Observer,
     stop: &'a CancellationToken,
 }
 
-impl<'a> Job<'a> {
+impl<'a> Importer<'a> {
     /// Creates the volume that a full import fills.
     async fn create(&self, size: Option<u64>) -> Result<New<'a>, Failure> {
         if self.arguments.force {
