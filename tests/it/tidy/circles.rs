@@ -1,8 +1,9 @@
 //! No files of the product import each other in a circle.
 //!
 //! A file imports another if it names that module or an item of it, in a `use` or in its code. Two
-//! things do not count: code under `#[cfg(test)]`, and what a file takes from the modules that
-//! contain it. The children of a module are its parts, and may share its types and re-exports.
+//! things do not count: code under `#[cfg(test)]`, and what the modules that contain a file define
+//! themselves. The children of a module are its parts, and may share its types. What it only
+//! re-exports counts as an import of the file that it comes from.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -26,11 +27,13 @@ struct Names {
     module: Segments,
     paths: Vec<Segments>,
     children: Vec<Segments>,
+    /// The path that each `use` creates, and the one that it stands for.
+    aliases: BTreeMap<Segments, Segments>,
 }
 
 impl Names {
     /// A path into another crate becomes one below this module, which leads to no other file.
-    fn add(&mut self, path: Segments) {
+    fn add(&mut self, path: Segments) -> Segments {
         let mut whole = self.module.clone();
         for segment in path {
             match &*segment {
@@ -40,16 +43,22 @@ impl Names {
                 _ => whole.push(segment),
             }
         }
-        self.paths.push(whole);
+        self.paths.push(whole.clone());
+        whole
+    }
+
+    fn add_alias(&mut self, name: &syn::Ident, path: Segments) {
+        let whole = self.add(path);
+        self.aliases.insert([&self.module[..], &[name.to_string()]].concat(), whole);
     }
 
     fn add_use(&mut self, prefix: &[String], tree: &UseTree) {
         let with = |name: &syn::Ident| [prefix, &[name.to_string()]].concat();
         match tree {
             UseTree::Path(path) => self.add_use(&with(&path.ident), &path.tree),
-            UseTree::Name(name) => self.add(with(&name.ident)),
-            UseTree::Rename(rename) => self.add(with(&rename.ident)),
-            UseTree::Glob(_) => self.add(prefix.to_vec()),
+            UseTree::Name(name) => self.add_alias(&name.ident, with(&name.ident)),
+            UseTree::Rename(rename) => self.add_alias(&rename.rename, with(&rename.ident)),
+            UseTree::Glob(_) => drop(self.add(prefix.to_vec())),
             UseTree::Group(group) => group.items.iter().for_each(|tree| self.add_use(prefix, tree)),
         }
     }
@@ -136,21 +145,36 @@ fn imports(top: &Path, texts: &BTreeMap<PathBuf, String>) -> Imports {
         let syntax = syn::parse_file(text);
         let mut names = Names { module: module.clone(), ..Names::default() };
         names.visit_file(&syntax.unwrap_or_else(|error| panic!("{}: {error}", path.display())));
-        unread.extend(names.children);
-        modules.insert(module, names.paths);
+        unread.append(&mut names.children);
+        modules.insert(module, names);
     }
     let mut imports = Imports::new();
-    for (module, paths) in &modules {
+    for (module, names) in &modules {
         let imported = imports.entry(file(module)).or_default();
-        for path in paths {
-            let mut prefixes = (0..=path.len()).rev().map(|length| &path[..length]);
-            let owner = prefixes.find(|prefix| modules.contains_key(*prefix)).expect("the root");
-            if !module.starts_with(owner) {
-                imported.entry(file(owner)).or_insert_with(|| path.clone());
+        for path in &names.paths {
+            if let Some(source) = source(path, module, &modules) {
+                imported.entry(file(source)).or_insert_with(|| path.clone());
             }
         }
     }
     imports
+}
+
+/// The module that `user` imports by naming `path`. `None` if that is `user` or contains it.
+fn source<'a>(
+    path: &'a [String],
+    user: &[String],
+    modules: &'a BTreeMap<Segments, Names>,
+) -> Option<&'a [String]> {
+    let mut prefixes = (0..=path.len()).rev().map(|length| &path[..length]);
+    let owner = prefixes.find(|prefix| modules.contains_key(*prefix)).expect("the root");
+    if !user.starts_with(owner) {
+        return Some(owner);
+    }
+    let item = path.get(..=owner.len())?;
+    // A `use` of a macro, or of an item with the name of its crate, would lead back to itself.
+    let original = modules[owner].aliases.get(item).filter(|path| !path.starts_with(item))?;
+    source(original, user, modules)
 }
 
 /// The files on the shortest way from `start` back to it, with `start` at both ends.
@@ -231,6 +255,18 @@ fn a_circle_is_found_however_it_is_written() {
             ("b.rs", "use crate::a::A;"),
         ],
         expect!["a/part.rs -> b.rs (for b) -> a.rs (for a::A) -> a/part.rs (for a::part::f)"],
+    );
+}
+
+#[test]
+fn a_circle_is_found_through_the_exports_of_a_parent() {
+    check(
+        &[
+            ("lib.rs", "mod a; mod b; pub use a::A; pub use b::B as Other; use name::name;"),
+            ("a.rs", "use crate::{Other, name};"),
+            ("b.rs", "fn f() { crate::A::new() }"),
+        ],
+        expect!["a.rs -> b.rs (for Other) -> a.rs (for A::new)"],
     );
 }
 
