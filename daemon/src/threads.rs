@@ -3,7 +3,7 @@
 //! Each data thread has its own runtime, and a connection stays on one of them. So a request never wakes
 //! a second thread, which costs more than most requests. A runtime with several threads wakes another one
 //! whenever a thread finds work. Compared with that, one thread took 15 % less CPU time for a flushed
-//! write (`docs/performance.md`).
+//! write.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
