@@ -46,14 +46,15 @@ pub(crate) async fn serve(
     let memory = memory_size(options.size)?;
     let address = own_address(options, false)?;
     let thread = data.next();
-    access::check_exposure(options, options.listen_address.as_ref().unwrap_or(&address))?;
+    let listen = options.listen_address.as_ref().unwrap_or(&address);
+    access::check_exposure(options, listen)?;
     let nbd_address = options.nbd_address.clone().unwrap_or_else(NbdAddress::local);
     let nbd = nbd::listen(&nbd_address, &options.nbd_security, &thread).await?;
     let listens_on = nbd.listener.tcp_address();
     let nbd_address = listens_on.map_or(nbd_address.to_string(), |address| address.to_string());
-    let binding = port::bind_when_free(options.listen_address.as_ref().unwrap_or(&address));
+    let binding = port::bind_when_free(listen);
     let Some(port) = stop.run_until_cancelled(binding).await.transpose()? else { return Ok(()) };
-    let http = options.http.listen().await?;
+    let http = options.http.listen(listen.port()).await?;
     let page = http
         .as_ref()
         .map(|port| format!("  {}    its page, for a browser\n", port.url))

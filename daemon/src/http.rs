@@ -48,7 +48,8 @@ pub(crate) struct Port {
 }
 
 impl HttpOptions {
-    pub(crate) async fn listen(&self) -> Result<Option<Port>, Failure> {
+    /// Leaves `peer_port` to the daemon, which may not have bound it yet.
+    pub(crate) async fn listen(&self, peer_port: u16) -> Result<Option<Port>, Failure> {
         if self.no_http {
             return Ok(None);
         }
@@ -61,11 +62,7 @@ impl HttpOptions {
                 port::listen(port::bind(address).await?)?
             }
             // A host may have several daemons. None may fail because of a port that nobody has asked for.
-            None => match TcpListener::bind(
-                &[DEFAULT_PORT, 0].map(|it| (Ipv4Addr::LOCALHOST, it).into())[..],
-            )
-            .await
-            {
+            None => match listen_locally(peer_port).await {
                 Ok(listener) => listener,
                 Err(error) => {
                     tracing::warn!(%error, "cannot serve the page on this host; set --http-address");
@@ -80,6 +77,17 @@ impl HttpOptions {
         );
         Ok(Some(Port { listener, tls, url }))
     }
+}
+
+/// Listens on the default port or, if that is taken, on one that the kernel chooses.
+async fn listen_locally(peer_port: u16) -> io::Result<TcpListener> {
+    let addresses = [DEFAULT_PORT, 0].map(|port| (Ipv4Addr::LOCALHOST, port).into());
+    let first = TcpListener::bind(&addresses[..]).await?;
+    if first.local_addr()?.port() != peer_port {
+        return Ok(first);
+    }
+    // The first one is still open, so this gets another port.
+    TcpListener::bind(&addresses[..]).await
 }
 
 fn tls(directory: PathBuf) -> Result<WebTls, Failure> {

@@ -80,6 +80,7 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let place = Place::find(options, given).await;
     let address = &place.address;
     let size = store_size(options, &identity, &place)?;
+    let http = options.http.listen(place.listen.as_ref().unwrap_or(address).port()).await?;
     let own = tokio::select! {
         own = access::establish(options, &identity) => own?,
         () = stop.cancelled() => return Ok(()),
@@ -94,12 +95,8 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         Some(address) => Some(nbd::listen(address, &options.nbd_security, &thread).await?),
         None => None,
     };
-    // The port is bound first, so that a port in use is noticed before the daemon joins. It accepts connections only
-    // when the member can answer them.
-    let Some(port) = bind(options, &place, &stop).await? else { return Ok(()) };
-    // The kernel may choose this one, and would not spare that of the peer if it were still free.
-    let http = options.http.listen().await?;
-    let member = start_member(options, &identity, &place).await?;
+    let started = start_member(options, &identity, &place, &stop).await?;
+    let Some((member, port)) = started else { return Ok(()) };
     let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
     tracing::info!(peer = %identity.peer(), %address, dir = ?std::path::absolute(identity.dir())?, "torusd started");
     log_state(&member.state().borrow(), address);
@@ -192,24 +189,21 @@ async fn shut_down(member: Member, is_ok: bool) {
     }
 }
 
-/// Binds the port for peers and clients. `None`: the daemon was stopped while it waited for the port.
-async fn bind(
-    options: &Options,
-    place: &Place,
-    stop: &CancellationToken,
-) -> Result<Option<TcpSocket>, Failure> {
-    place.check_identity().await?;
-    access::check_exposure(options, place.listen.as_ref().unwrap_or(&place.address))?;
-    let listen = port::for_peers(&place.address, place.listen.as_ref()).await;
-    stop.run_until_cancelled(port::bind_when_free(&listen)).await.transpose()
-}
-
-/// Starts the daemon's member of the metadata group.
+/// Starts the daemon's member of the metadata group. Returns it with the bound socket. `None`: it was stopped while it
+/// waited for the port.
 async fn start_member(
     options: &Options,
     identity: &PeerIdentity,
     place: &Place,
-) -> Result<Member, Failure> {
+    stop: &CancellationToken,
+) -> Result<Option<(Member, TcpSocket)>, Failure> {
+    place.check_identity().await?;
+    access::check_exposure(options, place.listen.as_ref().unwrap_or(&place.address))?;
+    let listen = port::for_peers(&place.address, place.listen.as_ref()).await;
+    // The port is bound first, so that a port in use is noticed before anything is written. It
+    // accepts connections only when the member can answer them.
+    let binding = stop.run_until_cancelled(port::bind_when_free(&listen));
+    let Some(port) = binding.await.transpose()? else { return Ok(None) };
     place.check_free().await?;
     let member = Member::start(MemberOptions {
         dir: options.data_dir.join(METADATA_DIR),
@@ -219,7 +213,7 @@ async fn start_member(
         join: options.join.iter().map(Address::to_string).collect(),
         blocks_of: identity.cluster()?,
     });
-    Ok(member.await?)
+    Ok(Some((member.await?, port)))
 }
 
 /// Returns when files of the running daemon were deleted that contain its votes: it must not go on, as it

@@ -189,6 +189,12 @@ fn huge_files_in_place_of_small_ones_are_refused() {
         (format!("{daemon} --config {file}"), USAGE, "1 MiB"),
         (format!("{daemon} --no-http --join {address} --token-file {file}"), FAILURE, "1 MiB"),
         (format!("{daemon} --http-tls {folder}"), USAGE, "1 MiB"),
+        // That is noticed before the daemon uses its token.
+        (
+            format!("{daemon} --http-tls {folder} --join {address} --token-file {file}"),
+            USAGE,
+            "--http-tls",
+        ),
         (format!("{blk} --nbd-tls {folder}"), FAILURE, "1 MiB"),
         (format!("{ctl} volume list --credentials {file}"), FAILURE, "1 MiB"),
         (format!("{ctl} volume create new 1MiB --encrypt --key-file {file}"), FAILURE, "16 MiB"),
