@@ -187,8 +187,11 @@ impl Host {
     /// Needs root.
     #[track_caller]
     fn start(folder: &Path) -> Self {
+        // The package reserves the daemons' ports too. An outgoing connection would hold one for a minute.
         let setup = format!(
-            "ip link set lo up && ip address add {}/32 dev lo && echo ready && exec sleep infinity",
+            "ip link set lo up && ip address add {}/32 dev lo && \
+             echo 40000-40002 > /proc/sys/net/ipv4/ip_local_reserved_ports && \
+             echo ready && exec sleep infinity",
             Self::ADDRESS
         );
         let mut command = Command::new(tool("unshare"));
@@ -312,13 +315,13 @@ fn a_daemon_finds_the_address_at_which_the_cluster_reaches_it() {
 fn the_page_does_not_take_the_port_of_its_own_daemon() {
     let folder = Folder::create();
     let host = Host::start(folder.path());
-    // Of these, the kernel chooses 40001 for a listener if it can: an odd one in the lower half
+    // Of these, the kernel chooses 41001 for a listener if it can: an odd one in the lower half
     // (`inet_csk_find_open_port` in net/ipv4/inet_connection_sock.c).
-    let narrow = "echo 40000 40003 > /proc/sys/net/ipv4/ip_local_port_range";
+    let narrow = "echo 41000 41003 > /proc/sys/net/ipv4/ip_local_port_range";
     let target = host.0.id().to_string();
     run(&tool("nsenter"), ["--net", "--target", &target, "sh", "-c", narrow], BOUND).success();
     // The first one gets the default port of the page.
-    let _daemons = ["5000", "40001"].map(|port| {
+    let _daemons = ["5000", "41001"].map(|port| {
         let mut command = host.command("torusd");
         command.arg("--data-dir").arg(folder.path().join(port)).arg("--no-storage");
         command.args(["--peer-address", &format!("127.0.0.1:{port}")]);
