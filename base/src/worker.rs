@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use self::control::Control;
 pub use self::control::{WorkerHandle, Workers};
 pub use self::run::Run;
-use self::state::State;
+use self::state::RunState;
 pub use self::state::{Setback, WorkerStatus};
 use crate::{Backoff, catch_panic};
 
@@ -93,6 +93,6 @@ async fn begin<'a>(worker: &mut impl Worker, control: &'a Control) -> Run<'a> {
             return run;
         }
         worker.hold();
-        control.until(State::may_run).await;
+        control.until(RunState::may_run).await;
     }
 }

@@ -80,7 +80,7 @@ pub struct Mfile {
     data_path: PathBuf,
     tables: Mutex<Tables>,
     pieces: PieceTable,
-    state: Mutex<State>,
+    state: Mutex<StoreState>,
     /// Notified when a block is unlocked.
     unlocked: Condvar,
     commit: GroupCommit,
@@ -90,7 +90,7 @@ pub struct Mfile {
     identity: Arc<PeerIdentity>,
 }
 
-struct State {
+struct StoreState {
     index: Index,
     poisoned: bool,
     /// Number of callers that wait for a block to be unlocked.
@@ -134,7 +134,7 @@ impl Mfile {
             data_path: files.data_path,
             tables: Mutex::new(files.tables),
             pieces,
-            state: Mutex::new(State { index, poisoned: false, waiting: 0 }),
+            state: Mutex::new(StoreState { index, poisoned: false, waiting: 0 }),
             unlocked: Condvar::new(),
             commit: GroupCommit::default(),
             may_hide_blocks,
@@ -149,7 +149,7 @@ impl Mfile {
         self.lock().index.get(block).map(|entry| self.position(entry.slot, 0))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, StoreState> {
         // The state is consistent even after a panic, because nothing panics between related
         // changes.
         self.state.lock()
@@ -157,7 +157,7 @@ impl Mfile {
 
     /// Locks the state once `block` is not locked by another caller. Fails if the store is
     /// poisoned.
-    fn wait_until_unlocked(&self, block: BlockRef) -> Result<MutexGuard<'_, State>, Error> {
+    fn wait_until_unlocked(&self, block: BlockRef) -> Result<MutexGuard<'_, StoreState>, Error> {
         let mut state = self.lock();
         while state.index.is_locked(block) {
             state.waiting += 1;
@@ -205,7 +205,7 @@ impl Mfile {
     }
 
     /// Takes a free slot. Returns `None` if the next sync will free some.
-    fn take_slot(&self, state: &mut State) -> Result<Option<FreeSlot>, Error> {
+    fn take_slot(&self, state: &mut StoreState) -> Result<Option<FreeSlot>, Error> {
         match state.index.take_slot() {
             None if !state.index.will_free_slots() => {
                 Err(Error::Full { capacity: self.geometry.capacity_blocks })

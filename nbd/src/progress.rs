@@ -7,10 +7,10 @@ use tokio::sync::watch;
 
 /// How the requests of a device get on, over all of its connections.
 #[derive(Clone, Debug, Default)]
-pub struct Progress(Arc<State>);
+pub struct Progress(Arc<InFlight>);
 
 #[derive(Debug, Default)]
-struct State {
+struct InFlight {
     /// The requests in flight, in two groups: those that began since the groups last changed places, and older ones.
     groups: [AtomicUsize; 2],
     /// The place of the newer group.

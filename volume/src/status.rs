@@ -14,10 +14,10 @@ const LARGE_WRITES: u32 = 4 << 10;
 
 /// Clones share the state.
 #[derive(Clone, Debug)]
-pub(crate) struct Status(Arc<State>);
+pub(crate) struct Status(Arc<SharedStatus>);
 
 #[derive(Debug)]
-struct State {
+struct SharedStatus {
     /// In bytes.
     size: AtomicU64,
     unanswered: Mutex<Error>,
@@ -31,7 +31,7 @@ struct State {
 impl Status {
     /// `unanswered` is the error of requests that the task drops without an answer.
     pub(crate) fn new(size: u64, unanswered: Error) -> Self {
-        Self(Arc::new(State {
+        Self(Arc::new(SharedStatus {
             size: AtomicU64::new(size),
             unanswered: Mutex::new(unanswered),
             has_failed: watch::Sender::new(false),

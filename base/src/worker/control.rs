@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::state::{State, WorkerStatus};
+use super::state::{RunState, WorkerStatus};
 
 /// The workers of a process. Clones share them.
 #[derive(Clone, Default)]
@@ -76,22 +76,22 @@ impl WorkerHandle {
 pub(super) struct Control {
     pub(super) name: &'static str,
     pub(super) must_panic: bool,
-    state: Mutex<State>,
+    state: Mutex<RunState>,
     changed: Notify,
 }
 
 impl Control {
-    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&RunState) -> T) -> T {
         read(&self.state.lock())
     }
 
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut RunState) -> T) -> T {
         let result = change(&mut self.state.lock());
         self.changed.notify_waiters();
         result
     }
 
-    pub(super) async fn until(&self, is_reached: impl Fn(&State) -> bool) {
+    pub(super) async fn until(&self, is_reached: impl Fn(&RunState) -> bool) {
         loop {
             let changed = self.changed.notified();
             if self.read(&is_reached) {

@@ -107,7 +107,7 @@ pub(super) struct Streak {
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct RunState {
     pub(super) is_paused: bool,
     pub(super) is_running: bool,
     /// The worker was paused after the present run began.
@@ -121,7 +121,7 @@ pub(super) struct State {
     failed: Option<(Instant, String)>,
 }
 
-impl State {
+impl RunState {
     pub(super) fn may_run(&self) -> bool {
         !self.is_paused || !self.requests.is_empty()
     }

@@ -72,9 +72,9 @@ pub struct SimCounts {
 
 /// A simulated disk. Clones share the same disk.
 #[derive(Clone)]
-pub struct SimDisk(Arc<Mutex<State>>);
+pub struct SimDisk(Arc<Mutex<DiskState>>);
 
-struct State {
+struct DiskState {
     image: Image,
     capacity: u64,
     locked: BTreeSet<NodeId>,
@@ -97,7 +97,7 @@ impl SimDisk {
     }
 
     fn with_image(image: Image, seed: u64, capacity: u64) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(DiskState {
             image,
             capacity,
             locked: BTreeSet::new(),
@@ -255,7 +255,7 @@ impl SimDisk {
         Self::with_image(image, seed, state.capacity)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock()
     }
 }
@@ -271,7 +271,7 @@ fn missing_file(path: &Path) -> NodeId {
     panic!("{} does not exist on the simulated disk", path.display())
 }
 
-impl State {
+impl DiskState {
     fn is_off(&self) -> bool {
         self.crash_after.is_some_and(|last| self.operations > last)
     }

@@ -304,13 +304,13 @@ fn recount_delay(last: &Outcome, work: Duration, backoff: Duration) -> Duration 
 struct Changes {
     view: View,
     health: watch::Receiver<HealthMap>,
-    last_state: State,
+    last_inputs: Inputs,
     last_health: HealthMap,
 }
 
 /// What a pass depends on.
 #[derive(Default)]
-struct State {
+struct Inputs {
     places: Places,
     /// How far the data of each volume is cold. A new mark costs no copy, so it outdates no count.
     marks: Vec<(VolumeId, Mark)>,
@@ -345,7 +345,7 @@ fn marks(known: &Known) -> Vec<(VolumeId, Mark)> {
     volumes.filter_map(|volume| Some((volume.id, volume.cooling.cold?))).collect()
 }
 
-impl State {
+impl Inputs {
     fn of(known: &Known) -> Self {
         Self {
             places: Places::of(known),
@@ -359,23 +359,23 @@ impl State {
 
 impl Changes {
     fn new(view: View, health: watch::Receiver<HealthMap>) -> Self {
-        Self { view, health, last_state: State::default(), last_health: HealthMap::default() }
+        Self { view, health, last_inputs: Inputs::default(), last_health: HealthMap::default() }
     }
 
     /// Notes what the next count is for. Returns whether the last one was for the same.
     fn record(&mut self) -> bool {
-        let (state, health) = (State::of(&self.view.read()), Arc::clone(&self.health.borrow()));
-        let is_same = state.places == self.last_state.places
-            && state.marks == self.last_state.marks
+        let (inputs, health) = (Inputs::of(&self.view.read()), Arc::clone(&self.health.borrow()));
+        let is_same = inputs.places == self.last_inputs.places
+            && inputs.marks == self.last_inputs.marks
             && health == self.last_health;
-        (self.last_state, self.last_health) = (state, health);
+        (self.last_inputs, self.last_health) = (inputs, health);
         is_same
     }
 
     /// Whether the last count holds for what is known now.
     fn is_count_valid(&self, known: &Known) -> bool {
         // A peer that has reconnected is up since another time.
-        Places::of(known) == self.last_state.places && *self.health.borrow() == self.last_health
+        Places::of(known) == self.last_inputs.places && *self.health.borrow() == self.last_health
     }
 
     /// Reports that the last count holds, as long as it does. That of an interrupted pass never does.
@@ -386,12 +386,12 @@ impl Changes {
             }
             if !last.is_interrupted {
                 let mut progress = keeper.progress();
-                progress.ring = self.last_state.places.ring.unwrap_or_default().0;
+                progress.ring = self.last_inputs.places.ring.unwrap_or_default().0;
                 progress.unchecked_blocks = 0;
                 // Who waits for the blocks to be in place must also wait for the pass that a new mark starts.
-                progress.counted_revision = match marks(known) == self.last_state.marks {
+                progress.counted_revision = match marks(known) == self.last_inputs.marks {
                     true => known.revision(),
-                    false => progress.counted_revision.max(self.last_state.revision),
+                    false => progress.counted_revision.max(self.last_inputs.revision),
                 };
             }
             None
@@ -409,9 +409,9 @@ impl Changes {
     async fn wait_for_volumes(&self, last: &Outcome) {
         let changed = |known: &Known| {
             let all = known.all.as_ref();
-            let has_deleted = all.map(|all| all.deleted()) != self.last_state.deleted_volumes;
-            let has_changed = all.map(|all| all.revision) != self.last_state.volumes;
-            let has_cooled = || marks(known) != self.last_state.marks;
+            let has_deleted = all.map(|all| all.deleted()) != self.last_inputs.deleted_volumes;
+            let has_changed = all.map(|all| all.revision) != self.last_inputs.volumes;
+            let has_cooled = || marks(known) != self.last_inputs.marks;
             (has_deleted || (has_changed && (last.waits_for_volumes() || has_cooled())))
                 .then_some(())
         };
