@@ -113,6 +113,20 @@ func (p *plugin) killAll() {
 	p.kill()
 }
 
+// Drops what other daemons send to this one for the next second. Its clients still reach it.
+// A slow disk would not do: a follower applies entries from its memory.
+func holdBack(t *testing.T, address string) {
+	// The guest in which nbd is tested does not load nftables.
+	needs(t, "fuse")
+	ports := sh(t, "ss -Htnp dst "+address+` | awk '/"torusd"/ { sub(/.*:/, "", $4); print $4 }' | paste -sd ,`)
+	_, port, _ := strings.Cut(address, ":")
+	sh(t, `nft 'table ip lag {
+		set held { type inet_service; timeout 1s; elements = { `+ports+` }; }
+		chain input { type filter hook input priority 0; tcp sport @held tcp dport `+port+` drop; }
+	}'`)
+	t.Cleanup(func() { sh(t, "nft delete table ip lag") })
+}
+
 func until(t *testing.T, what string, isSo func() bool) {
 	t.Helper()
 	for end := time.Now().Add(90 * time.Second); !isSo(); time.Sleep(20 * time.Millisecond) {

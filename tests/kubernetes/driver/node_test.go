@@ -176,7 +176,9 @@ func TestADiskThatAnotherHostHasUsedFailsAndComesBack(t *testing.T) {
 	path, unmount := node.mount(volume, use)
 	sh(t, "echo synced >"+path+"/file; sync -f "+path)
 	comesBack := func(times string) {
-		until(t, "the disk is given up", func() bool { return sh(t, "grep -c 'can no longer be used on this node' "+node.dir+"/log || true") == times })
+		until(t, "the disk is given up", func() bool {
+			return sh(t, "grep -c 'can no longer be used on this node' "+node.dir+"/log || true") == times
+		})
 		expect(t, node.statistics(volume, path).VolumeCondition.Abnormal, true)
 		sh(t, "! (echo late >"+path+"/file && sync "+path+"/file)")
 		unmount()

@@ -133,6 +133,17 @@ func TestAClassExemptsItsClaimsFromTheDefaults(t *testing.T) {
 	controller.delete(exempt)
 }
 
+func TestAFollowerThatLagsAcceptsTheSchedulesOfANewClaim(t *testing.T) {
+	follower := sh(t, `torusctl --json member list | jq -r 'first(.members[] | select(.role != "leader")).address'`)
+	t.Setenv("TORUS_CLUSTER", follower)
+	controller, use := start(t, "controller"), capability("", oneNode)
+	// After its first change, the controller calls the leader for everything but schedules.
+	controller.create("before-lag", size, use, nil)
+	holdBack(t, follower)
+	must(controller.createIn(map[string]string{"snapshots": "yearly:4"}, "during-lag", size, use))
+	expect(t, sh(t, "torusctl backup status during-lag | grep -c yearly:4"), "1")
+}
+
 func TestOnlyControllersGiveSchedulesToClaims(t *testing.T) {
 	impostor := start(t, "controller")
 	impostor.kill()
