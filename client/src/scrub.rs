@@ -35,7 +35,7 @@ const PAGES_AT_ONCE: u32 = 1 << 18;
 pub struct Outcome {
     /// Number of copies.
     pub verified: u64,
-    /// Number of copies that were damaged.
+    /// Number of copies that were damaged, without garbage that cannot be repaired.
     pub damaged: usize,
     /// Number of copies that are still damaged, of blocks that others have intact.
     pub unrepaired: BTreeMap<PeerId, usize>,
@@ -45,6 +45,25 @@ pub struct Outcome {
     pub places: BTreeMap<BlockRef, (u64, u64)>,
     /// Peers that were skipped, because they do not answer.
     pub silent: Vec<Daemon>,
+}
+
+impl Outcome {
+    /// Counts the copies that are still `damaged`. An `unreadable` block that is not lost is garbage: a peer has missed its deletion.
+    fn count_remaining(
+        &mut self,
+        damaged: &BTreeMap<PeerId, BTreeSet<BlockRef>>,
+        unreadable: &BTreeSet<BlockRef>,
+    ) {
+        for (peer, blocks) in damaged {
+            for block in blocks.difference(&self.lost) {
+                if unreadable.contains(block) {
+                    self.damaged -= 1;
+                } else {
+                    *self.unrepaired.entry(*peer).or_default() += 1;
+                }
+            }
+        }
+    }
 }
 
 /// What was found on one peer.
@@ -95,16 +114,15 @@ pub async fn run(
     }
     let total = total(&damaged);
     wait_for_repair(&path, &mut damaged, at_once).await?;
-    let mut result = Outcome { verified, damaged: total, ..Outcome::default() };
-    result.lost = damaged.values().flatten().copied().collect();
     // A peer that cannot repair its copies may be the only one with a problem.
     let storing: Vec<PeerId> =
         metadata.peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id).collect();
-    result.lost = not_intact(&path, &storing, result.lost).await;
-    damaged.values_mut().for_each(|blocks| blocks.retain(|block| !result.lost.contains(block)));
-    damaged.retain(|_, blocks| !blocks.is_empty());
-    result.unrepaired = damaged.into_iter().map(|(peer, blocks)| (peer, blocks.len())).collect();
-    forget_compacted(cluster, &mut result.lost).await?;
+    let unreadable =
+        not_intact(&path, &storing, damaged.values().flatten().copied().collect()).await;
+    let mut lost = unreadable.clone();
+    forget_compacted(cluster, &mut lost).await?;
+    let mut result = Outcome { verified, damaged: total, lost, ..Outcome::default() };
+    result.count_remaining(&damaged, &unreadable);
     let volumes = metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
     result.lost.append(&mut gaps::find(cluster, volumes, observer).await?);
     result.places = locate(cluster, metadata, &result.lost).await;
@@ -235,4 +253,27 @@ async fn locate(
         }
     }
     places
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
+
+    use super::*;
+    use crate::fixtures::metadata;
+
+    #[test]
+    fn damaged_garbage_is_neither_repaired_nor_unrepaired() {
+        let [lost, garbage, intact_elsewhere] = [1, 2, 3].map(|index| BlockRef {
+            volume: VolumeId::new(1).unwrap(),
+            kind: BlockKind::Data,
+            inode: INodeIndex(1),
+            index: BlockIndex(index),
+        });
+        let peer = metadata(&[1]).peers[0].id;
+        let damaged = [(peer, [lost, garbage, intact_elsewhere].into())].into();
+        let mut outcome = Outcome { damaged: 3, lost: [lost].into(), ..Outcome::default() };
+        outcome.count_remaining(&damaged, &[lost, garbage].into());
+        assert_eq!((outcome.damaged, outcome.unrepaired), (2, [(peer, 1)].into()));
+    }
 }
