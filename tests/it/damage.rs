@@ -15,8 +15,8 @@ const PAGES: u64 = 4096;
 /// The message in a client's log for each damaged copy that it reads.
 const COMPLAINT: &str = "fails its checksum";
 
-/// Changes one byte in every page of a store that was ever written. Returns how many there are.
-fn damage(store: &Path) -> u64 {
+/// Changes one of the first `span` bytes in every page of a store that was ever written. Returns how many there are.
+fn damage(store: &Path, span: usize) -> u64 {
     let file = File::options().read(true).write(true).open(store).unwrap();
     let length = file.metadata().unwrap().len();
     let mut damaged = 0;
@@ -24,7 +24,7 @@ fn damage(store: &Path) -> u64 {
     for offset in (0..length).step_by(PAGE) {
         file.read_exact_at(&mut page, offset).unwrap();
         if page.iter().any(|&byte| byte != 0) {
-            let place = usize::try_from(offset / PAGE as u64).unwrap() % PAGE;
+            let place = usize::try_from(offset / PAGE as u64).unwrap() % span;
             file.write_all_at(&[!page[place]], offset + place as u64).unwrap();
             damaged += 1;
         }
@@ -116,7 +116,7 @@ fn check(replication: usize) {
 
     let victim = 1;
     cluster.stop(victim);
-    let pages = damage(&cluster.data_dir(victim).join("block/data-current.blk"));
+    let pages = damage(&cluster.data_dir(victim).join("block/data-current.blk"), PAGE);
     cluster.restart(victim);
     cluster.wait_for_peers(3);
 
@@ -188,21 +188,18 @@ fn the_last_intact_copy_is_not_given_up_even_if_its_volume_is_in_the_trash() {
 fn a_scrub_repairs_what_nobody_reads_and_names_what_is_lost() {
     let options = ClusterOptions { size: "256MiB", ..ClusterOptions::default() };
     let mut cluster = Cluster::start(&options);
-    cluster.create_volume("disk", "64MiB");
-    let server = cluster.serve("disk");
-    let mut history = History::new(PAGES);
-    let mut client = server.connect().unwrap();
-    history.flushed_writes(&mut client, &mut Random::seeded(13), 500).unwrap();
-    drop(client);
-    server.stop();
+    // It has no garbage. A compaction would read its blocks, and stays paused only until a restart.
+    cluster.fill("disk", 16, "x");
     cluster.wait_for_balance();
 
+    // They are all down at once. Otherwise those that are back could repair their blocks.
     let damage_on = |cluster: &mut Cluster, victims: &[usize]| {
         for &victim in victims {
             cluster.stop(victim);
-            damage(&cluster.data_dir(victim).join("block/data-current.blk"));
-            cluster.restart(victim);
+            // A checkpoint may be much shorter than a page.
+            damage(&cluster.data_dir(victim).join("block/data-current.blk"), 1);
         }
+        cluster.restart_all();
         cluster.wait_for_peers(3);
     };
     damage_on(&mut cluster, &[1]);
