@@ -35,8 +35,10 @@ const PAGES_AT_ONCE: u32 = 1 << 18;
 pub struct Outcome {
     /// Number of copies.
     pub verified: u64,
-    /// Number of copies that were damaged, without garbage that cannot be repaired.
+    /// Number of copies that were damaged.
     pub damaged: usize,
+    /// Number of copies that are still damaged, of blocks that nothing needs.
+    pub garbage: usize,
     /// Number of copies that are still damaged, of blocks that others have intact.
     pub unrepaired: BTreeMap<PeerId, usize>,
     /// Blocks without an intact copy.
@@ -57,7 +59,7 @@ impl Outcome {
         for (peer, blocks) in damaged {
             for block in blocks.difference(&self.lost) {
                 if unreadable.contains(block) {
-                    self.damaged -= 1;
+                    self.garbage += 1;
                 } else {
                     *self.unrepaired.entry(*peer).or_default() += 1;
                 }
@@ -130,7 +132,7 @@ pub async fn run(
     Ok(result)
 }
 
-/// Removes blocks that a compaction has replaced during the scrub. A peer with a failed disk still lists them.
+/// Removes blocks that a compaction has replaced. A peer that was down, or whose disk has failed, still lists them.
 async fn forget_compacted(cluster: &Cluster, lost: &mut BTreeSet<BlockRef>) -> Result<(), Failure> {
     if lost.is_empty() {
         return Ok(());
@@ -272,8 +274,8 @@ mod tests {
         });
         let peer = metadata(&[1]).peers[0].id;
         let damaged = [(peer, [lost, garbage, intact_elsewhere].into())].into();
-        let mut outcome = Outcome { damaged: 3, lost: [lost].into(), ..Outcome::default() };
+        let mut outcome = Outcome { lost: [lost].into(), ..Outcome::default() };
         outcome.count_remaining(&damaged, &[lost, garbage].into());
-        assert_eq!((outcome.damaged, outcome.unrepaired), (2, [(peer, 1)].into()));
+        assert_eq!((outcome.garbage, outcome.unrepaired), (1, [(peer, 1)].into()));
     }
 }

@@ -188,7 +188,7 @@ fn the_last_intact_copy_is_not_given_up_even_if_its_volume_is_in_the_trash() {
 fn a_scrub_repairs_what_nobody_reads_and_names_what_is_lost() {
     let options = ClusterOptions { size: "256MiB", ..ClusterOptions::default() };
     let mut cluster = Cluster::start(&options);
-    // It has no garbage. A compaction would read its blocks, and stays paused only until a restart.
+    // An imported volume has no garbage, so no compaction touches it. Pausing that worker would not survive the restarts.
     cluster.fill("disk", 16, "x");
     cluster.wait_for_balance();
 

@@ -51,7 +51,7 @@ pub(super) async fn status(cluster: &Cluster) -> Result<Report, Failure> {
 }
 
 fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
-    let Outcome { verified, damaged, unrepaired, lost, places, silent } = outcome;
+    let Outcome { verified, damaged, garbage, unrepaired, lost, places, silent } = outcome;
     let left: usize = unrepaired.values().sum();
     let volume = |block: &BlockRef| {
         let known = metadata.volumes.iter().find(|volume| volume.id == block.volume);
@@ -65,7 +65,7 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
             "all are intact, but no peer that is up has a copy of {}:\n",
             count(lost, "block")
         ),
-        (_, 0) if left == 0 => {
+        (_, 0) if left + garbage == 0 => {
             format!("{} had been damaged, and all are repaired.\n", copies(*damaged))
         }
         (_, 0) => format!("{} had been damaged. No data is lost.\n", copies(*damaged)),
@@ -87,6 +87,12 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
     }
     if !lost.is_empty() {
         text.push_str("To do: start peers that are down, or restore the data from a backup\n");
+    }
+    if *garbage > 0 {
+        text.push_str(&format!(
+            "Not repaired, as no volume needs the data: {}\n",
+            copies(*garbage)
+        ));
     }
     for (peer, number) in unrepaired {
         let known = metadata.peers.iter().find(|known| known.id == *peer);
@@ -124,6 +130,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn damaged_garbage_is_not_called_repaired() {
+        let outcome = Outcome { verified: 9, damaged: 3, garbage: 2, ..Outcome::default() };
+        let report = report(&metadata(&[1]), &outcome);
+        assert_eq!(report.exit_code, 0);
+        expect![[r#"
+            Verified 9 copies: 3 copies had been damaged. No data is lost.
+            Not repaired, as no volume needs the data: 2 copies
+        "#]]
+        .assert_eq(&report.text);
+    }
+
+    #[test]
     fn blocks_without_an_intact_copy_are_named() {
         let mut metadata = metadata(&[1]);
         metadata.volumes.push(volume(1, "disk", None));
@@ -141,7 +159,7 @@ mod tests {
                 unrepaired: unrepaired.iter().copied().collect(),
                 lost: lost.iter().copied().collect(),
                 places: BTreeMap::from([(block(1), (8192, 520_192))]),
-                silent: Vec::new(),
+                ..Outcome::default()
             };
             report(&metadata, &outcome)
         };
