@@ -52,6 +52,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "an unsettled copy was refused",
     "a snapshot was restored",
     "a restored volume had the right content",
+    "a snapshot outlived the one that it was restored from",
     "a client died while it restored",
     "a group snapshot was taken",
     "a group snapshot was checked",

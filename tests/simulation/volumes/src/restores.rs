@@ -12,7 +12,7 @@ use torus_volume::OpenError;
 use super::cluster::{Client, Cluster, Tracked};
 use super::oracle::{Origin, Snapshot};
 use super::workload::User;
-use super::{chain, check};
+use super::{chain, check, snapshots};
 
 /// Time limit for a restore without faults.
 const RESTORE_LIMIT: Duration = Duration::from_secs(120);
@@ -76,12 +76,46 @@ impl User {
 
 /// Restores a snapshot without faults and checks the volume.
 pub(crate) async fn restore_again(cluster: &Arc<Cluster>, volume: &Tracked) -> Result<(), String> {
-    let name = &volume.name;
-    let chance = Chance::new(cluster.context.seed, &format!("last restore of {name}"));
+    let chance = Chance::new(cluster.context.seed, &format!("last restore of {}", volume.name));
     let Some(snapshot) = draw(volume, &chance) else { return Ok(()) };
+    restore_and_check(cluster, volume, &snapshot).await
+}
+
+/// Checks that a snapshot after a restore keeps old blocks that the snapshot before it lacks, when nothing else needs them.
+/// Random steps hardly ever get there.
+pub(crate) async fn check_branch(cluster: &Arc<Cluster>, volume: &Tracked) -> Result<(), String> {
+    let Tracked { name, host, history, .. } = volume;
+    let known = history.snapshots().clone();
+    let [oldest, .., newest] = &known[..] else { return Ok(()) };
+    let chance = Chance::new(cluster.context.seed, &format!("branch of {name}"));
+    // A full cluster may refuse the snapshot.
+    if cluster.context.swarm.full || chance.percent(70) {
+        return Ok(());
+    }
+    restore_and_check(cluster, volume, oldest).await?;
+    let (_client, open) = check::open_at_last(cluster, volume, *host).await?;
+    let found = check::read_at_last(&open, volume).await?;
+    let generation = history.begin(found).map_err(|what| format!("{name}: {what}"))?;
+    check::step(name, "a snapshot", async { open.snapshot("branch", 0).await.map(drop) }).await?;
+    history.taken(Snapshot::new("branch".to_owned(), &generation, 0));
+    check::step(name, "close", open.close()).await?;
+
+    restore_and_check(cluster, volume, newest).await?;
+    snapshots::delete(cluster, volume, 0).await;
+    check::check_space(cluster, volume).await?;
+    cluster.context.trace.sometimes("a snapshot outlived the one that it was restored from");
+    snapshots::check_all(cluster, volume).await
+}
+
+async fn restore_and_check(
+    cluster: &Arc<Cluster>,
+    volume: &Tracked,
+    snapshot: &Snapshot,
+) -> Result<(), String> {
+    let name = &volume.name;
     let Some(present) = cluster.present(volume).await else { return Ok(()) };
     let started = Instant::now();
-    volume.history.restoring(&snapshot);
+    volume.history.restoring(snapshot);
     loop {
         let client = cluster.client(volume.host);
         match timeout(RESTORE_LIMIT, client.restore(&present.name, &snapshot.name)).await {

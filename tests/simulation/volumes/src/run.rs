@@ -156,6 +156,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
         idle::check_returns(cluster, &volume).await?;
         compaction::abandon(cluster, &volume).await;
         check::check_space(cluster, &volume).await?;
+        restores::check_branch(cluster, &volume).await?;
     }
     groups::check_groups(cluster)?;
     // No volume has an open log any more, which would keep copies from their places.
