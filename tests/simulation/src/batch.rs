@@ -54,13 +54,14 @@ impl<M: PlantedBug> Simulation<M> {
             }
             .then_some(seed)
         };
+        let is_useful = |seed: &u64| mutation.is_none_or(|bug| bug.can_show_in(*seed));
         let mut batch = Batch::default();
         thread::scope(|scope| {
             let (sender, reports) = mpsc::channel();
             let threads = thread::available_parallelism().map_or(1, usize::from);
             for sender in std::iter::repeat_n(sender, threads) {
                 scope.spawn(move || {
-                    while let Some(seed) = next_seed() {
+                    for seed in std::iter::from_fn(next_seed).filter(is_useful) {
                         let report = self.run_isolated(seed, mutation);
                         sender.send(report).expect("the batch waits for all runs");
                     }

@@ -48,4 +48,9 @@ pub trait PlantedBug: Copy + Send + Sync + 'static {
 
     /// Whether this build supports it: some need the feature `planted`.
     fn is_available(self) -> bool;
+
+    /// Whether the run of this seed has the faults and features that the bug needs. A search skips other seeds.
+    fn can_show_in(self, _seed: u64) -> bool {
+        true
+    }
 }

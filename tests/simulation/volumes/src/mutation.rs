@@ -19,6 +19,7 @@ use torus_simulation::PlantedBug;
 
 use super::Context;
 use super::node::lock;
+use super::swarm::Swarm;
 
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -255,6 +256,28 @@ impl PlantedBug for Mutation {
                 | Self::PastTrusted
         );
         !is_in_product || cfg!(feature = "planted")
+    }
+
+    fn can_show_in(self, seed: u64) -> bool {
+        let swarm = Swarm::draw(seed);
+        match self {
+            Self::IdentityUnchecked => swarm.loses_writes(),
+            Self::FailedSyncRetried => swarm.failed_syncs,
+            Self::EarlyRemoval => swarm.removals,
+            Self::RestoreIgnored => swarm.snapshots,
+            Self::MarkAhead
+            | Self::ColdPlaceDrops
+            | Self::LayoutWithoutRing
+            | Self::WindowLayoutIgnored => swarm.layout.has_classes(),
+            Self::PiecesUnverified
+            | Self::YoungPiecesDropped
+            | Self::PiecesIgnoreHosts
+            | Self::PiecesHidden
+            | Self::PiecesUndeleted
+            | Self::ReleaseInAnyRing => swarm.codes,
+            Self::PastTrusted => swarm.pasts,
+            _ => true,
+        }
     }
 }
 
