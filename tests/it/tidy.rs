@@ -123,7 +123,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "torus-simulate-metadata",
-        &["torus-blockstore", "torus-dial", "torus-metadata", "torus-simulation", "torus-tests"],
+        &[
+            "torus-blockstore",
+            "torus-dial",
+            "torus-metadata",
+            "torus-raft",
+            "torus-simulation",
+            "torus-tests",
+        ],
     ),
     ("torus-soak", &["torus-blockstore", "torus-metadata", "torus-tests"]),
     ("torus-metadata-load", &["torus-blockstore", "torus-metadata"]),

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use crate::disk::SimStorage;
 use crate::network::{PORT, dial, listen};
+use crate::upgrade::offer_new_commands;
 use crate::world::World;
 
 type Ended = Result<(), Box<dyn Error>>;
@@ -92,8 +93,16 @@ pub(crate) async fn run(world: Arc<World>, number: usize, dir: PathBuf) -> Ended
         member.state(),
         member.service(),
     ));
+    if level == FeatureLevel::OWN {
+        tokio::spawn(offer_new_commands(Arc::clone(&world), member.own_service()));
+    }
     let mut state = member.state();
     let failed = state.wait_for(|state| matches!(state, MemberState::Failed(_))).await?.clone();
+    if let MemberState::Failed(error) = &failed
+        && let Some(torus_raft::Failure::Unsupported(why)) = error.downcast_ref()
+    {
+        world.trace.violation(format!("{} is too old: {why}", name(number)));
+    }
     if let MemberState::Failed(error) = failed
         && let Some(diverged) = error.downcast_ref::<Diverged>()
     {

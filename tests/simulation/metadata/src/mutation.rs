@@ -3,6 +3,8 @@
 
 use torus_simulation::PlantedBug;
 
+use crate::swarm::Swarm;
+
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
@@ -59,6 +61,14 @@ impl PlantedBug for Mutation {
 
     fn is_available(self) -> bool {
         self == Self::UnsyncedVote || cfg!(feature = "planted")
+    }
+
+    fn can_show_in(self, seed: u64) -> bool {
+        match self {
+            Self::LevelUnchecked => Swarm::draw(seed).upgrades_from.is_some(),
+            Self::ForksIgnored => Swarm::draw(seed).rolls_back,
+            _ => true,
+        }
     }
 }
 

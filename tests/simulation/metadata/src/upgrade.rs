@@ -1,15 +1,21 @@
 //! A rolling upgrade that pauses and goes back: each process has the old feature level or the new one.
 //!
-//! One member stays old until the faults are over. It cannot start again if an entry of a later level gets into the log.
+//! One member stays old until the faults are over. It fails if an entry of a later level gets into the log.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use torus_metadata::{AdminClient, FeatureLevel};
+use tokio::time::{sleep, timeout};
+use torus_blockstore::VolumeId;
+use torus_metadata::{AdminClient, Command, FeatureLevel, MetadataService};
 use torus_simulation::Chance;
 
 use crate::swarm::Swarm;
 use crate::world::World;
+
+/// Shorter than most leaders take to commit their first entry.
+const OFFER_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The versions of the members.
 pub(crate) struct Upgrade {
@@ -42,9 +48,21 @@ impl Upgrade {
     }
 }
 
+/// Keeps sending an upgraded member a command that the old ones do not know, so that one arrives right after each election.
+#[expect(clippy::expect_used, reason = "the ID is a constant")]
+pub(crate) async fn offer_new_commands(world: Arc<World>, member: Arc<dyn MetadataService>) {
+    let Some(old) = world.swarm.upgrades_from else { return };
+    let command = Command::MarkUnswept(VolumeId::new(1 << 20).expect("an unused ID"));
+    assert!(command.level() > old, "the old members know this command");
+    while !world.faults_are_over() {
+        let _refused = timeout(OFFER_INTERVAL, member.execute(command.clone())).await;
+        sleep(OFFER_INTERVAL).await;
+    }
+}
+
 /// Waits until the cluster has the level of its members.
 pub(crate) async fn finished(admin: &AdminClient) {
     while !admin.status().await.is_ok_and(|status| status.level == FeatureLevel::OWN) {
-        tokio::time::sleep(Duration::from_millis(250)).await;
+        sleep(Duration::from_millis(250)).await;
     }
 }
