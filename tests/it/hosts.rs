@@ -198,7 +198,7 @@ fn the_last_of_three_hosts_is_told_the_way_out() {
         let status = cluster.ctl(&["status"]);
         let is_right = status.stdout.matches(" is down").count() == 2
             && status.stdout.contains("torusctl recover")
-            && !status.stdout.contains("with all copies");
+            && !status.stdout.contains("no block lacked");
         if is_right { Ok(()) } else { Err(status) }
     });
 

@@ -20,6 +20,8 @@ pub struct Safety {
     pub on_one_host: u64,
     /// Whether a peer does not answer that the ring puts blocks on. The others may not have counted without it yet.
     is_partial: bool,
+    /// Whether a peer has yet to count after a change, so that the sum mixes old and new counts.
+    is_counting: bool,
     /// Whether a peer does not count, so that its last count may overlap with those of the others.
     pub(super) is_paused: bool,
 }
@@ -34,6 +36,7 @@ impl Safety {
                 used_blocks: sum.used_blocks.saturating_add(status.used_blocks),
                 bytes_per_second: sum.bytes_per_second.saturating_add(status.bytes_per_second),
                 on_one_host: sum.on_one_host.saturating_add(status.blocks_on_one_host),
+                is_counting: sum.is_counting || status.unchecked_blocks > 0,
                 ..sum
             }
         })
@@ -63,9 +66,12 @@ impl Safety {
         let mut line = match incomplete {
             0 if self.is_partial => "not known while peers are down".to_owned(),
             0 if self.used_blocks == 0 => "no blocks are stored".to_owned(),
-            0 if all == 0 => "not counted yet".to_owned(),
-            0 if self.on_one_host > 0 => count(all, "block"),
-            0 => format!("{} with all copies", count(all, "block")),
+            0 if all == 0 || self.is_counting => "not counted yet".to_owned(),
+            // While nothing fails, peers count rarely, so their total lacks the newest blocks.
+            0 => "no block lacked a copy at the last count".to_owned(),
+            _ if self.is_counting => {
+                "some blocks lack copies; the count is not finished".to_owned()
+            }
             _ => {
                 let columns = (0_u64..)
                     .zip([unreadable].into_iter().chain(blocks))
@@ -120,9 +126,20 @@ mod tests {
     }
 
     #[test]
+    fn an_unfinished_count_shows_no_numbers() {
+        let line = |incomplete| {
+            let redundancy =
+                Redundancy { blocks: [0, 1, 0, 0], incomplete, ..Redundancy::default() };
+            Safety { redundancy, used_blocks: 66, is_counting: true, ..Safety::default() }.line()
+        };
+        assert_eq!(line(0), "not counted yet");
+        assert_eq!(line(1), "some blocks lack copies; the count is not finished");
+    }
+
+    #[test]
     fn one_line_says_how_safe_the_data_is() {
         check([0; 4], 0, 0, 0, expect!["no blocks are stored"]);
-        check([0, 0, 1200, 0], 0, 0, 0, expect!["1200 blocks with all copies"]);
+        check([0, 0, 1200, 0], 0, 0, 0, expect!["no block lacked a copy at the last count"]);
         check(
             [4, 20, 1180, 1],
             24,
@@ -146,7 +163,9 @@ mod tests {
             0,
             1,
             9,
-            expect!["9 blocks with all copies; 1.0 MiB to copy at 9.0 MiB/s, 1s left"],
+            expect![
+                "no block lacked a copy at the last count; 1.0 MiB to copy at 9.0 MiB/s, 1s left"
+            ],
         );
     }
 }
