@@ -106,7 +106,9 @@ pub fn metadata(ring: &[u16]) -> Metadata {
             block_size: 512 << 10,
             block_spec: BlockSpec::default(),
         },
+        name: None,
         healing: Healing::default(),
+        maintenance: [].into(),
         ring: self::ring(ring),
         former_rings: vec![],
         level: torus_metadata::FeatureLevel::OWN,
@@ -155,6 +157,7 @@ pub(crate) fn group_status() -> GroupStatus {
         version: "0.1.0".to_owned(),
         clock_ms: 0,
         undecided: Vec::new(),
+        first_contact_age_ms: None,
         certificates: [].into(),
         workers: Default::default(),
     }

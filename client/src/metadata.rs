@@ -7,8 +7,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{
-    Answer, Coding, FeatureLevel, GlobalMetadata, Group, Healing, MetadataService, NodeId, Peer,
-    Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults, host_of, layouts,
+    Answer, Coding, FeatureLevel, GlobalMetadata, Group, Healing, Maintenance, MetadataService,
+    NodeId, Peer, Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults, host_of,
+    layouts,
 };
 use uuid::Uuid;
 
@@ -22,7 +23,10 @@ use crate::{Code, Failure};
 #[derive(Clone, Debug)]
 pub struct Metadata {
     pub global: GlobalMetadata,
+    /// The name of the cluster.
+    pub name: Option<String>,
     pub healing: Healing,
+    pub maintenance: Maintenance,
     pub ring: Ring,
     /// Former rings that have placed the end of a volume's log.
     pub former_rings: Vec<Ring>,
@@ -61,8 +65,15 @@ impl Metadata {
     }
 
     pub async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
-        let Answer::Cluster { global: Some(global), healing, defaults, level, .. } =
-            cluster.query(|meta| meta.query(Query::Cluster)).await?
+        let Answer::Cluster {
+            global: Some(global),
+            healing,
+            defaults,
+            level,
+            name,
+            maintenance,
+            ..
+        } = cluster.query(|meta| meta.query(Query::Cluster)).await?
         else {
             return Err(refused(&Refusal::NotInitialised));
         };
@@ -82,7 +93,19 @@ impl Metadata {
         let (mut ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
         // The ring learns of a new class only when a volume depends on it.
         ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
-        Ok(Self { defaults, global, healing, ring, former_rings, peers, group, volumes, level })
+        Ok(Self {
+            defaults,
+            global,
+            name,
+            healing,
+            maintenance: maintenance.unwrap_or_default(),
+            ring,
+            former_rings,
+            peers,
+            group,
+            volumes,
+            level,
+        })
     }
 
     /// All daemons by ID, then those without one.

@@ -63,14 +63,15 @@ pub use model::{
     Activity, Answer, Applied, AuditEntry, AuthorityId, Candidates, Classes, Coding, Command,
     Compaction, ContentVersion, Cooling, Counters, Domains, Event, EventKind, FeatureLevel, Feed,
     Forwarding, GlobalMetadata, Group, GroupMember, Head, Healing, Incident, IssuedCredentials,
-    LastKnown, Latency, Limits, Lock, LogPosition, Mark, Meter, Minute, NodeId, Obstacle,
-    Operation, Outcome, Parent, Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason,
-    ReasonKind, Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring,
-    RingKind, RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, Snapshot,
-    SnapshotId, SnapshotOwner, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId, Transaction,
-    Trashed, Volume, VolumeActivity, VolumeDefaults, VolumeEdit, VolumeFormat, VolumeList,
-    VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId, final_name,
-    heal, host_of, layouts, machines, majority, obstacle, spare_domains, temporary_name,
+    LastKnown, Latency, Limits, Lock, LogPosition, Maintenance, Mark, Meter, Minute, NodeId,
+    Obstacle, Operation, Outcome, Parent, Peer, Presence, ProtectedKey, Provision, Query, Reading,
+    Reason, ReasonKind, Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision,
+    Ring, RingKind, RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site,
+    Snapshot, SnapshotId, SnapshotOwner, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId,
+    Transaction, Trashed, Volume, VolumeActivity, VolumeDefaults, VolumeEdit, VolumeFormat,
+    VolumeList, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    final_name, heal, host_of, layouts, machines, majority, obstacle, spare_domains,
+    temporary_name,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant, unplant};

@@ -41,7 +41,7 @@ pub use self::domains::{Domains, machines, majority, spare_domains};
 pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
 pub use self::head::{Head, LogPosition};
-pub use self::healing::{Healing, Obstacle, heal, obstacle};
+pub use self::healing::{Healing, Maintenance, Obstacle, heal, obstacle};
 pub use self::importing::{final_name, temporary_name};
 pub use self::limits::Limits;
 pub use self::outcome::{Applied, Outcome, Response};

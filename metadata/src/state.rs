@@ -22,6 +22,7 @@ mod group;
 mod healing;
 mod incidents;
 mod locks;
+mod maintenance;
 mod owners;
 mod peers;
 mod records;
@@ -49,8 +50,8 @@ use torus_blockstore::{PeerId, VolumeId};
 pub(crate) use self::floor::Floor;
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
-    Incident, IssuedCredentials, NodeId, Outcome, Peer, Query, Refusal, Response, Revision, Ring,
-    RingVersion, Session, SessionId, Table, Token, TokenId, Volume, VolumeDefaults,
+    Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query, Refusal, Response,
+    Revision, Ring, RingVersion, Session, SessionId, Table, Token, TokenId, Volume, VolumeDefaults,
 };
 
 /// The volumes in one page of a list.
@@ -137,6 +138,11 @@ pub struct State {
     /// `None` until a leader has set it.
     #[n(24)]
     pub(crate) floor: Option<Floor>,
+    #[n(25)]
+    pub(crate) name: Option<String>,
+    /// `None` while no host is in maintenance.
+    #[n(26)]
+    pub(crate) maintenance: Option<Maintenance>,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
@@ -198,6 +204,8 @@ impl State {
                 revision,
                 healing: self.healing,
                 defaults: self.defaults.clone(),
+                name: self.name.clone(),
+                maintenance: self.maintenance.clone(),
             },
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
             Query::VolumesFrom(first) => {
@@ -394,6 +402,9 @@ impl State {
                 self.count_absence(elapsed_ms, unknown_too)
             }
             Command::SetHealing(healing) => self.set_healing(healing),
+            Command::SetClusterName(name) => self.set_cluster_name(name),
+            Command::SetMaintenance { host, until_ms } => self.set_maintenance(host, until_ms),
+            Command::ExpireMaintenance { now_ms } => self.expire_maintenance(now_ms),
             Command::CreateToken(token) => self.create_token(token),
             Command::UseToken { token, now_ms } => self.use_token(token, now_ms),
             Command::RevokeToken(token) => self.revoke_token(token),

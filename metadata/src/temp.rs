@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Workers, retry};
 use torus_dial::Dial;
 
+use crate::clock::now_ms;
 use crate::machine::{Machine, Proposal};
 use crate::model::{
     Answer, Applied, Command, FeatureLevel, Query, Refusal, Report, Response, Revision, SessionId,
@@ -295,7 +296,7 @@ async fn keep_time(core: Arc<Core>) {
         if !expired.is_empty() {
             core.change(Command::ExpireSessions(expired)).ok();
         }
-        let command = timers.next_command(&core.replica.read().state);
+        let command = timers.next_command(&core.replica.read().state, now_ms());
         if let Some(command) = command {
             core.change(command).ok();
         }

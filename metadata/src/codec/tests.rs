@@ -9,9 +9,9 @@ use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 use uuid::Uuid;
 
+use self::refusals::refusals;
 use self::values::{
-    commands, events, groups, init, outcomes, queries, refusals, registered, rings, sessions,
-    volumes,
+    commands, events, groups, init, outcomes, queries, registered, rings, sessions, volumes,
 };
 use super::encode;
 use crate::fixtures;
@@ -29,6 +29,7 @@ use crate::rpc::admin::{
     Applicant, Denied, GroupStatus, InitOptions, Initialised, Membership, Restored,
 };
 
+mod refusals;
 mod values;
 
 fn hex(bytes: &[u8]) -> String {
@@ -152,6 +153,8 @@ proptest! {
         let (last_volume_id, volumes) = (3, vec![volume.clone()]);
         for answer in [
             Answer::Cluster {
+                name: Some("berlin".to_owned()),
+                maintenance: Some([("node-1".to_owned(), 7)].into()),
                 global: Some(init().0),
                 last_volume_id,
                 generation: 2,
@@ -218,6 +221,7 @@ fn administrative_messages_round_trip() {
         version: "0.1.0".to_owned(),
         clock_ms: 14,
         undecided: vec![node],
+        first_contact_age_ms: Some(9),
         certificates: [(name(), torus_dial::expiry::Lifetime { begin_ms: 15, end_ms: 16 })].into(),
         workers: crate::TroubledWorkers { paused: vec![name()], failing: Vec::new() },
     });

@@ -190,6 +190,12 @@ impl Admin {
             known_level: self.0.tuning.level,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
+            first_contact_age_ms: Some(
+                self.0
+                    .first_contact
+                    .get()
+                    .map_or(0, |at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+            ),
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.0.workers),

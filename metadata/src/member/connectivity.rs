@@ -33,6 +33,7 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
         let has_answered = node.linearize(READ_TIMEOUT).await.is_ok();
         if has_answered {
             last = Instant::now();
+            core.first_contact.get_or_init(|| last);
         }
         let is_connected = last.elapsed() < CONTACT_TIMEOUT;
         core.is_connected

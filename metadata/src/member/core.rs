@@ -1,7 +1,7 @@
 //! The state that the tasks and calls of a member share, and its answers to calls.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -50,6 +50,8 @@ pub(super) struct Core {
     pub(super) addresses: watch::Sender<Vec<String>>,
     /// Whether a leader was reachable recently.
     pub(super) is_connected: watch::Sender<bool>,
+    /// When this process first reached a majority.
+    pub(super) first_contact: OnceLock<Instant>,
     /// Whether the group has removed this member.
     pub(super) is_removed: watch::Sender<bool>,
     pub(super) leader_sessions: Mutex<Option<LeaderSessions>>,
@@ -92,6 +94,7 @@ impl Core {
             state: watch::Sender::new(MemberState::WaitingForInit),
             addresses: watch::Sender::new(own),
             is_connected: watch::Sender::new(true),
+            first_contact: OnceLock::new(),
             is_removed: watch::Sender::new(false),
             leader_sessions: Mutex::default(),
             tenure_began: Notify::new(),

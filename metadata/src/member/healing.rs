@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use torus_raft::RaftNode;
 
 use super::core::Core;
+use crate::clock::now_ms;
 use crate::service::MetadataService;
 use crate::state::LeaderTimers;
 
@@ -24,7 +25,7 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
             timers.absence += began.elapsed().min(2 * TICK);
             timers.trash += TICK;
             timers.cooling += TICK;
-            let command = timers.next_command(&core.replica.read().state);
+            let command = timers.next_command(&core.replica.read().state, now_ms());
             let Some(command) = command else { continue };
             // The next tick decides again.
             if let Err(error) = core.client().execute(command).await {

@@ -21,6 +21,11 @@ impl Observer {
         self.0.node().map(|_| *self.0.is_connected.borrow())
     }
 
+    /// Like [`has_majority`](Self::has_majority), which however assumes one for the first seconds after a start.
+    pub fn is_in_contact(&self) -> bool {
+        self.0.first_contact.get().is_some() && self.has_majority() == Some(true)
+    }
+
     /// Whether the cluster has removed this daemon.
     pub fn is_removed(&self) -> bool {
         *self.0.is_removed.borrow()

@@ -593,4 +593,21 @@ pub enum Command {
     /// Asks for a sweep of a volume, as blocks that were deleted may be back.
     #[n(91)]
     MarkUnswept(#[n(0)] VolumeId),
+    /// Names the cluster. `None` removes its name.
+    #[n(92)]
+    SetClusterName(#[n(0)] Option<String>),
+    /// Puts a host in maintenance until a time, in milliseconds since 1970. `None` ends its maintenance.
+    #[n(93)]
+    SetMaintenance {
+        #[n(0)]
+        host: String,
+        #[n(1)]
+        until_ms: Option<u64>,
+    },
+    /// Ends the maintenance of the hosts whose time is over. Only the leader sends it.
+    #[n(94)]
+    ExpireMaintenance {
+        #[n(0)]
+        now_ms: u64,
+    },
 }

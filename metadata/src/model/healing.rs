@@ -12,7 +12,7 @@
 //! half of the peers are there. Otherwise the cause is probably a network or a power supply, and
 //! copying everything would make it worse. Blocks never heal to another class.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
@@ -20,6 +20,9 @@ use torus_blockstore::{Layout, PeerId};
 
 use crate::model::domains::Domains;
 use crate::model::{Presence, Ring, RingKind, RingMember, RingVersion};
+
+/// The hosts that are in maintenance, each with the end of that in milliseconds since 1970.
+pub type Maintenance = BTreeMap<String, u64>;
 
 /// When the blocks of absent peers are copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -49,6 +52,12 @@ impl Healing {
     pub(crate) fn is_overdue(self, presence: Presence) -> bool {
         let absent = presence.absent_ms().zip(self.after_ms);
         !self.is_in_maintenance && absent.is_some_and(|(ms, after)| ms >= after)
+    }
+
+    /// The settings that apply to a peer on this host.
+    pub(crate) fn on_host(mut self, host: &str, maintenance: Option<&Maintenance>) -> Self {
+        self.is_in_maintenance |= maintenance.is_some_and(|hosts| hosts.contains_key(host));
+        self
     }
 
     /// The settings after a command that has `new`.
@@ -106,7 +115,7 @@ pub fn heal(
     copies: u32,
     healing: Healing,
 ) -> Result<Option<Ring>, Obstacle> {
-    heal_layouts(ring, presence, &[Layout::anywhere(copies)].into(), healing)
+    heal_layouts(ring, presence, &[Layout::anywhere(copies)].into(), |_| healing)
 }
 
 /// Like [`heal`], for blocks with these layouts. A class that cannot heal does not hold up the others.
@@ -114,15 +123,16 @@ fn heal_layouts(
     ring: &Ring,
     presence: impl Fn(PeerId) -> Presence,
     layouts: &BTreeSet<Layout>,
-    healing: Healing,
+    healing: impl Fn(PeerId) -> Healing,
 ) -> Result<Option<Ring>, Obstacle> {
     let mut returned = ring.clone();
     for member in &mut returned.members {
         member.is_away &= !matches!(presence(member.peer), Presence::Present(_));
     }
     let (mut next, mut result) = (returned.clone(), Ok(None));
-    let is_due =
-        |member: &&mut RingMember| !member.is_away && healing.is_overdue(presence(member.peer));
+    let is_due = |member: &&mut RingMember| {
+        !member.is_away && healing(member.peer).is_overdue(presence(member.peer))
+    };
     for member in next.members.iter_mut().filter(is_due) {
         match obstacle(&returned, &presence, layouts, member) {
             None => member.is_away = true,
@@ -195,22 +205,23 @@ pub(crate) fn next_step(
     ring: &Ring,
     presence: impl Fn(PeerId) -> Presence,
     layouts: &BTreeSet<Layout>,
-    healing: Healing,
+    healing: impl Fn(PeerId) -> Healing,
     unknown_too: bool,
     uncounted: Duration,
 ) -> Step {
-    if let Ok(Some(ring)) = heal_layouts(ring, &presence, layouts, healing) {
+    if let Ok(Some(ring)) = heal_layouts(ring, &presence, layouts, &healing) {
         return Step::Change(ring);
     }
-    let is_counted = |member: &RingMember| {
-        !member.is_away && counts(presence(member.peer), healing, unknown_too).is_some()
+    let is_counted = |member: &&RingMember| {
+        !member.is_away
+            && counts(presence(member.peer), healing(member.peer), unknown_too).is_some()
     };
-    match healing.after_ms {
-        Some(after_ms) if ring.members.iter().any(is_counted) => {
+    match ring.members.iter().find(is_counted).and_then(|member| healing(member.peer).after_ms) {
+        Some(after_ms) => {
             let step = Duration::from_millis(after_ms) / STEPS;
             if uncounted >= step { Step::Count } else { Step::Wait }
         }
-        _ => Step::Rest,
+        None => Step::Rest,
     }
 }
 
@@ -259,7 +270,7 @@ mod tests {
                 &ring,
                 presence,
                 &[Layout::anywhere(copies)].into(),
-                healing,
+                |_| healing,
                 false,
                 Duration::from_secs(seconds),
             )

@@ -16,7 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -41,6 +41,10 @@ impl FeatureLevel {
     pub const DEFAULT_SCHEDULES: Self = Self(9);
     /// From this level on, there are receivers of notifications.
     pub const NOTIFICATIONS: Self = Self(9);
+    /// From this level on, receivers have formats and other options, and outages of the whole cluster are reported.
+    pub const ALERTING: Self = Self(10);
+    /// From this level on, no peer reports a rate of growth that it has measured for less than a day.
+    pub const FORECASTS: Self = Self(10);
     /// From this level on, the HTTP API can make changes.
     pub const API: Self = Self(9);
     /// From this level on, epochs and INode indexes are not assigned again when the voters go back in time.
@@ -169,6 +173,9 @@ impl Command {
             | Self::RecoverForwardings { .. }
             | Self::MarkSwept { .. }
             | Self::RecordSpace { .. } => FeatureLevel(9),
+            Self::SetClusterName(_)
+            | Self::SetMaintenance { .. }
+            | Self::ExpireMaintenance { .. } => FeatureLevel(10),
             Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
         }
     }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 
-use crate::model::healing::Healing;
+use crate::model::healing::{Healing, Maintenance};
 use crate::model::{
     AuditEntry, FeatureLevel, GlobalMetadata, Group, Incident, IssuedCredentials, Peer, Record,
     Revision, Ring, RingVersion, Session, SnapshotId, Table, Token, Volume, VolumeDefaults,
@@ -81,6 +81,10 @@ pub enum Answer {
         #[n(6)]
         #[cbor(default)]
         defaults: VolumeDefaults,
+        #[n(7)]
+        name: Option<String>,
+        #[n(8)]
+        maintenance: Option<Maintenance>,
     },
     /// `lost`: IDs that a former generation may have assigned to volumes that are not known here.
     #[n(1)]

@@ -150,6 +150,9 @@ pub struct GroupStatus {
     #[n(25)]
     #[cbor(default)]
     pub workers: TroubledWorkers,
+    /// Milliseconds since this process first reached a majority; 0 until then. Older versions do not say it.
+    #[n(26)]
+    pub first_contact_age_ms: Option<u64>,
 }
 
 impl GroupStatus {

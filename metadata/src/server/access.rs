@@ -325,6 +325,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::SetRing(_)
         | Command::SetVotersMax(_)
         | Command::SetVolumeDefaults(_)
+| Command::SetClusterName(_) | Command::SetMaintenance { .. }
         | Command::SetHealing(_) => Sender::Operator,
         Command::PurgeVolume(_)
         | Command::ProtectSnapshot { is_protected: false, .. }
@@ -348,6 +349,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::MarkUnswept(_)
         | Command::CountAbsence { .. }
         | Command::AgeTrash { .. }
+| Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
         | Command::ExpireSessions(_)
         | Command::UseToken { .. }

@@ -38,6 +38,10 @@ pub trait Queries: MetadataService {
         fn all_settings() -> Option<(GlobalMetadata, Healing, VolumeDefaults)> =
             Query::Cluster, Answer::Cluster { global, healing, defaults, .. } =>
                 global.map(|global| (global, healing, defaults));
+        /// The ID and the name of the cluster. `None` before `init`.
+        fn cluster_name() -> Option<(uuid::Uuid, Option<String>)> =
+            Query::Cluster, Answer::Cluster { global, name, .. } =>
+                global.map(|global| (global.cluster, name));
         fn volume_defaults() -> VolumeDefaults =
             Query::Cluster, Answer::Cluster { defaults, .. } => defaults;
         fn level() -> FeatureLevel = Query::Cluster, Answer::Cluster { level, .. } => level;

@@ -63,7 +63,8 @@ impl State {
     ) -> Result<Change, Refusal> {
         let mut events = Vec::new();
         for peer in self.peers.values_mut() {
-            if let Some(ms) = counts(peer.presence, self.healing, unknown_too) {
+            let healing = self.healing.on_host(peer.host(), self.maintenance.as_ref());
+            if let Some(ms) = counts(peer.presence, healing, unknown_too) {
                 peer.presence = Presence::Absent { ms: ms.saturating_add(elapsed_ms) };
                 events.push(Event::PeerChanged(peer.clone()));
             }
@@ -71,11 +72,15 @@ impl State {
         if events.is_empty() { Change::nothing() } else { Change::done(events) }
     }
 
+    fn healing_of(&self, peer: &Peer) -> Healing {
+        self.healing.on_host(peer.host(), self.maintenance.as_ref())
+    }
+
     /// Whether a peer has been absent for so long that its blocks get other places, if there are any.
     pub(crate) fn is_given_up(&self, peer: &Peer) -> bool {
         let mut members = self.rings.get(&self.ring).into_iter().flat_map(|ring| &ring.members);
         // A peer without a store has no session, so it seems to be absent while it runs.
-        (peer.stores_blocks() && self.healing.is_overdue(peer.presence))
+        (peer.stores_blocks() && self.healing_of(peer).is_overdue(peer.presence))
             || members.any(|member| member.peer == peer.id && member.is_away)
     }
 
@@ -87,7 +92,8 @@ impl State {
         let layouts = layouts(ring, self.volumes.values());
         // Then all peers have sessions.
         let unknown_too = self.level >= FeatureLevel(3);
-        let step = next_step(ring, presence, &layouts, self.healing, unknown_too, *uncounted);
+        let healing = |id| self.peers.get(&id).map_or(self.healing, |peer| self.healing_of(peer));
+        let step = next_step(ring, presence, &layouts, healing, unknown_too, *uncounted);
         let command = match step {
             Step::Wait => return None,
             Step::Rest => None,

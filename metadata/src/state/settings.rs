@@ -3,12 +3,27 @@
 use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
+use super::checks::name_error;
 use super::{Change, State};
 use crate::model::{Event, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting};
 
 const CREATED_MAX: usize = 1000;
 
+const CLUSTER_NAME_MAX: usize = 63;
+
 impl State {
+    pub(super) fn set_cluster_name(&mut self, name: Option<String>) -> Result<Change, Refusal> {
+        let is_invalid = |name: &str| name.len() > CLUSTER_NAME_MAX || name_error(name).is_some();
+        if name.as_deref().is_some_and(is_invalid) {
+            return Err(Refusal::CLUSTER_NAME);
+        }
+        if name == self.name {
+            return Change::nothing();
+        }
+        self.name = name;
+        Change::done(Vec::new())
+    }
+
     pub(super) fn change_volume(
         &mut self,
         id: VolumeId,

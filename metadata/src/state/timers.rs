@@ -18,10 +18,11 @@ pub(crate) struct LeaderTimers {
 
 impl LeaderTimers {
     /// The command that is due, if any. Healing comes first.
-    pub(crate) fn next_command(&mut self, state: &State) -> Option<Command> {
+    pub(crate) fn next_command(&mut self, state: &State, now_ms: u64) -> Option<Command> {
         let healing = state.next_healing_command(&mut self.absence);
         healing
             .or_else(|| state.next_trash_command(&mut self.trash))
             .or_else(|| state.next_cooling_command(&mut self.cooling))
+            .or_else(|| state.next_maintenance_command(now_ms))
     }
 }

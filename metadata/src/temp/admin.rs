@@ -56,6 +56,7 @@ impl Admin {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
             undecided: Vec::new(),
+            first_contact_age_ms: None,
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.core.workers),
         })

@@ -4,19 +4,18 @@ use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
 
 use crate::fixtures;
-use crate::model::refusal::REASONS;
 use crate::model::{
-    Classes, Command, Cooling, Event, FeatureLevel, Group, GroupMember, Head, Healing, Lock,
-    LogPosition, Mark, NodeId, Outcome, Parent, Peer, Presence, ProtectedKey, Query, Refusal, Ring,
-    RingKind, RingMember, RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Task, Token,
-    TokenId, Volume, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    Classes, Command, Cooling, Event, Group, GroupMember, Head, Healing, Lock, LogPosition, Mark,
+    NodeId, Outcome, Parent, Peer, Presence, ProtectedKey, Query, Ring, RingKind, RingMember,
+    RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Task, Token, TokenId, Volume,
+    Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
 };
 
 fn peers() -> impl Strategy<Value = PeerId> {
     any::<u128>().prop_map(fixtures::peer_id)
 }
 
-fn volume_ids() -> impl Strategy<Value = VolumeId> {
+pub(super) fn volume_ids() -> impl Strategy<Value = VolumeId> {
     (1u64..1 << 40).prop_map(|raw| VolumeId::new(raw).unwrap())
 }
 
@@ -331,6 +330,10 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
             unknown_too
         }),
         healing().prop_map(Command::SetHealing),
+        any::<Option<String>>().prop_map(Command::SetClusterName),
+        any::<(String, Option<u64>)>()
+            .prop_map(|(host, until_ms)| Command::SetMaintenance { host, until_ms }),
+        n().prop_map(|now_ms| Command::ExpireMaintenance { now_ms }),
         rings().prop_map(Command::SetRing),
         (".*", n(), proptest::option::of(specs()), proptest::option::of(keys()))
             .prop_map(|(name, size, spec, key)| Command::CreateVolume { name, size, spec, key }),
@@ -503,54 +506,6 @@ pub(super) fn outcomes() -> impl Strategy<Value = Outcome> {
         n().prop_map(|snapshot| Outcome::Snapshot(SnapshotId(snapshot))),
         n().prop_map(Outcome::Stamp),
         n().prop_map(|request| Outcome::Requested(WriterRequestId(request))),
-    ]
-}
-
-pub(super) fn refusals() -> impl Strategy<Value = Refusal> {
-    let n = any::<u64>;
-    prop_oneof![
-        Just(Refusal::AlreadyInitialised),
-        Just(Refusal::NotInitialised),
-        proptest::sample::select(REASONS).prop_map(Refusal::Invalid),
-        ".*".prop_map(|name| Refusal::VolumeExists { name }),
-        ".*".prop_map(|name| Refusal::NoSuchVolume { name }),
-        volume_ids().prop_map(|id| Refusal::NoSuchVolumeId { id }),
-        (".*", ".*").prop_map(|(name, owner)| Refusal::InUse { name, owner }),
-        (n(), n()).prop_map(|(found, current)| {
-            Refusal::StaleEpoch { found: Epoch(found), current: Epoch(current) }
-        }),
-        n().prop_map(|epoch| Refusal::NotLocked { epoch: Epoch(epoch) }),
-        Just(Refusal::NoSuchSession),
-        (n(), n()).prop_map(|(current, found)| {
-            Refusal::RingVersion { current: RingVersion(current), found: RingVersion(found) }
-        }),
-        n().prop_map(|version| Refusal::NoSuchRing(RingVersion(version))),
-        Just(Refusal::NoSuchPeer),
-        Just(Refusal::PeerInRing),
-        Just(Refusal::PeerInWindow),
-        Just(Refusal::Superseded),
-        Just(Refusal::WindowOrder),
-        Just(Refusal::HeadOrder),
-        refusals_about_snapshots(),
-    ]
-}
-
-fn refusals_about_snapshots() -> impl Strategy<Value = Refusal> {
-    let n = any::<u64>;
-    prop_oneof![
-        (".*", ".*").prop_map(|(volume, snapshot)| Refusal::SnapshotExists { volume, snapshot }),
-        ".*".prop_map(|volume| Refusal::NoSuchSnapshot { volume }),
-        (".*", ".*", n()).prop_map(|(volume, snapshot, clones)| {
-            Refusal::HasClones { volume, snapshot, clones }
-        }),
-        (".*", n()).prop_map(|(volume, snapshots)| Refusal::HasSnapshots { volume, snapshots }),
-        (".*", ".*").prop_map(|(volume, snapshot)| Refusal::SnapshotInUse { volume, snapshot }),
-        ".*".prop_map(|name| Refusal::NoWriter { name }),
-        Just(Refusal::SeveralWriters),
-        Just(Refusal::NoCheckpoint),
-        Just(Refusal::OnlyWriterShrinks),
-        Just(Refusal::NoSuchRequest),
-        Just(Refusal::Level { needed: FeatureLevel(3), present: FeatureLevel(2) }),
     ]
 }
 

@@ -149,6 +149,8 @@ reasons! {
                                          data would reveal its content"
     49 COLD_AFTER "the time until data is cold" "it must be from 10 seconds to 10 years"
     50 COPIES "the replication" "the cluster has fewer peers that store blocks"
+    51 CLUSTER_NAME "the name of the cluster" "it may have up to 63 of A-Z, a-z, 0-9, '.', '_' \
+                                               and '-', and must not begin with '.' or '-'"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"
     61 VOTES_GATHER "the promotion" "fewer hosts or zones could fail; name a voter of the same \
                                      host with --instead-of"

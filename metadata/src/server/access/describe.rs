@@ -103,6 +103,11 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         Command::SetHealing(new) => {
             setting_changes(&state.healing, &state.healing.changed_to(*new))?
         }
+        Command::SetClusterName(Some(name)) => format!("name the cluster {name}"),
+        Command::SetClusterName(None) => "remove the name of the cluster".to_owned(),
+        Command::SetMaintenance { host, until_ms } => {
+            format!("maintenance {} for host {host}", if until_ms.is_some() { "on" } else { "off" })
+        }
         Command::SetVolumeDefaults(new) => {
             let changed =
                 new.settings().into_iter().filter(|it| !state.defaults.settings().contains(it));
@@ -152,6 +157,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::MarkUnswept(_)
         | Command::CountAbsence { .. }
         | Command::AgeTrash { .. }
+        | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }

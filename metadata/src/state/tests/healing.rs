@@ -168,3 +168,28 @@ fn a_peer_that_only_votes_is_never_given_up() {
     let state = crate::state::State::default();
     assert_eq!([state.is_given_up(&storing), state.is_given_up(&voting)], [true, false]);
 }
+
+#[test]
+fn maintenance_holds_back_the_healing_of_its_host_until_it_ends() {
+    let mut state = prepared();
+    for line in ["attend 1 1000", "close 6", "attend 2 1000", "attend 3 1000", "heal 10000"] {
+        state.apply(parse(line)).0.unwrap();
+    }
+    for (peer, host) in state.peers.values_mut().zip(["a", "b", "c"]) {
+        peer.address = format!("{host}:40000");
+    }
+    let begin = |host: &str, ms| Command::SetMaintenance { host: host.into(), until_ms: Some(ms) };
+    state.level = FeatureLevel(9);
+    assert!(state.apply(begin("a", 100)).0.is_err());
+    state.level = FeatureLevel::OWN;
+    assert!(state.apply(begin("unknown", 100)).0.is_err());
+    state.apply(begin("a", 100)).0.unwrap();
+    state.apply(begin("b", 200)).0.unwrap();
+    assert_eq!(lead(&mut state, 60), []);
+    assert_eq!(state.apply(parse("count 20000")).1, []);
+
+    assert_eq!(state.next_maintenance_command(99), None);
+    state.apply(state.next_maintenance_command(100).unwrap()).0.unwrap();
+    assert_eq!(state.maintenance, Some([("b".to_owned(), 200)].into()));
+    assert!(matches!(lead(&mut state, 60).pop(), Some((11, Command::SetRing(_)))));
+}
