@@ -2,7 +2,7 @@
 
 use torus_blockstore::{Geometry, Layout, PeerId};
 use torus_distributor::Usage;
-use torus_metadata::{Domains, Peer, Ring};
+use torus_metadata::{Domains, FeatureLevel, Peer, Ring};
 
 use super::probe::{Statuses, statuses};
 use super::rings::copies;
@@ -16,16 +16,16 @@ use crate::text::{count, of_class};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Free {
     pub bytes: u64,
-    /// At the rate of the last day. `None` if the volumes do not grow, or no peer knows the rate yet.
+    /// At the recent rate. `None` if the volumes do not grow, or too few peers know the rate yet.
     pub days_left: Option<f64>,
 }
 
 impl Free {
     pub fn of(metadata: &Metadata, statuses: &Statuses) -> Self {
         let bytes = free(metadata, statuses, &Layout::anywhere(metadata.ring.replication));
-        let growth = statuses.values().flatten().filter_map(|status| status.growth_per_day);
-        let per_day = growth.map(|bytes| bytes as f64).sum::<f64>() / copies(&metadata.ring) as f64;
-        Self { bytes, days_left: (per_day > 0.0).then(|| bytes as f64 / per_day) }
+        let with_copies = bytes as f64 * copies(&metadata.ring) as f64;
+        let days_left = growth_per_day(metadata, statuses).map(|growth| with_copies / growth);
+        Self { bytes, days_left }
     }
 
     /// One line of a status.
@@ -38,6 +38,21 @@ impl Free {
         };
         format!("{}, enough for {time} at the recent rate", Bytes(self.bytes))
     }
+}
+
+/// Bytes by which all stores that answer grow in a day. Peers that have started recently are assumed to fill like the others,
+/// if those have at least half of the capacity.
+fn growth_per_day(metadata: &Metadata, statuses: &Statuses) -> Option<f64> {
+    let (mut growth, mut measured, mut capacity) = (0.0, 0.0, 0.0);
+    for status in statuses.values().flatten() {
+        capacity += status.capacity_blocks as f64;
+        if let Some(bytes) = status.growth_per_day {
+            growth += bytes as f64;
+            measured += status.capacity_blocks as f64;
+        }
+    }
+    let is_known = metadata.level >= FeatureLevel::FORECASTS && 2.0 * measured >= capacity;
+    (is_known && growth > 0.0).then(|| growth * capacity / measured)
 }
 
 /// Bytes that volumes can store on the peers of a ring, including those that are down.
@@ -140,7 +155,23 @@ mod tests {
             Free::of(&metadata, &statuses).line()
         };
         assert_eq!([line(None), line(Some(-5))], ["14.0 GiB"; 2]);
-        assert_eq!(line(Some(1 << 30)), "14.0 GiB, enough for 14 days at the recent rate");
+        assert_eq!(line(Some(1 << 30)), "14.0 GiB, enough for 8 days at the recent rate");
         assert_eq!(line(Some(1 << 40)), "14.0 GiB, enough for less than a day at the recent rate");
+    }
+
+    #[test]
+    fn a_forecast_needs_the_history_of_most_peers_and_no_old_daemon() {
+        let days_left = |level, measured| {
+            let metadata = Metadata { level, ..cluster(3, "a* b* c*").store.unwrap().metadata };
+            let mut statuses = up(&[1, 2, 3]);
+            for status in statuses.values_mut().flatten().take(measured) {
+                status.growth_per_day = Some(1 << 30);
+            }
+            Free::of(&metadata, &statuses).days_left
+        };
+        assert_eq!(days_left(FeatureLevel::OWN, 3), Some(14.0));
+        assert_eq!(days_left(FeatureLevel::OWN, 2), Some(14.0));
+        assert_eq!(days_left(FeatureLevel::OWN, 1), None);
+        assert_eq!(days_left(FeatureLevel(9), 3), None);
     }
 }

@@ -1,6 +1,7 @@
 //! How fast clients fill a store. Pure.
 //!
-//! Blocks that rebalancing brings or takes do not count: a new peer would seem to fill within hours.
+//! Blocks that rebalancing brings or takes do not count: a new peer would seem to fill within hours. Nor does a single
+//! burst, such as an import: a period is divided into three parts, and its rate is that of the slowest one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,10 +10,12 @@ use tokio::time::Instant;
 use torus_blockstore::BlockRef;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The shortest time that a rate is computed for, and the shortest between two samples.
-const MIN_SPAN: Duration = Duration::from_secs(60);
+/// One day shows steady growth. This period also shows that of a daily job.
+const HISTORY: Duration = DAY.saturating_mul(3);
+/// The shortest time between two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The used blocks of a store during the last day, or since its daemon was started.
+/// The used blocks of a store during the [`HISTORY`], or since its daemon was started.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     /// Without `moved`. The oldest comes first.
@@ -25,19 +28,32 @@ pub(super) struct Growth {
 
 impl Growth {
     pub(super) fn record(&mut self, used_blocks: u64, now: Instant) {
-        if self.samples.back().is_none_or(|(at, _)| now - *at >= MIN_SPAN) {
+        if self.samples.back().is_none_or(|(at, _)| now - *at >= SAMPLE_INTERVAL) {
             self.samples.push_back((now, self.own(used_blocks)));
         }
-        while self.samples.get(1).is_some_and(|(at, _)| now - *at >= DAY) {
+        while self.samples.get(1).is_some_and(|(at, _)| now - *at >= HISTORY) {
             self.samples.pop_front();
         }
     }
 
-    /// Blocks for each day.
+    /// Blocks for each day. `None` during the first day.
     pub(super) fn per_day(&self, used_blocks: u64, now: Instant) -> Option<i64> {
-        let (since, before) = self.samples.front().filter(|(at, _)| now - *at >= MIN_SPAN)?;
-        let blocks = (self.own(used_blocks) - before).saturating_mul(DAY.as_secs().cast_signed());
-        Some(blocks / (now - *since).as_secs().cast_signed())
+        let sustained = |period| self.sustained(period, self.own(used_blocks), now);
+        sustained(DAY).max(sustained(HISTORY))
+    }
+
+    /// The rate of the slowest third of the `period` before `now`, if the samples cover it.
+    fn sustained(&self, period: Duration, blocks: i64, now: Instant) -> Option<i64> {
+        let (mut end, mut at_end) = (now, blocks);
+        let mut slowest = i64::MAX;
+        for part in 1..=3 {
+            let older = self.samples.partition_point(|(at, _)| now - *at >= period / 3 * part);
+            let (start, at_start) = self.samples[older.checked_sub(1)?];
+            let scaled = (at_end - at_start).saturating_mul(DAY.as_secs().cast_signed());
+            slowest = slowest.min(scaled.checked_div((end - start).as_secs().cast_signed())?);
+            (end, at_end) = (start, at_start);
+        }
+        Some(slowest)
     }
 
     fn own(&self, used_blocks: u64) -> i64 {
@@ -55,17 +71,33 @@ impl Growth {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_rate_is_that_of_the_last_day_without_moved_blocks() {
+    /// The rate after so many hours. `used` gives the blocks of clients at each hour, and rebalancing brings more.
+    fn rate(hours: u32, used: fn(u64) -> u64) -> Option<i64> {
         let (start, mut growth) = (Instant::now(), Growth::default());
-        let hour = |hours: u32| start + DAY / 24 * hours;
-        growth.record(100, start);
-        assert_eq!(growth.per_day(101, start + MIN_SPAN / 2), None);
-        assert_eq!(growth.per_day(110, hour(1)), Some(240));
-        growth.moved = 500;
-        assert_eq!(growth.per_day(610, hour(1)), Some(240));
-        (1..=30).for_each(|hours| growth.record(610, hour(hours)));
-        assert_eq!(growth.per_day(610, hour(30)), Some(0));
-        assert_eq!(growth.per_day(600, hour(30)), Some(-10));
+        let mut rate = None;
+        for hour in 0..=hours {
+            growth.moved += 500;
+            let blocks = used(hour.into()) + growth.moved.cast_unsigned();
+            let now = start + DAY / 24 * hour;
+            growth.record(blocks, now);
+            rate = growth.per_day(blocks, now);
+        }
+        rate
+    }
+
+    #[test]
+    fn steady_growth_shows_after_a_day() {
+        assert_eq!(rate(23, |hour| 10 * hour), None);
+        assert_eq!(rate(24, |hour| 10 * hour), Some(240));
+        assert_eq!(rate(124, |hour| 10 * hour.saturating_sub(100)), Some(240));
+        assert_eq!(rate(100, |hour| 1000 - hour), Some(-24));
+    }
+
+    #[test]
+    fn a_daily_job_is_growth_and_an_import_is_not() {
+        assert_eq!(rate(80, |hour| hour / 24 * 100), Some(100));
+        for hours in 24..120 {
+            assert_eq!(rate(hours, |hour| hour + 1000 * hour.clamp(20, 26)), Some(24), "{hours}");
+        }
     }
 }

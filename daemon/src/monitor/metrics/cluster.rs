@@ -37,7 +37,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add("cluster_free_bytes", "What can still be written", |it| it.peers.free.bytes)
         .add_known(
             "cluster_space_left_seconds",
-            "Time until it is full, at the rate of the last day",
+            "Time until it is full, at the recent rate",
             |it| Some(Value::Seconds((it.peers.free.days_left? * 86_400.0).round())),
         )
         .add_known(
