@@ -4,6 +4,7 @@ pub mod add;
 pub(crate) mod copies;
 pub mod last_copies;
 pub mod leave;
+pub mod maintenance;
 pub mod moving;
 pub mod probe;
 pub mod rings;

@@ -77,7 +77,9 @@ pub struct Dump {
     #[serde(flatten)]
     origin: Option<OriginRecord>,
     settings: Option<ClusterRecord>,
+    cluster_name: Option<String>,
     healing: Option<HealingRecord>,
+    maintenance_until_ms: torus_metadata::Maintenance,
     volume_defaults: Option<super::DefaultsRecord>,
     ring: Option<RingRecord>,
     group: Option<GroupRecord>,
@@ -102,7 +104,9 @@ pub fn dump(backup: &Backup) -> Dump {
     ];
     for answer in queries.map(|query| backup.state().answer(&query)) {
         match answer {
-            Answer::Cluster { global, healing, defaults, .. } => {
+            Answer::Cluster { global, healing, defaults, name, maintenance, .. } => {
+                dump.cluster_name = name;
+                dump.maintenance_until_ms = maintenance.unwrap_or_default();
                 dump.volume_defaults = Some(super::defaults(&defaults));
                 dump.healing = Some(super::healing(&healing));
                 dump.settings = global.as_ref().map(super::cluster);

@@ -42,6 +42,7 @@ record! {
 
 record! {
     pub fn store(overview: &Overview, store: &Store) -> StoreRecord {
+        cluster_name: Option<String> = store.metadata.name.clone(),
         is_old: bool = overview.is_old,
         block_size: u32 = store.metadata.global.block_size,
         block_spec: String = store.metadata.global.block_spec.to_string(),

@@ -1,9 +1,11 @@
 //! The arguments of the commands for the settings of a cluster.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use torus_client::clock::duration;
+use torus_client::peer_name::PeerName;
 use torus_client::size::{Bytes, SizeError};
 use torus_client::volumes::settings::NewDefault;
 
@@ -15,11 +17,24 @@ pub(crate) enum ClusterCommand {
     #[command(subcommand)]
     Set(Setting),
     /// Do not rebuild the blocks of absent peers, while hosts are stopped on purpose
-    Maintenance { state: Switch },
+    Maintenance {
+        state: Switch,
+        /// Only for this host, or the host of this peer; its warnings are not sent either
+        #[arg(long)]
+        host: Option<PeerName>,
+        /// How long the maintenance of the host lasts [default: 1h]
+        #[arg(long = "for", value_name = "TIME", value_parser = duration, requires = "host")]
+        time: Option<Duration>,
+    },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Setting {
+    /// The name of the cluster in notifications and in 'torusctl status'
+    Name {
+        /// Up to 63 letters, digits, '.', '_' and '-'; '' removes the name
+        name: String,
+    },
     /// How long a peer may be absent before its blocks are copied to others
     HealAfter {
         /// Such as 10m or 2h; 'off': only 'torusctl peer remove --force' copies them

@@ -1,57 +1,104 @@
 //! `torusctl cluster`: settings of the whole cluster.
 
+use std::time::Duration;
+
+use serde::Serialize;
 use torus_client::Failure;
-use torus_client::advice::refused;
-use torus_client::clock::span;
+use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
+use torus_client::metadata::Metadata;
+use torus_client::peers::maintenance;
 use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::volumes::settings::{NewDefault, describe_defaults};
-use torus_metadata::{Command, Healing, Queries, Refusal, VolumeDefaults};
+use torus_metadata::{Command, Healing, Maintenance};
 
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
-use crate::report::Report;
+use crate::report::{Report, cell};
+
+const HOST_MAINTENANCE: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize)]
+struct Settings<'a> {
+    cluster_name: Option<&'a str>,
+    maintenance_until_ms: &'a Maintenance,
+    #[serde(flatten)]
+    others: records::ClusterSettingsRecord,
+}
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
-    let settings = cluster.query(Queries::all_settings).await?;
-    let (_, healing, defaults) = settings.ok_or_else(|| refused(&Refusal::NotInitialised))?;
-    let (mut new, mut new_defaults) = (healing, defaults.clone());
+    let before = Metadata::without_volumes(cluster).await?;
     match command {
-        ClusterCommand::Get => {}
-        ClusterCommand::Maintenance { state } => new.is_in_maintenance = *state == Switch::On,
-        ClusterCommand::Set(setting) => match setting {
-            Setting::HealAfter { time: HealAfter(ms) } => new.after_ms = *ms,
-            Setting::RebuildRate { rate: RebuildRate(rate) } => new.rebuild_rate = *rate,
-            Setting::MinRebuildRate { rate: RebuildRate(rate) } => new.rebuild_rate_min = *rate,
-            Setting::OfNewVolumes(NewDefault(setting)) => new_defaults.apply(setting.clone()),
-        },
-    }
-    match command {
-        ClusterCommand::Get => return Ok(report(healing, &defaults)),
-        ClusterCommand::Set(Setting::OfNewVolumes(_)) => {
-            cluster.execute(Command::SetVolumeDefaults(new_defaults.clone())).await?;
+        ClusterCommand::Get => return Ok(report(&before)),
+        ClusterCommand::Set(setting) => {
+            cluster.execute(change(&before, setting)).await?;
         }
-        ClusterCommand::Set(_) | ClusterCommand::Maintenance { .. } => {
-            let rebuild_rate_min = new.rebuild_rate_min.or(healing.rebuild_rate_min.and(Some(0)));
-            cluster.execute(Command::SetHealing(Healing { rebuild_rate_min, ..new })).await?;
+        ClusterCommand::Maintenance { state: Switch::Off, time: Some(_), .. } => {
+            return Err(Failure::usage("--for applies only to 'maintenance on'"));
+        }
+        ClusterCommand::Maintenance { state: Switch::On, host: Some(host), time } => {
+            maintenance::begin(cluster, &before, host, time.unwrap_or(HOST_MAINTENANCE)).await?;
+        }
+        ClusterCommand::Maintenance { state: Switch::Off, host: Some(host), .. } => {
+            maintenance::end(cluster, &before, Some(host)).await?;
+        }
+        ClusterCommand::Maintenance { state, host: None, .. } => {
+            let is_in_maintenance = *state == Switch::On;
+            let healing = Healing { is_in_maintenance, ..before.healing };
+            cluster.execute(Command::SetHealing(healing)).await?;
+            if !is_in_maintenance {
+                maintenance::end(cluster, &before, None).await?;
+            }
         }
     }
-    let mut after = report(new, &new_defaults);
-    let has_changed = after.json != report(healing, &defaults).json;
+    let mut after = report(&Metadata::without_volumes(cluster).await?);
+    let has_changed = after.json != report(&before).json;
     if !has_changed {
         after.text += "Nothing was changed.\n";
     }
     Ok(after.with_changed(has_changed))
 }
 
-fn report(healing: Healing, defaults: &VolumeDefaults) -> Report {
+fn change(metadata: &Metadata, setting: &Setting) -> Command {
+    let healing = metadata.healing;
+    match setting {
+        Setting::Name { name } => Command::SetClusterName((!name.is_empty()).then(|| name.clone())),
+        Setting::HealAfter { time: HealAfter(ms) } => {
+            Command::SetHealing(Healing { after_ms: *ms, ..healing })
+        }
+        Setting::RebuildRate { rate: RebuildRate(rate) } => {
+            Command::SetHealing(Healing { rebuild_rate: *rate, ..healing })
+        }
+        Setting::MinRebuildRate { rate: RebuildRate(rate) } => {
+            let rebuild_rate_min = rate.or(healing.rebuild_rate_min.and(Some(0)));
+            Command::SetHealing(Healing { rebuild_rate_min, ..healing })
+        }
+        Setting::OfNewVolumes(NewDefault(setting)) => {
+            let mut defaults = metadata.defaults.clone();
+            defaults.apply(setting.clone());
+            Command::SetVolumeDefaults(defaults)
+        }
+    }
+}
+
+fn report(Metadata { name, healing, maintenance, defaults, .. }: &Metadata) -> Report {
+    let hosts: Vec<_> = maintenance
+        .iter()
+        .map(|(host, until_ms)| format!("{host} until {}", utc(*until_ms)))
+        .collect();
+    let in_maintenance = match healing.is_in_maintenance {
+        true => "on".to_owned(),
+        false if hosts.is_empty() => "off".to_owned(),
+        false => hosts.join(", "),
+    };
     let rate =
         |rate: Option<u64>| rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate)));
     let lines = [
+        ("name", cell(name.as_ref(), "-")),
         ("heal-after", healing.after_ms.map_or("off".to_owned(), span)),
         ("rebuild-rate", rate(healing.rebuild_rate)),
         ("min-rebuild-rate", rate(healing.rebuild_rate_min)),
-        ("maintenance", if healing.is_in_maintenance { "on" } else { "off" }.to_owned()),
+        ("maintenance", in_maintenance),
     ];
     let meaning = match healing {
         Healing { is_in_maintenance: true, .. } => {
@@ -60,23 +107,32 @@ fn report(healing: Healing, defaults: &VolumeDefaults) -> Report {
         Healing { after_ms: None, .. } => {
             "Blocks of absent peers are copied to others only by 'torusctl peer remove --force'."
         }
+        _ if !hosts.is_empty() => {
+            "Hosts in maintenance keep their blocks, and their warnings are not sent."
+        }
         _ => "Blocks of peers that are absent for longer than heal-after are copied to others.",
     };
     let lines = lines.map(|(name, value)| (name.to_owned(), value)).into_iter();
     let lines = lines.chain(describe_defaults(defaults));
     let lines: String = lines.map(|(name, value)| format!("{name:18}{value}\n")).collect();
-    Report::new(format!("{lines}\n{meaning}\n"), records::cluster_settings(&healing, defaults))
+    let others = records::cluster_settings(healing, defaults);
+    let settings =
+        Settings { cluster_name: name.as_deref(), maintenance_until_ms: maintenance, others };
+    Report::new(format!("{lines}\n{meaning}\n"), settings)
 }
 
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use torus_client::fixtures::metadata;
+    use torus_metadata::VolumeDefaults;
 
     use super::*;
 
     #[test]
     fn settings_are_shown_with_their_effect() {
         expect![[r#"
+            name              -
             heal-after        10m
             rebuild-rate      auto
             min-rebuild-rate  auto
@@ -89,7 +145,7 @@ mod tests {
 
             Blocks of peers that are absent for longer than heal-after are copied to others.
         "#]]
-        .assert_eq(&report(Healing::default(), &VolumeDefaults::default()).text);
+        .assert_eq(&report(&metadata(&[])).text);
         let off = Healing {
             after_ms: None,
             is_in_maintenance: true,
@@ -97,8 +153,8 @@ mod tests {
             rebuild_rate_min: None,
         };
         let defaults = VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() };
-        expect![[r#"{"class":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
-            .assert_eq(&report(off, &defaults).json.to_string());
+        expect![[r#"{"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
+            .assert_eq(&report(&Metadata { healing: off, defaults, ..metadata(&[]) }).json.to_string());
     }
 
     #[test]

@@ -47,6 +47,7 @@ fn report(overview: &Overview) -> Report {
         if overview.is_old {
             text.push_str("(the last state known to one peer; not confirmed by a majority)\n");
         }
+        text.extend(store.metadata.name.iter().map(|name| format!("Cluster   {name}\n")));
         text.push_str(&format!(
             "{}{quorum}Hosts     {}\n\n{}{}{}",
             capacity(store),

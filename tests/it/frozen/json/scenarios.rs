@@ -158,6 +158,7 @@ fn peers(answers: &Answers) {
          scrub
          peer log-level 2 info
          peer workers
+         cluster set name berlin
          cluster set heal-after 20m
          cluster set rebuild-rate 100MiB
          cluster set min-rebuild-rate 10MiB

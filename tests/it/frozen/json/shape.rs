@@ -39,7 +39,7 @@ const SNAPSHOTS: &[&str] = &[
 ];
 
 /// Objects whose keys are data.
-const MAPS: &[&str] = &["labels", "scrubs"];
+const MAPS: &[&str] = &["labels", "scrubs", "maintenance_until_ms"];
 
 /// Fields that may be null: their type otherwise, and how their paths end.
 #[rustfmt::skip]
@@ -65,7 +65,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "since", "group.leader", "torusctl status:leader", "torusctl member list:leader",
         "torusctl member status:leader", "volumes[].store", "Web page:volumes[].limits",
         "volumes[].mirror", "deleted_volumes[].mirror", "volume.mirror", "torusctl volume:mirror",
-        "snapshots[].owner", "Snapshot:owner", "receivers[].error",
+        "cluster_name", "snapshots[].owner", "Snapshot:owner", "receivers[].error",
         "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason",
     ]),
     ("Head", &["volumes[].head", "deleted_volumes[].head", "torusctl volume:head"]),
@@ -74,7 +74,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
 
 /// Lists and maps that may be empty: the type of their elements, and how their paths end.
 const ELEMENTS: &[(&str, &[&str])] = &[
-    ("number", &["requests[]", "minutes[]"]),
+    ("number", &["requests[]", "minutes[]", "maintenance_until_ms.*"]),
     (
         "string",
         &[
