@@ -54,6 +54,8 @@ pub enum ProblemCode {
     PeerFull,
     /// A store is nearly full.
     PeerNearlyFull,
+    /// The free space lasts for less than a week at the recent rate.
+    SpaceRunningOut,
     /// A class has no room for the cold data that should move there.
     ClassFull,
     /// A volume has blocks without an intact copy.
@@ -102,6 +104,8 @@ pub enum ProblemCode {
     NoSpareVoter,
     /// All hosts are one machine.
     OneMachine,
+    /// A host is in maintenance for a limited time.
+    HostMaintenance,
     /// A peer is opening its store.
     PeerStarting,
     /// The blocks of a peer are being moved to others.
@@ -149,14 +153,20 @@ pub enum ProblemCode {
     Serialize,
     JsonSchema,
     Deserialize,
+    minicbor::Encode,
+    minicbor::Decode,
     clap::ValueEnum,
     strum::Display,
 )]
 #[strum(serialize_all = "kebab-case")]
 #[serde(rename_all = "kebab-case")]
+#[cbor(index_only)]
 pub enum Severity {
+    #[n(0)]
     Notice,
+    #[n(1)]
     Warning,
+    #[n(2)]
     Critical,
 }
 
@@ -170,6 +180,15 @@ pub struct Problem {
     /// Tells apart problems with the same code. Unlike the message, it stays while the problem lasts.
     #[serde(skip)]
     pub subject: String,
+    /// How much is affected, such as a number of volumes. Receivers are told again when it grows.
+    #[serde(skip)]
+    pub extent: u64,
+    /// The hosts that are its only cause. Unless it is critical, receivers are not told while all of them are in maintenance.
+    #[serde(skip)]
+    pub hosts: Vec<String>,
+    /// Its cause is usually known a few seconds later, so receivers are not told at once.
+    #[serde(skip)]
+    pub is_tentative: bool,
 }
 
 impl ProblemCode {
@@ -188,11 +207,29 @@ impl ProblemCode {
             code if code <= Self::VotersChanging => Severity::Warning,
             _ => Severity::Notice,
         };
-        Problem { code: self, severity, message: message.into(), subject: String::new() }
+        Problem {
+            code: self,
+            severity,
+            message: message.into(),
+            subject: String::new(),
+            extent: 0,
+            hosts: Vec::new(),
+            is_tentative: false,
+        }
     }
 }
 
 impl Problem {
+    #[must_use]
+    pub fn with_extent(self, extent: u64) -> Self {
+        Self { extent, ..self }
+    }
+
+    #[must_use]
+    pub fn caused_by(self, hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { hosts: hosts.into_iter().map(Into::into).collect(), ..self }
+    }
+
     pub(super) fn about(self, subject: impl Into<String>) -> Self {
         Self { subject: subject.into(), ..self }
     }

@@ -6,9 +6,11 @@ mod backups;
 mod classes;
 mod codes;
 mod expiry;
+mod forecast;
 mod group;
 mod hosts;
 mod logs;
+mod maintenance;
 mod store;
 pub(crate) mod workers;
 
@@ -44,6 +46,8 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(hosts::of_hosts(group, store));
             problems.extend(classes::of_classes(store));
             problems.extend(codes::of_codes(store));
+            problems.extend(forecast::of_forecast(&store.peers.free));
+            problems.extend(maintenance::of_maintenance(&store.metadata));
             problems.extend(store.receivers.iter().filter_map(of_receiver));
         }
         None => problems.extend(absent::of_members(group)),

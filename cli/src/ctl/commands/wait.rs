@@ -119,6 +119,8 @@ fn obstacle(overview: &Overview) -> Option<String> {
     problems.retain(|problem| problem.code != ProblemCode::Maintenance);
     // Nor do they depend on a backup store, on another cluster, or on a worker that the restart may mend.
     problems.retain(|problem| !problem.code.is_about_backups() && !problem.code.is_about_workers());
+    // A forecast says nothing about the copies.
+    problems.retain(|problem| problem.code != ProblemCode::SpaceRunningOut);
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }

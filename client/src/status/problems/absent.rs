@@ -94,7 +94,7 @@ fn of_all(
         };
         problems.extend(problem.map(|mut problem| {
             problem.message.extend(store.and_then(|store| outlook(&store.metadata, &seen.daemon)));
-            problem.about(if is_host {
+            problem.caused_by(machine).about(if is_host {
                 handles(together.iter().map(|it| &it.daemon))
             } else {
                 handle
@@ -212,7 +212,7 @@ fn of_absent(
         }
         State::Refusing(refusal) => (PeerDown, format!("{name} refuses requests: {refusal}")),
     };
-    Some(code.problem(message))
+    Some(Problem { is_tentative: *state == State::Silent, ..code.problem(message) })
 }
 
 /// What happens to the blocks of an absent peer.
@@ -224,6 +224,9 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
     else {
         return None;
     };
+    if daemon.host().is_some_and(|host| metadata.maintenance.contains_key(host)) {
+        return Some("; its host is in maintenance".to_owned());
+    }
     let presence = |peer| metadata.presence(peer);
     let outlook = match obstacle(&metadata.ring, presence, &metadata.layouts(), member) {
         _ if member.is_away => "its blocks are stored on other peers until it returns".to_owned(),

@@ -76,7 +76,8 @@ fn of_members(group: &Group) -> Vec<Problem> {
     for member in &group.members {
         let name = format!("peer {}", daemon(member));
         let mut add = |code: ProblemCode, message| {
-            problems.push(code.problem(message).about(member.id.to_string()))
+            let problem = code.problem(message).about(member.id.to_string());
+            problems.push(problem.caused_by(daemon(member).host()));
         };
         if member.is_full {
             let task = "free some space there";

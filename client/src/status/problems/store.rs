@@ -23,14 +23,9 @@ const SLOW_MICROS: u64 = 20_000;
 pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
     let mut problems: Vec<Problem> = of_ring(store).into_iter().collect();
     problems.extend(absent::of_peers(group, store, of_writes(store).is_some()));
-    problems.extend(
-        store
-            .peers
-            .peers
-            .iter()
-            .filter(|row| row.is_up())
-            .filter_map(|row| Some(of_peer(store, row)?.about(row.daemon.handle()))),
-    );
+    problems.extend(store.peers.peers.iter().filter(|row| row.is_up()).filter_map(|row| {
+        Some(of_peer(store, row)?.about(row.daemon.handle()).caused_by(&row.host))
+    }));
     if store.metadata.healing.is_in_maintenance {
         problems.push(ProblemCode::Maintenance.problem(
             "during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster \
@@ -180,7 +175,7 @@ fn of_slow_disks(peers: &[&Row]) -> Vec<Problem> {
             row.daemon,
             time(row) / 1000,
             usual.div_ceil(1000)
-        )).about(row.daemon.handle())
+        )).about(row.daemon.handle()).caused_by(&row.host)
     };
     let slow = peers.iter().copied().filter(|_| times.len() > 1).filter(is_slow);
     slow.map(problem).collect()
