@@ -3,6 +3,8 @@
 mod channel;
 pub mod ledger;
 mod message;
+mod news;
+mod sightings;
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::ledger::{Entry, News};
+use super::news::{Entry, News};
 use crate::clock::utc;
 use crate::status::problem::Severity;
 use crate::text::count;
@@ -19,6 +19,7 @@ pub struct Message {
     /// The whole message. Incoming webhooks of Slack and Mattermost show a field of this name.
     pub text: String,
     pub cluster: Uuid,
+    pub cluster_name: Option<String>,
     pub health: &'static str,
     pub at_ms: u64,
     #[serde(flatten)]
@@ -28,20 +29,36 @@ pub struct Message {
 impl Message {
     /// Without news, it is a test message. `sender` is the address of a daemon.
     pub fn new(cluster: Uuid, sender: &str, at_ms: u64, severity: Severity, news: News) -> Self {
-        let headline = match (news.began.first(), news.ended.first()) {
-            (Some(first), _) => what(first),
-            (None, Some(first)) => format!("resolved: {}", what(first)),
-            (None, None) => "this is a test message".to_owned(),
+        Self::named(cluster, None, sender, at_ms, severity, news)
+    }
+
+    /// The same for a cluster that may have a name.
+    pub fn named(
+        cluster: Uuid,
+        cluster_name: Option<String>,
+        sender: &str,
+        at_ms: u64,
+        severity: Severity,
+        news: News,
+    ) -> Self {
+        let headline = match (news.began.first(), news.ended.first(), news.open.first()) {
+            (Some(first), ..) => what(first),
+            (_, Some(first), _) => format!("resolved: {}", what(first)),
+            (.., Some(first)) => format!("still open: {}", what(first)),
+            _ => "this is a test message".to_owned(),
         };
-        let (health, more) =
-            (severity.health(), (news.began.len() + news.ended.len()).saturating_sub(1));
-        let mut subject = format!("Torus {:.8} is {health}; {headline}", cluster.to_string());
-        if more > 0 {
-            subject += &format!(" (and {more} more)");
+        let health = severity.health();
+        let name = cluster_name.clone().unwrap_or_else(|| format!("{:.8}", cluster.to_string()));
+        let mut subject = format!("Torus {name} is {health}; {headline}");
+        if news.changes() > 1 {
+            subject += &format!(" (and {} more)", news.changes() - 1);
         }
+        let is_worse = |entry: &Entry| news.replaced.iter().any(|told| told.key() == entry.key());
+        let (worse, new): (Vec<_>, Vec<_>) = news.began.iter().cloned().partition(is_worse);
         let text = [
             format!("{subject}\n"),
-            list("New", &news.began, |it| it.message.clone()),
+            list("New", &new, |it| it.message.clone()),
+            list("Worse", &worse, |it| it.message.clone()),
             list("Resolved", &news.ended, what),
             list("Still open", &news.open, |it| it.message.clone()),
             format!(
@@ -49,19 +66,22 @@ impl Message {
                 utc(at_ms)
             ),
         ];
-        Self { subject, text: text.concat(), cluster, health, at_ms, news }
+        Self { subject, text: text.concat(), cluster, cluster_name, health, at_ms, news }
     }
 }
 
 /// What is wrong, without what to do about it.
-fn what(entry: &Entry) -> String {
+pub(super) fn what(entry: &Entry) -> String {
     let start = entry.message.split(": ").next().unwrap_or_default();
     start.replace(char::is_control, " ").chars().take(HEADLINE_MAX).collect()
 }
 
 fn list(heading: &str, entries: &[Entry], words: fn(&Entry) -> String) -> String {
-    let mut lines: String =
-        entries.iter().take(LISTED).map(|it| format!("- {} [{}]\n", words(it), it.code)).collect();
+    let mut lines: String = entries
+        .iter()
+        .take(LISTED)
+        .map(|it| format!("- {} [{}]\n", words(it).replace(char::is_control, " "), it.code))
+        .collect();
     if entries.len() > LISTED {
         lines += &format!("- {}\n", count(entries.len() - LISTED, "more problem"));
     }
