@@ -1,10 +1,12 @@
 //! Notifications: who is told when a problem begins or ends. Daemons send them, and [`ledger`] decides what and when.
 
 mod channel;
+mod format;
 pub mod ledger;
 mod message;
 mod news;
 mod sightings;
+mod webhook;
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use minicbor::{Decode, Encode};
 use torus_backup::{Row, Value, insert};
 use torus_metadata::{FeatureLevel, Table};
 
-pub use self::channel::{Channel, ChannelOptions};
+pub use self::channel::{Channel, ChannelOptions, Extras};
 use self::ledger::{Ledger, News};
 pub use self::message::Message;
 use crate::cluster::{Cluster, wait_for};
@@ -111,6 +113,9 @@ pub async fn add(
     checks::volume_name(name).map_err(|_| {
         Failure::usage("the name of a receiver consists of letters, digits, '.', '_' and '-'")
     })?;
+    if matches!(channel, Channel::Extended(..)) {
+        cluster.require(FeatureLevel::ALERTING).await?;
+    }
     if find(cluster, name).await.is_ok_and(|it| it.value.lacks_secret) {
         remove(cluster, name).await?;
     }

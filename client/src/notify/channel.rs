@@ -14,15 +14,16 @@ use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use minicbor::{Decode, Encode};
 use reqwest::Url;
-use reqwest::header::CONTENT_TYPE;
-use reqwest::redirect::Policy;
 use tokio::time::timeout;
 use torus_backup::Value;
 use torus_dial::small_file;
 use torus_metadata::Table;
 
 use super::Message;
-use crate::records::to_json;
+use super::format::Format;
+use super::webhook::{self, Service, origin};
+use crate::status::problem::Severity;
+use crate::text::count;
 use crate::{Failure, checks};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,6 +41,20 @@ pub enum Channel {
     /// The name of a program in a directory of the daemon. Admins of the cluster cannot run anything else on its hosts.
     #[n(2)]
     Command(#[n(0)] String),
+    /// One of the others, with options of feature level 10.
+    #[n(3)]
+    Extended(#[n(0)] Box<Channel>, #[n(1)] Extras),
+}
+
+/// Even those that are no secret are kept with the channel: version 0.2.0 drops unknown fields when it tests a receiver.
+#[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Extras {
+    #[n(0)]
+    service: Service,
+    #[n(1)]
+    severity: Option<Severity>,
+    #[n(2)]
+    heartbeat: Option<String>,
 }
 
 #[derive(Clone, Encode, Decode)]
@@ -63,9 +78,21 @@ pub struct Mail {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("channel").args(["webhook", "mail", "command"]).required(true)))]
 pub struct ChannelOptions {
-    /// Post JSON to this address.
+    /// Post messages to this address.
     #[arg(long, value_name = "URL", value_parser = webhook)]
     webhook: Option<String>,
+    /// The service behind the webhook.
+    #[arg(long, default_value = "json", conflicts_with_all = ["mail", "command"])]
+    format: Format,
+    /// Send this header to the webhook; can be repeated.
+    #[arg(long, value_name = "NAME: VALUE", conflicts_with_all = ["mail", "command"])]
+    header: Vec<String>,
+    /// File with such headers, one in each line.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["mail", "command"])]
+    header_file: Option<PathBuf>,
+    /// File with the integration key for the format pagerduty.
+    #[arg(long, value_name = "FILE")]
+    routing_key_file: Option<PathBuf>,
     /// Run this program of /etc/torus/notify, with the subject as its argument and the text as its input.
     #[arg(long, value_name = "PROGRAM", value_parser = program)]
     command: Option<String>,
@@ -87,6 +114,12 @@ pub struct ChannelOptions {
     /// The sender of mail [default: its first recipient]
     #[arg(long, value_name = "ADDRESS", requires = "smtp")]
     from: Option<Mailbox>,
+    /// Report only problems of at least this severity.
+    #[arg(long, default_value = "warning")]
+    severity: Severity,
+    /// Call this address every minute, so that its service notices when the cluster is down.
+    #[arg(long, value_name = "URL", value_parser = webhook)]
+    heartbeat: Option<String>,
 }
 
 fn webhook(text: &str) -> Result<String, &'static str> {
@@ -112,6 +145,37 @@ fn server(text: &str) -> Result<(String, u16), &'static str> {
 
 impl ChannelOptions {
     pub fn read(&self) -> Result<Channel, Failure> {
+        let channel = self.channel()?;
+        let extras = Extras {
+            service: self.service()?,
+            severity: Some(self.severity).filter(|severity| *severity != Severity::Warning),
+            heartbeat: self.heartbeat.clone(),
+        };
+        if extras == Extras::default() {
+            return Ok(channel);
+        }
+        Ok(Channel::Extended(Box::new(channel), extras))
+    }
+
+    fn service(&self) -> Result<Service, Failure> {
+        let mut headers = self.header.clone();
+        if let Some(file) = &self.header_file {
+            let text = read_secret(file)?;
+            headers.extend(text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned));
+        }
+        let key = self.routing_key_file.as_deref().map(read_secret).transpose()?;
+        let routing_key = key.map(|key| key.trim().to_owned()).filter(|key| !key.is_empty());
+        if routing_key.is_some() != (self.format == Format::PagerDuty) {
+            return Err(Failure::usage(
+                "--format pagerduty needs a key in --routing-key-file, and no other format takes one",
+            ));
+        }
+        let service = Service { format: self.format, headers, routing_key };
+        service.header_map()?;
+        Ok(service)
+    }
+
+    fn channel(&self) -> Result<Channel, Failure> {
         let Some(((host, port), from)) =
             self.smtp.clone().zip(self.from.as_ref().or(self.mail.first()))
         else {
@@ -122,7 +186,7 @@ impl ChannelOptions {
                 .or(self.command.clone().map(Channel::Command));
             return channel.ok_or_else(|| Failure::usage("add --webhook, --mail or --command"));
         };
-        let password = self.smtp_password_file.as_deref().map(read_password).transpose()?;
+        let password = self.smtp_password_file.as_deref().map(read_secret).transpose()?;
         Ok(Channel::Mail(Mail {
             to: self.mail.iter().map(Mailbox::to_string).collect(),
             from: from.to_string(),
@@ -134,7 +198,7 @@ impl ChannelOptions {
     }
 }
 
-fn read_password(file: &Path) -> Result<String, Failure> {
+fn read_secret(file: &Path) -> Result<String, Failure> {
     let text = small_file::read_text(file)
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
     Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
@@ -150,38 +214,59 @@ impl Channel {
         format!("{}{receiver}", Table::RECEIVER_SECRET)
     }
 
-    /// `programs` is the directory of commands. The error is one short line.
-    pub async fn send(&self, message: &Message, programs: &Path) -> Result<(), String> {
-        let sending = async {
-            match self {
-                Self::Webhook(url) => post(url, message).await,
-                Self::Mail(mail) => mail.send(message).await,
-                Self::Command(name) => {
-                    run(&programs.join(program(name).map_err(Failure::usage)?), message).await
-                }
-            }
+    fn extras(&self) -> Option<&Extras> {
+        if let Self::Extended(_, extras) = self { Some(extras) } else { None }
+    }
+
+    /// The least severity that is reported, unless that is the default.
+    pub fn severity(&self) -> Option<Severity> {
+        self.extras()?.severity
+    }
+
+    /// Whether the receiver forgets problems unless they are repeated.
+    pub fn needs_reminders(&self) -> bool {
+        self.extras().is_some_and(|extras| extras.service.format == Format::Alertmanager)
+    }
+
+    /// Calls the heartbeat address, if there is one.
+    pub async fn send_heartbeat(&self) -> Result<(), String> {
+        let Some(url) = self.extras().and_then(|extras| extras.heartbeat.as_ref()) else {
+            return Ok(());
         };
-        let sent =
-            timeout(TIMEOUT, sending).await.map_err(|_| format!("no answer within {TIMEOUT:?}"))?;
-        sent.map_err(|failure| {
-            failure.line().trim().replace(char::is_control, " ").chars().take(FAILURE_MAX).collect()
-        })
+        in_time(webhook::get(url)).await.map_err(|why| format!("the heartbeat fails: {why}"))
+    }
+
+    /// `programs` is the directory of commands. The error is one short line. A test message also tests the heartbeat.
+    pub async fn send(&self, message: &Message, programs: &Path) -> Result<(), String> {
+        in_time(self.deliver(message, programs, &Service::default())).await?;
+        if message.news.is_test() { self.send_heartbeat().await } else { Ok(()) }
+    }
+
+    async fn deliver(
+        &self,
+        message: &Message,
+        programs: &Path,
+        service: &Service,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Webhook(url) => service.post(url, message).await,
+            Self::Mail(mail) => mail.send(message).await,
+            Self::Command(name) => {
+                run(&programs.join(program(name).map_err(Failure::usage)?), message).await
+            }
+            Self::Extended(channel, extras) => {
+                Box::pin(channel.deliver(message, programs, &extras.service)).await
+            }
+        }
     }
 }
 
-async fn post(url: &str, message: &Message) -> Result<(), Failure> {
-    // After most redirections, the request would go on without its body.
-    let client = reqwest::Client::builder().user_agent("torus").redirect(Policy::none()).build()?;
-    let request = client
-        .post(url)
-        .header(CONTENT_TYPE, "application/json")
-        .body(to_json(message).to_string());
-    let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
-    if status.is_success() {
-        Ok(())
-    } else {
-        Err(Failure::failed(format!("the server answers {status}")))
-    }
+async fn in_time(sending: impl Future<Output = Result<(), Failure>>) -> Result<(), String> {
+    let sent =
+        timeout(TIMEOUT, sending).await.map_err(|_| format!("no answer within {TIMEOUT:?}"))?;
+    sent.map_err(|failure| {
+        failure.line().trim().replace(char::is_control, " ").chars().take(FAILURE_MAX).collect()
+    })
 }
 
 /// The kernel would only say that it cannot find the interpreter.
@@ -266,15 +351,22 @@ impl Mail {
 impl fmt::Display for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Webhook(url) => write!(
-                f,
-                "webhook at {}",
-                Url::parse(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default()
-            ),
+            Self::Webhook(url) => write!(f, "webhook at {}", origin(url)),
             Self::Mail(Mail { to, host, port, .. }) => {
                 write!(f, "mail to {} through {host}:{port}", to.join(", "))
             }
             Self::Command(name) => write!(f, "command {name}"),
+            Self::Extended(channel, Extras { service, severity, heartbeat }) => {
+                let Service { format, headers, .. } = service;
+                let parts = [
+                    (*format != Format::Json).then(|| format!("format {format}")),
+                    (!headers.is_empty()).then(|| count(headers.len(), "header")),
+                    severity.map(|severity| format!("severity {severity}")),
+                    heartbeat.as_ref().map(|url| format!("heartbeat at {}", origin(url))),
+                ];
+                channel.fmt(f)?;
+                parts.iter().flatten().try_for_each(|part| write!(f, ", {part}"))
+            }
         }
     }
 }

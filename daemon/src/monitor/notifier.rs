@@ -28,6 +28,8 @@ use super::sample::Sample;
 const TICK: Duration = Duration::from_secs(1);
 /// The time between two looks at the cluster.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between two heartbeats, and between two reminders.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a message was not delivered. It doubles with each failure, as the receiver may only fail to confirm.
 const RETRY: Duration = Duration::from_secs(30);
 const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
@@ -55,6 +57,8 @@ struct Outbox {
     /// How the last attempt has ended, until the metadata knows.
     outcome: Option<Result<u64, String>>,
     has_tested: bool,
+    last_message: Option<Instant>,
+    last_heartbeat: Option<Instant>,
     /// Decides which peer is asked next.
     failed_relays: usize,
     /// The peer that has delivered the last relayed message.
@@ -168,9 +172,11 @@ impl Notifier {
         // The next message must not replace the outcome of a test.
         match look {
             Look::At(sample) if !outbox.has_tested || self.member.has_majority() != Some(true) => {
-                self.check_secret(&row).await;
                 self.withdraw_relay(&row).await;
-                self.tell(&row, &mut outbox, &sample).await;
+                if let Some(channel) = self.channel(&row).await {
+                    self.beat(&row.key, &channel, &mut outbox);
+                    self.tell(&row, &channel, &mut outbox, &sample).await;
+                }
             }
             Look::OffDuty => {
                 outbox.sightings.note(&[], false, self.uptime_ms(), row.value.after_ms)
@@ -199,21 +205,56 @@ impl Notifier {
         .then_some(sample)
     }
 
-    async fn tell(&self, row: &Row<Receiver>, outbox: &mut Outbox, sample: &Sample) {
+    /// Sends a heartbeat if one is due. It has a task of its own, so that a slow service delays no message.
+    fn beat(&self, name: &str, channel: &Channel, outbox: &mut Outbox) {
+        if !is_due(outbox.last_heartbeat) || !self.member.is_in_contact() {
+            return;
+        }
+        outbox.last_heartbeat = Some(Instant::now());
+        let (receiver, channel) = (name.to_owned(), channel.clone());
+        tokio::task::spawn_local(async move {
+            if let Err(error) = channel.send_heartbeat().await {
+                tracing::warn!(receiver, "{error}");
+            }
+        });
+    }
+
+    async fn tell(
+        &self,
+        row: &Row<Receiver>,
+        channel: &Channel,
+        outbox: &mut Outbox,
+        sample: &Sample,
+    ) {
         let is_complete =
             sample.overview.as_ref().is_some_and(|it| !it.is_old && it.store.is_some());
 
         // A receiver would hear of its own failure only when that is over.
         let is_own = |it: &Problem| it.code == ProblemCode::NotifyFailing && it.subject == row.key;
         let problems: Vec<_> = sample.problems.iter().filter(|it| !is_own(it)).cloned().collect();
+        outbox.sightings.severity = channel.severity();
+        if let Some(store) = sample.store() {
+            // Without a majority, maintenance stays in the metadata after its end.
+            let hosts = store.metadata.maintenance.iter().filter(|(_, end)| **end > sample.at_ms);
+            outbox.sightings.silenced = hosts.map(|(host, _)| host.clone()).collect();
+        }
         outbox.sightings.note(&problems, is_complete, self.uptime_ms(), row.value.after_ms);
         if outbox.failed.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return;
         }
         let stored = &row.value.ledger;
-        let (before, told) =
+        let (before, mut told) =
             outbox.unsaved.clone().unwrap_or_else(|| (stored.clone(), stored.clone()));
-        let Some((news, after)) = told.next(&outbox.sightings, now_ms()) else { return };
+        told.note_easing(&outbox.sightings);
+        if told != before {
+            outbox.unsaved = Some((before.clone(), told.clone()));
+        }
+        let mut next = told.next(&outbox.sightings, now_ms());
+        if next.is_none() && channel.needs_reminders() && is_due(outbox.last_message) {
+            next = told.reminder(&outbox.sightings).zip(Some(told));
+        }
+        let Some((news, after)) = next else { return };
+        outbox.last_message = Some(Instant::now());
         let outcome = match self.send(&row.key, Severity::of(&problems), news.clone()).await {
             Err(why) => self.relay(&row.key, outbox, sample, news).await.ok_or(why),
             delivered => delivered,
@@ -228,19 +269,20 @@ impl Notifier {
         outbox.outcome = Some(outcome);
     }
 
-    /// Otherwise its loss would show only with the next problem.
-    async fn check_secret(&self, row: &Row<Receiver>) {
-        if !row.value.lacks_secret
-            && matches!(self.local.get::<Channel>(&Channel::key(&row.key)).await, Ok(None))
-        {
-            let value = Receiver {
-                lacks_secret: true,
-                failure: Some(NO_SECRET.to_owned()),
-                ..row.value.clone()
-            };
-            // The next look tries again.
-            drop(self.agreed.commit(vec![Row { value, ..row.clone() }.save()]).await);
+    /// Reads the channel of a receiver. Its loss is recorded, as that would otherwise show only with the next problem.
+    async fn channel(&self, row: &Row<Receiver>) -> Option<Channel> {
+        match self.local.get::<Channel>(&Channel::key(&row.key)).await {
+            Ok(Some(channel)) => return Some(channel.value),
+            Ok(None) if row.value.lacks_secret => {}
+            Ok(None) => {
+                let failure = Some(NO_SECRET.to_owned());
+                let value = Receiver { lacks_secret: true, failure, ..row.value.clone() };
+                // The next look tries again.
+                drop(self.agreed.commit(vec![Row { value, ..row.clone() }.save()]).await);
+            }
+            Err(error) => tracing::warn!(receiver = row.key, %error, "cannot read the channel"),
         }
+        None
     }
 
     async fn test_if_asked(&self, row: &Row<Receiver>, outbox: &mut Outbox) {
@@ -261,14 +303,14 @@ impl Notifier {
             let channel =
                 self.local.get::<Channel>(&Channel::key(name)).await.map_err(|it| it.line())?;
             let channel = channel.ok_or(NO_SECRET)?;
-            let (global, _) = self
+            let (cluster, cluster_name) = self
                 .local
                 .0
-                .settings()
+                .cluster_name()
                 .await
                 .map_err(|it| it.to_string())?
                 .ok_or("there is no cluster")?;
-            let message = Message::new(global.cluster, sender, now_ms(), severity, news);
+            let message = Message::named(cluster, cluster_name, sender, now_ms(), severity, news);
             channel.value.send(&message, &self.programs).await?;
             tracing::info!(receiver = name, subject = message.subject, "sent a notification");
             Ok(message.at_ms)
@@ -280,11 +322,10 @@ impl Notifier {
     }
 
     async fn save(&self, name: &str, outbox: &mut Outbox) {
-        let Some(outcome) =
-            outbox.outcome.as_ref().filter(|_| self.member.has_majority() == Some(true))
-        else {
+        let is_saved = outbox.outcome.is_none() && outbox.unsaved.is_none();
+        if is_saved || self.member.has_majority() != Some(true) {
             return;
-        };
+        }
         let change = |receiver: &mut Receiver| {
             if let Some((before, after)) = &outbox.unsaved {
                 receiver.ledger.merge(before, after);
@@ -292,6 +333,7 @@ impl Notifier {
             if !outbox.has_tested {
                 receiver.relay = None;
             }
+            let Some(outcome) = &outbox.outcome else { return };
             receiver.failure = outcome.clone().err();
             receiver.delivered_ms = outcome.clone().ok().or(receiver.delivered_ms);
             receiver.tester.take_if(|it| outbox.has_tested && it == self.monitor.address.as_str());
@@ -301,4 +343,8 @@ impl Notifier {
             Err(error) => tracing::debug!(%error, "cannot record a notification yet"),
         }
     }
+}
+
+fn is_due(last: Option<Instant>) -> bool {
+    last.is_none_or(|at| at.elapsed() >= REPEAT_INTERVAL)
 }

@@ -13,6 +13,7 @@ const EXAMPLES: &str = "\
 Examples:
   torusctl notify add me --mail me@example.org --smtp mail.example.org:587 --smtp-user me --smtp-password-file FILE
   torusctl notify add chat --webhook https://chat.example.org/hooks/KEY
+  torusctl notify add phone --webhook https://ntfy.example.org/TOPIC --format ntfy --severity critical
   torusctl notify test chat";
 
 #[derive(Debug, Subcommand)]
