@@ -6,6 +6,7 @@
 mod findings;
 mod metrics;
 mod notifier;
+mod outages;
 mod page;
 mod recorder;
 mod sample;
@@ -56,6 +57,7 @@ impl Monitor {
     ) -> Result<Arc<Self>, Failure> {
         let (storage, notify_dir, stop) =
             (Arc::clone(storage), options.notify_dir.clone(), stop.clone());
+        let data_dir = options.data_dir.clone();
         let (client, member) = (member.map(Member::client), member.map(Member::observer));
         let (address, newest, wanted) = (address.clone(), watch::Sender::default(), Notify::new());
         let monitor = Arc::new(Self { storage, member, address, newest, wanted });
@@ -67,6 +69,7 @@ impl Monitor {
                     this.look_when_wanted(),
                     this.follow_log_filters(),
                     notifier::run(Arc::clone(&this), client.clone(), notify_dir),
+                    outages::run(&this, client.clone(), &data_dir),
                     recorder::run(&this, client)
                 )
             };

@@ -72,6 +72,7 @@ fn severity(kind: &str) -> Severity {
         | "certificate-expired"
         | "credentials-expiring"
         | "credentials-expired" => Severity::Warning,
+        "outage" => Severity::Critical,
         _ if kind.ends_with("-failed") => Severity::Warning,
         _ => Severity::Notice,
     }
