@@ -92,6 +92,7 @@ test-monitoring: build
 	@tests/setup test-monitoring
 	@tests/scripts/alerts
 	@tests/scripts/page
+	@tests/scripts/receivers
 
 test-api: build
 	@tests/setup test-api

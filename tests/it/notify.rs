@@ -23,23 +23,33 @@ const BOUND: Duration = Duration::from_secs(120);
 pub(crate) struct Webhook {
     pub(crate) url: String,
     messages: Arc<Mutex<Vec<Value>>>,
+    /// The first line and the headers of all requests.
+    heads: Arc<Mutex<String>>,
 }
 
 impl Webhook {
     pub(crate) fn start() -> Self {
         let (listener, messages) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::default());
+        let heads = Arc::<Mutex<String>>::default();
         let this = Self {
+            heads: Arc::clone(&heads),
             url: format!("http://{}/secret", listener.local_addr().unwrap()),
             messages: Arc::clone(&messages),
         };
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let mut reader = BufReader::new(&stream);
-                (&mut reader).lines().map_while(Result::ok).find(String::is_empty);
-                let Some(Ok(message)) = Deserializer::from_reader(reader).into_iter().next() else {
-                    continue;
-                };
-                messages.lock().unwrap().push(message);
+                let lines = (&mut reader).lines().map_while(Result::ok);
+                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                let head = head.join("\n");
+                heads.lock().unwrap().push_str(&head);
+                if head.starts_with("POST") {
+                    let Some(Ok(message)) = Deserializer::from_reader(reader).into_iter().next()
+                    else {
+                        continue;
+                    };
+                    messages.lock().unwrap().push(message);
+                }
                 drop(stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n"));
             }
         });
@@ -116,6 +126,7 @@ fn the_loss_of_the_leader_and_of_the_majority_are_told_once() {
     wait_for_event(&cluster, "majority-lost");
     let events = cluster.ctl_line("events --severity warning").stdout;
     assert!(events.contains("peer-lost") && !events.contains("new-leader"), "{events}");
+    assert!(!events.contains("outage"), "{events}");
 }
 
 #[test]
@@ -225,4 +236,67 @@ fn a_password_goes_only_to_a_mail_server_with_a_trusted_certificate() {
     assert_refused(&add(&cluster, "wrong"), FAILURE, "535");
     add(&cluster, "\u{feff}open sesame\r\n").success();
     assert!(smtp.log().contains("this is a test message"), "{}", smtp.log());
+}
+
+#[test]
+fn a_host_in_maintenance_is_silent_until_its_end_and_a_power_cut_is_told() {
+    let (mut cluster, hook) = (Cluster::bare("128MiB"), Webhook::start());
+    for host in 1..=3 {
+        cluster.add_daemon_on(host, &[]);
+    }
+    cluster.form(&ClusterOptions::default());
+    let follower = (cluster.leader() + 1) % 3;
+    let begin = format!("cluster maintenance on --host 127.0.0.{}", follower + 1);
+    assert_refused(&cluster.ctl_line(&format!("{begin} --for 31d")), USAGE, "30 days");
+    cluster.ctl_line(&begin).success();
+    let ended = cluster.ctl_json(&["cluster", "maintenance", "off"]);
+    assert_eq!(ended["maintenance_until_ms"], serde_json::json!({}));
+
+    cluster.ctl_line(&begin).success();
+    cluster.wait_for_health(0);
+    let add = format!("notify add chat --webhook {} --after 0s --severity notice", hook.url);
+    cluster.ctl_line(&format!("{add} --no-test")).success();
+    hook.wait_for("began", "host-maintenance", 1);
+    cluster.run_worker("outages");
+    cluster.kill9(follower);
+    wait_for_problem(&cluster, "peer-down", "its host is in maintenance");
+    let leader = cluster.address(cluster.leader());
+    cluster.ctl(&["peer", "workers", &leader, "--run", "notifications"]).success();
+    hook.wait_for("began", "peer-down", 0);
+    cluster.ctl_line(&format!("{begin} --for 1s")).success();
+    hook.wait_for("began", "peer-down", 1);
+
+    cluster.kill9_all();
+    cluster.restart_all();
+    wait_for_event(&cluster, "the whole cluster was down for up to");
+    hook.wait_for("began", "outage", 1);
+}
+
+#[test]
+fn a_webhook_gets_its_secret_headers_the_name_of_the_cluster_and_heartbeats() {
+    let (cluster, hook, heartbeat) = (single(), Webhook::start(), Webhook::start());
+    let refused = cluster.ctl(&["cluster", "set", "name", "<b>"]);
+    assert!(refused.code != 0 && refused.stderr.contains("up to 63"), "{refused}");
+    cluster.ctl_line("cluster set name berlin").success();
+    assert!(cluster.ctl_line("status").stdout.contains("berlin"));
+
+    let add = format!("notify add chat --webhook {} --heartbeat {}", hook.url, heartbeat.url);
+    assert_refused(&cluster.ctl_line(&format!("{add} --header secret")), USAGE, "header 1 is not");
+    assert_refused(&cluster.ctl_line(&format!("{add} --format pagerduty")), USAGE, "needs a key");
+    let file = cluster.folder().join("headers");
+    fs::write(&file, "\u{feff}X-Key: secret-1\r\n\r\n").unwrap();
+    let headers = format!("--header-file {} --header Authorization:secret-2", file.display());
+    cluster.ctl_line(&format!("{add} {headers}")).success();
+    let head = hook.heads.lock().unwrap().clone();
+    assert!(head.contains("x-key: secret-1") && head.contains("authorization: secret-2"), "{head}");
+    let message = hook.messages.lock().unwrap()[0].clone();
+    assert!(message["subject"].as_str().unwrap().starts_with("Torus berlin is"), "{message}");
+    for line in ["notify list", "audit", "metadata dump"] {
+        assert!(!cluster.ctl_line(line).success().stdout.contains("secret"), "{line}");
+    }
+    wait_until("a heartbeat follows that of the test", BOUND, || {
+        let heads = heartbeat.heads.lock().unwrap().clone();
+        assert!(!heads.contains("secret-"), "{heads}");
+        if heads.matches("GET /secret").count() > 1 { Ok(()) } else { Err(heads) }
+    });
 }
