@@ -420,7 +420,7 @@ impl Recovery<'_> {
     ///
     /// One intact copy is enough to know the end. A damaged one cannot be distinguished from one that
     /// a power loss has torn. But two are enough, as at most one of them is damaged. Those of peers that have
-    /// gone back in time prove nothing.
+    /// gone back in time prove nothing, and neither do those that fail their seal.
     async fn late_peers(
         &self,
         located: &Located,
@@ -439,7 +439,11 @@ impl Recovery<'_> {
         };
         let reliable = copies.iter().filter(|(peer, _)| !forgetful.contains(peer));
         let reliable: Vec<_> = reliable.map(|(_, copy)| copy).collect();
-        if reliable.len() >= 2 || reliable.iter().any(is_end) || is_planted(InjectedBug::LogEnd) {
+        let fails_seal = |(state, bytes): &(BlockState, Bytes)| {
+            state.seal().is_some_and(|seal| seal != Seal::of(bytes))
+        };
+        let credible = reliable.iter().filter(|copy| !copy.as_ref().is_some_and(fails_seal));
+        if credible.count() >= 2 || reliable.iter().any(is_end) || is_planted(InjectedBug::LogEnd) {
             return Ok(Vec::new());
         }
         let given_up = Registered::query(self.cluster, self.volume).await.given_up;
