@@ -62,15 +62,15 @@ impl Shared {
         Stripe { block, code, places, healthy }
     }
 
-    /// Reads from whatever parts the peers have. With `verify`, the result is intact.
+    /// Reads from whatever parts the peers have. `rejected` is the number of results that the caller has found wrong.
     pub(super) async fn read_from_parts(
         &self,
         block: BlockRef,
         ranges: &[ByteRange],
-        verify: bool,
+        rejected: usize,
     ) -> Result<Bytes, Miss> {
         let read = |parts: Vec<Part>, seal| async move {
-            let code = readable_codes(&parts).next().filter(|_| !verify);
+            let code = readable_codes(&parts).next().filter(|_| rejected == 0);
             if let Some(code) = code {
                 let stripe = self.stripe(block, code, pieces_of(code, &parts).collect());
                 if let Some(data) = stripe.read(self, ranges).await {
@@ -84,7 +84,25 @@ impl Shared {
             let slices: Option<Vec<_>> = ranges.iter().map(slice).collect();
             Ok(slices.ok_or_else(Miss::default)?.concat().into())
         };
-        self.with_parts(block, read).await
+        let mut parts = Parts::default();
+        let miss = match self.with_parts(block, &mut parts, read).await {
+            Ok(data) => return Ok(data),
+            Err(miss) => miss,
+        };
+        // Most ranges of a damaged piece are sound. This tries the data piece first, and then the same range of the others.
+        for code in ErasureCode::ALL {
+            let places: Vec<_> = pieces_of(code, &parts.found).collect();
+            // After further wrong results, the caller would no longer wait for a silent peer.
+            let may_try = miss.silent.is_none() || rejected == 0 || places.len() == code.width();
+            let healthy = if rejected < 2 { places.len() } else { 0 };
+            if may_try
+                && let Some(data) =
+                    (Stripe { block, code, places, healthy }).read(self, ranges).await
+            {
+                return Ok(data);
+            }
+        }
+        Err(miss)
     }
 
     /// The verified content of a block, from whatever parts the peers have.
@@ -96,13 +114,14 @@ impl Shared {
                 .await
                 .map_err(|miss| Miss { silent: miss.silent.or(holder) })
         };
-        self.with_parts(block, read).await
+        self.with_parts(block, &mut Parts::default(), read).await
     }
 
     /// Asks all peers for their parts, and passes them to `read`. Waits for slow peers only if the others do not suffice.
     async fn with_parts<F>(
         &self,
         block: BlockRef,
+        parts: &mut Parts,
         read: impl Fn(Vec<Part>, Seal) -> F,
     ) -> Result<Bytes, Miss>
     where
@@ -113,12 +132,12 @@ impl Shared {
         };
         let mut answers: FuturesUnordered<_> =
             self.candidates(&block).into_iter().map(ask).collect();
-        let (mut parts, mut has_failed) = (Parts::default(), false);
+        let mut has_failed = false;
         loop {
             let patience = |parts: &Parts| {
                 if parts.is_readable() && !has_failed { GRACE } else { Duration::MAX }
             };
-            while let Ok(Some((peer, answer))) = timeout(patience(&parts), answers.next()).await {
+            while let Ok(Some((peer, answer))) = timeout(patience(parts), answers.next()).await {
                 match answer {
                     Ok(Response::Parts(found)) => {
                         found.into_iter().for_each(|part| parts.add(peer, part))

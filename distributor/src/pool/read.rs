@@ -128,9 +128,9 @@ impl BlockRead {
     fn search(&mut self, peer: PeerId) {
         self.has_searched = true;
         let (shared, block, ranges) = (Arc::clone(&self.shared), self.block, self.ranges.clone());
-        let verify = !self.avoid.is_empty();
+        let rejected = self.avoid.len();
         self.replies.push(Box::pin(async move {
-            match shared.read_from_parts(block, &ranges, verify).await {
+            match shared.read_from_parts(block, &ranges, rejected).await {
                 Ok(data) => (peer, Ok(data)),
                 Err(Miss { silent: Some(silent) }) => (silent, Err(PeerError::NoReply)),
                 Err(Miss { silent: None }) => (peer, Err(Refusal::Corrupt.into())),

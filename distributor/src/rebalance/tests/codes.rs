@@ -64,7 +64,12 @@ async fn corrupt_pieces_are_read_around_and_repaired_unless_they_are_too_many() 
     [0, 1, 4].into_iter().for_each(|at| _ = corrupt(at).insert(places[at].0));
     let (peer, is_right) = read(&cluster, Vec::new()).await.unwrap();
     assert!(!is_right);
-    assert!(matches!(read(&cluster, vec![peer]).await, Err(PoolError::Damaged { .. })));
+    let mut avoid = vec![peer];
+    while let Ok((peer, is_right)) = read(&cluster, avoid.clone()).await {
+        assert!(!is_right && !avoid.contains(&peer));
+        avoid.push(peer);
+    }
+    assert!(matches!(read(&cluster, avoid).await, Err(PoolError::Damaged { .. })));
     corrupt(1).clear();
     assert!(read(&cluster, vec![peer]).await.unwrap().1);
     let _daemons = start_daemons(&cluster);
