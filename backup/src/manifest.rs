@@ -109,6 +109,7 @@ impl Description {
             snapshot_bytes: _,
             cooling: _,
             original_spec: _,
+            findings: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
         Self { name, size, block_spec, key, limits, labels, is_compressed, classes }

@@ -73,6 +73,9 @@ pub use model::{
     final_name, heal, host_of, layouts, machines, majority, obstacle, spare_domains,
     temporary_name,
 };
+pub use model::{
+    Census, Findings, Gap, Loss, LostLog, LostPart, LostRange, Margin, StoreReport, VolumeState,
+};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant, unplant};
 pub use rpc::admin::{AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored};

@@ -8,11 +8,13 @@ mod compaction;
 mod domains;
 mod event;
 mod feed;
+mod findings;
 mod head;
 pub(crate) mod healing;
 mod importing;
 mod level;
 mod limits;
+mod loss;
 mod outcome;
 mod owner;
 mod placement;
@@ -40,10 +42,12 @@ pub use self::compaction::{Compaction, Forwarding, LastKnown, VolumeFormat};
 pub use self::domains::{Domains, machines, majority, spare_domains};
 pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
+pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};
 pub use self::head::{Head, LogPosition};
 pub use self::healing::{Healing, Maintenance, Obstacle, heal, obstacle};
 pub use self::importing::{final_name, temporary_name};
 pub use self::limits::Limits;
+pub use self::loss::{Loss, LostLog, LostPart, LostRange};
 pub use self::outcome::{Applied, Outcome, Response};
 pub use self::owner::SnapshotOwner;
 pub use self::placement::layouts;
@@ -240,6 +244,9 @@ pub struct Peer {
     /// Its store has once returned with an earlier state, and this was the first ring afterwards. The state machine sets it.
     #[n(7)]
     pub went_back: Option<RingVersion>,
+    /// `None` until it has had something to [report](crate::Command::ReportStore).
+    #[n(8)]
+    pub store: Option<StoreReport>,
 }
 
 /// Whether a peer serves its blocks, according to its own session.
@@ -304,7 +311,17 @@ impl Peer {
     /// A peer that registers.
     pub fn new(id: PeerId, address: String, zone: String, size_blocks: u64) -> Self {
         let presence = Presence::Unknown;
-        Self { id, address, zone, size_blocks, node: None, presence, site: None, went_back: None }
+        Self {
+            id,
+            address,
+            zone,
+            size_blocks,
+            node: None,
+            presence,
+            site: None,
+            went_back: None,
+            store: None,
+        }
     }
 
     /// The host in its address.

@@ -15,6 +15,7 @@ mod clones;
 mod compaction;
 mod credentials;
 mod feeds;
+mod findings;
 mod floor;
 mod format;
 mod generation;
@@ -370,6 +371,12 @@ impl State {
                 self.recover_forwardings(volume, found, is_complete)
             }
             Command::MarkSwept { volume, version } => self.mark_swept(volume, version),
+            Command::RecordFindings(all) => self.record_findings(all),
+            Command::AcknowledgeLoss(volume) => self.acknowledge_loss(volume),
+            Command::ReportStore(peer, report) => self.report_store(peer, report),
+            Command::ReportStall(volume, epoch, is_stalled) => {
+                self.report_stall(volume, epoch, is_stalled)
+            }
             Command::RecordSpace { volume, all, own } => self.record_space(volume, all, own),
             Command::RelockVolume { volume, session, epoch } => {
                 self.relock_volume(volume, session, epoch)

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use torus_blockstore::field::encode;
 use torus_blockstore::{BlockRef, BlockState, BlockStore};
+use torus_metadata::StoreReport;
 
 use super::Keeper;
 use crate::Refusal;
@@ -30,6 +32,14 @@ impl Keeper {
     /// The copies and pieces that could not be repaired.
     pub(crate) fn damaged_names(&self) -> Vec<BlockRef> {
         self.damaged.lock().keys().copied().collect()
+    }
+
+    /// What the metadata should know about the store.
+    pub fn report(&self) -> StoreReport {
+        let mut names = self.damaged_names();
+        names.retain(|name| self.store.state(*name).is_some());
+        let damage = (names.len() as u64) << 32 | u64::from(crc32fast::hash(&encode(&names)));
+        StoreReport { is_full: self.usage().is_full(), damage }
     }
 
     /// Schedules the verification of a block.

@@ -16,7 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -57,6 +57,8 @@ impl FeatureLevel {
     pub const MONITORING: Self = Self(6);
     /// From this level on, the metadata notices a store that has gone back in time.
     pub const STAMPS: Self = Self(10);
+    /// From this level on, the metadata keeps a census and the losses of each volume.
+    pub const STATES: Self = Self(10);
 
     /// Checks that a cluster of this level can use what came with `needed`.
     ///
@@ -176,6 +178,10 @@ impl Command {
             Self::SetClusterName(_)
             | Self::SetMaintenance { .. }
             | Self::ExpireMaintenance { .. } => FeatureLevel(10),
+            Self::RecordFindings(_)
+            | Self::AcknowledgeLoss(_)
+            | Self::ReportStore(..)
+            | Self::ReportStall(..) => FeatureLevel::STATES,
             Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
         }
     }

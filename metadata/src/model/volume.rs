@@ -8,8 +8,9 @@ use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Classes, Compaction, Cooling, Feed, Head, Limits, LogPosition, Revision, Ring, RingVersion,
-    SessionId, SnapshotId, SnapshotOwner, VolumeFormat, WriterId, WriterRequestId,
+    Census, Classes, Compaction, Cooling, Feed, Findings, Head, Limits, LogPosition, Loss,
+    Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner, VolumeFormat, WriterId,
+    WriterRequestId,
 };
 
 /// A block volume.
@@ -134,6 +135,9 @@ pub struct Volume {
     /// The block spec that it was created with, if its number of copies has been changed since.
     #[n(38)]
     pub original_spec: Option<BlockSpec>,
+    /// `None` until the first census.
+    #[n(39)]
+    pub findings: Option<Box<Findings>>,
 }
 
 /// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
@@ -233,7 +237,16 @@ impl Volume {
             classes: Classes::default(),
             cooling: Cooling::default(),
             original_spec: None,
+            findings: None,
         }
+    }
+
+    pub fn census(&self) -> Option<&Census> {
+        self.findings.as_ref().map(|findings| &findings.census)
+    }
+
+    pub fn loss(&self) -> Option<&Loss> {
+        self.findings.as_ref()?.loss.as_ref()
     }
 
     /// The program that has the lock, or else one that shares the volume.
@@ -504,6 +517,9 @@ pub struct Lock {
     #[n(3)]
     #[cbor(default)]
     pub is_wanted: bool,
+    /// Whether the requests of the holder get no answer. `None` until it has said so once.
+    #[n(4)]
+    pub is_stalled: Option<bool>,
 }
 
 /// Changes whenever blocks of a closed volume may have become unneeded.

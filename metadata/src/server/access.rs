@@ -284,6 +284,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CommitWindow { volume, .. }
         | Command::CommitHead { volume, .. }
         | Command::RejectRequest { volume, .. }
+        | Command::ReportStall(volume, ..)
         | Command::WantLock(volume)
         | Command::ShareVolume { volume, .. }
         | Command::TakeStep { volume, .. }
@@ -319,13 +320,16 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CloneVolume { .. }
         | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
         | Command::UndeleteVolume { .. }
+        | Command::RecordFindings(_)
+        | Command::AcknowledgeLoss(_)
         | Command::MarkComplete(_)
         | Command::ProtectSnapshot { is_protected: true, .. }
         | Command::RemovePeer(_)
         | Command::SetRing(_)
         | Command::SetVotersMax(_)
         | Command::SetVolumeDefaults(_)
-| Command::SetClusterName(_) | Command::SetMaintenance { .. }
+        | Command::SetClusterName(_)
+        | Command::SetMaintenance { .. }
         | Command::SetHealing(_) => Sender::Operator,
         Command::PurgeVolume(_)
         | Command::ProtectSnapshot { is_protected: false, .. }
@@ -349,7 +353,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::MarkUnswept(_)
         | Command::CountAbsence { .. }
         | Command::AgeTrash { .. }
-| Command::ExpireMaintenance { .. }
+        | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
         | Command::ExpireSessions(_)
         | Command::UseToken { .. }
@@ -360,6 +364,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::EndCompaction { .. }
         | Command::RecoverForwardings { .. }
         | Command::MarkSwept { .. }
+        | Command::ReportStore(..)
         | Command::RecordSpace { .. }
         | Command::Transact(_)
         | Command::RecordChange(_) => Sender::Daemon,

@@ -32,7 +32,8 @@ impl State {
             volume.continuous_since = Some(volume.epoch);
         }
         volume.writer = writer;
-        volume.lock = Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false });
+        volume.lock =
+            Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false, is_stalled: None });
         requests::fail_all(volume);
         Change::with(Outcome::Epoch(volume.epoch), vec![Event::VolumeChanged(volume.clone())])
     }
@@ -51,7 +52,8 @@ impl State {
             // The volume was never locked, so there is no lock to take again.
             None if epoch == Epoch(0) => Err(Refusal::NotLocked { epoch }),
             None => {
-                volume.lock = Some(Lock { session, epoch, owner, is_wanted: false });
+                volume.lock =
+                    Some(Lock { session, epoch, owner, is_wanted: false, is_stalled: None });
                 Change::done(vec![Event::VolumeChanged(volume.clone())])
             }
         }

@@ -50,6 +50,7 @@ impl State {
         }
         peer.presence = self.peers.get(&peer.id).map_or(Presence::Unknown, |it| it.presence);
         peer.site = self.peers.get(&peer.id).and_then(|known| known.site.clone());
+        peer.store = self.peers.get(&peer.id).and_then(|known| known.store);
         peer.went_back = self.peers.get(&peer.id).and_then(|known| known.went_back);
         if self.peers.get(&peer.id) == Some(&peer) {
             return Change::nothing();

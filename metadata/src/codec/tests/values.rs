@@ -1,5 +1,9 @@
 //! Strategies for random values of all types that are sent or stored.
 
+mod findings;
+
+use self::findings::{STORE, findings};
+
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
 
@@ -184,7 +188,8 @@ prop_compose! {
     ) -> Volume {
         let (size, inode_index, epoch) = numbers;
         let lock = lock.map(|((session, epoch), owner)| {
-            Lock { session: SessionId(session), epoch: Epoch(epoch), owner, is_wanted: epoch % 2 == 0 }
+            Lock { session: SessionId(session), epoch: Epoch(epoch), owner, is_wanted: epoch % 2 == 0,
+                is_stalled: Some(true) }
         });
         let (inode_index, epoch) = (INodeIndex(inode_index), Epoch(epoch));
         Volume {
@@ -206,6 +211,7 @@ prop_compose! {
             lineage: size,
             compaction: crate::model::Compaction { running: Some(INodeIndex(size)), ..Default::default() },
             unswept: [last_snapshot_id].into(),
+            findings: Some(Box::new(findings(size))),
             snapshot_bytes: Some(size),
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {
@@ -267,7 +273,7 @@ prop_compose! {
         site in proptest::option::of(sites()),
         went_back in proptest::option::of(any::<u64>().prop_map(RingVersion)),
     ) -> Peer {
-        Peer { id, address, zone, size_blocks, node: node.map(NodeId), presence, site, went_back }
+        Peer { id, address, zone, size_blocks, node: node.map(NodeId), presence, site, went_back, store: Some(STORE) }
     }
 }
 
@@ -424,6 +430,10 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::EndCompaction { volume, id, forwarding: Some(forwarding) },
             Command::RecoverForwardings { volume, found: vec![forwarding], is_complete: true },
             Command::MarkSwept { volume, version },
+            Command::RecordFindings(vec![(volume, findings(size))]),
+            Command::AcknowledgeLoss(volume),
+            Command::ReportStore(PeerId(uuid::Uuid::nil()), STORE),
+            Command::ReportStall(volume, Epoch(size), true),
             Command::RecordSpace { volume, all: size, own: vec![(snapshot, size)] },
             Command::AskSeveralWriters { volumes: vec![volume], task },
             Command::TakeStep { volume, epoch, request, group: vec![volume], step },

@@ -35,6 +35,9 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             }
             None => format!("create volume {} of {}", new.name, Size(new.size)),
         },
+        Command::AcknowledgeLoss(volume) => {
+            format!("acknowledge the loss in volume {}", name(volume))
+        }
         Command::SetTenancy { volume, tenancy } => {
             format!("give volume {} to {}", name(volume), tenancy.controller)
         }
@@ -175,6 +178,9 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::EndCompaction { .. }
         | Command::RecoverForwardings { .. }
         | Command::MarkSwept { .. }
+        | Command::RecordFindings(_)
+        | Command::ReportStore(..)
+        | Command::ReportStall(..)
         | Command::RecordSpace { .. }
         | Command::RecordChange(_) => return None,
     })

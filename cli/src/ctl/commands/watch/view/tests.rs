@@ -39,6 +39,7 @@ fn story() -> Vec<Result<WatchItem, Error>> {
         epoch: Epoch(3),
         owner: "host".to_owned(),
         is_wanted: false,
+        is_stalled: None,
     };
     let locked = Volume { lock: Some(lock), ..first.clone() };
     let position = LogPosition { inode: INodeIndex(6), block: BlockIndex(0), offset: 0 };

@@ -1,0 +1,35 @@
+//! The evidence about a volume, with every field set.
+
+use torus_blockstore::{PeerId, VolumeId};
+use uuid::Uuid;
+
+use crate::model::{
+    Census, Findings, Gap, Loss, LostLog, LostPart, LostRange, Margin, Revision, RingVersion,
+    SnapshotId, StoreReport, VolumeState,
+};
+
+pub(super) const STORE: StoreReport = StoreReport { is_full: true, damage: 7 };
+
+pub(super) fn findings(number: u64) -> Findings {
+    let [silent, awaited, strays, remains] =
+        [1, 2, 3, 4].map(|id| [PeerId(Uuid::from_u128(id))].into());
+    let backups = [(VolumeId::new(1).unwrap(), SnapshotId(number))].into();
+    let ranges = vec![LostRange { span: 1..number, bytes: 2, backups }];
+    let parts = vec![LostPart { snapshot: Some(SnapshotId(3)), ranges, is_map_lost: true }];
+    Findings {
+        census: Census {
+            revision: Revision(4),
+            ring: RingVersion(5),
+            silent,
+            awaited,
+            strays,
+            margin: Margin { hosts: 1, disks: 2 },
+            gap: Some(Gap::Pieces),
+            lost: number,
+            remains,
+            is_log_exposed: true,
+        },
+        loss: Some(Loss { blocks: 6, parts, log: Some(LostLog::Cut), is_acknowledged: true }),
+        since: Some((VolumeState::Damaged, number)),
+    }
+}

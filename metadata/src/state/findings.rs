@@ -1,0 +1,61 @@
+//! Keeps the evidence from which the states of volumes follow.
+
+use torus_blockstore::{Epoch, PeerId, VolumeId};
+
+use super::{Change, State};
+use crate::model::{Event, Findings, Refusal, StoreReport};
+
+impl State {
+    pub(super) fn record_findings(
+        &mut self,
+        all: Vec<(VolumeId, Findings)>,
+    ) -> Result<Change, Refusal> {
+        let mut events = Vec::new();
+        for (id, new) in all {
+            let Some(volume) = self.volumes.get_mut(&id).or(self.trash.get_mut(&id)) else {
+                continue;
+            };
+            // Two peers may look after a volume for a moment.
+            let oldest = volume.census().map(|census| census.revision).unwrap_or_default();
+            if (oldest..=self.revision).contains(&new.census.revision) {
+                volume.findings = Some(Box::new(new.after(volume.findings.as_deref())));
+                events.push(Event::VolumeChanged(volume.clone()));
+            }
+        }
+        if events.is_empty() { Change::nothing() } else { Change::done(events) }
+    }
+
+    pub(super) fn acknowledge_loss(&mut self, id: VolumeId) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(id)?;
+        let loss = volume.findings.as_mut().and_then(|findings| findings.loss.as_mut());
+        let Some(loss) = loss.filter(|loss| !loss.is_acknowledged) else {
+            return Change::nothing();
+        };
+        loss.is_acknowledged = true;
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
+    pub(super) fn report_store(
+        &mut self,
+        peer: PeerId,
+        report: StoreReport,
+    ) -> Result<Change, Refusal> {
+        let peer = self.peers.get_mut(&peer).ok_or(Refusal::NoSuchPeer)?;
+        peer.store = Some(report);
+        Change::done(vec![Event::PeerChanged(peer.clone())])
+    }
+
+    pub(super) fn report_stall(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        is_stalled: bool,
+    ) -> Result<Change, Refusal> {
+        let volume = self.volume_locked_by(id, epoch)?;
+        let former = volume.lock.as_mut().and_then(|lock| lock.is_stalled.replace(is_stalled));
+        if former == Some(is_stalled) {
+            return Change::nothing();
+        }
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+}
