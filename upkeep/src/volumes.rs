@@ -110,6 +110,8 @@ impl ChoreWorker {
                     && matches!(volume.feed, None | Some(Feed::Standby));
                 (is_closed && !volume.is_clean) || has_lost_forwardings(volume)
             }
+            // It would fail on the lost blocks, and would end the compaction by which they are repaired.
+            Chore::Compaction if needs_repair(volume) => false,
             Chore::Compaction => {
                 Compactor::applies_to(volume)
                     || (volume.compaction.running.is_some() && volume.trashed.is_none())
@@ -297,6 +299,11 @@ fn setback(error: Error) -> Setback {
         Error::NoSpace | Error::Refused(Refusal::Conflict) => Setback::Postponed(chain(&error)),
         error => error.into(),
     }
+}
+
+fn needs_repair(volume: &Volume) -> bool {
+    volume.loss().is_some_and(|loss| !loss.parts.is_empty())
+        || volume.census().is_some_and(|census| !census.remains.is_empty())
 }
 
 fn has_lost_forwardings(volume: &Volume) -> bool {

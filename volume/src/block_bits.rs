@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use torus_blockstore::field::{decode, encode};
 use torus_blockstore::{BlockIndex, BlockRef};
 
 /// Groups of 64 blocks by the first name of each. No group is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BlockBits(BTreeMap<BlockRef, u64>);
+pub struct BlockBits(BTreeMap<BlockRef, u64>);
 
 fn split(block: BlockRef) -> (BlockRef, u64) {
     (BlockRef { index: BlockIndex(block.index.0 & !63), ..block }, 1 << (block.index.0 & 63))
@@ -14,7 +15,7 @@ fn split(block: BlockRef) -> (BlockRef, u64) {
 
 impl BlockBits {
     /// Returns whether the block is new.
-    pub(crate) fn insert(&mut self, block: BlockRef) -> bool {
+    pub fn insert(&mut self, block: BlockRef) -> bool {
         let (first, bit) = split(block);
         let bits = self.0.entry(first).or_default();
         std::mem::replace(bits, *bits | bit) & bit == 0
@@ -33,25 +34,40 @@ impl BlockBits {
         true
     }
 
-    pub(crate) fn contains(&self, block: BlockRef) -> bool {
+    pub fn contains(&self, block: BlockRef) -> bool {
         let (first, bit) = split(block);
         self.0.get(&first).is_some_and(|bits| bits & bit != 0)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn len(&self) -> u64 {
+    pub fn len(&self) -> u64 {
         self.0.values().map(|bits| u64::from(bits.count_ones())).sum()
     }
 
     /// In order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = BlockRef> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = BlockRef> + '_ {
         self.groups().flat_map(|(first, bits)| {
             let set = (0..64).filter(move |bit| bits >> bit & 1 == 1);
             set.map(move |bit| BlockRef { index: BlockIndex(first.index.0 | bit), ..first })
         })
+    }
+
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(&self.groups().collect::<Vec<_>>())
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let mut set = Self::default();
+        set.add_groups(decode::<Vec<(BlockRef, u64)>>(bytes)?);
+        Some(set)
+    }
+
+    /// A hash that all versions compute alike. It is 0 only for the empty set.
+    pub fn digest(&self) -> u64 {
+        self.len() << 32 | u64::from(crc32fast::hash(&self.to_bytes()))
     }
 
     pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (BlockRef, u64)> + '_ {
@@ -66,10 +82,16 @@ impl BlockBits {
     }
 }
 
+impl Extend<BlockRef> for BlockBits {
+    fn extend<I: IntoIterator<Item = BlockRef>>(&mut self, blocks: I) {
+        self.add_groups(blocks.into_iter().map(split));
+    }
+}
+
 impl FromIterator<BlockRef> for BlockBits {
     fn from_iter<I: IntoIterator<Item = BlockRef>>(blocks: I) -> Self {
         let mut set = Self::default();
-        set.add_groups(blocks.into_iter().map(split));
+        set.extend(blocks);
         set
     }
 }

@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     pub(crate) cipher: Option<VolumeKey>,
     pub(crate) cache: PageCache,
     pub(crate) forwardings: Forwardings,
+    /// How often it asks again for a part of a map that no peer has.
+    pub(crate) map_misses: u32,
     /// Memory for a map, in bytes.
     pub(crate) map_bytes: usize,
     pub(crate) last_checkpoint: LastCheckpoint,
@@ -78,6 +80,7 @@ impl Cluster {
             window_blocks: options.window_blocks,
             cipher,
             cache: options.cache.clone(),
+            map_misses: MAX_MISSES,
             forwardings: Forwardings::of(volume, None),
             map_bytes: options.map_bytes,
             last_checkpoint: LastCheckpoint::default(),
@@ -174,7 +177,7 @@ impl Cluster {
                 }
             );
             misses += u32::from(!is_unavailable);
-            if misses > MAX_MISSES {
+            if misses > self.map_misses {
                 return result;
             }
             tracing::warn!(volume = %self.identity.volume, %error, "cannot read a part of the map yet; retrying");

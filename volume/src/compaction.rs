@@ -6,6 +6,7 @@
 
 mod choice;
 mod lost;
+mod repair;
 mod survey;
 
 use std::time::Duration;
@@ -18,8 +19,9 @@ use torus_metadata::{
 
 use self::choice::Limits;
 pub use self::lost::recover_forwardings;
-use self::survey::Finding;
+pub use self::repair::{Fetch, Repair};
 pub use self::survey::Surveys;
+use self::survey::{Finding, Owner};
 use crate::block_bits::BlockBits;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
@@ -95,7 +97,7 @@ impl Compactor {
             return Ok(None);
         }
         let mut cluster = Cluster::new(services, volume, Epoch(0), options, None);
-        let followed = cluster.follow().await?;
+        let _followed = cluster.follow().await?;
         let peers =
             services.pool.all_peers().await.map_err(|source| Error::Peers { source })?.len() as u64;
         let (block_size, space) = (services.pool.block_size(), services.pool.space(volume.id));
@@ -119,12 +121,28 @@ impl Compactor {
             Finding::TooLittleGarbage => return Ok(None),
             Finding::TooLittleSpace => return Err(Error::NoSpace),
         };
+        let targets_max = limits.room() / u64::from(block_size) * 5 / 4 + 2;
+        Ok(Some(Self {
+            targets_max,
+            ..Self::start(cluster, volume, owner, map, sources, options).await?
+        }))
+    }
+
+    async fn start(
+        mut cluster: Cluster,
+        volume: &Volume,
+        owner: Owner<'_>,
+        map: SharedMap,
+        sources: BlockBits,
+        options: &Options,
+    ) -> Result<Self, Error> {
         let Outcome::INode(id) =
             cluster.execute(Command::BeginCompaction(volume.id)).await?.outcome
         else {
             unreachable!("BeginCompaction answers with an INode index")
         };
-        let now = cluster.follow().await?.newest.borrow().1.clone();
+        let followed = cluster.follow().await?;
+        let now = followed.newest.borrow().1.clone();
         let reader =
             Cluster { forwardings: Forwardings::of(volume, owner.snapshot), ..cluster.clone() };
         let keeper = owner.moment.id;
@@ -144,14 +162,14 @@ impl Compactor {
             sources,
             page: 0,
             packer: Packer::new(cluster, &now, targets, first.index),
-            targets_max: limits.room() / u64::from(block_size) * 5 / 4 + 2,
+            targets_max: u64::MAX,
             wall_clock: options.wall_clock,
         };
         if now.compaction.forwardings.iter().any(|it| !volume.compaction.forwardings.contains(it)) {
             compactor.end(None).await?;
             return Err(Error::Refused(Refusal::Conflict));
         }
-        Ok(Some(compactor))
+        Ok(compactor)
     }
 
     /// Copies a few MiB, or commits the forwarding. Returns it at the end. After an error, the compaction was given up.
@@ -193,21 +211,28 @@ impl Compactor {
             }
             self.pass_on().await?;
         };
-        if let Some(Read { pages, has_compressed, next }) = read {
-            self.page = next;
-            self.packer.compresses |= has_compressed;
-            self.packer.pending.extend(pages);
-            self.packer.store_pending(false).await?;
-            if self.packer.compresses
-                && self.packer.map.table.totals().own_blocks > self.targets_max
-            {
-                return Err(Error::NoSpace);
-            }
-            if self.packer.is_map_full() && self.inode.0 + 2 < self.id.0 + Forwarding::INODES {
-                self.store_map().await?;
-            }
-            return Ok(None);
+        let Some(Read { pages, has_compressed, next }) = read else {
+            return self.finish().await.map(Some);
+        };
+        self.page = next;
+        self.packer.compresses |= has_compressed;
+        self.add(pages).await.map(|()| None)
+    }
+
+    async fn add(&mut self, pages: Vec<StoredPage>) -> Result<(), Error> {
+        self.packer.pending.extend(pages);
+        self.packer.store_pending(false).await?;
+        if self.packer.compresses && self.packer.map.table.totals().own_blocks > self.targets_max {
+            return Err(Error::NoSpace);
         }
+        if self.packer.is_map_full() && self.inode.0 + 2 < self.id.0 + Forwarding::INODES {
+            self.store_map().await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the rest, the map and the manifest.
+    async fn finish(&mut self) -> Result<Forwarding, Error> {
         self.packer.store_pending(true).await?;
         self.store_map().await?;
         let (volume, sources) = (self.reader.identity.volume, std::mem::take(&mut self.sources));
@@ -218,7 +243,7 @@ impl Compactor {
             .cluster
             .store_new(manifest_block(volume, self.id), manifest.encode().into())
             .await?;
-        Ok(Some(manifest.forwarding))
+        Ok(manifest.forwarding)
     }
 
     /// The next pages in sources.

@@ -78,6 +78,10 @@ impl Forwardings {
         new
     }
 
+    pub(crate) fn held(&self) -> &[Forwarding] {
+        &self.held
+    }
+
     pub(crate) fn adopted(&self) -> Option<INodeIndex> {
         self.adopted
     }

@@ -2,7 +2,9 @@
 
 mod batch;
 mod filling;
+mod remains;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +14,7 @@ use torus_blockstore::{ByteRange, PeerId, PoolError};
 use torus_metadata::VolumeFormat;
 
 use self::filling::{is_to_come, wait_for_page};
+pub(crate) use self::remains::Remains;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
@@ -281,16 +284,16 @@ impl StoredRun {
     }
 }
 
-/// Reads runs as they are stored, and passes each to `open`. A run that a compaction has split has several results.
+/// Reads runs as they are stored, and passes each to `open`. A run that is damaged, or that a compaction has split, has several results.
 pub(crate) async fn read_stored<T>(
     cluster: &Cluster,
     runs: &[StoredRun],
     is_encrypted: bool,
     open: impl Fn(StoredRun, &Header, Bytes) -> Option<T>,
 ) -> Result<Vec<T>, Error> {
-    let open = &open;
+    let (open, mut parts) = (&open, Cow::Borrowed(runs));
     loop {
-        let runs = cluster.resolve(runs).await?;
+        let runs = cluster.resolve(&parts).await?;
         let mut found = batch::read(cluster, &runs, is_encrypted, open).await.into_iter();
         let complete = runs.iter().map(|run| {
             let found = found.next().flatten();
@@ -301,8 +304,18 @@ pub(crate) async fn read_stored<T>(
                 }
             }
         });
-        if let Some(all) = try_join_all(complete.collect::<Vec<_>>()).await?.into_iter().collect() {
-            return Ok(all);
+        match try_join_all(complete.collect::<Vec<_>>()).await {
+            // Each copy may have other damaged pages.
+            Err(Error::Damaged { block })
+                if runs.iter().any(|it| it.block == block && it.count > 1) =>
+            {
+                parts = runs.iter().flat_map(|run| run.pages()).collect();
+            }
+            found => {
+                if let Some(all) = found?.into_iter().collect() {
+                    return Ok(all);
+                }
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use torus_metadata::{
     SessionId, SnapshotId,
 };
 
-use crate::{Error, Options};
+use crate::{Error, Options, stall};
 
 /// What a session protects.
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +101,12 @@ pub(crate) fn keep(
 ) -> impl Future<Output = Error> + Send + 'static {
     let mut task = JoinSet::new();
     task.spawn(renew(Arc::clone(meta), options.clone(), session, held, lease));
+    let mut reporter = JoinSet::new();
+    if let (Held::Lock { volume, epoch }, Some(meter)) = (held, options.meter.clone()) {
+        reporter.spawn(stall::report(Arc::clone(meta), meter, volume, epoch));
+    }
     async move {
+        let _reporter = reporter;
         match task.join_next().await {
             Some(Ok(lost)) => lost,
             _ => std::future::pending().await,

@@ -321,7 +321,11 @@ impl Writer {
 
     /// Periodic work.
     fn tick(&mut self) {
-        self.checkpoints.tick(self.map.table.has_dead());
+        // Only a checkpoint shows the peers what is lost, and what was overwritten since.
+        let has_loss = self.cluster.view.read().volume(self.cluster.identity.volume, |it| {
+            it.loss().is_some_and(|loss| !loss.is_acknowledged)
+        });
+        self.checkpoints.tick(self.map.table.has_dead() || has_loss == Some(true));
         self.check_window();
         self.reclaimer.tick();
         self.collector.tick();

@@ -1,7 +1,7 @@
 //! Finds the blocks that a checkpoint needs.
 
 use futures::future::OptionFuture;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
 
 use super::ObjectRef;
@@ -18,10 +18,28 @@ impl INodeStore {
         &self,
         inode: INodeRef,
         volume: VolumeId,
+        is_wanted: impl FnMut((INodeRef, u64)) -> bool,
+        mut found: impl FnMut(BlockRef),
+    ) -> Result<(), LoadError> {
+        let own = |block: BlockRef| {
+            if block.volume == volume {
+                found(block);
+            }
+        };
+        self.all_blocks(inode, is_wanted, own).await
+    }
+
+    /// The same with the blocks of the volume's ancestors.
+    pub(crate) async fn all_blocks(
+        &self,
+        inode: INodeRef,
         mut is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
         let root = self.root_of(inode).await?;
+        for (name, inode) in &root.inodes {
+            blocks_of_inode(*name, inode.length, self.pool.block_size()).for_each(&mut found);
+        }
         let mut parts: Vec<_> = root
             .parts
             .iter()
@@ -37,13 +55,15 @@ impl INodeStore {
                 .ok_or(LoadError::Format { inode })
         };
         let mut parts = stream::iter(parts).map(read).buffered(READS);
-        while let Some(blocks) = parts.try_next().await? {
-            blocks.filter(|it| it.volume == volume).for_each(&mut found);
+        let mut result = Ok(());
+        while let Some(part) = parts.next().await {
+            match part {
+                // The blocks of the other parts can still be read.
+                Err(error) if error.is_loss() => result = Err(error),
+                part => part?.for_each(&mut found),
+            }
         }
-        for (name, inode) in root.inodes.iter().filter(|(name, _)| name.volume == volume) {
-            blocks_of_inode(*name, inode.length, self.pool.block_size()).for_each(&mut found);
-        }
-        Ok(())
+        result
     }
 }
 

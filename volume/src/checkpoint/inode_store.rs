@@ -33,6 +33,16 @@ pub(crate) struct INodeStore {
     pub(crate) pool: Arc<dyn BlockPool>,
 }
 
+impl LoadError {
+    /// Whether all peers have answered, and none has an intact copy.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(
+            self,
+            Self::Read { source: PoolError::NoSuchBlock { .. } | PoolError::Damaged { .. }, .. }
+        )
+    }
+}
+
 impl INodeStore {
     /// The root of a head's checkpoint.
     pub(crate) async fn root(&self, head: &Head) -> Result<Root, LoadError> {

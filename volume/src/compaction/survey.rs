@@ -96,7 +96,7 @@ impl Surveys {
 }
 
 impl Owner<'_> {
-    fn owns(&self, block: BlockRef) -> bool {
+    pub(super) fn owns(&self, block: BlockRef) -> bool {
         self.moment.follows(block) && self.former.is_none_or(|it| !it.follows(block))
     }
 

@@ -1,6 +1,6 @@
 //! What the next recovery of a volume needs, for those who want to stop or remove peers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockRef, PeerId, PoolError};
 use torus_metadata::{Queries, Volume};
@@ -15,8 +15,8 @@ pub struct LogNeeds {
     pub blocks: BTreeSet<BlockRef>,
     /// The peers of the blocks that may still be written. One of each set must answer.
     pub peers: BTreeSet<Vec<PeerId>>,
-    /// Those blocks. Some of them may be complete, and others do not exist.
-    pub open: BTreeSet<BlockRef>,
+    /// Those blocks, each with its peers. Some of them may be complete, and others do not exist.
+    pub open: BTreeMap<BlockRef, Vec<PeerId>>,
 }
 
 /// What a recovery of `volume` would need now, whether it is open, closed or in the trash.
@@ -44,8 +44,9 @@ pub async fn log_needs(services: &Services, volume: &Volume) -> Result<LogNeeds,
         if log_block.failed_over {
             needs.blocks.insert(block);
         } else {
-            needs.open.insert(block);
-            needs.peers.insert(services.pool.peers_of(block, placement).await?);
+            let peers = services.pool.peers_of(block, placement).await?;
+            needs.peers.insert(peers.clone());
+            needs.open.insert(block, peers);
         }
     }
     Ok(needs)

@@ -69,13 +69,8 @@ impl Builder {
     }
 
     /// Maps pages to blocks of their own, in this order. [`StoredReader::fill`](super::StoredReader::fill) stores these later.
-    pub async fn reserve(&mut self, mut pages: &[u64]) -> Result<(), Error> {
-        while !pages.is_empty() {
-            let layout = self.packer.layout(pages);
-            pages = &pages[layout.pages().count()..];
-            self.packer.add(&layout);
-        }
-        self.packer.load().await
+    pub async fn reserve(&mut self, pages: &[u64]) -> Result<(), Error> {
+        self.packer.reserve(pages).await
     }
 
     /// Writes pages. Between two commits, no page may be both written and zeroed.

@@ -40,12 +40,22 @@ impl Packer {
         Self { cluster, map, next, is_encrypted, pending: Vec::new(), compresses, partial: None }
     }
 
-    pub(super) fn layout(&self, pages: &[u64]) -> BlockLayout {
+    /// Maps pages to blocks of their own, in this order, without storing these.
+    pub(crate) async fn reserve(&mut self, mut pages: &[u64]) -> Result<(), Error> {
+        while !pages.is_empty() {
+            let layout = self.layout(pages);
+            pages = &pages[layout.pages().count()..];
+            self.add(&layout);
+        }
+        self.load().await
+    }
+
+    fn layout(&self, pages: &[u64]) -> BlockLayout {
         BlockLayout::fill(pages, self.cluster.identity.block_size, self.is_encrypted)
     }
 
     /// Adds a block to the map.
-    pub(super) fn add(&mut self, layout: &BlockLayout) -> BlockRef {
+    fn add(&mut self, layout: &BlockLayout) -> BlockRef {
         let block = self.next_block();
         self.add_block(block, layout.length(), layout.records());
         block

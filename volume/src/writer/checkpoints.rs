@@ -220,9 +220,9 @@ impl Checkpoints {
         !self.is_running() && (is_wanted || behind >= interval || now.dead >= now.dead_limit)
     }
 
-    pub(super) fn tick(&mut self, has_dead_blocks: bool) {
+    pub(super) fn tick(&mut self, is_urgent: bool) {
         self.ticks += 1;
-        self.is_due |= self.ticks >= MAX_TICKS || (has_dead_blocks && self.ticks >= DEAD_TICKS);
+        self.is_due |= self.ticks >= MAX_TICKS || (is_urgent && self.ticks >= DEAD_TICKS);
     }
 
     /// A checkpoint of everything that was `written` is begun.

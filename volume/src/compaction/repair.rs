@@ -1,0 +1,199 @@
+//! Brings back the pages of lost blocks from backups. It is a compaction whose sources are those blocks. So it mends the
+//! head, the snapshots and the clones at once, while they are in use, and without their key.
+//!
+//! A backup has the data of a page if its snapshot has that page in the same place. A page that nothing has is forwarded
+//! to a target that is never stored, so it stays lost, and no map names a source after the adoption.
+
+use std::collections::BTreeSet;
+
+use futures::future::LocalBoxFuture;
+use torus_blockstore::Epoch;
+use torus_metadata::{Refusal, Snapshot, Volume};
+
+use super::Compactor;
+use super::survey::{Owner, owners};
+use crate::block_bits::BlockBits;
+use crate::cluster::Cluster;
+use crate::extent::StoredRun;
+use crate::forwarding::Manifest;
+use crate::places::Places;
+use crate::read::Remains;
+use crate::retry::{MAX_MISSES, RETRY_DELAY};
+use crate::{Error, Options, Services, StoredPage};
+
+/// Reads these pages, all of them, from the backup with this number.
+pub type Fetch<'a, E> =
+    dyn Fn(usize, Vec<u64>) -> LocalBoxFuture<'a, Result<Vec<StoredPage>, E>> + 'a;
+
+/// The repair of the blocks of one volume.
+pub struct Repair<'a> {
+    services: &'a Services,
+    options: &'a Options,
+    volume: &'a Volume,
+    /// `None` if the map of its snapshot is lost.
+    backups: Vec<Option<Places>>,
+    remains: Remains,
+    /// The pages that nothing had at the first attempt. Only these may be given up, at the second one.
+    missed: BTreeSet<u64>,
+}
+
+/// Where the pages of some runs can be had.
+#[derive(Default)]
+struct Salvage {
+    sound: Vec<StoredPage>,
+    /// With the number of the backup.
+    in_backups: Vec<(usize, u64)>,
+    lost: Vec<u64>,
+}
+
+impl<'a> Repair<'a> {
+    /// `backups` has the snapshot of each backup, with its volume. The view must have those volumes.
+    pub async fn new(
+        services: &'a Services,
+        volume: &'a Volume,
+        backups: &[(&Volume, &Snapshot)],
+        options: &'a Options,
+    ) -> Self {
+        let mut places = Vec::new();
+        for (volume, it) in backups {
+            places.push(Places::open(services, volume, Some(it), &it.head, options).await.ok());
+        }
+        Self {
+            services,
+            options,
+            volume,
+            backups: places,
+            remains: Remains::default(),
+            missed: BTreeSet::new(),
+        }
+    }
+
+    /// Commits a forwarding for some of the `lost` blocks, and takes them from the set. Returns `false` if nothing more can be
+    /// repaired.
+    pub async fn step<E: From<Error>>(
+        mut self,
+        lost: &mut BlockBits,
+        fetch: &Fetch<'_, E>,
+    ) -> Result<bool, E> {
+        let Self { services, volume, options, .. } = self;
+        for owner in owners(volume).into_iter().filter(|_| Compactor::applies_to(volume)) {
+            let owned: BlockBits =
+                lost.iter().filter(|it| it.volume == volume.id && owner.owns(*it)).collect();
+            let Some((places, sources)) = self.choose(owner, &owned).await? else {
+                owned.iter().for_each(|block| _ = lost.remove(block));
+                continue;
+            };
+            let cluster = Cluster::new(services, volume, Epoch(0), options, None);
+            let mut compactor = Compactor::start(
+                cluster,
+                volume,
+                owner,
+                places.map.clone(),
+                sources.clone(),
+                options,
+            )
+            .await?;
+            let copied = async {
+                self.copy(&mut compactor, &places, fetch).await?;
+                Ok::<_, E>(compactor.finish().await?)
+            };
+            let forwarding = copied.await;
+            compactor.end(forwarding.as_ref().ok().copied()).await?;
+            forwarding?;
+            sources.iter().for_each(|block| _ = lost.remove(block));
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// The blocks of which some page is sound or in a backup. The peers cannot make further copies of a damaged block.
+    async fn choose(
+        &mut self,
+        owner: Owner<'_>,
+        owned: &BlockBits,
+    ) -> Result<Option<(Places, BlockBits)>, Error> {
+        if owned.is_empty() {
+            return Ok(None);
+        }
+        let opened =
+            Places::open(self.services, self.volume, owner.snapshot, owner.head, self.options);
+        // Without the whole map, it is not known which pages the blocks had.
+        let Ok(places) = opened.await else { return Ok(None) };
+        self.missed.clear();
+        let mut all = BlockBits::default();
+        let mut page = 0;
+        loop {
+            let Ok(runs) = places.next_in(owned, &mut page).await else { return Ok(None) };
+            let Some(runs) = runs else { break };
+            for run in runs {
+                let lost = self.salvage(&places, &[run]).await?.lost;
+                all.extend((lost.len() < run.count as usize).then_some(run.block));
+                self.missed.extend(lost);
+            }
+        }
+        let mut sources = BlockBits::default();
+        sources
+            .add_groups(all.groups().take(Manifest::groups_max(self.services.pool.block_size())));
+        Ok((!sources.is_empty()).then_some((places, sources)))
+    }
+
+    async fn salvage(&mut self, places: &Places, runs: &[StoredRun]) -> Result<Salvage, Error> {
+        let mut salvage = Salvage::default();
+        for &run in runs {
+            let sound = self.remains.read(&places.cluster, run, self.volume.key.is_some()).await?;
+            let pages = run.pages().map(|it| it.page);
+            let mut left: Vec<_> =
+                pages.filter(|page| sound.iter().all(|it| it.number != *page)).collect();
+            for (number, backup) in self.backups.iter().enumerate() {
+                let Some(backup) = backup else { continue };
+                let shared = match backup.shared(run).await {
+                    Err(error) if error.is_loss() => continue,
+                    shared => shared?,
+                };
+                salvage.in_backups.extend(
+                    left.extract_if(.., |it| shared.contains(it)).map(|page| (number, page)),
+                );
+            }
+            salvage.sound.extend(sound);
+            salvage.lost.extend(left);
+        }
+        Ok(salvage)
+    }
+
+    async fn copy<E: From<Error>>(
+        &mut self,
+        compactor: &mut Compactor,
+        places: &Places,
+        fetch: &Fetch<'_, E>,
+    ) -> Result<(), E> {
+        if !self.missed.is_empty() {
+            // As long as a read would look for them.
+            tokio::time::sleep(RETRY_DELAY * MAX_MISSES).await;
+        }
+        self.remains = Remains::default();
+        let (mut page, mut all_lost) = (0, Vec::new());
+        while let Some(runs) =
+            places.next_in(&compactor.sources, &mut page).await.map_err(Error::from)?
+        {
+            let Salvage { mut sound, mut in_backups, lost } = self.salvage(places, &runs).await?;
+            in_backups.sort_unstable();
+            for pages in in_backups.chunk_by(|one, other| one.0 == other.0) {
+                sound.extend(
+                    fetch(pages[0].0, pages.iter().map(|(_, page)| *page).collect()).await?,
+                );
+            }
+            sound.sort_unstable_by_key(|page| page.number);
+            compactor.add(sound).await?;
+            all_lost.extend(lost);
+        }
+        // The blocks of a deleted owner are swept, and that looks like a loss.
+        let now = compactor.reader.follow().await?.newest.borrow().1.clone();
+        let is_deleted =
+            compactor.snapshot.is_some_and(|id| now.snapshots.iter().all(|it| it.id != id));
+        if is_deleted || all_lost.iter().any(|page| !self.missed.contains(page)) {
+            return Err(Error::Refused(Refusal::Conflict).into());
+        }
+        compactor.packer.store_pending(true).await?;
+        Ok(compactor.packer.reserve(&all_lost).await?)
+    }
+}

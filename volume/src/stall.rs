@@ -1,0 +1,46 @@
+//! Tells the metadata when the requests of a writer get no answer. The peers cannot see that: the cause may be on the
+//! client's side.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use torus_blockstore::{Epoch, VolumeId};
+use torus_metadata::{Command, FeatureLevel, MetadataService, Meter, Queries};
+
+/// Longer than any failover.
+const PATIENCE: Duration = Duration::from_secs(30);
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Never ends.
+pub(crate) async fn report(
+    meta: Arc<dyn MetadataService>,
+    meter: Arc<Meter>,
+    volume: VolumeId,
+    epoch: Epoch,
+) {
+    let (mut progress, mut since, mut is_reported) = (None, Instant::now(), false);
+    loop {
+        sleep(INTERVAL).await;
+        let now = waiting(&meter);
+        if now.is_none() || now != progress {
+            (progress, since) = (now, Instant::now());
+        }
+        let is_stalled = since.elapsed() >= PATIENCE;
+        // A stall is reported again and again, as a lock that is taken anew does not have it.
+        if (is_stalled || is_reported)
+            && meta.level().await.is_ok_and(|it| it >= FeatureLevel::STATES)
+        {
+            let sent =
+                meta.execute_until_answered(Command::ReportStall(volume, epoch, is_stalled)).await;
+            is_reported = is_stalled || sent.is_err();
+        }
+    }
+}
+
+/// While requests wait: what changes when one is answered, or is held back by a limit.
+fn waiting(meter: &Meter) -> Option<(u64, u64)> {
+    let reading = meter.lock();
+    (reading.queue > 0)
+        .then(|| (reading.counters.all().latency.count(), reading.counters.throttled_micros))
+}
