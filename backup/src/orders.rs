@@ -5,6 +5,7 @@ mod cancel;
 mod describe;
 mod fills;
 mod imports;
+mod repair;
 mod schedules;
 mod stores;
 mod verify;
@@ -224,6 +225,14 @@ pub enum Order {
         #[n(1)]
         name: Option<String>,
     },
+    /// Fetches what the last backups have of the `lost` blocks, which are [`BlockBits`](torus_volume::BlockBits). Needs level 10.
+    #[n(24)]
+    Repair {
+        #[n(0)]
+        volume: VolumeId,
+        #[cbor(n(1), with = "minicbor::bytes")]
+        lost: Vec<u8>,
+    },
 }
 
 /// The schedules of a storage class. An empty one exempts the volume from the defaults.
@@ -254,7 +263,7 @@ pub struct Answer {
     /// What is damaged or left undone, in sentences.
     #[n(3)]
     pub warnings: Vec<String>,
-    /// What was verified, or the size of an image.
+    /// What was verified or fetched, or the size of an image.
     #[n(4)]
     pub bytes: u64,
     #[n(5)]
@@ -283,6 +292,7 @@ impl Order {
                 | Self::Cancel { force: false, .. }
                 | Self::List(_)
                 | Self::PlanRestore { .. }
+                | Self::Repair { .. }
                 | Self::Verify(_)
                 | Self::Promote { force: false, .. }
                 | Self::Demote { discard: false, .. }
@@ -385,6 +395,7 @@ impl Agent {
                 answer.warnings = self.cancel(*volume, *force).await?
             }
             Order::List(choice) => answer = self.list(choice).await?.answer,
+            Order::Repair { volume, lost } => answer = self.repair(*volume, lost).await?,
             Order::Verify(choice) => answer = self.verify(choice).await?,
             Order::Delete(choice) => answer = self.delete(choice).await?,
             Order::Prune { choice, keep, is_trial } => {

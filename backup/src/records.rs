@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
-use torus_metadata::Snapshot;
+use torus_metadata::{Snapshot, Volume};
 
 use crate::ids::random_name;
 use crate::schedule::{CopyTime, stamp};
@@ -301,6 +301,13 @@ impl Series {
     /// Whether its backups were last verified more than this long ago, or by a clock that was ahead by as much.
     pub fn is_unchecked_for(&self, ms: u64, now_ms: u64) -> bool {
         self.last.is_some() && self.checked_ms.abs_diff(now_ms) >= ms
+    }
+
+    /// The snapshot that its last backup was made from, if the volume still has that.
+    pub fn snapshot_in<'a>(&self, volume: &'a Volume) -> Option<&'a Snapshot> {
+        let Point { name, at_ms } = &self.last.as_ref().filter(|_| volume.id == self.volume)?.point;
+        let name = Self::prefix(&self.store) + name;
+        volume.snapshots.iter().find(|it| it.name == name && it.created_ms == *at_ms)
     }
 
     pub fn key(store: &str, volume: VolumeId) -> String {

@@ -34,6 +34,9 @@ impl Agent {
             Order::AddStore { name, settings, .. } => {
                 format!("add backup store {name} at {}", settings.url)
             }
+            Order::Repair { volume, .. } => {
+                format!("repair volume {}", self.names(&[*volume]).await)
+            }
             Order::ChangeStore { name, .. } => format!("change backup store {name}"),
             Order::SetStore { name, settings, .. } => {
                 format!("change backup store {name} at {}", settings.url)

@@ -108,7 +108,10 @@ impl Agent {
     /// The newest backup, and one that is running, may have the damaged object too. So the next one is a full one.
     async fn distrust(&self, series: &Row<Series>, number: u64, what: &str) -> Result<()> {
         let volume = self.names(&[series.value.volume]).await;
-        let problem = format!("{what}; 'torusctl backup create {volume}' sends everything again");
+        let store = &series.value.store;
+        let problem = format!(
+            "{what}; 'torusctl backup create {volume} --store {store}' sends everything again"
+        );
         let is_trusted = |now: &Row<Series>| {
             now.value.folder == series.value.folder && number >= now.value.trusted_from
         };
