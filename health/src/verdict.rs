@@ -1,0 +1,194 @@
+//! Decides the states of volumes. Pure.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use torus_blockstore::{DiskClass, PeerId, Spread};
+use torus_metadata::{Census, Feed, Gap, Margin, Presence, Volume, VolumeState};
+
+use crate::exposure::is_exposed;
+use crate::situation::{Capacities, Capacity, Shortage, Situation};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// The worst first. A healthy volume has none.
+    pub causes: Vec<Cause>,
+    /// When the state began. `None` until a peer has confirmed it.
+    pub since_ms: Option<u64>,
+    /// The peers whose return would help.
+    pub awaited: BTreeSet<PeerId>,
+    /// What its data survives. `None` without a census.
+    pub margin: Option<Margin>,
+    /// How many more hosts may fail, whichever they are, while it can be opened and written.
+    pub spare_hosts: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// See [`Volume::loss`].
+    Loss,
+    /// The metadata has no majority.
+    NoMajority,
+    /// Too few peers or hosts are up for its writes.
+    TooFewUp {
+        class: Option<DiskClass>,
+        found: Spread,
+        needed: Spread,
+    },
+    Gap(Gap),
+    /// More peers have failed since the census than its least safe block can spare.
+    PastMargin,
+    /// Its client gets no answers, and nothing else explains that.
+    Stalled,
+    /// Its restore or import fails, and reads of the missing data wait for that.
+    FillFails,
+    NoSpace,
+    /// Some blocks have only damaged copies, although their needed pages can all be read.
+    Unsound,
+    Shortage(Shortage),
+    /// The end of its log has fewer copies than the peers could store.
+    Exposed,
+    /// Its restore or import has not made the map yet.
+    Preparing,
+    /// It has had no census since the peers last changed.
+    Uncounted,
+    /// No majority has confirmed the metadata.
+    Stale,
+}
+
+/// The verdict on each of these volumes.
+pub fn judge<'a>(
+    situation: &Situation,
+    volumes: impl IntoIterator<Item = &'a Volume>,
+) -> Vec<Verdict> {
+    let mut capacities = Capacities::default();
+    let of_volume = |volume: &Volume| {
+        let (mut verdict, capacity) = (Verdict::default(), capacities.of(situation, volume));
+        verdict.add(volume.loss().is_some_and(|loss| !loss.is_acknowledged), Cause::Loss);
+        verdict.add(situation.spare_votes.is_none(), Cause::NoMajority);
+        verdict.add(situation.is_stale, Cause::Stale);
+        verdict.add(situation.failing_fills.contains(&volume.id), Cause::FillFails);
+        verdict.add_writes(volume, capacity);
+        verdict.add_data(situation, volume, capacity);
+        verdict.add(!capacity.missed.is_empty(), Cause::Gap(Gap::Copies));
+        verdict.add(is_exposed(situation, volume), Cause::Exposed);
+        let is_stalled = volume.lock.as_ref().is_some_and(|lock| lock.is_stalled == Some(true));
+        verdict.add(is_stalled && !verdict.state().is_critical(), Cause::Stalled);
+        verdict.causes.sort_by_key(|cause| Reverse(cause.state()));
+        if !verdict.causes.iter().any(Cause::stops_work) {
+            verdict.spare_hosts = capacity.spare_hosts.min(situation.spare_votes.unwrap_or(0));
+        }
+        if situation.is_stale {
+            verdict.causes.retain(|cause| cause.state() != VolumeState::Degraded);
+            verdict.margin = None;
+        }
+        if verdict.causes.contains(&Cause::Exposed) {
+            verdict.margin = Some(Margin::default());
+        }
+        let since = volume.findings.as_ref().and_then(|findings| findings.since);
+        verdict.since_ms = since.filter(|(state, _)| *state == verdict.state()).map(|(_, ms)| ms);
+        verdict
+    };
+    volumes.into_iter().map(of_volume).collect()
+}
+
+impl Verdict {
+    pub fn state(&self) -> VolumeState {
+        self.causes.iter().map(Cause::state).max().unwrap_or(VolumeState::Healthy)
+    }
+
+    /// How many more hosts may fail while it can be opened, read and written. `None` if that is not known.
+    pub fn may_fail(&self) -> Option<usize> {
+        self.margin.map(|margin| margin.hosts.min(self.spare_hosts))
+    }
+
+    fn add(&mut self, holds: bool, cause: Cause) {
+        if holds && !self.causes.contains(&cause) {
+            self.causes.push(cause);
+        }
+    }
+
+    fn add_writes(&mut self, volume: &Volume, capacity: &Capacity) {
+        let Capacity { found, needed, .. } = *capacity;
+        let are_too_few = found.hosts < needed.hosts || found.copies < needed.copies;
+        self.add(
+            are_too_few,
+            Cause::TooFewUp { class: volume.classes.class.clone(), found, needed },
+        );
+        self.add(capacity.is_full && !are_too_few, Cause::NoSpace);
+        self.causes.extend(capacity.shortages.iter().cloned().map(Cause::Shortage));
+        self.awaited.extend(&capacity.missed);
+    }
+
+    fn add_data(&mut self, situation: &Situation, volume: &Volume, capacity: &Capacity) {
+        self.add(volume.feed == Some(Feed::Preparing), Cause::Preparing);
+        let has_data = volume.head.is_some();
+        let Some(census) = volume.census() else { return self.add(has_data, Cause::Uncounted) };
+        let is_down =
+            |peer: &PeerId| !situation.up.contains(peer) && situation.peer(*peer).is_some();
+        // Any of these may have lost what the census has counted.
+        let holders = capacity.members.union(&census.strays).copied();
+        let holders = holders.filter(|peer| has_data && !census.silent.contains(peer));
+        let unsure: Vec<_> =
+            holders.filter(|peer| !is_unchanged(situation, census, *peer)).collect();
+        let failed: Vec<_> = unsure.iter().copied().filter(is_down).collect();
+        let is_current = census.ring == situation.ring.version
+            && unsure == failed
+            && census.silent.iter().all(is_down);
+        self.add(has_data && !is_current, Cause::Uncounted);
+
+        let awaited: Vec<_> = census.awaited.iter().copied().filter(is_down).collect();
+        self.causes
+            .extend(census.gap.filter(|_| is_current || !awaited.is_empty()).map(Cause::Gap));
+        let is_known_out = self.causes.iter().any(|it| it.state() == VolumeState::Unavailable);
+        self.add(
+            !is_known_out && situation.machines.without(census.margin, &failed).is_none(),
+            Cause::PastMargin,
+        );
+        self.add(!census.remains.is_empty() && volume.loss().is_none(), Cause::Unsound);
+        self.add(census.is_log_exposed && !volume.windows.is_empty(), Cause::Exposed);
+        self.add(!failed.is_empty(), Cause::Gap(Gap::Copies));
+        self.awaited.extend(awaited.into_iter().chain(failed));
+        // Another ring may have taken copies away.
+        let margin = situation
+            .machines
+            .without(census.margin, &unsure)
+            .filter(|_| census.remains.is_empty())
+            .unwrap_or_default();
+        self.margin = (census.ring == situation.ring.version).then_some(margin);
+    }
+}
+
+/// Whether a peer has been up since before the census. The ID of a session is the revision of its start.
+fn is_unchanged(situation: &Situation, census: &Census, peer: PeerId) -> bool {
+    let presence = situation.peer(peer).map(|peer| peer.presence);
+    situation.is_reliable(peer)
+        && !matches!(presence, Some(Presence::Present(it)) if it.0 > census.revision.0)
+}
+
+impl Cause {
+    pub fn state(&self) -> VolumeState {
+        match self {
+            Self::Loss => VolumeState::Damaged,
+            Self::NoMajority
+            | Self::TooFewUp { .. }
+            | Self::PastMargin
+            | Self::Stalled
+            | Self::FillFails => VolumeState::Unavailable,
+            Self::Gap(gap) if gap.is_outage() => VolumeState::Unavailable,
+            Self::NoSpace => VolumeState::Full,
+            Self::Gap(_) | Self::Unsound | Self::Shortage(_) | Self::Exposed => {
+                VolumeState::Degraded
+            }
+            Self::Preparing | Self::Uncounted | Self::Stale => VolumeState::Unknown,
+        }
+    }
+
+    /// Whether it makes requests wait or fail that have nothing to do with lost data.
+    pub fn stops_work(&self) -> bool {
+        matches!(self.state(), VolumeState::Full | VolumeState::Unavailable)
+    }
+}
+
+#[cfg(test)]
+mod tests;
