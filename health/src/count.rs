@@ -1,0 +1,123 @@
+//! Sums up what was found about the blocks and the log of a volume. Pure.
+
+use torus_blockstore::PeerId;
+use torus_metadata::{Candidates, Census, Findings, Gap, Margin, Volume};
+use torus_volume::BlockBits;
+
+use crate::roll::Roll;
+use crate::tally::Tally;
+use crate::verdict::{Verdict, judge};
+
+/// A census, with the blocks behind it.
+#[derive(Debug, Default)]
+pub struct Count {
+    pub census: Census,
+    /// The blocks that no peer has intact.
+    pub lost: BlockBits,
+    /// Those that only peers may have which are down, or leave.
+    pub waiting: BlockBits,
+    /// Whether the writes since the last checkpoint are not all there.
+    pub(crate) is_log_broken: bool,
+    /// Whether some blocks are not in their places, so that the result may soon be another.
+    pub(crate) is_moving: bool,
+    /// How many blocks the volume needs.
+    pub(crate) blocks: u64,
+}
+
+impl Count {
+    /// Only the flaws of the blocks count that are still `needed`.
+    pub(crate) fn new(roll: &Roll, volume: &Volume, tally: Tally, needed: &BlockBits) -> Self {
+        let planned = planned(roll, volume);
+        let census = Census {
+            revision: roll.revision,
+            ring: roll.placer.version(),
+            silent: roll.silent(),
+            strays: &tally.holders - &roll.situation.members_for(volume),
+            margin: planned.weakest(tally.margin.unwrap_or(planned)),
+            ..Census::default()
+        };
+        let mut count =
+            Self { census, is_moving: tally.is_moving, blocks: needed.len(), ..Self::default() };
+        let mut flawed = tally.flawed;
+        for blocks in flawed.values_mut() {
+            *blocks = blocks.iter().filter(|block| needed.contains(*block)).collect();
+        }
+        flawed.retain(|_, blocks| !blocks.is_empty());
+        let nowhere = flawed.iter().filter(|(standing, _)| standing.is_nowhere);
+        let nowhere: BlockBits = nowhere.flat_map(|(_, blocks)| blocks.iter()).collect();
+        let known = volume.census().cloned().unwrap_or_default();
+        // After a restore of the metadata, a forwarding that is still to be found may have replaced them.
+        let is_sure = roll.is_complete() && volume.compaction.lost_after.is_none();
+        let (lost, remains) =
+            if is_sure { (nowhere.digest(), tally.remains) } else { (known.lost, known.remains) };
+        let is_known = nowhere.digest() == lost;
+        let has_remains = volume.trashed.is_some() || remains.is_disjoint(&count.census.silent);
+        // Most pages of a damaged copy are sound, so the volume waits for the last one.
+        let is_lost =
+            |gap| is_known && (has_remains || gap == Gap::IntactCopy && volume.loss().is_some());
+        if !nowhere.is_empty() {
+            (count.census.lost, count.census.remains) = (lost, remains);
+        }
+        for (standing, blocks) in flawed {
+            if standing.is_nowhere && is_lost(standing.gap) {
+                count.lost.extend(blocks.iter());
+                continue;
+            }
+            count.waiting.extend(blocks.iter().filter(|_| standing.margin.is_none()));
+            count.add_gap(standing.gap, standing.margin, standing.awaited);
+        }
+        count
+    }
+
+    /// The verdict on the volume by this census, in the situation of its roll.
+    pub fn verdict(&self, roll: &Roll, volume: &Volume) -> Verdict {
+        let findings =
+            Findings { census: self.census.clone(), loss: volume.loss().cloned(), since: None };
+        judge(&roll.situation, [&Volume { findings: Some(Box::new(findings)), ..volume.clone() }])
+            .remove(0)
+    }
+
+    /// Adds the peers of a block of the log that may still be written. A recovery needs one of them.
+    pub(crate) fn add_log_end(&mut self, roll: &Roll, volume: &Volume, peers: &[PeerId]) {
+        // Nobody waits for a peer that was given up.
+        let registered = peers.iter().filter_map(|peer| roll.situation.peer(*peer));
+        let answers = |peer| roll.counts(peer) && !roll.answers[&peer].status.is_unchecked;
+        let (up, down): (Vec<_>, Vec<_>) = registered.partition(|peer| answers(peer.id));
+        let reliable = up.iter().filter(|peer| !peer.is_behind_with(volume)).map(|peer| peer.id);
+        let margin = roll.situation.machines.margin_of(reliable.collect(), 1);
+        self.census.margin = self.census.margin.weakest(margin.unwrap_or_default());
+        self.census.is_log_exposed |= up.len() + down.len() < peers.len();
+        // Peers that have gone back in time show the end only all together.
+        if !down.is_empty() {
+            let gap = if margin.is_some() { Gap::Copies } else { Gap::LastWrites };
+            self.add_gap(gap, margin, down.iter().map(|peer| peer.id).collect());
+        }
+    }
+
+    pub(crate) fn add_gap(&mut self, gap: Gap, margin: Option<Margin>, awaited: Vec<PeerId>) {
+        let census = &mut self.census;
+        census.gap = census.gap.max(Some(gap));
+        census.margin = census.margin.weakest(margin.unwrap_or_default());
+        // A peer that is marked as away has no places, but still has its blocks.
+        if awaited.is_empty() && gap.is_outage() {
+            census.awaited.extend(&census.silent);
+        }
+        census.awaited.extend(awaited);
+    }
+}
+
+/// The margin of the blocks that will be written or coded before the next census.
+fn planned(roll: &Roll, volume: &Volume) -> Margin {
+    let (ring, machines) = (roll.placer.ring(), &roll.situation.machines);
+    let layout = volume.layout(ring);
+    let mut members = ring.present_in(&layout);
+    members.retain(|peer| roll.counts(*peer));
+    let spare = (layout.copies as usize).saturating_sub(1);
+    let of_copies = machines
+        .margin_of(members, 1)
+        .unwrap_or_default()
+        .weakest(Margin { hosts: spare, disks: spare });
+    let Some(coding) = volume.classes.coding() else { return of_copies };
+    let (disks, (_, per_host)) = (coding.code.parity(), Candidates::new(ring, &coding).load());
+    of_copies.weakest(Margin { hosts: disks / per_host, disks })
+}

@@ -1,0 +1,301 @@
+//! Takes the census of a volume, and finds what it has lost.
+//!
+//! Its writer may free blocks meanwhile. So a block counts as missing only if the volume still needs it after the peers
+//! were asked.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
+use torus_distributor::{Distributor, Part, Peers, Placer};
+use torus_metadata::{
+    Feed, Findings, Gap, Loss, LostLog, MetadataService, Queries, Query, Refusal, View, Volume,
+};
+use torus_volume::{BlockBits, Groups, LogNeeds, Losses, Needs, Options, Services, log_needs};
+
+use crate::count::Count;
+use crate::error::Error;
+use crate::roll::{Answer, Roll};
+use crate::situation::Situation;
+use crate::tally::Tally;
+
+/// How often a table is read that its writer frees meanwhile.
+const ATTEMPTS: usize = 4;
+
+pub struct Examiner {
+    pub services: Services,
+    pub(crate) path: Arc<dyn Peers>,
+    pub(crate) options: Options,
+}
+
+/// A volume, then its parent, the parent of that one, and so on.
+#[derive(Clone, Debug)]
+pub struct Family {
+    pub(crate) volumes: Vec<Volume>,
+    /// The blocks that its restore or import has yet to store. By default, any of its blocks may be among them.
+    pub unfilled: Option<Range<BlockRef>>,
+}
+
+impl Family {
+    pub fn volume(&self) -> &Volume {
+        &self.volumes[0]
+    }
+
+    /// Equal values need the same blocks.
+    pub(crate) fn content(&self) -> impl PartialEq {
+        let heads = (&self.volume().head, &self.volume().windows);
+        (
+            heads,
+            self.volumes
+                .iter()
+                .map(|it| (it.content_version(), it.feed.is_some()))
+                .collect::<Vec<_>>(),
+        )
+    }
+
+    fn is_to_come(&self, block: BlockRef) -> bool {
+        let reserved = |volume: &Volume| {
+            let head = match volume.feed.as_ref()? {
+                Feed::Preparing => volume.head.as_ref()?,
+                Feed::Filling { snapshot, .. } => {
+                    &volume.snapshots.iter().find(|it| it.id == *snapshot)?.head
+                }
+                Feed::Standby => return None,
+            };
+            let name =
+                |inode, index| BlockRef { volume: volume.id, kind: BlockKind::Data, inode, index };
+            Some(name(INodeIndex(0), BlockIndex(0))..name(head.position.inode, head.position.block))
+        };
+        match &self.unfilled {
+            Some(unfilled) => unfilled.contains(&block),
+            None => self.volumes.iter().filter_map(reserved).any(|all| all.contains(&block)),
+        }
+    }
+}
+
+impl Examiner {
+    /// `view` must have all volumes.
+    pub fn new(
+        path: Arc<dyn Peers>,
+        meta: Arc<dyn MetadataService>,
+        view: View,
+        block_size: u32,
+        options: Options,
+    ) -> Self {
+        let pool = Arc::new(Distributor::new(block_size, Arc::clone(&path), view.clone()));
+        Self { services: Services { pool, meta, groups: Groups::default(), view }, path, options }
+    }
+
+    /// Asks the peers that have a session whether they take part.
+    pub fn call_roll(&self) -> BoxFuture<'_, Result<Roll, Error>> {
+        Box::pin(async move {
+            let Services { meta, view, .. } = &self.services;
+            let revision = meta.query(Query::Cluster).await?.revision();
+            let asked =
+                view.wait_for(|known| known.revision().and(Situation::of_view(known))).await.up;
+            let mut answers = Answer::of_all(&*self.path, asked.into_iter().collect()).await;
+            // After their answers: the metadata knows whether a peer has gone back in time once that has checked its store.
+            let mut peers = meta.peers().await?;
+            peers.retain(|peer| peer.stores_blocks());
+            answers.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+            let ring = meta
+                .ring(None)
+                .await?
+                .ok_or(torus_metadata::Error::from(Refusal::NotInitialised))?;
+            let (path, placer, leaving) = (Arc::clone(&self.path), Placer::new(&ring), [].into());
+            Ok(Roll {
+                path,
+                revision,
+                situation: Situation::new(ring, peers),
+                placer,
+                answers,
+                leaving,
+                shared: Default::default(),
+            })
+        })
+    }
+
+    /// As the view has it. `None` if the volume was deleted for good.
+    pub fn family(&self, id: VolumeId) -> Option<Family> {
+        let known = self.services.view.read();
+        let find = |id| known.volume(id, Volume::clone);
+        let volumes = std::iter::successors(Some(find(id)?), |clone| find(clone.parent?.volume));
+        Some(Family { volumes: volumes.collect(), unfilled: None })
+    }
+
+    /// Takes the census, and may replace `family` with a newer one. `None` if the volume is gone.
+    pub fn count<'a>(
+        &'a self,
+        roll: &'a Roll,
+        family: &'a mut Family,
+    ) -> BoxFuture<'a, Result<Option<Count>, Error>> {
+        Box::pin(async move {
+            for _ in 1..ATTEMPTS {
+                match self.count_once(roll, family).await {
+                    Err(Error::Table(_) | Error::Pool(_)) => _ = self.refresh(family).await?,
+                    counted => return counted,
+                }
+            }
+            self.count_once(roll, family).await
+        })
+    }
+
+    /// Adds the lost ranges to a census. If blocks are lost, it reads all maps of the volume.
+    pub fn findings<'a>(
+        &'a self,
+        roll: &'a Roll,
+        family: &'a Family,
+        count: &'a Count,
+    ) -> BoxFuture<'a, Result<Findings, Error>> {
+        Box::pin(async move {
+            let (volume, mut census) = (family.volume(), count.census.clone());
+            let log = if volume.lock.is_some() { LostLog::Unmapped } else { LostLog::Cut };
+            let (blocks, log) = (count.lost.len(), count.is_log_broken.then_some(log));
+            if census.lost != 0 && (count.lost.is_empty() || !roll.is_complete()) {
+                // What can be read of them is known only while all peers answer.
+                let mut loss = volume.loss().cloned();
+                if log.is_some() {
+                    loss.get_or_insert_default().log = log;
+                }
+                return Ok(Findings { census, loss, since: None });
+            }
+            let Losses { parts, used } = self.losses(family, &count.lost).await?;
+            if used.is_empty() && !has_inode(&count.lost) {
+                census.remains.clear();
+            }
+            let loss = (log.is_some() || !parts.is_empty()).then_some(Loss {
+                blocks,
+                parts,
+                log,
+                is_acknowledged: false,
+            });
+            Ok(Findings { census, loss, since: None })
+        })
+    }
+
+    async fn losses(&self, family: &Family, lost: &BlockBits) -> Result<Losses, Error> {
+        if lost.is_empty() {
+            return Ok(Losses::default());
+        }
+        // Reads take the forwardings of ancestors from the view.
+        let view = &self.services.view;
+        let is_known = |it: &Volume| {
+            view.read().volume(it.id, Volume::content_version) == Some(it.content_version())
+        };
+        if !family.volumes[1..].iter().all(is_known) {
+            view.catch_up().await?;
+        }
+        let found = Losses::find(
+            &self.services,
+            family.volume(),
+            &family.volumes[1..],
+            lost,
+            &self.options,
+        );
+        found.await.map_err(Error::Ranges)
+    }
+
+    async fn count_once(&self, roll: &Roll, family: &mut Family) -> Result<Option<Count>, Error> {
+        let (mut needs, mut log) = self.needs(roll, family).await?;
+        let (tally, table_error) =
+            (Tally::of(roll, &family.volumes, &needs.blocks).await?, needs.error.clone());
+        let mut is_cut = roll.is_complete()
+            && is_log_cut(roll, family.volume(), &log, |it| it.seal.is_some()).await?;
+        if !tally.flawed.is_empty() || table_error.is_some() || is_cut {
+            let before = family.clone();
+            if !self.refresh(family).await? {
+                return Ok(None);
+            }
+            if before.content() != family.content() {
+                (needs, log) = self.needs(roll, family).await?;
+                is_cut &= before.volume().head == family.volume().head;
+            }
+            // A fill that has ended meanwhile had not stored them when the peers were asked.
+            let copies = before.volume().copies(roll.placer.ring()) as usize;
+            let may_be_stored =
+                |awaited: &[_]| before.unfilled.is_none() && awaited.len() >= copies;
+            let unfilled =
+                tally.flawed.iter().filter(|(it, _)| it.is_nowhere && !may_be_stored(&it.awaited));
+            let unfilled: BlockBits = unfilled
+                .flat_map(|(_, all)| all.iter())
+                .filter(|it| before.is_to_come(*it))
+                .collect();
+            needs.blocks = needs.blocks.iter().filter(|block| !unfilled.contains(*block)).collect();
+        }
+        let mut count = Count::new(roll, family.volume(), tally, &needs.blocks);
+        log.peers.iter().for_each(|peers| count.add_log_end(roll, family.volume(), peers));
+        // A recovery looks for such a block on all peers, also behind one that is not sealed.
+        if !count.census.silent.is_empty()
+            && is_log_cut(roll, family.volume(), &log, |_| true).await?
+        {
+            count.add_gap(Gap::LastWrites, None, Vec::new());
+        }
+        let mut in_log = log.blocks.iter().chain(log.open.keys());
+        count.is_log_broken = is_cut || in_log.any(|block| count.lost.contains(*block));
+        // For these, a recovery waits only for their own peers.
+        let is_gone = |(block, peers): (_, Vec<_>)| {
+            count.waiting.contains(block)
+                && peers.iter().all(|it| !count.census.silent.contains(it))
+        };
+        count.is_log_broken |= family.volume().lock.is_none() && log.open.into_iter().any(is_gone);
+        match table_error.or(needs.error) {
+            Some(_) if has_inode(&count.waiting) => count.add_gap(Gap::List, None, Vec::new()),
+            Some(error) if !has_inode(&count.lost) => return Err(Error::Table(error)),
+            _ => {}
+        }
+        Ok(Some(count))
+    }
+
+    /// The blocks of the log are needed like others once they must be complete, or are known to be damaged.
+    async fn needs(&self, roll: &Roll, family: &Family) -> Result<(Needs, LogNeeds), Error> {
+        let log = log_needs(&self.services, family.volume()).await?;
+        let mut needs = Needs::read(&self.services, family.volume(), &family.volumes[1..]).await;
+        let doubtful = log
+            .open
+            .iter()
+            .filter(|(block, peers)| peers.iter().any(|it| roll.may_be_damaged(*it, **block)));
+        let found = roll.ask_all(doubtful.map(|(block, _)| *block).collect()).await?;
+        let sealed =
+            found.into_iter().filter(|(_, parts)| parts.iter().any(|it| it.seal.is_some()));
+        needs.blocks.extend(sealed.map(|(block, _)| block).chain(log.blocks.iter().copied()));
+        Ok((needs, log))
+    }
+
+    /// Reads the volumes linearizably. Returns whether the first still exists.
+    async fn refresh(&self, family: &mut Family) -> Result<bool, Error> {
+        for (at, volume) in family.volumes.iter_mut().enumerate() {
+            match self.services.meta.volume_by_id(volume.id).await? {
+                Some((_, now)) => *volume = now,
+                // Nothing changes in the trash.
+                None if volume.trashed.is_some() => {}
+                None => match self.services.meta.volumes().await?.volumes.remove(&volume.id) {
+                    Some(now) => *volume = now,
+                    None => return Ok(at > 0),
+                },
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn has_inode(blocks: &BlockBits) -> bool {
+    blocks.iter().any(|block| block.kind == BlockKind::INode)
+}
+
+/// Whether the log of a dead writer goes on in a block that only peers had which were given up. It goes on after each
+/// block with a part that `leads_on`.
+async fn is_log_cut(
+    roll: &Roll,
+    volume: &Volume,
+    log: &LogNeeds,
+    leads_on: fn(&Part) -> bool,
+) -> Result<bool, Error> {
+    let are_given_up = |peers: &Vec<_>| peers.iter().all(|it| roll.situation.peer(*it).is_none());
+    if volume.lock.is_some() || !log.peers.iter().any(are_given_up) {
+        return Ok(false);
+    }
+    let found = roll.ask_all(log.open.keys().copied().collect()).await?;
+    let is_last = |block| found.get(block).is_none_or(|parts| !parts.iter().any(leads_on));
+    Ok(log.open.iter().find(|(block, _)| is_last(*block)).is_some_and(|(_, it)| are_given_up(it)))
+}

@@ -1,0 +1,179 @@
+//! Finds out how safe each of some complete blocks is. It asks the peers where the ring places a block, and all others
+//! only if something is missing there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_blockstore::{BlockRef, ErasureCode, PeerId};
+use torus_distributor::Part;
+use torus_metadata::{Gap, Margin, Volume};
+use torus_volume::BlockBits;
+
+use crate::error::Error;
+use crate::machines::{Held, copies, holders};
+use crate::roll::Roll;
+use crate::tally::{Standing, Tally};
+
+const BATCH: usize = 1024;
+
+/// A block and where it belongs. A cold one may be in either form.
+struct Placed {
+    block: BlockRef,
+    copies: Vec<Held>,
+    pieces: Vec<Held>,
+}
+
+impl Tally {
+    /// `owners` are the volumes that the blocks belong to. The result may also have blocks of other clones of the parent.
+    pub(crate) async fn of(
+        roll: &Roll,
+        owners: &[Volume],
+        blocks: &BlockBits,
+    ) -> Result<Self, Error> {
+        let parent = owners.get(1).filter(|_| owners.iter().all(|it| it.feed.is_none()));
+        let Some(parent) = parent else { return Self::default().with(roll, owners, blocks).await };
+        let mut shared = roll.shared.lock().await;
+        let (mut counted, tally) = shared.remove(&parent.id).unwrap_or_default();
+        let (own, new): (BlockBits, BlockBits) = blocks
+            .iter()
+            .filter(|it| !counted.contains(*it))
+            .partition(|it| it.volume == owners[0].id);
+        let tally = tally.with(roll, owners, &new).await?;
+        counted.extend(new.iter());
+        shared.insert(parent.id, (counted, tally.clone()));
+        tally.with(roll, owners, &own).await
+    }
+
+    async fn with(
+        mut self,
+        roll: &Roll,
+        owners: &[Volume],
+        blocks: &BlockBits,
+    ) -> Result<Self, Error> {
+        let mut blocks: Box<dyn Iterator<Item = BlockRef> + Send> = Box::new(blocks.iter());
+        loop {
+            let mut batch: Vec<_> =
+                blocks.by_ref().take(BATCH).map(|it| Placed::new(roll, owners, it)).collect();
+            if batch.is_empty() {
+                return Ok(self);
+            }
+            let questions: Vec<_> =
+                batch.iter().flat_map(|it| it.peers().map(|peer| (peer, it.block))).collect();
+            let found = roll.ask(questions.into_iter()).await?;
+            batch.retain(|placed| !self.add_complete(roll, placed, &found));
+            self.is_moving |= !batch.is_empty();
+            let found = roll.ask_all(batch.iter().map(|it| it.block).collect()).await?;
+            batch.retain(|placed| !self.add_complete(roll, placed, &found));
+            // A block may have moved from a peer that answered later to one that answered earlier.
+            let is_unseen = |block: &BlockRef| {
+                roll.situation.machines.margin(&sound(roll, &found, *block)).is_none()
+            };
+            let again =
+                roll.ask_all(batch.iter().map(|it| it.block).filter(is_unseen).collect()).await?;
+            for placed in &batch {
+                let parts = again.get(&placed.block).or(found.get(&placed.block));
+                self.add_flawed(roll, placed, parts.cloned().unwrap_or_default()).await?;
+            }
+        }
+    }
+
+    /// Returns whether the block lacks nothing.
+    fn add_complete(
+        &mut self,
+        roll: &Roll,
+        placed: &Placed,
+        found: &BTreeMap<BlockRef, Vec<Part>>,
+    ) -> bool {
+        let (held, machines) = (sound(roll, found, placed.block), &roll.situation.machines);
+        let Some(margin) = machines.margin(&held) else { return false };
+        let is_as_safe = |places: &[Held]| {
+            places == held || machines.margin(places).is_none_or(|it| it.weakest(margin) == it)
+        };
+        let has_all = |code: ErasureCode| {
+            let is_its_goal = !holders(&placed.pieces, code).is_empty();
+            holders(&held, code).len() == code.width()
+                && (!is_its_goal || is_as_safe(&placed.pieces))
+        };
+        let is_complete = (copies(&held).len() >= placed.copies.len()
+            && is_as_safe(&placed.copies))
+            || ErasureCode::ALL.into_iter().any(has_all);
+        if is_complete {
+            self.margin = Some(margin.weakest(self.margin.unwrap_or(margin)));
+            self.holders.extend(held.iter().map(|(peer, _)| peer));
+        }
+        is_complete
+    }
+
+    async fn add_flawed(
+        &mut self,
+        roll: &Roll,
+        placed: &Placed,
+        mut parts: Vec<Part>,
+    ) -> Result<(), Error> {
+        let machines = &roll.situation.machines;
+        parts.retain(|part| part.seal.is_some());
+        let has_pieces = parts.iter().any(|part| part.name.piece().is_some());
+        let (doubtful, mut intact): (Vec<Part>, Vec<Part>) =
+            parts.iter().partition(|it| roll.may_be_damaged(it.peer, placed.block));
+        let margin =
+            |parts: &[Part]| machines.margin(&held(parts.iter().filter(|it| roll.counts(it.peer))));
+        for part in doubtful {
+            if margin(&intact).is_none() && roll.is_intact(part).await? {
+                intact.push(part);
+            }
+        }
+        let places =
+            if has_pieces && !placed.pieces.is_empty() { &placed.pieces } else { &placed.copies };
+        let is_spread = machines.margin(places).is_some_and(|it| it.hosts > 0);
+        let gap = match margin(&intact) {
+            Some(Margin { hosts: 0, .. }) if is_spread => Gap::SecondHost,
+            Some(_) => Gap::Copies,
+            None if margin(&parts).is_some() => Gap::IntactCopy,
+            None if has_pieces => Gap::Pieces,
+            None => Gap::Blocks,
+        };
+        let standing = Standing {
+            gap,
+            margin: margin(&intact),
+            is_nowhere: machines.margin(&held(intact.iter())).is_none(),
+            awaited: places.iter().map(|(peer, _)| *peer).filter(|it| !roll.counts(*it)).collect(),
+        };
+        self.holders.extend(intact.iter().map(|part| part.peer));
+        self.remains.extend(parts.iter().filter(|_| standing.is_nowhere).map(|part| part.peer));
+        self.flawed.entry(standing).or_default().insert(placed.block);
+        Ok(())
+    }
+}
+
+impl Placed {
+    fn new(roll: &Roll, owners: &[Volume], block: BlockRef) -> Self {
+        let owner = owners.iter().find(|it| it.id == block.volume).unwrap_or(&owners[0]);
+        let layout = owner.layout_of(&block, roll.placer.ring());
+        let mut copies = roll.placer.places_in(&block, &BTreeSet::new(), &layout);
+        copies.sort_unstable();
+        let pieces = owner.coding_of(&block).into_iter().flat_map(|coding| {
+            let places = roll.placer.piece_places(&block, &coding).into_iter();
+            places.zip(coding.code.pieces()).filter_map(|(peer, piece)| Some((peer?, Some(piece))))
+        });
+        Self {
+            block,
+            copies: copies.into_iter().map(|peer| (peer, None)).collect(),
+            pieces: pieces.collect(),
+        }
+    }
+
+    fn peers(&self) -> impl Iterator<Item = PeerId> {
+        self.copies.iter().chain(&self.pieces).map(|(peer, _)| *peer)
+    }
+}
+
+/// The parts of a block that count, and are not in doubt.
+fn sound(roll: &Roll, found: &BTreeMap<BlockRef, Vec<Part>>, block: BlockRef) -> Vec<Held> {
+    let parts = found.get(&block).into_iter().flatten();
+    held(parts.filter(|it| {
+        it.seal.is_some() && roll.counts(it.peer) && !roll.may_be_damaged(it.peer, block)
+    }))
+}
+
+fn held<'a>(parts: impl Iterator<Item = &'a Part>) -> Vec<Held> {
+    parts.map(|part| (part.peer, part.name.piece())).collect()
+}
