@@ -1,5 +1,5 @@
 //! Runs the daemon's agent for schedules, backups and mirrors on a thread of its own, and checks who gives it orders. The upkeep
-//! of volumes shares that thread.
+//! and the census of volumes share that thread.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -23,6 +23,7 @@ use torus_client::connection::{Connection, owner};
 use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
 use torus_dial::{Access, Caller, Duty};
+use torus_health::Examiner;
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
     Privilege, Queries, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
@@ -57,19 +58,23 @@ pub(crate) fn start(
     let users = member.map(|it| (it.users(), it.own_service()));
     let (address, storage, stop) = (address.clone(), Arc::clone(storage), stop.clone());
     let work = async move || {
-        while observer.as_ref().is_some_and(|it| it.level() < FeatureLevel::BACKUPS) {
-            tokio::time::sleep(LEVEL_INTERVAL).await;
-        }
+        reach_level(observer.as_ref(), FeatureLevel::BACKUPS).await;
         let (global, cluster) =
             (settings(&metadata).await, Cluster::new(slice::from_ref(&address)));
         let host = Daemon {
             storage: Arc::clone(&storage),
             metadata: Arc::clone(&metadata),
-            observer,
+            observer: observer.clone(),
             global: global.clone(),
             cluster,
         };
         let options = Options { map_bytes: 16 << 20, ..Options::new(owner("torusd"), now_ms) };
+        spawn_local(tend_states(
+            Arc::clone(&storage),
+            Arc::clone(&metadata),
+            observer,
+            options.clone(),
+        ));
         let agent = Agent::new(Box::new(host), Arc::clone(&metadata), global, options);
         spawn_local(Rc::clone(&agent).work_among(storage.workers.clone(), Tables(local)));
         spawn_local(tend_volumes(storage, Rc::clone(&agent)));
@@ -95,6 +100,27 @@ async fn tend_volumes(storage: Arc<Storage>, agent: Rc<Agent>) {
     storage.opened().await;
     if storage.server().is_some() {
         torus_upkeep::tend_volumes(&storage.workers, agent).await;
+    }
+}
+
+async fn tend_states(
+    storage: Arc<Storage>,
+    metadata: Arc<dyn MetadataService>,
+    observer: Option<Observer>,
+    options: Options,
+) {
+    storage.opened().await;
+    let Some((server, peers)) = storage.server().zip(storage.peers()) else { return };
+    reach_level(observer.as_ref(), FeatureLevel::STATES).await;
+    let (keeper, view) = (server.keeper(), storage.view.clone());
+    let examiner =
+        Examiner::new(peers, metadata, view, keeper.usage().geometry.block_size, options);
+    torus_health::tend_states(&storage.workers, &examiner, server.identity().peer, keeper).await;
+}
+
+async fn reach_level(observer: Option<&Observer>, level: FeatureLevel) {
+    while observer.is_some_and(|it| it.level() < level) {
+        tokio::time::sleep(LEVEL_INTERVAL).await;
     }
 }
 

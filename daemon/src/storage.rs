@@ -69,6 +69,7 @@ struct Unopened {
 struct Open {
     server: PeerServer,
     store: Arc<dyn BlockStore>,
+    peers: Arc<dyn Peers>,
     _rebalancer: Rebalancer,
     _upkeep: AbortOnDropHandle<()>,
     /// Set when the peer is registered.
@@ -149,8 +150,13 @@ impl Storage {
             self.view.peers(),
         ));
         let Self { workers, view, .. } = self;
-        let rebalancer =
-            Rebalancer::start_among(workers, &server, peers, own_metadata, view.clone());
+        let rebalancer = Rebalancer::start_among(
+            workers,
+            &server,
+            Arc::clone(&peers),
+            own_metadata,
+            view.clone(),
+        );
         let (keeper, address) = (Arc::clone(server.keeper()), peer_options.address.clone());
         let upkeep =
             torus_upkeep::tend_store(workers, &keeper, StoreWork::OnThreads, view, address, now_ms);
@@ -159,6 +165,7 @@ impl Storage {
         let open = Open {
             server,
             store,
+            peers,
             _rebalancer: rebalancer,
             _upkeep: AbortOnDropHandle::new(upkeep),
             session: OnceLock::new(),
@@ -197,6 +204,11 @@ impl Storage {
     /// The block server; `None` until the store is open.
     pub(crate) fn server(&self) -> Option<PeerServer> {
         self.get().map(|open| open.server.clone())
+    }
+
+    /// Its connections to all peers; `None` until the store is open.
+    pub(crate) fn peers(&self) -> Option<Arc<dyn Peers>> {
+        self.get().map(|open| Arc::clone(&open.peers))
     }
 
     /// Waits until the store is open, unless the daemon only votes.

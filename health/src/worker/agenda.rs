@@ -1,0 +1,299 @@
+//! Which volumes of a peer's share need a census, and which findings are worth a log entry. Pure.
+//!
+//! A census is *urgent* when the peers have changed or have found damage. Other ones take a bounded part of the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use torus_base::Setback;
+use torus_blockstore::{PeerId, VolumeId};
+use torus_metadata::{
+    Census, ContentVersion, Findings, Head, Known, Peer, Presence, Revision, RingVersion,
+    SessionId, Volume, VolumeState, Window,
+};
+use torus_volume::BlockBits;
+
+use crate::count::Count;
+use crate::roll::Roll;
+use crate::situation::Situation;
+use crate::verdict::{Cause, judge};
+
+/// The longest time between two censuses of a volume that lacks something, and of any other.
+const UNSETTLED_PERIOD: Duration = Duration::from_secs(60);
+const PERIOD: Duration = Duration::from_secs(6 * 3600);
+
+pub(super) type Found = BTreeMap<VolumeId, Findings>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Urgent,
+    /// It has lacked something, and that may have changed.
+    Unsettled,
+    Routine,
+}
+
+/// A census holds only while these stay the same: the ring, and the session of each peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Round(Option<RingVersion>, BTreeMap<PeerId, Option<SessionId>>);
+
+#[derive(Default)]
+pub(super) struct Agenda {
+    entries: BTreeMap<VolumeId, Entry>,
+    round: Round,
+    revision: Option<Revision>,
+    /// Of the peers' reports, at the last look and at the last roll call.
+    reported_damage: [u64; 2],
+    /// What the last roll call has shown.
+    damage: BTreeMap<(VolumeId, PeerId), BlockBits>,
+    answering: BTreeSet<PeerId>,
+    progress: Vec<[u64; 5]>,
+    /// Since when some peer with a session has not answered.
+    short_since: Option<Instant>,
+    /// When the next census of each priority may begin.
+    rests: BTreeMap<Priority, Instant>,
+}
+
+struct Entry {
+    name: String,
+    content: Content,
+    due: Option<Priority>,
+    is_unsettled: bool,
+    counted: Instant,
+}
+
+/// What a census depends on, in a volume and its ancestors.
+#[derive(PartialEq)]
+struct Content {
+    head: Option<Head>,
+    windows: Vec<Window>,
+    is_open: bool,
+    is_acknowledged: bool,
+    family: Vec<(VolumeId, ContentVersion)>,
+}
+
+impl Round {
+    fn is_that_of(&self, census: &Census) -> bool {
+        let has_taken_part = |(peer, session): (_, &Option<SessionId>)| {
+            session.is_none_or(|it| it.0 <= census.revision.0 && !census.silent.contains(peer))
+        };
+        self.0 == Some(census.ring) && self.1.iter().all(has_taken_part)
+    }
+
+    pub(super) fn of(known: &Known) -> Self {
+        let session = |presence| if let Presence::Present(it) = presence { Some(it) } else { None };
+        let peers = known.peers.iter().flat_map(|peers| peers.values());
+        Self(
+            known.ring.as_ref().map(|it| it.version),
+            peers.map(|it| (it.id, session(it.presence))).collect(),
+        )
+    }
+}
+
+impl Agenda {
+    /// Notes what has changed. `None` if there is nothing to do.
+    pub(super) fn look(
+        &mut self,
+        known: &Known,
+        peer: PeerId,
+        now: Instant,
+    ) -> Result<Option<Round>, Setback> {
+        let (share, all) = known
+            .share(peer)
+            .zip(known.all.as_ref())
+            .ok_or_else(|| Setback::postponed("this peer does not count as present"))?;
+        for entry in self.entries.values_mut() {
+            if now - entry.counted > if entry.is_unsettled { UNSETTLED_PERIOD } else { PERIOD } {
+                entry.raise(Priority::Routine);
+            }
+        }
+        if std::mem::replace(&mut self.revision, known.revision()) == known.revision() {
+            return Ok(self.needs_roll(now).then(|| self.round.clone()));
+        }
+        let is_same = std::mem::replace(&mut self.round, Round::of(known)) == self.round;
+        self.entries.retain(|id, _| is_same && all.volumes.contains_key(id));
+        let reports = known.peers.iter().flat_map(|peers| peers.values()).filter_map(|it| it.store);
+        self.reported_damage[0] = reports.fold(0, |sum, it| sum.rotate_left(7) ^ it.damage);
+        for volume in all.volumes.values().filter(|it| share.has(it.id)) {
+            let family =
+                std::iter::successors(Some(volume), |it| all.volumes.get(&it.parent?.volume));
+            let content = Content {
+                head: volume.head.clone(),
+                windows: volume.windows.clone(),
+                is_open: volume.lock.is_some(),
+                is_acknowledged: volume.loss().is_some_and(|loss| loss.is_acknowledged),
+                family: family.map(|it| (it.id, it.content_version())).collect(),
+            };
+            let mut new = Entry {
+                name: volume.name.clone(),
+                content,
+                due: Some(Priority::Urgent),
+                is_unsettled: false,
+                counted: now,
+            };
+            if let Some(old) = self.entries.remove(&volume.id) {
+                // Its writer has left out a peer.
+                let is_odd = volume.windows.iter().any(|it| !it.excluded.is_empty());
+                let is_flawed = volume.census().is_some_and(is_unsettled);
+                (new.due, new.counted, new.is_unsettled) =
+                    (old.due, old.counted, old.is_unsettled || is_flawed);
+                // The peer that had the volume before may have recorded its census last.
+                if volume.census().is_some_and(|census| !self.round.is_that_of(census)) {
+                    new.raise(Priority::Unsettled);
+                }
+                if new.content != old.content {
+                    new.raise(if new.is_unsettled || is_odd || volume.loss().is_some() {
+                        Priority::Unsettled
+                    } else {
+                        Priority::Routine
+                    });
+                }
+            }
+            self.entries.insert(volume.id, new);
+        }
+        Ok(Some(self.round.clone()))
+    }
+
+    /// Whether the last roll call is outdated.
+    pub(super) fn has_news(&self) -> bool {
+        self.short_since.is_some() || self.reported_damage[0] != self.reported_damage[1]
+    }
+
+    pub(super) fn needs_roll(&self, now: Instant) -> bool {
+        self.entries
+            .values()
+            .any(|it| self.has_news() || it.is_unsettled || self.is_its_turn(it, now))
+    }
+
+    /// A peer that has been silent for longer than the session of a dead one lasts. It keeps states unknown.
+    pub(super) fn unheard<'a>(&self, roll: &'a Roll, now: Instant) -> Option<&'a Peer> {
+        self.short_since.filter(|since| now - *since > Duration::from_secs(30))?;
+        roll.situation.peer(*roll.situation.up.difference(&self.answering).next()?)
+    }
+
+    /// The volumes that need a census, with their names. Of the urgent ones, small ones come first.
+    pub(super) fn due(&mut self, roll: &Roll, now: Instant) -> Vec<(VolumeId, String)> {
+        let mut damage: BTreeMap<_, BlockBits> = BTreeMap::new();
+        for (peer, answer) in &roll.answers {
+            for block in answer.damage.iter().flat_map(BlockBits::iter) {
+                damage.entry((block.volume, *peer)).or_default().insert(block);
+            }
+        }
+        let keys = damage.keys().chain(self.damage.keys());
+        let hit: BTreeSet<_> =
+            keys.filter(|it| damage.get(it) != self.damage.get(it)).map(|it| it.0).collect();
+        let statuses = roll.answers.values().map(|answer| answer.status);
+        let progress = statuses
+            .map(|it| {
+                [
+                    it.blocks_moved,
+                    it.blocks_to_move,
+                    it.redundancy.incomplete,
+                    it.unchecked_blocks,
+                    it.is_unchecked.into(),
+                ]
+            })
+            .collect();
+        let answering = roll.answers.keys().copied().collect();
+        for entry in self.entries.values_mut() {
+            if answering != self.answering
+                || entry.content.family.iter().any(|it| hit.contains(&it.0))
+            {
+                entry.raise(Priority::Urgent);
+            } else if entry.is_unsettled && progress != self.progress {
+                entry.raise(Priority::Unsettled);
+            }
+        }
+        self.short_since =
+            (answering != roll.situation.up).then(|| self.short_since.unwrap_or(now));
+        (self.damage, self.answering, self.progress) = (damage, answering, progress);
+        self.reported_damage[1] = self.reported_damage[0];
+        let mut due: Vec<_> =
+            self.entries.iter().filter(|(_, it)| self.is_its_turn(it, now)).collect();
+        due.sort_by_key(|(_, it)| {
+            (it.due, it.counted, it.content.head.as_ref().map(|it| it.used_bytes))
+        });
+        due.into_iter().map(|(id, entry)| (*id, entry.name.clone())).collect()
+    }
+
+    pub(super) fn may_begin(&self, id: VolumeId, now: Instant) -> bool {
+        self.entries.get(&id).is_some_and(|entry| self.is_its_turn(entry, now))
+    }
+
+    pub(super) fn counted(&mut self, id: VolumeId, count: &Count, time: Range<Instant>) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        entry.is_unsettled =
+            is_unsettled(&count.census) || count.is_moving && count.lost.is_empty();
+        entry.counted = time.end;
+        let Some(priority) = entry.due.take() else { return };
+        let factor = match priority {
+            Priority::Urgent => 0,
+            Priority::Unsettled => 10,
+            Priority::Routine => 100,
+        };
+        // Any time beyond that was spent waiting for a peer, which costs nothing.
+        let work = (time.end - time.start).min(Duration::from_millis(50 + count.blocks));
+        let rest = self.rests.entry(priority).or_insert(time.start);
+        *rest = time.start.max(*rest) + work * factor;
+    }
+
+    /// Short censuses may run ahead of their rests, so that a small cluster never waits.
+    fn is_its_turn(&self, entry: &Entry, now: Instant) -> bool {
+        const CREDIT: Duration = Duration::from_secs(30);
+        entry.due.is_some_and(|it| self.rests.get(&it).is_none_or(|end| *end <= now + CREDIT))
+    }
+
+    pub(super) fn volumes<'a>(&'a self, known: &'a Known) -> impl Iterator<Item = &'a Volume> {
+        self.entries.keys().filter_map(|id| known.all.as_ref()?.volumes.get(id))
+    }
+
+    /// The findings that differ from the recorded ones in more than their revision, or renew outdated ones.
+    pub(super) fn news(
+        &self,
+        known: &Known,
+        situation: &Situation,
+        mut found: Found,
+        now_ms: u64,
+    ) -> Vec<(VolumeId, Findings)> {
+        let newest_session = self.round.1.values().flatten().max().map_or(0, |it| it.0);
+        let mut counted = BTreeMap::new();
+        for volume in self.volumes(known) {
+            let Some(mut new) = found.remove(&volume.id) else { continue };
+            new = new.after(volume.findings.as_deref());
+            let is_same = |old: &Findings| {
+                let mut old = old.clone();
+                std::mem::replace(&mut old.census.revision, new.census.revision).0 >= newest_session
+                    && old == new
+            };
+            if !volume.findings.as_deref().is_some_and(is_same) {
+                counted
+                    .insert(volume.id, Volume { findings: Some(Box::new(new)), ..volume.clone() });
+            }
+        }
+        let volumes = || self.volumes(known).map(|it| counted.get(&it.id).unwrap_or(it));
+        let news = volumes().zip(judge(situation, volumes())).filter_map(|(volume, verdict)| {
+            let is_sure = verdict.state() != VolumeState::Unknown
+                && !verdict.causes.contains(&Cause::PastMargin);
+            let since =
+                (is_sure && verdict.since_ms.is_none()).then_some((verdict.state(), now_ms));
+            let findings = volume
+                .findings
+                .as_deref()
+                .filter(|_| since.is_some() || counted.contains_key(&volume.id))?;
+            Some((volume.id, Findings { since, ..findings.clone() }))
+        });
+        news.collect()
+    }
+}
+
+impl Entry {
+    fn raise(&mut self, priority: Priority) {
+        self.due = Some(self.due.map_or(priority, |due| due.min(priority)));
+    }
+}
+
+/// Whether it may change although the metadata does not.
+fn is_unsettled(census: &Census) -> bool {
+    census.gap.is_some() || census.is_log_exposed || !census.remains.is_empty()
+}
