@@ -25,6 +25,7 @@ pub fn volume(id: u64, name: &str, owner: Option<&str>) -> Volume {
         epoch: Epoch(2),
         owner: owner.to_owned(),
         is_wanted: false,
+        is_stalled: None,
     };
     let id = VolumeId::new(id).unwrap();
     Volume {
@@ -111,6 +112,8 @@ pub fn metadata(ring: &[u16]) -> Metadata {
         maintenance: [].into(),
         ring: self::ring(ring),
         former_rings: vec![],
+        failing_fills: [].into(),
+        is_stale: false,
         level: torus_metadata::FeatureLevel::OWN,
         defaults: Default::default(),
         group: Members { members: peers.iter().map(place).collect(), ..Members::default() },

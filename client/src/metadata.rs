@@ -5,11 +5,12 @@ use std::fmt;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use torus_blockstore::{Layout, PeerId};
+use torus_backup::{Job, Tables, Work};
+use torus_blockstore::{Layout, PeerId, VolumeId};
 use torus_metadata::{
-    Answer, Coding, FeatureLevel, GlobalMetadata, Group, Healing, Maintenance, MetadataService,
-    NodeId, Peer, Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults, host_of,
-    layouts,
+    Answer, Coding, FeatureLevel, Feed, GlobalMetadata, Group, Healing, Maintenance,
+    MetadataService, NodeId, Peer, Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults,
+    host_of, layouts,
 };
 use uuid::Uuid;
 
@@ -37,6 +38,10 @@ pub struct Metadata {
     pub volumes: Vec<Volume>,
     pub defaults: VolumeDefaults,
     pub level: FeatureLevel,
+    /// The volumes whose restore or import fails, if the user may see jobs.
+    pub failing_fills: BTreeSet<VolumeId>,
+    /// Whether it was read from one peer, without a majority.
+    pub is_stale: bool,
 }
 
 /// A daemon: a registered peer, a member of the Raft group, or both.
@@ -52,16 +57,31 @@ pub struct Daemon {
 
 impl Metadata {
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
-        let mut all = Self::without_volumes(cluster).await?;
-        all.volumes = cluster.volumes().await?;
+        Self::without_volumes(cluster).await?.with(cluster, cluster.volumes().await?).await
+    }
 
-        let windows = all.volumes.iter().flat_map(|volume| &volume.windows);
+    /// Adds these volumes, and what else their states depend on.
+    pub async fn with(mut self, cluster: &Cluster, volumes: Vec<Volume>) -> Result<Self, Failure> {
+        let windows = volumes.iter().flat_map(|volume| &volume.windows);
         let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
-        versions.remove(&all.ring.version);
+        versions.remove(&self.ring.version);
         for version in versions {
-            all.former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
+            self.former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
         }
-        Ok(all)
+        if volumes.iter().any(|volume| matches!(volume.feed, Some(Feed::Filling { .. }))) {
+            let jobs = match Tables(cluster.meta()).all::<Job>().await.map_err(Failure::from) {
+                Err(failure) if failure.code() == Code::Forbidden => Vec::new(),
+                read => read?,
+            };
+            let fails = |job: &Job| matches!(job.work, Work::Fill { .. }) && job.failure.is_some();
+            self.failing_fills = jobs
+                .into_iter()
+                .map(|row| row.value)
+                .filter(fails)
+                .flat_map(|job| job.volumes)
+                .collect();
+        }
+        Ok(Self { volumes, ..self })
     }
 
     pub async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
@@ -105,6 +125,8 @@ impl Metadata {
             group,
             volumes,
             level,
+            failing_fills: BTreeSet::new(),
+            is_stale: cluster.is_stale,
         })
     }
 

@@ -2,6 +2,7 @@
 //! [`problems::problems`] judges them.
 
 pub mod backups;
+pub mod causes;
 pub mod classes;
 pub mod events;
 pub mod exposure;
@@ -15,3 +16,4 @@ pub mod problems;
 pub mod redundancy;
 pub mod state;
 pub mod survival;
+pub mod volumes;

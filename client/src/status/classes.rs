@@ -10,7 +10,6 @@ use torus_metadata::{Domains, Ring};
 use crate::metadata::Metadata;
 use crate::peers::probe::Statuses;
 use crate::peers::space::{free, usable_in};
-use crate::text::count;
 
 /// The members of the ring that have one class.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -61,21 +60,6 @@ pub(super) fn classes(metadata: &Metadata, statuses: &Statuses) -> Vec<Class> {
 /// Whether classes are worth showing: there are several, or a volume has one.
 pub fn matter(classes: &[Class]) -> bool {
     classes.len() > 1 || classes.iter().any(|class| class.volumes > 0)
-}
-
-/// If volumes with this layout cannot be written with only the peers `up`: a sentence that ends with how many there are.
-pub(crate) fn lack_of_class(ring: &Ring, layout: &Layout, up: &[PeerId]) -> Option<String> {
-    let class = layout.class.as_ref()?;
-    let (domains, copies, mut peers) =
-        (Domains::of(ring), layout.copies as usize, ring.present_in(layout));
-    peers.retain(|peer| up.contains(peer));
-    let (needed, found) = (domains.needed(copies), domains.spread(&peers, copies));
-    let (needed, found) = match found.hosts < needed.hosts {
-        true => (count(needed.hosts, "host"), found.hosts),
-        false => (count(needed.copies, "peer"), found.copies),
-    };
-    (!domains.suffice(&peers, copies))
-        .then(|| format!("volumes of the class {class} need {needed} of that class, and {found}"))
 }
 
 /// If a class has fewer zones for the copies than the whole ring has: how many both have. Only the largest zones count.

@@ -57,12 +57,13 @@ impl Events {
 /// Incidents are stored with their kind alone, also by older versions.
 fn severity(kind: &str) -> Severity {
     match kind {
-        "data-lost" | "changes-lost" | "full" => Severity::Critical,
+        "data-lost" | "changes-lost" | "volume-full" | "volume-unavailable" => Severity::Critical,
         "peer-lost"
         | "majority-lost"
         | "metadata-differed"
         | "copies-missing"
         | "damage-found"
+        | "full"
         | "nearly-full"
         | "backup-damaged"
         | "backup-restarted"

@@ -35,6 +35,8 @@ pub struct Peers {
     #[serde(skip)]
     pub free: Free,
     pub classes: Vec<Class>,
+    #[serde(skip)]
+    pub(super) has_majority: bool,
 }
 
 /// One peer.
@@ -185,6 +187,8 @@ fn state(
     let is_present = matches!(presence, Some(Presence::Present(_)));
     match (member, peer, status) {
         (Some(Member { state: State::Down, .. }), ..) if is_present => State::Silent,
+        // It is joining, and has never had any metadata.
+        (Some(Member { state: State::NoMember, .. }), None, _) => State::Starting,
         (Some(member), ..) if member.state != State::Up => member.state.clone(),
         // It was counted at least once, so the peer is not just starting.
         (_, _, Some(Ok(_))) if matches!(presence, Some(Presence::Absent { ms: 1.. })) => {
@@ -238,6 +242,7 @@ impl Peers {
         };
         let matters = |row: &&Row| row.stores_blocks() && (row.member || row.work.is_some());
         let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
+        let (_, running, majority) = group.votes();
         let mut safety = Safety::of(statuses, &metadata.ring);
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
         safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);
@@ -248,6 +253,7 @@ impl Peers {
             used: storing().filter_map(|row| row.used).sum(),
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
             safety,
+            has_majority: running >= majority,
             free: Free::of(metadata, statuses),
             classes: classes(metadata, statuses),
             peers,

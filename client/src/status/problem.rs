@@ -26,6 +26,14 @@ pub enum ProblemCode {
     MetadataSilent,
     /// No peer stores blocks.
     NoStorage,
+    /// A volume has blocks without an intact copy.
+    DataDamaged,
+    /// All peers are up, and some blocks have too few pieces to be read.
+    PiecesMissing,
+    /// A volume cannot be opened or read, or its client gets no answers.
+    VolumeUnavailable,
+    /// A volume refuses writes for lack of space.
+    VolumeFull,
     /// So few peers or hosts that store blocks are up that volumes cannot be written, or coded data cannot be read.
     PeersLost,
     /// A peer or a whole host is down, or answers too slowly.
@@ -40,8 +48,8 @@ pub enum ProblemCode {
     ClassTooSmall,
     /// There are too few peers or hosts for the pieces of a code.
     CodeTooWide,
-    /// All peers are up, and some blocks have too few pieces to be read.
-    PiecesMissing,
+    /// A volume lacks copies or pieces, and not because a peer is down.
+    CopiesMissing,
     /// Some blocks have all their copies on one host.
     BlocksOnOneHost,
     /// The ring puts two copies of a block on one host or machine, though there are several.
@@ -58,8 +66,6 @@ pub enum ProblemCode {
     SpaceRunningOut,
     /// A class has no room for the cold data that should move there.
     ClassFull,
-    /// A volume has blocks without an intact copy.
-    DataDamaged,
     /// The metadata was restored, and a volume or its snapshots name blocks that no peer has shown.
     BlocksNotFound,
     /// The disk of a peer is much slower than those of others.
@@ -106,6 +112,8 @@ pub enum ProblemCode {
     OneMachine,
     /// A host is in maintenance for a limited time.
     HostMaintenance,
+    /// A volume has no census that is recent enough.
+    StateUnknown,
     /// A peer is opening its store.
     PeerStarting,
     /// The blocks of a peer are being moved to others.

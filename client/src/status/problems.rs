@@ -12,6 +12,7 @@ mod hosts;
 mod logs;
 mod maintenance;
 mod store;
+mod volumes;
 pub(crate) mod workers;
 
 pub use backups::of_backups;
@@ -42,7 +43,9 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
     let mut problems = group::of_group(group);
     match store {
         Some(store) => {
-            problems.extend(store::of_store(group, store));
+            let verdicts = store.verdicts();
+            problems.extend(volumes::of_volumes(store, &verdicts));
+            problems.extend(store::of_store(group, store, &verdicts));
             problems.extend(hosts::of_hosts(group, store));
             problems.extend(classes::of_classes(store));
             problems.extend(codes::of_codes(store));

@@ -7,10 +7,9 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
-use torus_metadata::{Candidates, Coding, Domains, Volume, spare_domains};
+use torus_health::Verdict;
+use torus_metadata::{Candidates, Coding, Margin, Volume, spare_domains};
 
-use super::classes::Class;
-use super::exposure::exposed;
 use super::group::Group;
 use super::hosts::Hosts;
 use super::overview::Store;
@@ -117,34 +116,49 @@ impl<'a> Survivals<'a> {
     }
 }
 
-/// Whether all blocks are in place. Otherwise the least safe one counts for all volumes, as the peers do not say whose it is.
+/// Whether all blocks are in place.
 pub fn is_exact(peers: &Peers) -> bool {
     peers.safety.redundancy.incomplete + peers.safety.on_one_host == 0 && peers.balanced
 }
 
-/// All volumes, the least safe first.
-pub fn protected(Store { metadata, peers, .. }: &Store) -> Vec<Protected> {
-    let is_settled = is_exact(peers);
+/// What the data of a volume survives now, and once it is in place.
+fn survives(
+    survivals: &Survivals<'_>,
+    peers: &Peers,
+    volume: &Volume,
+    verdict: &Verdict,
+) -> Survival {
+    let now = match verdict.margin {
+        Some(Margin { hosts, disks }) => Survival { hosts, disks },
+        None if volume.head.is_none() => Survival { hosts: usize::MAX, disks: usize::MAX },
+        None => of_least_safe(peers),
+    };
+    now.weakest(survivals.of(volume).unwrap_or(now))
+}
+
+/// Without a census, the least safe block of the cluster counts, as the peers do not say whose it is.
+fn of_least_safe(peers: &Peers) -> Survival {
+    let mut counts = peers.peers.iter().filter_map(|row| row.work.as_ref());
+    if counts.any(|work| work.counted_revision == Some(0)) {
+        return Survival { hosts: 0, disks: 0 };
+    }
     let [hosts, disks] = [peers.safety.fewest_hosts(), peers.safety.fewest_copies()]
         .map(|fewest| fewest.saturating_sub(1));
     // Of blocks that are on their way, they say only whether one host may fail.
-    let hosts = if peers.blocks_to_move > 0 { hosts.min(1) } else { hosts };
+    Survival { hosts: if peers.blocks_to_move > 0 { hosts.min(1) } else { hosts }, disks }
+}
+
+/// All volumes, the least safe first.
+pub fn protected(store @ Store { metadata, peers, .. }: &Store) -> Vec<Protected> {
     let survivals = Survivals::new(metadata, &peers.reliable());
     let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    for volume in &metadata.volumes {
-        let Some(planned) = survivals.of(volume) else { continue };
-        let survives =
-            if is_settled { planned } else { planned.weakest(Survival { hosts, disks }) };
-        let behind = metadata.peers.iter().filter(|peer| peer.is_behind_with(volume)).count();
-        let [hosts, disks] = [survives.hosts, survives.disks].map(|it| it.saturating_sub(behind));
-        groups
-            .entry((
-                Survival { hosts, disks },
-                volume.copies(&metadata.ring),
-                volume.classes.cold_code,
-            ))
-            .or_default()
-            .push(volume.name.clone());
+    for (volume, verdict) in store.verdicts() {
+        let key = (
+            survives(&survivals, peers, volume, &verdict),
+            volume.copies(&metadata.ring),
+            volume.classes.cold_code,
+        );
+        groups.entry(key).or_default().push(volume.name.clone());
     }
     let groups = groups.into_iter().map(|((survives, replication, code), volumes)| Protected {
         replication,
@@ -158,49 +172,16 @@ pub fn protected(Store { metadata, peers, .. }: &Store) -> Vec<Protected> {
 impl<'a> Hosts<'a> {
     /// How many more hosts may fail, whichever they are, while all volumes can be opened, read and written.
     pub fn may_fail(&self, group: &'a Group, store: &Store) -> usize {
-        let counts = || store.peers.peers.iter().filter_map(|row| row.work.as_ref());
-        if store.peers.free.bytes == 0
-            || !exposed(store).is_empty()
-            || counts().any(|work| work.counted_revision == Some(0))
-        {
-            return 0;
-        }
         let (_, _, majority) = group.votes();
         let votes =
             spare_domains(self.votes(group, State::is_running).into_values().collect(), majority);
-        let (layouts, for_writes) = (self.metadata.layouts(), self.metadata.write_layouts());
-        let spare = |layout| self.spare_hosts(store, layout, for_writes.contains(layout));
-        let running = store.peers.reliable();
-        let of_codes = self
-            .metadata
-            .codings()
-            .into_iter()
-            .map(|coding| Survival::of_coding(self.metadata, &coding, &running).hosts);
-        layouts.iter().map(spare).chain(of_codes).fold(votes, usize::min)
-    }
-
-    /// How many hosts the blocks with one layout can spare: to be read, and perhaps to be written.
-    fn spare_hosts(&self, store: &Store, layout: &Layout, is_written: bool) -> usize {
-        let is_full = |class: &Class| class.free == 0 && class.name.parse().ok() == layout.class;
-        if is_written && store.peers.classes.iter().any(is_full) {
-            return 0;
-        }
-        let (running, storing) = (store.peers.reliable(), self.storing_in(layout));
-        let mut up: Vec<Vec<PeerId>> = Vec::new();
-        for members in storing.values() {
-            up.push(members.iter().map(|it| it.peer).filter(|it| running.contains(it)).collect());
-        }
-
-        let (copies, apart) = (layout.copies as usize, self.with_a_copy(layout, &running));
-        // Of blocks that are on their way, the peers say only whether they are on more than one host.
-        let apart = if store.peers.blocks_to_move > 0 { apart.min(2) } else { apart };
-        let readable = store.peers.safety.fewest_hosts().min(apart).saturating_sub(1);
-
-        up.sort_by_key(Vec::len);
-        let domains = Domains::of(&self.metadata.ring);
-        let can_write =
-            |lost: &usize| !is_written || domains.suffice(&up[..up.len() - lost].concat(), copies);
-        (1..=readable).take_while(can_write).count()
+        let (survivals, new) =
+            (Survivals::new(self.metadata, &store.peers.reliable()), Metadata::new_volume());
+        let all = store.verdicts().into_iter().chain([(&new, store.verdict_on_new())]);
+        all.map(|(volume, it)| {
+            survives(&survivals, &store.peers, volume, &it).hosts.min(it.spare_hosts)
+        })
+        .fold(votes, usize::min)
     }
 
     /// One line of a status.
@@ -254,7 +235,7 @@ mod tests {
             "4+2",
             "a* b* c* d* e*",
             expect![
-                "the loss of 1 host; the code 4+2 needs 6 peers, at most 2 of them on one host, and the cluster has 5 on 5 hosts, enough for 2+1 or 2+2, so some pieces have no place, and no more data is coded (db): start or add a peer, or change the code with 'torusctl volume set --cold-code'"
+                "the loss of 1 host; the code 4+2 needs 6 peers, at most 2 of them on one host, and the cluster has 5 on 5 hosts, enough for 2+1 or 2+2, so some pieces have no place, and no more data is coded (db): start or add a peer, or change the code with 'torusctl volume set VOLUME --cold-code CODE'"
             ],
         );
         check(
@@ -262,7 +243,7 @@ mod tests {
             "2+1",
             "a@m* b@m c@n* d@o*",
             expect![
-                "the loss of 1 disk, but not of a host; some hosts are one machine, which can have more pieces of the code 2+1 than may be lost (db): move their daemons, or change the code with 'torusctl volume set --cold-code'"
+                "the loss of 1 disk, but not of a host; some hosts are one machine, which can have more pieces of the code 2+1 than may be lost (db): move their daemons, or change the code with 'torusctl volume set VOLUME --cold-code CODE'"
             ],
         );
     }

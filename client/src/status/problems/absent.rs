@@ -1,6 +1,7 @@
 //! Daemons that do not work. If that holds for all of a host or a machine, it is one problem.
 
-use torus_metadata::{Healing, Obstacle, Presence, obstacle};
+use torus_health::{Cause, Verdict};
+use torus_metadata::{Healing, Obstacle, Presence, Volume, obstacle};
 
 use super::group::daemon;
 use super::{Problem, ProblemCode};
@@ -30,30 +31,36 @@ pub(super) fn of_members(group: &Group) -> Vec<Problem> {
         disk: None,
         has_left: false,
     });
-    of_all(group, None, false, &seen.collect::<Vec<_>>())
+    of_all(group, None, &[], &seen.collect::<Vec<_>>())
 }
 
-/// `writes_wait`: too few peers are up for volumes to be written.
-pub(super) fn of_peers(group: &Group, store: &Store, writes_wait: bool) -> Vec<Problem> {
+pub(super) fn of_peers(
+    group: &Group,
+    store: &Store,
+    verdicts: &[(&Volume, Verdict)],
+) -> Vec<Problem> {
     let seen = store.peers.peers.iter().map(|row| Seen {
         daemon: row.daemon.clone(),
         state: &row.state,
         disk: row.disk(),
         has_left: row.has_left(),
     });
-    of_all(group, Some(store), writes_wait, &seen.collect::<Vec<_>>())
+    of_all(group, Some(store), verdicts, &seen.collect::<Vec<_>>())
 }
 
 fn of_all(
     group: &Group,
     store: Option<&Store>,
-    writes_wait: bool,
+    verdicts: &[(&Volume, Verdict)],
     all: &[Seen<'_>],
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     let hosts = store.map(|store| Hosts::of(&store.metadata));
     // Without a majority no peer can be removed or replaced.
-    let may_remove = group.has_quorum() && !store.is_some_and(needs_absent_peers);
+    let may_remove =
+        group.has_quorum() && !store.is_some_and(|it| needs_absent_peers(it, verdicts));
+    let is_too_few = |cause: &Cause| matches!(cause, Cause::TooFewUp { .. });
+    let writes_wait = store.is_some_and(|it| it.verdict_on_new().causes.iter().any(is_too_few));
     for seen in all {
         let is_on = |machine: &Machine<'_>, seen: &Seen<'_>| {
             seen.daemon.host().is_some_and(|host| machine.contains(host))
@@ -105,12 +112,11 @@ fn of_all(
 }
 
 /// Whether the peers that are up are known to lack data, which an absent one may have.
-fn needs_absent_peers(store: &Store) -> bool {
-    let mut work = store.peers.peers.iter().filter_map(|row| row.work.as_ref());
+fn needs_absent_peers(store: &Store, verdicts: &[(&Volume, Verdict)]) -> bool {
+    let mut causes = verdicts.iter().flat_map(|(_, verdict)| &verdict.causes);
     let Metadata { peers, volumes, .. } = &store.metadata;
     let mut up = peers.iter().filter(|peer| matches!(peer.presence, Presence::Present(_)));
-    work.any(|work| work.damaged_blocks > 0)
-        || store.peers.safety.redundancy.unreadable > 0
+    causes.any(|it| it.stops_work() && matches!(it, Cause::Gap(_) | Cause::PastMargin))
         || up.any(|peer| volumes.iter().any(|volume| peer.is_behind_with(volume)))
 }
 
@@ -205,7 +211,8 @@ fn of_absent(
         State::NoMember => {
             let address = daemon.address.as_deref().unwrap_or_default();
             let replace = or(format!(
-                ", or if that is lost, run 'torusctl peer replace {handle} {address} --force'"
+                ", or if that is lost, start it with an empty one, --join and a token, and then run \
+                 'torusctl peer replace {handle} {address} --force'"
             ));
             let message = "has no metadata: start it with the peer's data directory";
             (AddressTaken, format!("the daemon at the address of {name} {message}{replace}"))

@@ -1,10 +1,12 @@
 //! Jobs that fail, and backups and mirrors that are late.
 
+use std::collections::BTreeMap;
+
 use torus_backup::{Mirror, Origin, Role, Row, Work};
 
 use super::{Problem, ProblemCode};
 use crate::clock::span;
-use crate::status::backups::BackupStatus;
+use crate::status::backups::{BackupStatus, Target};
 use crate::text::count;
 
 /// A mirror is behind when its copy is twice as old as it should be, and this much more.
@@ -19,7 +21,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
                 "; if it fails because the image has a new address, repeat 'torusctl volume \
                  import' with that"
             }
-            _ => "",
+            _ => "; it continues once the cause is gone",
         };
         problems.extend(job.failure.iter().map(|(_, error)| {
             ProblemCode::JobFailing
@@ -31,33 +33,17 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         let peers = count(store.failures().count(), "peer");
         problems.extend(store.failures().next().map(|first| {
             ProblemCode::StoreUnreachable
-                .problem(format!("{peers} cannot open backup store {name}; {first}"))
+                .problem(format!(
+                    "{peers} cannot open backup store {name}; {first}: check the mount or the \
+                     network there; for a new address or keys, see 'torusctl backup store set --help'"
+                ))
                 .about(name)
         }));
     }
-    let unverified = backups.targets.iter().filter(|it| it.is_unverified).count();
-    if unverified > 0 {
-        problems.push(ProblemCode::BackupUnverified.problem(format!(
-            "the backups of {} have not been verified on schedule: 'torusctl backup verify' does \
-             it now, or says what prevents it",
-            count(unverified, "volume")
-        )));
-    }
+    problems.extend(unverified(backups));
     problems.extend(unlocked(backups));
     for target in &backups.targets {
-        let problem = target.problem.iter().map(|it| format!("{}: {it}", target.subject()));
-        if let (Some(newest), None) = (target.damaged.last(), &target.problem) {
-            problems.push(ProblemCode::OldBackupDamaged.problem(format!(
-                "{}: {} cannot be restored completely, the newest is {newest}: 'torusctl backup \
-                 verify {}' lists them",
-                target.subject(),
-                count(target.damaged.len(), "older backup"),
-                target.volume
-            )));
-        }
-        problems.extend(
-            problem.map(|it| ProblemCode::BackupFailed.problem(it).about(target.subject())),
-        );
+        problems.extend(of_damage(target));
         problems.extend(target.is_overdue.then(|| {
             ProblemCode::BackupOverdue.problem(target.overdue_text()).about(target.subject())
         }));
@@ -66,6 +52,49 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         problems.extend(of_mirror(backups, name, mirror).map(|it| it.about(name)));
     }
     problems
+}
+
+/// One problem for each store, as a command verifies only one.
+fn unverified(backups: &BackupStatus) -> Vec<Problem> {
+    let mut stores: BTreeMap<&str, usize> = BTreeMap::new();
+    let late = backups.targets.iter().filter(|target| target.is_unverified);
+    for store in late.filter_map(|target| target.store.as_deref()) {
+        *stores.entry(store).or_default() += 1;
+    }
+    let problem = |(store, volumes): (&str, usize)| {
+        let message = format!(
+            "the backups of {} have not been verified on schedule: 'torusctl backup verify \
+             --store {store}' does it now, or says what prevents it",
+            count(volumes, "volume")
+        );
+        ProblemCode::BackupUnverified.problem(message).about(store)
+    };
+    stores.into_iter().map(problem).collect()
+}
+
+/// A failure of the last backup, or else damage in older ones.
+fn of_damage(target: &Target) -> Option<Problem> {
+    let (subject, volume) = (target.subject(), &target.volume);
+    let store = target.store.as_ref()?;
+    let Some(failure) = &target.problem else {
+        let newest = target.damaged.last()?;
+        return Some(ProblemCode::OldBackupDamaged.problem(format!(
+            "{subject}: {} cannot be restored completely, the newest is {newest}: 'torusctl \
+             backup verify {volume} --store {store}' lists them; if you do not need its intact \
+             parts, run 'torusctl backup delete {newest} --store {store}'",
+            count(target.damaged.len(), "older backup")
+        )));
+    };
+    let mut message = format!("{subject}: {failure}");
+    // No object is deleted while a backup cannot say which ones it needs. Only the next backup clears the failure.
+    message.extend(target.damaged.first().map(|oldest| {
+        format!(
+            "; if a new backup does not help, restore what you need of the damaged one, then run \
+             'torusctl backup delete {oldest} --store {store}' and 'torusctl backup create \
+             {volume} --store {store}'"
+        )
+    }));
+    Some(ProblemCode::BackupFailed.problem(message).about(subject))
 }
 
 fn of_mirror(backups: &BackupStatus, name: &str, mirror: &Mirror) -> Option<Problem> {
@@ -106,6 +135,7 @@ fn unlocked(backups: &BackupStatus) -> Option<Problem> {
         others => format!(" and {}", count(others, "other volume")),
     };
     Some(ProblemCode::BackupUnlocked.problem(format!(
-        "the backups of {volume}{others} cannot be locked, which will be retried: {error}"
+        "the backups of {volume}{others} cannot be locked, which will be retried: {error}; \
+         check that the bucket has Object Lock, and that the keys may set a retention"
     )))
 }

@@ -1,4 +1,4 @@
-//! Classes of disks that are too small, down or full for their volumes.
+//! Classes of disks that are too small or too full for their volumes.
 
 use std::collections::BTreeSet;
 
@@ -7,33 +7,25 @@ use torus_metadata::Volume;
 
 use super::{Problem, ProblemCode};
 use crate::metadata::{Metadata, handles};
-use crate::status::classes::{fewer_zones, lack_of_class};
+use crate::status::classes::fewer_zones;
 use crate::status::hosts::Hosts;
 use crate::status::overview::Store;
 use crate::text::{count, some_names};
 
 pub(super) fn of_classes(store: &Store) -> Vec<Problem> {
-    let (metadata, running) = (&store.metadata, store.peers.running());
-    let Metadata { ring, volumes, .. } = metadata;
-    let lost = metadata.write_layouts().into_iter().filter_map(|layout| {
-        let lack = lack_of_class(ring, &layout, &running)?;
-        let waiting = names(volumes.iter().filter(|it| it.layout(ring) == layout));
-        Some(ProblemCode::PeersLost.problem(format!(
-            "{lack} can be used, so writes wait ({waiting}): start its peers, or choose another \
-             with 'torusctl volume set --class'"
-        )))
-    });
+    let metadata @ Metadata { volumes, .. } = &store.metadata;
     let layouts = metadata.layouts().into_iter().filter(|layout| layout.class.is_some());
     let small = layouts.filter_map(|layout| of_size(metadata, &layout));
     let cold: BTreeSet<&DiskClass> = volumes.iter().filter_map(|it| it.classes.cold()).collect();
     let full = cold.into_iter().filter_map(|class| of_cold_class(store, class));
-    lost.chain(small).chain(full).chain(of_mixture(metadata)).chain(of_defaults(metadata)).collect()
+    small.chain(full).chain(of_mixture(metadata)).chain(of_defaults(metadata)).collect()
 }
 
 fn of_size(metadata: &Metadata, layout: &Layout) -> Option<Problem> {
     let (Metadata { ring, volumes, .. }, hosts) = (metadata, Hosts::of(metadata));
     let users = || names(volumes.iter().filter(|it| it.layouts(ring).any(|it| it == *layout)));
-    let task = "add a disk of that class, or choose another with 'torusctl volume set'";
+    let task = "add a disk of that class, or choose another with 'torusctl volume set \
+                VOLUME --class CLASS' or --cold-class";
     if let Err(refusal) = ring.check_class(layout) {
         return Some(
             ProblemCode::ClassTooSmall.problem(format!("{refusal} ({}): {task}", users())),
@@ -92,7 +84,7 @@ fn of_defaults(Metadata { ring, defaults, level, .. }: &Metadata) -> Option<Prob
     let refusal = ring.check_new_classes(&defaults.classes, ring.replication, *level).err()?;
     Some(ProblemCode::DefaultsUnusable.problem(format!(
         "new volumes cannot get the defaults, because {refusal}: add disks, or change them with \
-         'torusctl cluster set'"
+         'torusctl cluster set SETTING VALUE'"
     )))
 }
 
@@ -120,8 +112,10 @@ mod tests {
             cold_after_ms: None,
         };
         store.metadata.volumes = vec![Volume { classes, ..volume(1, "db", None) }];
-        let problems =
-            of_classes(&store).into_iter().map(|it| format!("{:?}: {}\n", it.code, it.message));
+        let problems = super::super::volumes::of_volumes(&store, &store.verdicts())
+            .into_iter()
+            .chain(of_classes(&store))
+            .map(|it| format!("{:?}: {}\n", it.code, it.message));
         let may_fail = Hosts::of(&store.metadata).may_fail(&group, &store);
         expected.assert_eq(&format!("{}{may_fail} may fail", problems.collect::<String>()));
     }
@@ -145,21 +139,21 @@ mod tests {
             "a:ssd* b:ssd* c:hdd* d:hdd e:hdd",
             ["ssd", "hdd"],
             expect![[r#"
-            ClassTooSmall: the class ssd has 2 peers on 2 hosts, too few for 3 copies (db): add a disk of that class, or choose another with 'torusctl volume set'
+            ClassTooSmall: the class ssd has 2 peers on 2 hosts, too few for 3 copies (db): add a disk of that class, or choose another with 'torusctl volume set VOLUME --class CLASS' or --cold-class
             0 may fail"#]],
         );
         check(
             "a:ssd! b:ssd! c:ssd a:hdd* b:hdd* c:hdd*",
             ["ssd", "hdd"],
             expect![[r#"
-            PeersLost: volumes of the class ssd need 2 hosts of that class, and 1 can be used, so writes wait (db): start its peers, or choose another with 'torusctl volume set --class'
-            0 may fail"#]],
+                PeersLost: volume db is unavailable, as writes need 2 hosts of the class ssd, and 1 is up: start peer 1 (a:40001), 2 (b:40002)
+                0 may fail"#]],
         );
         check(
             "r/a:ssd* r/b:ssd r/c:ssd s/d:hdd* t/e:hdd*",
             ["ssd", ""],
             expect![[r#"
-            ClassTooSmall: the class ssd is in 1 of 3 zones, so all copies are lost with that one (db): add a disk of that class, or choose another with 'torusctl volume set'
+            ClassTooSmall: the class ssd is in 1 of 3 zones, so all copies are lost with that one (db): add a disk of that class, or choose another with 'torusctl volume set VOLUME --class CLASS' or --cold-class
             1 may fail"#]],
         );
     }

@@ -1,4 +1,4 @@
-//! Erasure codes that the peers cannot carry, and blocks with too few pieces.
+//! Erasure codes that the peers cannot carry.
 
 use torus_metadata::{Candidates, Coding};
 
@@ -7,21 +7,17 @@ use super::{Problem, ProblemCode};
 use crate::metadata::{Metadata, handles};
 use crate::status::overview::Store;
 use crate::status::survival::Survival;
-use crate::text::count;
 
 pub(super) fn of_codes(store: &Store) -> impl Iterator<Item = Problem> {
     let codings = store.metadata.codings().into_iter();
-    codings
-        .filter_map(|coding| of_places(&store.metadata, &coding))
-        .chain(of_pieces(store))
-        .chain(of_room(store))
+    codings.filter_map(|coding| of_places(&store.metadata, &coding)).chain(of_room(store))
 }
 
 fn of_places(metadata: &Metadata, coding: &Coding) -> Option<Problem> {
     let Metadata { ring, volumes, .. } = metadata;
     let users =
         names(volumes.iter().filter(|volume| volume.classes.coding().as_ref() == Some(coding)));
-    let task = "or change the code with 'torusctl volume set --cold-code'";
+    let task = "or change the code with 'torusctl volume set VOLUME --cold-code CODE'";
     let message = match ring.check_code(coding) {
         Err(refusal) => format!(
             "{refusal}, so some pieces have no place, and no more data is coded ({users}): start \
@@ -42,29 +38,6 @@ fn of_places(metadata: &Metadata, coding: &Coding) -> Option<Problem> {
         Ok(()) => return None,
     };
     Some(ProblemCode::CodeTooWide.problem(message))
-}
-
-fn of_pieces(store: &Store) -> Option<Problem> {
-    let blocks = count(
-        Some(store.peers.safety.redundancy.unreadable).filter(|blocks| *blocks > 0)?,
-        "block",
-    );
-    let id = store.peers.safety.redundancy.unreadable_volume;
-    let volume = store.metadata.volumes.iter().find(|volume| Some(volume.id) == id);
-    let blocks = volume.map_or(blocks.clone(), |volume| {
-        format!("{blocks} (of {}, and perhaps other volumes)", volume.name)
-    });
-    Some(match store.peers.peers.iter().all(|row| !row.member || row.is_up()) {
-        false => ProblemCode::PeersLost.problem(format!(
-            "the peers that are up have too few pieces of {blocks}, so reads of them wait: start \
-             the other peers"
-        )),
-        true => ProblemCode::PiecesMissing.problem(format!(
-            "too few pieces are left of {blocks}, so that data is lost, unless it was deleted \
-             while a peer was down: run 'torusctl scrub' to see what must be restored from a \
-             backup"
-        )),
-    })
 }
 
 fn of_room(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
@@ -109,14 +82,5 @@ mod tests {
         let widen =
             |store: &mut Store| store.metadata.defaults.classes.cold_code = "4+2".parse().ok();
         assert_eq!(found("a* b* c*", widen), [ProblemCode::DefaultsUnusable]);
-    }
-
-    #[test]
-    fn a_code_that_is_too_wide_hides_no_unsafe_blocks() {
-        let codes = found("a* b* c*0", |store| store.peers.safety.on_one_host = 1);
-        assert!(
-            codes.contains(&ProblemCode::CodeTooWide)
-                && codes.contains(&ProblemCode::BlocksOnOneHost)
-        );
     }
 }

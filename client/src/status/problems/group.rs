@@ -41,6 +41,8 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
             ProblemCode::NoQuorum,
             format!("the leader has not reached a majority for {} s: {task}", ms / 1000),
         );
+    } else if group.leader.is_some() && running < needed {
+        add(ProblemCode::NoQuorum, format!("the leader has no majority: {}", task("")));
     }
     if group.joint {
         let message = "a change of the voters is not finished: wait a few seconds, or repeat the \

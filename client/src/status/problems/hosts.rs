@@ -19,33 +19,9 @@ pub(super) fn of_hosts(group: &Group, store: &Store) -> impl Iterator<Item = Pro
             "all hosts are one machine, so all copies and votes are lost with it: put daemons on other machines",
         )
     });
-    [
-        of_blocks(store),
-        of_placement(&store.metadata),
-        of_votes(&hosts, group, &store.metadata),
-        one_machine,
-    ]
-    .into_iter()
-    .flatten()
-}
-
-fn of_blocks(store: &Store) -> Option<Problem> {
-    let blocks = store.peers.safety.on_one_host;
-    // Otherwise the peers that are down are the problem.
-    let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
-    let fits = |coding| store.metadata.ring.check_code(&coding).is_ok();
-    let task = match store.metadata.codings().into_iter().all(fits) {
-        true => {
-            "the peers copy them to other hosts; if this persists, add a disk to the hosts that are full"
-        }
-        false => "add a host, so that all pieces of coded blocks have a place",
-    };
-    (blocks > 0 && are_all_up).then(|| {
-        ProblemCode::BlocksOnOneHost.problem(format!(
-            "{} would not survive the loss of one host: {task}",
-            count(blocks, "block")
-        ))
-    })
+    [of_placement(&store.metadata), of_votes(&hosts, group, &store.metadata), one_machine]
+        .into_iter()
+        .flatten()
 }
 
 /// A ring that puts two copies on one host.

@@ -1,16 +1,20 @@
 //! Volumes whose last writes have too few copies.
 
-use torus_metadata::Peer;
+use torus_health::Verdict;
+use torus_metadata::{Peer, Volume};
 
 use super::classes::names;
 use super::{Problem, ProblemCode};
 use crate::metadata::Daemon;
-use crate::status::exposure::exposed;
+use crate::status::exposure::exposed_among;
 use crate::status::overview::Store;
 
-pub(super) fn of_logs(store: &Store) -> impl Iterator<Item = Problem> {
+pub(super) fn of_logs<'a>(
+    store: &'a Store,
+    verdicts: &[(&'a Volume, Verdict)],
+) -> impl Iterator<Item = Problem> + use<'a> {
     let peers = &store.metadata.peers;
-    let mut exposed = exposed(store);
+    let mut exposed = exposed_among(verdicts);
     exposed.retain(|volume| !peers.iter().any(|peer| peer.is_behind_with(volume)));
     let (open, left): (Vec<_>, Vec<_>) =
         exposed.into_iter().partition(|volume| volume.lock.is_some());

@@ -1,12 +1,12 @@
 //! Problems of the peers as stores of blocks, of the ring and of the volumes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use torus_metadata::{Domains, Volume};
+use torus_health::Verdict;
+use torus_metadata::Volume;
 
 use super::logs::of_logs;
 use super::{Problem, ProblemCode, absent};
-use crate::metadata::Metadata;
 use crate::peers::rings::too_small;
 use crate::size::Bytes;
 use crate::status::group::Group;
@@ -20,9 +20,13 @@ use crate::volumes::lineage::is_leftover;
 const SLOW_FACTOR: u64 = 5;
 const SLOW_MICROS: u64 = 20_000;
 
-pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
+pub(super) fn of_store(
+    group: &Group,
+    store: &Store,
+    verdicts: &[(&Volume, Verdict)],
+) -> Vec<Problem> {
     let mut problems: Vec<Problem> = of_ring(store).into_iter().collect();
-    problems.extend(absent::of_peers(group, store, of_writes(store).is_some()));
+    problems.extend(absent::of_peers(group, store, verdicts));
     problems.extend(store.peers.peers.iter().filter(|row| row.is_up()).filter_map(|row| {
         Some(of_peer(store, row)?.about(row.daemon.handle()).caused_by(&row.host))
     }));
@@ -32,8 +36,7 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
              maintenance off' when it is over",
         ));
     }
-    problems.extend(of_logs(store));
-    problems.extend(of_damage(store));
+    problems.extend(of_logs(store, verdicts));
     problems.extend(of_restored_metadata(store));
     let classes: BTreeSet<_> = store.peers.peers.iter().map(|row| &row.class).collect();
     for class in classes {
@@ -49,16 +52,6 @@ pub(super) fn of_store(group: &Group, store: &Store) -> Vec<Problem> {
             Bytes(usable)
         )));
     }
-    let incomplete = store.metadata.volumes.iter().filter(|volume| volume.is_incomplete);
-    problems.extend(incomplete.map(|Volume { name, .. }| {
-        ProblemCode::DataDamaged
-            .problem(format!(
-                "volume {name} comes from a restore or import that was cancelled, so parts of it \
-                 cannot be read: to keep the rest, overwrite the parts that 'torusctl scrub \
-                 --volume {name}' lists, give up its older snapshots, and scrub again"
-            ))
-            .about(name)
-    }));
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
     problems.extend(leftovers.map(|volume| {
         let name = &volume.name;
@@ -93,45 +86,11 @@ fn of_ring(store: &Store) -> Option<Problem> {
         return Some(ProblemCode::NoStorage.problem(format!("no peer stores blocks: {task}")));
     }
     let more = if Hosts::of(&store.metadata).storing().len() > 1 { "hosts" } else { "peers" };
-    of_writes(store).or_else(|| {
-        (members < wanted).then(|| ProblemCode::TooFewPeers.problem(format!(
+    (members < wanted && too_small(ring).is_none()).then(|| ProblemCode::TooFewPeers.problem(format!(
             "{wanted} copies of each block need {wanted} peers, but {} can store them: add {more}, or \
              run 'torusctl ring set-replication {members}'",
             count(members, "peer")
         )))
-    })
-}
-
-/// Why volumes cannot be opened or written. They need two copies of three, and one of two.
-fn of_writes(store: &Store) -> Option<Problem> {
-    let Metadata { ring, volumes, .. } = &store.metadata;
-    let (domains, running) = (Domains::of(ring), store.peers.running());
-    let waits = |copies: &u32| !domains.suffice(&running, *copies as usize);
-    let copies = [ring.replication, store.metadata.copies_max()].into_iter().find(waits)?;
-    let subject = if copies == ring.replication {
-        "volumes".to_owned()
-    } else {
-        let waiting = volumes.iter().filter(|volume| waits(&volume.copies(ring)));
-        let names: Vec<_> = waiting.map(|volume| &*volume.name).collect();
-        format!("volumes with more copies ({})", names.join(", "))
-    };
-    let (needed, members) = (domains.needed(copies as usize), ring.members.len());
-    let peers = count(members, "peer");
-    Some(ProblemCode::PeersLost.problem(if members < needed.copies {
-        let own =
-            || format!("{subject} need {} peers, and there are fewer: add a peer", needed.copies);
-        too_small(ring).unwrap_or_else(own)
-    } else if running.len() < needed.copies {
-        format!(
-            "{} of {peers} that store blocks are up, and {subject} need {}: start the others",
-            running.len(),
-            needed.copies
-        )
-    } else {
-        format!(
-            "the peers that are up are on {}, and {subject} need {}: start another host",
-            count(domains.hosts(&running), "host"),
-            needed.hosts ) }).about(subject))
 }
 
 /// The problem of a peer that is up.
@@ -188,7 +147,7 @@ pub fn of_fill(row: &Row, name: &str) -> Option<Problem> {
         "add a disk to its host, start it with a larger --size, or delete volumes and snapshots";
     if row.is_full() {
         Some(ProblemCode::PeerFull.problem(format!(
-            "the store of {name} is full ({share:.0}%), and volumes that need it refuse writes: {more}"
+            "the store of {name} is full ({share:.0}%), so it takes no new data: {more}"
         )))
     } else if row.is_nearly_full() {
         Some(ProblemCode::PeerNearlyFull.problem(format!(
@@ -197,26 +156,4 @@ pub fn of_fill(row: &Row, name: &str) -> Option<Problem> {
     } else {
         None
     }
-}
-
-/// Volumes that have lost data. Each peer names one of them.
-fn of_damage(store: &Store) -> impl Iterator<Item = Problem> {
-    let mut blocks = BTreeMap::new();
-    for work in store.peers.peers.iter().filter_map(|row| row.work.as_ref()) {
-        if let Some(volume) = work.damaged_volume {
-            let most = blocks.entry(volume).or_insert(0);
-            *most = work.damaged_blocks.max(*most);
-        }
-    }
-    blocks.into_iter().map(|(volume, damaged)| {
-        let known = store.metadata.volumes.iter().find(|known| known.id.get() == volume);
-        let name = known.map_or_else(|| format!("number {volume}"), |known| known.name.clone());
-        let which = known.map(|_| format!("; 'torusctl scrub --volume {name}' says which bytes"));
-        ProblemCode::DataDamaged.problem(format!(
-            "{} of volume {name} cannot be read, as no peer that is up has an intact copy: start peers \
-             that are down, or restore the data from a backup{}",
-            count(damaged, "block"),
-            which.unwrap_or_default()
-        )).about(name)
-    })
 }

@@ -2,10 +2,11 @@
 
 use expect_test::{Expect, expect};
 use strum::IntoEnumIterator;
-use torus_metadata::{Healing, Presence, SessionId};
+use torus_metadata::{Census, FeatureLevel, Findings, Gap, Healing, Presence, Revision, SessionId};
 
 use super::*;
 use crate::fixtures::{group as example, store, volume};
+use crate::metadata::Metadata;
 use crate::status::peers::Peers;
 use crate::status::state::{Role, State};
 
@@ -46,6 +47,7 @@ fn a_ring_with_too_few_peers_has_too_few_copies() {
     store.metadata.volumes.clear();
     let found = find(&example(&[true, false, false]), Some(&store));
     expect![[r#"
+        no-quorum: the leader has no majority: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
         too-few-peers: 2 copies of each block need 2 peers, but 1 peer can store them: add peers, or run 'torusctl ring set-replication 1'
         peer-down: peer 2 (127.0.0.1:40002) is down: start it, or if it is gone for good, run 'torusctl peer remove 2 --force'
         peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'"#]].assert_eq(&lines(&found));
@@ -120,7 +122,7 @@ fn stores_that_fill_up_are_told() {
         ---
         peer-nearly-full: the store of peer 1 (127.0.0.1:40001) is nearly full (91%), and writes will soon be refused: add a disk to its host, start it with a larger --size, or delete volumes and snapshots
         ---
-        peer-full: the store of peer 1 (127.0.0.1:40001) is full (96%), and volumes that need it refuse writes: add a disk to its host, start it with a larger --size, or delete volumes and snapshots"#]].assert_eq(&shares.join("\n---\n"));
+        peer-full: the store of peer 1 (127.0.0.1:40001) is full (96%), so it takes no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots"#]].assert_eq(&shares.join("\n---\n"));
     store.peers.peers[0].used = Some(0);
     store.metadata.volumes =
         vec![volume(1, name, None), volume(2, name, Some("torusctl on host-1"))];
@@ -128,16 +130,15 @@ fn stores_that_fill_up_are_told() {
 }
 
 #[test]
-fn volumes_that_lost_data_are_named() {
+fn during_an_upgrade_the_peers_name_damaged_volumes() {
     let mut store = store(&[1, 2, 3], &[1, 2, 3]);
+    store.metadata.level = FeatureLevel::COMPACTION;
     store.metadata.volumes = vec![volume(1, "disk", None)];
     for (row, volume, blocks) in [(0, 1, 2), (1, 1, 3), (2, 9, 1)] {
         let work = store.peers.peers[row].work.as_mut().unwrap();
         (work.damaged_volume, work.damaged_blocks) = (Some(volume), blocks);
     }
-    expect![[r#"
-        data-damaged: 3 blocks of volume disk cannot be read, as no peer that is up has an intact copy: start peers that are down, or restore the data from a backup; 'torusctl scrub --volume disk' says which bytes
-        data-damaged: 1 block of volume number 9 cannot be read, as no peer that is up has an intact copy: start peers that are down, or restore the data from a backup"#]].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
+    expect!["data-damaged: volume disk is unavailable, as no peer that is up has an intact copy of some blocks: start the peers that are down, or restore the data from a backup; 'torusctl scrub --volume disk' says which bytes"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         address-taken: a daemon of another cluster has the address of peer 3 (127.0.0.1:40003): start the right one
         old-version: peer 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features require all peers to be upgraded
         address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
-        address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory, or if that is lost, run 'torusctl peer replace 3 127.0.0.1:40003 --force'
+        address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory, or if that is lost, start it with an empty one, --join and a token, and then run 'torusctl peer replace 3 127.0.0.1:40003 --force'
         peer-down: peer 3 (127.0.0.1:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
         peer-down: the name of peer 3 (127.0.0.1:40003) does not resolve: check DNS or /etc/hosts; the peer may be running
         store-failed: the store of peer 3 (127.0.0.1:40003) failed, so the peer counts as down: check its disk and its log, then restart its daemon, or if it is gone for good, run 'torusctl peer remove 3 --force'
@@ -300,9 +301,9 @@ fn a_dead_host_is_one_problem() {
         3,
         "a* a b! c! d*0 e*0",
         expect![[r#"
-        peers-lost: the peers that are up are on 1 host, and volumes need 2: start another host
-        peer-down: peer 3 (b:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
-        peer-down: peer 4 (c:40004) is down: start it, or if it is gone for good, run 'torusctl peer remove 4 --force'"#]],
+            peers-lost: writes need 2 hosts, and 1 is up: start peer 3 (b:40003), 4 (c:40004)
+            peer-down: peer 3 (b:40003) is down: start it, or if it is gone for good, run 'torusctl peer remove 3 --force'
+            peer-down: peer 4 (c:40004) is down: start it, or if it is gone for good, run 'torusctl peer remove 4 --force'"#]],
     );
 }
 
@@ -331,8 +332,16 @@ fn copies_that_share_a_host_are_a_problem() {
         ],
     );
     let mut overview = crate::fixtures::cluster(3, "a* b* c*");
-    overview.store.as_mut().unwrap().peers.safety.on_one_host = 7;
-    expect!["blocks-on-one-host: 7 blocks would not survive the loss of one host: the peers copy them to other hosts; if this persists, add a disk to the hosts that are full"].assert_eq(&lines(&problems(&overview)));
+    let Metadata { ring, volumes, .. } = &mut overview.store.as_mut().unwrap().metadata;
+    let census = Census {
+        ring: ring.version,
+        revision: Revision(u64::MAX),
+        gap: Some(Gap::SecondHost),
+        ..Census::default()
+    };
+    *volumes = vec![volume(1, "disk", None)];
+    volumes[0].findings = Some(Box::new(Findings { census, ..Findings::default() }));
+    expect!["blocks-on-one-host: volume disk is degraded, as some blocks would not survive the loss of one host: the peers restore them; if this persists, add a disk to the hosts that are full, or a host"].assert_eq(&lines(&problems(&overview)));
 }
 
 #[test]
@@ -376,7 +385,7 @@ fn a_leader_without_a_majority_does_not_know_who_is_there() {
     store.peers = Peers::new(&store.metadata, &group, &crate::fixtures::up(&[1]));
     expect![[r#"
         no-quorum: the leader has not reached a majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
-        peers-lost: 1 of 3 peers that store blocks are up, and volumes need 2: start the others
+        peers-lost: writes need 2 hosts, and 1 is up: start peer 2 (b:40002), 3 (c:40003)
         peer-down: peer 2 (b:40002) is down: start it
         peer-down: peer 3 (c:40003) is down: start it"#]].assert_eq(&lines(&find(&group, Some(&store))));
     assert_eq!(store.peers.safety.line(), "not known while peers are down");

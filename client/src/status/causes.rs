@@ -1,0 +1,96 @@
+//! The reasons for the states of volumes, in words.
+
+use torus_blockstore::{DiskClass, Spread};
+use torus_health::{Cause, Shortage, Verdict};
+use torus_metadata::{FeatureLevel, Gap, Loss, LostLog, Volume};
+
+use crate::size::Bytes;
+use crate::text::count;
+
+/// `None` if there is nothing to say about a healthy volume.
+pub fn reason(volume: &Volume, verdict: &Verdict, level: FeatureLevel) -> Option<String> {
+    match verdict.causes.first() {
+        None => {
+            volume.loss().map(|loss| format!("apart from an acknowledged loss: {}", extent(loss)))
+        }
+        Some(Cause::Loss) => volume.loss().map(extent),
+        Some(Cause::Uncounted) if level < FeatureLevel::STATES => {
+            Some("blocks are counted once all daemons are upgraded".to_owned())
+        }
+        Some(cause) => Some(describe(cause)),
+    }
+}
+
+/// `unavailable (the metadata has no majority)`
+pub fn line(volume: &Volume, verdict: &Verdict, level: FeatureLevel) -> String {
+    let state = verdict.state();
+    reason(volume, verdict, level).map_or(state.to_string(), |reason| format!("{state} ({reason})"))
+}
+
+/// For one volume or several.
+pub(crate) fn describe(cause: &Cause) -> String {
+    let text = match cause {
+        Cause::TooFewUp { class, found, needed } => {
+            let (needed, found) = demand(class.as_ref(), *found, *needed);
+            return format!(
+                "writes need {needed}, and {found} {} up",
+                if found == 1 { "is" } else { "are" }
+            );
+        }
+        Cause::Shortage(Shortage::Peers { copies, found }) => {
+            return format!("{copies} copies need {copies} peers, and the ring has {found}");
+        }
+        Cause::Shortage(Shortage::Hosts { copies, found }) => {
+            return format!("{copies} copies share {}", count(*found, "host"));
+        }
+        Cause::Shortage(Shortage::Class(refusal) | Shortage::Code(refusal)) => {
+            return refusal.to_string();
+        }
+        Cause::Loss => "some data is lost",
+        Cause::NoMajority => "the metadata has no majority",
+        Cause::Gap(Gap::Copies) => "some copies or pieces are missing",
+        Cause::Gap(Gap::SecondHost) => "some blocks would not survive the loss of one host",
+        Cause::Unsound => {
+            "some blocks have only damaged copies, though their data can still be read"
+        }
+        Cause::Gap(Gap::LastWrites) => "no peer that is up has the last writes",
+        Cause::Gap(Gap::Blocks | Gap::List) => "no peer that is up has a copy of some blocks",
+        Cause::Gap(Gap::Pieces) => "the peers that are up have too few pieces of some blocks",
+        Cause::Gap(Gap::IntactCopy) => "no peer that is up has an intact copy of some blocks",
+        Cause::PastMargin => "the peers that are down may have the last copy of some blocks",
+        Cause::Stalled => "no request of the client has been answered for 30 s",
+        Cause::FillFails => "a restore or an import cannot get the rest of the data",
+        Cause::Stale => "no majority has confirmed the metadata",
+        Cause::NoSpace => "writes are refused for lack of space",
+        Cause::Exposed => "the last writes have fewer copies than the peers could store",
+        Cause::Preparing => "a restore or an import is still preparing the data",
+        Cause::Uncounted => "the peers have not counted the blocks since the last change",
+    };
+    text.to_owned()
+}
+
+/// What writes need, such as `2 hosts`, and how many of that there are.
+pub(crate) fn demand(class: Option<&DiskClass>, found: Spread, needed: Spread) -> (String, usize) {
+    let class = class.map(|class| format!(" of the class {class}")).unwrap_or_default();
+    match found.hosts < needed.hosts && needed.hosts > 1 {
+        true => (count(needed.hosts, "host") + &class, found.hosts),
+        false => (count(needed.copies, "peer") + &class, found.copies),
+    }
+}
+
+/// `it has lost 8.0 KiB and data of 2 snapshots`
+pub fn extent(loss: &Loss) -> String {
+    let (head, snapshots): (Vec<_>, Vec<_>) =
+        loss.parts.iter().partition(|it| it.snapshot.is_none());
+    let parts = [
+        head.first().map(|it| {
+            format!("{}{}", if it.is_map_lost { "up to " } else { "" }, Bytes(it.bytes()))
+        }),
+        (!snapshots.is_empty()).then(|| format!("data of {}", count(snapshots.len(), "snapshot"))),
+        loss.log.map(|log| match log {
+            LostLog::Unmapped => "some recent writes".to_owned(),
+            LostLog::Cut => "the end of its log, which may have had its last writes".to_owned(),
+        }),
+    ];
+    format!("it has lost {}", parts.into_iter().flatten().collect::<Vec<_>>().join(" and "))
+}

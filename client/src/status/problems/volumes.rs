@@ -1,0 +1,220 @@
+//! Volumes that are not healthy. All with the same cause are one problem.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_blockstore::Spread;
+use torus_health::{Cause, Shortage, Verdict};
+use torus_metadata::{FeatureLevel, Gap, Loss, Volume, VolumeState};
+
+use super::classes::names;
+use super::{Problem, ProblemCode};
+use crate::metadata::{Daemon, Metadata};
+use crate::peers::rings::too_small;
+use crate::status::causes::{demand, describe, extent};
+use crate::status::overview::Store;
+use crate::text::{count, some_names};
+
+/// So many damaged volumes are a problem each. All others are one.
+const LOSSES_MAX: usize = 20;
+
+type Judged<'a> = (&'a Volume, Verdict);
+
+pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem> {
+    let mut groups: BTreeMap<_, (&Cause, Vec<&Judged<'_>>)> = BTreeMap::new();
+    for judged @ (volume, verdict) in verdicts {
+        for (code, cause) in reported(store, verdict) {
+            groups
+                .entry((code, subject(cause, volume)))
+                .or_insert((cause, Vec::new()))
+                .1
+                .push(judged);
+        }
+    }
+    let has_waiting_writes =
+        groups.values().any(|(it, _)| matches!(it, Cause::TooFewUp { class: None, .. }));
+    let problems = groups.into_iter().map(|((code, subject), (cause, all))| {
+        let (volumes, verb) = if all.len() == 1 { ("volume", "is") } else { ("volumes", "are") };
+        let state = match cause.state() {
+            VolumeState::Unknown => "in an unknown state",
+            state => state.name(),
+        };
+        let (names, why, task) = (
+            names(all.iter().map(|it| it.0)),
+            describe(cause),
+            advice(&store.metadata, cause, &all),
+        );
+        let problem = code.problem(format!("{volumes} {names} {verb} {state}, as {why}: {task}"));
+        problem.about(subject).with_extent(all.len() as u64)
+    });
+    of_losses(store, verdicts)
+        .into_iter()
+        .chain(problems)
+        .chain(of_new(store).filter(|_| !has_waiting_writes))
+        .collect()
+}
+
+/// The causes that need their own remedies: a lack of space, and the worst of the others.
+fn reported<'a>(store: &Store, verdict: &'a Verdict) -> Vec<(ProblemCode, &'a Cause)> {
+    let (own, others): (Vec<_>, Vec<_>) = verdict
+        .causes
+        .iter()
+        .partition(|it| matches!(it, Cause::Loss | Cause::NoMajority | Cause::NoSpace));
+    let with_code = |cause: &&'a Cause| Some((code(store, cause, verdict)?, *cause));
+    let worst = others.iter().filter(|cause| cause.state() == others[0].state());
+    own.iter()
+        .filter_map(with_code)
+        .chain(worst.filter_map(with_code).min_by_key(|it| it.0))
+        .collect()
+}
+
+/// `None` if another problem says it, and what to do.
+fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> {
+    let Metadata { ring, level, .. } = &store.metadata;
+    let are_all_up = || store.peers.peers.iter().all(|row| !row.member || row.is_up());
+    Some(match cause {
+        Cause::Gap(Gap::Pieces) if are_all_up() => ProblemCode::PiecesMissing,
+        Cause::TooFewUp { .. } if ring.members.is_empty() => return None,
+        Cause::TooFewUp { .. } | Cause::Gap(Gap::Pieces) => ProblemCode::PeersLost,
+        Cause::Gap(Gap::IntactCopy) => ProblemCode::DataDamaged,
+        Cause::Gap(Gap::LastWrites | Gap::Blocks | Gap::List)
+        | Cause::PastMargin
+        | Cause::FillFails
+        | Cause::Stalled => ProblemCode::VolumeUnavailable,
+        Cause::NoSpace => ProblemCode::VolumeFull,
+        Cause::Unsound => ProblemCode::CopiesMissing,
+        Cause::Gap(Gap::SecondHost) if are_all_up() => ProblemCode::BlocksOnOneHost,
+        Cause::Gap(Gap::Copies) if verdict.awaited.is_empty() => ProblemCode::CopiesMissing,
+        Cause::Shortage(Shortage::Peers { found, .. }) if *found >= ring.replication as usize => {
+            ProblemCode::TooFewPeers
+        }
+        Cause::Uncounted if *level >= FeatureLevel::STATES => ProblemCode::StateUnknown,
+        Cause::Gap(Gap::SecondHost | Gap::Copies)
+        | Cause::Shortage(_)
+        | Cause::Loss
+        | Cause::NoMajority
+        | Cause::Stale
+        | Cause::Exposed
+        | Cause::Preparing
+        | Cause::Uncounted => return None,
+    })
+}
+
+/// Tells apart the causes of one code that need different advice.
+fn subject(cause: &Cause, volume: &Volume) -> String {
+    match cause {
+        Cause::TooFewUp { class, found, needed } => {
+            demand(class.as_ref(), Spread { hosts: 0, ..*found }, *needed).0
+        }
+        Cause::FillFails => "restores".to_owned(),
+        Cause::Stalled => format!("the client of {}", volume.name),
+        Cause::Unsound => "damaged copies".to_owned(),
+        _ => "blocks".to_owned(),
+    }
+}
+
+fn advice(metadata: &Metadata, cause: &Cause, all: &[&Judged<'_>]) -> String {
+    let awaited: BTreeSet<_> = all.iter().flat_map(|(_, verdict)| &verdict.awaited).collect();
+    let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id));
+    let awaited: Vec<_> = awaited.map(|peer| Daemon::from(peer).to_string()).collect();
+    let name = &all[0].0.name;
+    match cause {
+        Cause::NoSpace => "add disks, start the full peers with a larger --size, or delete \
+             volumes and snapshots"
+            .to_owned(),
+        Cause::Stalled => format!(
+            "see the log of {}, and check its network",
+            all[0].0.user().unwrap_or("the client")
+        ),
+        Cause::Uncounted => "wait a moment; if this persists, see the worker census in 'torusctl \
+             peer workers', and check the network between the peers"
+            .to_owned(),
+        Cause::FillFails => "correct the error that 'torusctl backup status' shows".to_owned(),
+        Cause::Unsound => format!("run 'torusctl volume repair {name}'"),
+        Cause::Gap(Gap::Copies | Gap::SecondHost) => {
+            "the peers restore them; if this persists, add a disk to the hosts that are \
+             full, or a host"
+                .to_owned()
+        }
+        _ if !awaited.is_empty() && cause.stops_work() => {
+            format!("start peer {}", some_names(awaited.iter().map(String::as_str)))
+        }
+        Cause::TooFewUp { class: Some(_), .. } => {
+            format!(
+                "add a disk of that class, or choose another with 'torusctl volume \
+             set {name} --class CLASS'"
+            )
+        }
+        Cause::TooFewUp { .. } | Cause::Shortage(_) => {
+            too_small(&metadata.ring).unwrap_or_else(|| {
+                format!(
+                    "add a peer, or run 'torusctl volume set {name} --replication {}'",
+                    metadata.ring.members.len()
+                )
+            })
+        }
+        _ => {
+            format!(
+                "start the peers that are down, or restore the data from a backup; \
+             'torusctl scrub --volume {name}' says which bytes"
+            )
+        }
+    }
+}
+
+/// Too few peers for the ring's number of copies, although no volume has that.
+fn of_new(store: &Store) -> Option<Problem> {
+    let (volume, ring) = (Metadata::new_volume(), &store.metadata.ring);
+    let judged = (&volume, store.verdict_on_new());
+    let cause = judged
+        .1
+        .causes
+        .iter()
+        .find(|it| matches!(it, Cause::TooFewUp { .. }) && !ring.members.is_empty())?;
+    let message = too_small(ring).unwrap_or_else(|| {
+        format!("{}: {}", describe(cause), advice(&store.metadata, cause, &[&judged]))
+    });
+    Some(ProblemCode::PeersLost.problem(message).about(subject(cause, &volume)))
+}
+
+fn of_losses(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem> {
+    let damaged = verdicts.iter().filter(|(_, it)| it.state() == VolumeState::Damaged);
+    let damaged: Vec<_> =
+        damaged.filter_map(|(volume, _)| Some((*volume, volume.loss()?))).collect();
+    let (first, rest) = damaged.split_at(damaged.len().min(LOSSES_MAX));
+    let pieces = store.peers.safety.redundancy.unreadable;
+    let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
+    let of_pieces = damaged.first().filter(|_| pieces > 0 && are_all_up).map(|(volume, _)| {
+        let (blocks, task) = (count(pieces, "block"), repair(volume));
+        ProblemCode::PiecesMissing.problem(format!("too few pieces are left of {blocks}: {task}"))
+    });
+    first.chunks(1).chain([rest]).filter_map(of_damaged).chain(of_pieces).collect()
+}
+
+fn of_damaged(damaged: &[(&Volume, &Loss)]) -> Option<Problem> {
+    let (volume @ Volume { name, .. }, loss) = damaged.first()?;
+    let blocks: u64 = damaged.iter().map(|(_, loss)| loss.blocks).sum();
+    let mut what = match damaged.len() {
+        1 if volume.is_incomplete => {
+            format!("volume {name} is damaged, as its restore or import was cancelled")
+        }
+        1 => format!("volume {name} is damaged, as {}", extent(loss)),
+        _ => format!("volumes {} are damaged", names(damaged.iter().map(|it| it.0))),
+    };
+    what.extend(
+        (blocks > 0).then(|| format!(" ({} without an intact copy)", count(blocks, "block"))),
+    );
+    let problem = ProblemCode::DataDamaged.problem(format!("{what}: {}", repair(volume)));
+    Some(problem.about(name).with_extent(blocks + damaged.len() as u64))
+}
+
+fn repair(Volume { name, is_incomplete, .. }: &Volume) -> String {
+    if *is_incomplete {
+        return format!(
+            "to keep the rest, overwrite the ranges that 'torusctl volume info {name}' lists, and delete \
+                        its older snapshots"
+        );
+    }
+    format!(
+        "run 'torusctl volume repair {name}', which fetches what a backup has, and says what is left"
+    )
+}
