@@ -194,7 +194,7 @@ fn client_of(
                 utc(now_ms())
             ),
         )
-        .with_hint("an admin creates new ones with 'torusctl client create'"));
+        .with_hint("an admin creates new ones with 'torusctl client create NAME'"));
     }
     Ok(TlsClient::for_user(all)?)
 }

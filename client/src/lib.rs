@@ -19,6 +19,7 @@ pub mod stream;
 pub mod text;
 
 // Access to a cluster.
+mod census;
 pub mod certificates;
 pub mod checks;
 pub mod cluster;

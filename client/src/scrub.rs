@@ -1,18 +1,17 @@
 //! Verifies the copies of blocks on peers now, and waits until damaged ones are repaired.
 
-mod gaps;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::timeout;
 use torus_base::chain;
-use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
+use torus_blockstore::{BlockKind, BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{PeerError, Peers as _, Request, Response, TcpPeers};
-use torus_metadata::{Head, Peer, Report, Scrub, Volume, VolumeFormat};
-use torus_volume::{PAGE, needed_blocks, stored_pages};
+use torus_metadata::{Command, Peer, Report, Scrub, Volume};
+use torus_volume::{PAGE, stored_pages};
 
+use crate::census::Inquiry;
 use crate::clock::now_ms;
 use crate::cluster::{Cluster, wait_for};
 use crate::metadata::{Daemon, Metadata};
@@ -121,39 +120,43 @@ pub async fn run(
         metadata.peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id).collect();
     let unreadable =
         not_intact(&path, &storing, damaged.values().flatten().copied().collect()).await;
-    let mut lost = unreadable.clone();
-    forget_compacted(cluster, &mut lost).await?;
+    let volumes = metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
+    let lost = find_lost(cluster, volumes.collect(), &damaged, &unreadable, observer).await?;
     let mut result = Outcome { verified, damaged: total, lost, ..Outcome::default() };
     result.count_remaining(&damaged, &unreadable);
-    let volumes = metadata.volumes.iter().filter(|it| volume.is_none_or(|id| id == it.id));
-    result.lost.append(&mut gaps::find(cluster, volumes, observer).await?);
     result.places = locate(cluster, metadata, &result.lost).await;
     result.silent = silent.into_iter().map(Daemon::from).collect();
     Ok(result)
 }
 
-/// Removes blocks that a compaction has replaced. A peer that was down, or whose disk has failed, still lists them.
-async fn forget_compacted(cluster: &Cluster, lost: &mut BTreeSet<BlockRef>) -> Result<(), Failure> {
-    if lost.is_empty() {
-        return Ok(());
-    }
-    let connection = cluster.connect_for_blocks().await?;
-    for volume in cluster.volumes().await?.iter().filter(|it| it.format == VolumeFormat::New) {
-        let Some(Head { position, .. }) = &volume.head else { continue };
-        if lost.iter().any(|block| block.volume == volume.id)
-            && let Ok(Ok(needed)) =
-                timeout(REPAIR_TIMEOUT, needed_blocks(&connection.services, volume)).await
-        {
-            let is_in_log = |it: &BlockRef| {
-                volume.closed_head().is_none()
-                    && (it.inode, it.index) >= (position.inode, position.block)
-            };
-            lost.retain(|block| {
-                block.volume != volume.id || needed.contains(block) || is_in_log(block)
-            });
+/// Adds the blocks that these volumes need and no peer has to the `unreadable` ones, and removes those that they do not need.
+async fn find_lost(
+    cluster: &Cluster,
+    volumes: Vec<&Volume>,
+    damaged: &BTreeMap<PeerId, BTreeSet<BlockRef>>,
+    unreadable: &BTreeSet<BlockRef>,
+    observer: &dyn Observer,
+) -> Result<BTreeSet<BlockRef>, Failure> {
+    let (mut inquiry, mut lost) = (Inquiry::begin(cluster).await?, unreadable.clone());
+    damaged.iter().for_each(|(peer, blocks)| inquiry.roll.suspect(*peer, blocks.iter().copied()));
+    // The trash raises no alarm.
+    lost.retain(|block| volumes.iter().any(|volume| volume.id == block.volume));
+    // A parent comes before its clones.
+    for volume in volumes {
+        let examined = inquiry.examine(volume.id).await.inspect_err(|it| observer.warn(&it.line()));
+        let Ok(Some(count)) = examined else { continue };
+        let gaps: Vec<_> = count.lost.iter().chain(count.waiting.iter()).collect();
+        // Without all its tables, it is not known what it needs.
+        if gaps.iter().all(|block| block.kind != BlockKind::INode) {
+            lost.retain(|block| block.volume != volume.id);
         }
+        // A cancelled restore or import has left blocks out, and none of them is needed any more.
+        if gaps.is_empty() && volume.is_incomplete {
+            cluster.execute(Command::MarkComplete(volume.id)).await?;
+        }
+        lost.extend(gaps);
     }
-    Ok(())
+    Ok(lost)
 }
 
 async fn record_end(cluster: &Cluster, peer: PeerId, observer: &dyn Observer) {

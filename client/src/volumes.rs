@@ -7,6 +7,7 @@ pub mod creation;
 pub mod deletion;
 pub mod layers;
 pub mod lineage;
+pub mod losses;
 pub mod notes;
 pub mod opening;
 pub mod operations;

@@ -1,47 +1,12 @@
-//! Asks peers whether they have blocks, as copies or in pieces, and whether these are intact.
+//! Has peers verify their copies and pieces of blocks.
 
 use std::collections::BTreeSet;
 
-use futures::future::join_all;
 use torus_blockstore::{BlockRef, BlockState, PeerId};
 use torus_distributor::{Parts, PeerError, Peers as _, Request, Response, StateQuery, TcpPeers};
-use torus_metadata::Peer;
 
-/// Number of blocks in one request; peers accept 1024.
-const BATCH: usize = 512;
 /// Number of blocks that a peer verifies in one request, whatever their size.
 const FEW_AT_ONCE: usize = 4;
-
-/// The blocks of which the peers show neither a complete copy nor enough pieces.
-pub(crate) async fn missing(
-    path: &TcpPeers,
-    peers: &[Peer],
-    blocks: BTreeSet<BlockRef>,
-) -> BTreeSet<BlockRef> {
-    let blocks: Vec<BlockRef> = blocks.into_iter().collect();
-    let ids: Vec<PeerId> = peers.iter().map(|peer| peer.id).collect();
-    let mut missing = BTreeSet::new();
-    for batch in blocks.chunks(BATCH) {
-        let ask = |peer: &Peer| {
-            let query = StateQuery { blocks: batch.to_vec(), verify: false, ring: None };
-            path.request(peer.id, Request::State(query))
-        };
-        let mut has_copy = vec![false; batch.len()];
-        for answer in join_all(peers.iter().map(ask)).await {
-            if let Ok(Response::States(states)) = answer {
-                let seals = states.into_iter().map(|state| state.and_then(BlockState::seal));
-                has_copy.iter_mut().zip(seals).for_each(|(has, seal)| *has |= seal.is_some());
-            }
-        }
-        let others: Vec<_> =
-            batch.iter().zip(has_copy).filter(|(_, has)| !has).map(|(block, _)| *block).collect();
-        let parts = Parts::ask(path, &ids, &others).await;
-        missing.extend(
-            parts.into_iter().filter(|(_, parts)| !parts.is_readable()).map(|(block, _)| block),
-        );
-    }
-    missing
-}
 
 /// Those of the blocks of which the peers have neither an intact copy nor enough intact pieces. They verify them now.
 pub(crate) async fn not_intact(

@@ -13,6 +13,7 @@ use super::add;
 use super::moving::{check, ids, remaining, settle_volumes, wait_until_empty};
 use crate::address::Address;
 use crate::advice::refused;
+use crate::census::Inquiry;
 use crate::cluster::{Cluster, wait_for};
 use crate::metadata::{Daemon, Metadata};
 use crate::observer::Observer;
@@ -171,6 +172,9 @@ async fn exchange(
             leave_group(&others, metadata, daemon).await?;
         }
     }
+    if force == Force::LoseData && !down.is_empty() {
+        record_cut_logs(&others).await.unwrap_or_else(|failure| observer.warn(&failure.line()));
+    }
     let is_leaving = |address: &Address| {
         leaving.iter().any(|daemon| daemon.address.as_deref() == Some(address.as_str()))
     };
@@ -183,6 +187,15 @@ async fn exchange(
         other_address: staying.into_iter().next().filter(|_| must_change_address),
         shortage: shortage_warning(&others, &metadata.ring).await?,
     })
+}
+
+/// Once such a volume is recovered, nothing shows any more that its log went on.
+async fn record_cut_logs(cluster: &Cluster) -> Result<(), Failure> {
+    let inquiry = Inquiry::begin(cluster).await?;
+    for family in inquiry.families().filter(|it| !it.volume().windows.is_empty()) {
+        inquiry.examine(family.volume().id).await?;
+    }
+    Ok(())
 }
 
 /// Refuses to give up the last copy of anything.

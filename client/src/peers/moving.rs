@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_blockstore::{Layout, PeerId};
+use torus_blockstore::{DiskClass, Layout, PeerId};
 use torus_distributor::{REBALANCE_WORKER, Usage};
-use torus_metadata::{Domains, Peer, Queries, Ring, RingMember, RingVersion};
+use torus_health::{Cause, Shortage, judge};
+use torus_metadata::{Domains, Peer, Queries, Refusal, Ring, RingMember, RingVersion};
 
 use crate::cluster::{Cluster, now};
 use crate::metadata::names;
@@ -67,41 +68,70 @@ pub fn check(
             }
         }));
     }
-    let before = (metadata.copies_max() as usize).min(metadata.ring.members.len());
-    let left = remaining(metadata, leaving, joining);
-    if left < before {
-        return Err(Failure::new(
-            Code::Unsafe,
-            format!("blocks have {before} copies, and {} would be left", count(left, "peer")),
-        )
-        .with_hint(
-            "add a peer first, or lower the number of copies with 'torusctl ring set-replication'",
-        ));
-    }
     let Some(after) = change(&metadata.ring, joining, &ids(leaving)) else { return Ok(()) };
-    // Peers keep their blocks if their class is too small, so they would never be empty.
-    let leaving = || metadata.ring.members.iter().filter(|it| ids(leaving).contains(&it.peer));
-    for layout in metadata.layouts().iter().filter(|layout| leaving().any(|it| it.suits(layout))) {
-        after.check_class(layout).map_err(|refusal| {
-            Failure::new(Code::Unsafe, format!("afterwards {refusal}")).with_hint(
-                "add a disk of that class first, or give its volumes another with 'torusctl \
-                 volume set'",
-            )
-        })?;
-    }
-    for coding in
-        metadata.codings().iter().filter(|coding| leaving().any(|member| coding.admits(member)))
-    {
-        after.check_code(coding).map_err(|refusal| {
-            Failure::new(Code::Unsafe, format!("afterwards {refusal}")).with_hint(
-                "add a disk first, or change the code with 'torusctl volume set --cold-code'",
-            )
-        })?;
-    }
+    check_places(metadata, &after, &ids(leaving))?;
     for pool in metadata.pools() {
         check_room(metadata, &after, &pool, statuses)?;
     }
     check_hosts(metadata, &after, statuses)
+}
+
+/// Refuses a ring that lacks places for the copies or pieces of a volume because these peers leave.
+fn check_places(metadata: &Metadata, after: &Ring, leaving: &[PeerId]) -> Result<(), Failure> {
+    let (new, mut situation, before) =
+        (Metadata::new_volume(), metadata.situation(), &metadata.ring);
+    situation.ring = after.clone();
+    let (peers, hosts) = (before.members.len(), Domains::of(before).hosts(&before.present()));
+    let leaving: Vec<_> = before.members.iter().filter(|it| leaving.contains(&it.peer)).collect();
+    // Peers keep their blocks if their class is too small, so they would never be empty.
+    let loses = |class: Option<&DiskClass>| {
+        leaving.iter().any(|it| class.is_none() || it.class.as_ref() == class)
+    };
+    let fewer = "or lower the number of copies with 'torusctl ring set-replication'";
+    let verdicts = judge(&situation, metadata.volumes.iter().chain([&new]));
+    for cause in verdicts.iter().flat_map(|verdict| &verdict.causes) {
+        let Cause::Shortage(shortage) = cause else { continue };
+        let (why, hint) = match shortage {
+            &Shortage::Peers { copies, found } if found < peers => (
+                format!(
+                    "blocks have {} copies, and {} would be left",
+                    copies.min(peers),
+                    count(found, "peer")
+                ),
+                format!("add a peer first, {fewer}"),
+            ),
+            &Shortage::Hosts { copies, found } if found < hosts => (
+                format!(
+                    "blocks have copies on {} hosts, and {} would be left",
+                    copies.min(hosts),
+                    count(found, "host")
+                ),
+                format!("add a host first, {fewer}"),
+            ),
+            Shortage::Class(refusal @ Refusal::ClassTooSmall { class, .. })
+                if loses(Some(class)) =>
+            {
+                (
+                    format!("afterwards {refusal}"),
+                    "add a disk of that class first, or give its volumes another with 'torusctl \
+                 volume set'"
+                        .to_owned(),
+                )
+            }
+            Shortage::Code(refusal @ Refusal::CodeTooWide { class, .. })
+                if loses(class.as_ref()) =>
+            {
+                (
+                    format!("afterwards {refusal}"),
+                    "add a disk first, or change the code with 'torusctl volume set VOLUME --cold-code CODE'"
+                        .to_owned(),
+                )
+            }
+            _ => continue,
+        };
+        return Err(Failure::new(Code::Unsafe, why).with_hint(hint));
+    }
+    Ok(())
 }
 
 /// Refuses a ring whose members in `pool` have no room for the blocks of those that leave.
@@ -132,22 +162,8 @@ fn check_room(
     .with_hint("add a peer first"))
 }
 
-/// Refuses a ring whose hosts are too few for the copies, or too small for them.
+/// Refuses a ring whose hosts are too small for the copies.
 fn check_hosts(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Result<(), Failure> {
-    let hosts = |ring: &Ring| Domains::of(ring).hosts(&ring.present());
-    let (needed, left) = (hosts(&metadata.ring).min(metadata.copies_max() as usize), hosts(after));
-    if left < needed {
-        return Err(Failure::new(
-            Code::Unsafe,
-            format!(
-                "blocks have copies on {needed} hosts, and {} would be left",
-                count(left, "host")
-            ),
-        )
-        .with_hint(
-            "add a host first, or lower the number of copies with 'torusctl ring set-replication'",
-        ));
-    }
     let shrinks =
         |pool| usable_in(metadata, after, pool) < usable_in(metadata, &metadata.ring, pool);
     let pools = metadata.pools();

@@ -1,13 +1,13 @@
 //! Whether volumes and the metadata would go on without some peers.
 
-use torus_blockstore::{Layout, PeerId};
-use torus_metadata::Domains;
+use torus_health::{Cause, judge};
 
 use crate::cluster::Cluster;
 use crate::metadata::{Daemon, Metadata};
 use crate::peer_name::PeerName;
 use crate::peers::last_copies::{self, only_on};
-use crate::status::classes::lack_of_class;
+use crate::peers::moving::ids;
+use crate::status::causes::demand;
 use crate::status::group::Group;
 use crate::status::overview::{Overview, Store};
 use crate::text::count;
@@ -31,8 +31,7 @@ pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Fai
     };
     let stopping = store.metadata.find_all(peers)?;
     let mut reasons = too_few(&group, &store, &stopping);
-    let ids: Vec<PeerId> = stopping.iter().filter_map(Daemon::peer).collect();
-    let found = only_on(cluster, &store.metadata, &ids).await?;
+    let found = only_on(cluster, &store.metadata, &ids(&stopping)).await?;
     if !found.is_empty() {
         let pieces = if store.metadata.codings().is_empty() { "" } else { " or a needed piece" };
         reasons.push(format!(
@@ -59,33 +58,24 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
             count(needed, "running voter")
         ));
     }
-    let mut left = store.peers.reliable();
-    left.retain(|peer| stopping.iter().all(|daemon| daemon.peer() != Some(*peer)));
-    let Metadata { ring, .. } = &store.metadata;
-    let domains = Domains::of(ring);
-    let needed = domains.needed(store.metadata.copies_max() as usize);
-    let (peers, hosts) = (needed.copies.min(ring.members.len()), domains.hosts(&left));
-    if left.len() < peers {
-        reasons.push(format!(
-            "volumes need {} that store blocks, and {} would be left",
-            count(peers, "running peer"),
-            left.len()
-        ));
-    } else if hosts < needed.hosts {
-        reasons.push(format!(
-            "volumes need {}, and {hosts} would be left",
-            count(needed.hosts, "host")
-        ));
-    } else {
+    let (new, mut situation) = (Metadata::new_volume(), store.situation());
+    let volumes = || store.metadata.volumes.iter().chain([&new]);
+    let (before, stopping) = (judge(&situation, volumes()), ids(stopping));
+    situation.up.retain(|peer| !stopping.contains(peer) && !situation.doubtful.contains(peer));
+    for (before, after) in before.iter().zip(judge(&situation, volumes())) {
         // Peers of other classes may stop, however this one is.
-        let is_affected = |layout: &Layout| {
-            ring.present_in(layout)
-                .iter()
-                .any(|peer| stopping.iter().any(|it| it.peer() == Some(*peer)))
-        };
-        let classes = store.metadata.write_layouts().into_iter().filter(is_affected);
-        let lacks = classes.filter_map(|layout| lack_of_class(ring, &layout, &left));
-        reasons.extend(lacks.map(|lack| format!("{lack} would be left")));
+        let is_affected = stopping.iter().any(|peer| after.awaited.contains(peer));
+        let reason = after.causes.iter().find_map(|cause| match cause {
+            Cause::TooFewUp { class, found, needed } if class.is_none() || is_affected => {
+                let (needed, left) = demand(class.as_ref(), *found, *needed);
+                Some(format!("volumes need {needed}, and {left} would be left"))
+            }
+            Cause::NoSpace if !before.causes.contains(cause) => {
+                Some("the other peers are too full for writes".to_owned())
+            }
+            _ => None,
+        });
+        reasons.extend(reason.filter(|reason| !reasons.contains(reason)));
     }
     reasons
 }
@@ -120,7 +110,7 @@ mod tests {
             &["1", "2"],
             expect![[r#"
                 the metadata needs 2 running voters, and 0 would be left
-                volumes need 1 running peer that store blocks, and 0 would be left"#]],
+                volumes need 1 peer, and 0 would be left"#]],
         );
     }
 

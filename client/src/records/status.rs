@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use torus_backup::{DayStart, Job, Plan, Schedule};
+use torus_metadata::VolumeState;
 
 use super::owned;
 use crate::declare::record;
@@ -107,6 +108,8 @@ record! {
         count: usize = store.metadata.volumes.len(),
         in_use: usize = store.in_use(),
         size: u64 = store.provisioned(),
+        /// How many are in each state.
+        states: BTreeMap<&'static str, usize> = states(store),
     }
 }
 
@@ -156,4 +159,11 @@ record! {
         peers: usize = backups::peers(job),
         error: Option<String> = job.failure.as_ref().map(|(_, error)| error.clone()),
     }
+}
+
+fn states(store: &Store) -> BTreeMap<&'static str, usize> {
+    let all = store.verdicts();
+    VolumeState::ALL
+        .map(|state| (state.name(), all.iter().filter(|it| it.1.state() == state).count()))
+        .into()
 }

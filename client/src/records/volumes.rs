@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
+use torus_health::Verdict;
 use torus_metadata::Volume;
 use torus_volume::{SnapshotUsage, VolumeUsage};
 
@@ -11,8 +12,10 @@ use super::status::BackupsRecord;
 use super::{SnapshotRecord, VolumeRecord};
 use crate::declare::record;
 use crate::metadata::Metadata;
+use crate::status::causes::reason;
 use crate::status::load::Load;
 use crate::volumes::content::Tally;
+use crate::volumes::losses::LossRecord;
 use crate::volumes::settings::SettingsRecord;
 use crate::volumes::warning::WarningsRecord;
 use crate::volumes::{deletion, rules};
@@ -47,6 +50,9 @@ pub enum VolumeResult<'a> {
         former_size: u64,
     },
     KeyChanged {
+        name: &'a str,
+    },
+    Acknowledged {
         name: &'a str,
     },
     Evicted {
@@ -147,17 +153,44 @@ pub struct Deletion {
 }
 
 record! {
-    pub fn listed(volume: &Volume, metadata: &Metadata) -> ListedRecord {
+    pub fn judged(volume: &Volume, verdict: &Verdict, metadata: &Metadata) -> ListedRecord {
         #[serde(flatten)]
         volume: VolumeRecord = super::volume(volume, &metadata.volumes),
         used: u64 = metadata.used(volume),
         replication: u32 = volume.copies(&metadata.ring),
+        /// `healthy`, `degraded`, `full`, `unavailable`, `damaged` or `unknown`.
+        state: &'static str = verdict.state().name(),
+        state_reason: Option<String> = reason(volume, verdict, metadata.level),
+        /// Null until a peer has confirmed the state.
+        state_since_ms: Option<u64> = verdict.since_ms,
+        /// The hosts whose return would help.
+        waits_for: Vec<String> =
+            metadata.hosts_of(&verdict.awaited).into_iter().map(str::to_owned).collect(),
+        /// How many more hosts may fail while it works.
+        hosts_may_fail: Option<usize> = verdict.may_fail(),
+        /// Only for a single volume, and only if it has lost data.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        loss: Option<LossRecord> = None,
         #[serde(flatten)]
         deletion: Option<Deletion> = deletion::deleted_ms(volume)
             .map(|deleted_ms| Deletion { deleted_ms, left_ms: volume.trashed.map(|it| it.left_ms) }),
         #[serde(flatten)]
         warnings: WarningsRecord = WarningsRecord::default(),
     }
+}
+
+pub fn listed(volume: &Volume, metadata: &Metadata) -> ListedRecord {
+    judged(volume, &metadata.verdict(volume), metadata)
+}
+
+/// Quicker than [`listed`] for each.
+pub fn all_listed<'a>(
+    volumes: impl IntoIterator<Item = &'a Volume>,
+    metadata: &Metadata,
+) -> Vec<ListedRecord> {
+    let volumes = Vec::from_iter(volumes);
+    let verdicts = metadata.judge(volumes.iter().copied());
+    volumes.into_iter().zip(&verdicts).map(|(volume, it)| judged(volume, it, metadata)).collect()
 }
 
 /// For a single volume, which also has its warnings.

@@ -80,6 +80,14 @@ pub async fn flatten(
     if !volume.parent.is_some_and(|parent| parent.needed_by_head) {
         return Ok(false);
     }
+    // The writer would wait for an intact copy of each block.
+    let has_remains = volume.census().is_some_and(|census| !census.remains.is_empty());
+    if has_remains || volume.loss().is_some_and(|loss| loss.of_head().is_some()) {
+        return Err(Failure::new(Code::Conflict, format!("volume {name} has damaged blocks"))
+            .with_hint(format!(
+                "run 'torusctl volume repair {name}', and overwrite what is left"
+            )));
+    }
     observer.step(format!("flattening {name}"));
     // Copying takes as long as it takes.
     perform(cluster, slice::from_ref(name), &Task::Flatten, Duration::MAX, &observer.stop()?)

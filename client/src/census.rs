@@ -1,0 +1,91 @@
+//! Takes the census of volumes in this process, for those who cannot rely on the last one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use torus_blockstore::VolumeId;
+use torus_health::{Count, Error, Examiner, Family, Roll};
+use torus_metadata::{Command, FeatureLevel, Scope, View, Volume};
+
+use crate::cluster::Cluster;
+use crate::metadata::Metadata;
+use crate::peers::probe::data_path;
+use crate::volumes::opening::options;
+use crate::{Code, Failure};
+
+/// For the first answers of the metadata and of the peers.
+const ROLL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Inquiry<'a> {
+    cluster: &'a Cluster,
+    pub(crate) examiner: Examiner,
+    pub(crate) roll: Roll,
+}
+
+impl<'a> Inquiry<'a> {
+    pub(crate) async fn begin(cluster: &'a Cluster) -> Result<Self, Failure> {
+        let Metadata { global, peers, .. } = Metadata::without_volumes(cluster).await?;
+        let (path, view) =
+            (Arc::new(data_path(&global, &peers)), View::new(cluster.meta(), Scope::All));
+        let examiner = Examiner::new(path, cluster.meta(), view, global.block_size, options());
+        let silent = |_| Failure::new(Code::Unavailable, "the metadata does not answer");
+        let roll = timeout(ROLL_TIMEOUT, examiner.call_roll()).await.map_err(silent)??;
+        Ok(Self { cluster, examiner, roll })
+    }
+
+    /// With those in the trash.
+    pub(crate) fn families(&self) -> impl Iterator<Item = Family> {
+        let ids: Vec<_> = self
+            .examiner
+            .services
+            .view
+            .read()
+            .all
+            .iter()
+            .flat_map(|all| all.volumes.keys().copied())
+            .collect();
+        ids.into_iter().filter_map(|id| self.examiner.family(id))
+    }
+
+    /// `None` if the volume is gone.
+    pub(crate) async fn count(&self, family: &mut Family) -> Result<Option<Count>, Failure> {
+        self.examiner
+            .count(&self.roll, family)
+            .await
+            .map_err(|error| failure(family.volume(), &error))
+    }
+
+    /// Also records what is lost, if the user may and the cluster can.
+    pub(crate) async fn examine(&self, id: VolumeId) -> Result<Option<Count>, Failure> {
+        let Some(mut family) = self.examiner.family(id) else { return Ok(None) };
+        let Some(count) = self.count(&mut family).await? else { return Ok(None) };
+        // A peer may only be out of this host's reach.
+        if count.census.silent.is_empty()
+            && self.cluster.check_level(FeatureLevel::STATES).await?.is_ok()
+        {
+            let (volume, findings) =
+                (family.volume(), self.examiner.findings(&self.roll, &family, &count).await);
+            let findings = findings.map_err(|error| failure(volume, &error))?;
+            let is_news = findings.loss.as_ref() != volume.loss()
+                || findings.census.lost != volume.census().map_or(0, |it| it.lost);
+            if is_news
+                && let Err(failure) =
+                    self.cluster.execute(Command::RecordFindings(vec![(id, findings)])).await
+                && failure.code() != Code::Forbidden
+            {
+                return Err(failure);
+            }
+        }
+        Ok(Some(count))
+    }
+}
+
+fn failure(volume: &Volume, error: &Error) -> Failure {
+    let message = format!(
+        "cannot tell whether volume {} has all its blocks: {}",
+        volume.name,
+        torus_base::chain(error)
+    );
+    Failure::new(Code::Unavailable, message).with_hint("try again")
+}
