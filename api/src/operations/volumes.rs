@@ -5,13 +5,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_client::metadata::Metadata;
 use torus_client::name::{SnapshotName, Source};
-use torus_client::records::volumes::{ListedRecord, listed, shown};
-use torus_client::volumes::changes;
+use torus_client::records::volumes::{ListedRecord, all_listed, shown};
 use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::operations::{self, Creation, Origin, SettingsChange, Shrinking};
 use torus_client::volumes::settings::{self, SettingsRecord};
 use torus_client::volumes::warning::{Warned, Warning, WarningsRecord};
+use torus_client::volumes::{changes, losses};
 use torus_client::{Failure, checks};
 use torus_metadata::{Ring, Volume};
 
@@ -99,7 +99,7 @@ impl Volumes {
         volumes: impl IntoIterator<Item = &'a Volume>,
         metadata: &Metadata,
     ) -> Self {
-        Self { volumes: volumes.into_iter().map(|it| listed(it, metadata)).collect() }
+        Self { volumes: all_listed(volumes, metadata) }
     }
 }
 
@@ -147,7 +147,9 @@ async fn list(call: &Call, filter: Filter, _: Empty) -> Result<Volumes, Failure>
 }
 
 async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Failure> {
-    Ok(shown(&path.find(call).await?, &Metadata::read(&call.cluster).await?))
+    let (volume, metadata) = (path.find(call).await?, Metadata::read(&call.cluster).await?);
+    let loss = losses::describe(&call.cluster, &volume, &metadata).await?;
+    Ok(ListedRecord { loss, ..shown(&volume, &metadata) })
 }
 
 async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeChange, Failure> {

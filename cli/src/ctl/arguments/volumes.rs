@@ -99,6 +99,16 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "VOLUME")]
         name: String,
     },
+    /// Fetch the lost ranges of a damaged volume from its backups, and list what is left. The volume may be in use.
+    Repair {
+        #[arg(value_name = "VOLUME")]
+        name: String,
+    },
+    /// End the alarm about the data that a volume has lost. Reads of it still fail until it is overwritten.
+    AcknowledgeLoss {
+        #[arg(value_name = "VOLUME")]
+        name: String,
+    },
     /// Bring back deleted volumes with their snapshots.
     Undelete {
         /// Names, or patterns like 'test-*'.

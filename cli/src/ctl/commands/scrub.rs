@@ -86,7 +86,8 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
         text.push_str(&format!("- and {} more\n", lost.len() - NAMED));
     }
     if !lost.is_empty() {
-        text.push_str("To do: start peers that are down, or restore the data from a backup\n");
+        text.push_str("Parts of a damaged block may be sound: 'torusctl volume info VOLUME' lists the lost bytes.\n\
+             To do: start peers that are down, or run 'torusctl volume repair VOLUME'\n");
     }
     if *garbage > 0 {
         text.push_str(&format!(
@@ -173,7 +174,8 @@ mod tests {
             Verified 900 copies: 5 copies had been damaged. No peer that is up has an intact copy of 2 blocks:
             - volume disk, 508 KiB from byte 8192 on: br 1 : 3 : 7
             - volume number 9: br 9 : 3 : 7
-            To do: start peers that are down, or restore the data from a backup
+            Parts of a damaged block may be sound: 'torusctl volume info VOLUME' lists the lost bytes.
+            To do: start peers that are down, or run 'torusctl volume repair VOLUME'
         "#]].assert_eq(&text(5, &[block(1), block(9)]));
         let failing = report(5, &[], &[(peer, 3)]);
         assert_eq!(failing.exit_code, 1);

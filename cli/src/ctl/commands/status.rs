@@ -9,8 +9,10 @@ use torus_client::status::hosts::Hosts;
 use torus_client::status::overview::{Overview, Store};
 use torus_client::status::peers::share;
 use torus_client::status::problems::{ProblemCode, Severity, problems};
-use torus_client::status::survival::{is_exact, protected};
+use torus_client::status::survival::protected;
+use torus_client::status::volumes::summary;
 use torus_client::text::{count, some_names};
+use torus_metadata::VolumeState;
 
 use crate::ctl::tables;
 use crate::ctl::tables::peers::Columns;
@@ -35,12 +37,23 @@ pub(super) async fn check(cluster: &Cluster) -> Report {
 fn report(overview: &Overview) -> Report {
     let problems = problems(overview);
     let severity = Severity::of(&problems);
-    let advice = match severity {
-        Severity::Notice => "",
-        Severity::Warning => ": it works, but needs attention",
-        Severity::Critical => ": see below what to do",
+    let verdicts = overview.store.as_ref().map(Store::verdicts).unwrap_or_default();
+    let has = |holds: fn(VolumeState) -> bool| verdicts.iter().any(|(_, it)| holds(it.state()));
+    let cluster = match severity {
+        Severity::Notice => "is healthy",
+        Severity::Warning if has(|it| it == VolumeState::Unknown) => {
+            "is degraded: see below what to do"
+        }
+        Severity::Warning => "is degraded: it works, but needs attention",
+        Severity::Critical
+            if has(|it| it != VolumeState::Unavailable) && has(VolumeState::is_critical) =>
+        {
+            "needs attention now: see below what to do"
+        }
+        Severity::Critical => "is unavailable: see below what to do",
     };
-    let mut text = format!("The cluster is {}{advice}.\n\n", severity.health());
+    let volumes = if verdicts.is_empty() { String::new() } else { summary(&verdicts) + ".\n" };
+    let mut text = format!("{volumes}The cluster {cluster}.\n\n");
     let quorum = overview.quorum();
     if let Some(store) = &overview.store {
         let hosts = Hosts::of(&store.metadata);
@@ -77,12 +90,7 @@ fn protection(store: &Store) -> String {
             group.survives.to_string(),
         ]
     });
-    let note = if is_exact(&store.peers) {
-        "\n"
-    } else {
-        "(at least: until all blocks are in place, the least safe one counts for every volume)\n\n"
-    };
-    table(&["VOLUMES", ">COPIES", "COLD CODE", "DATA SURVIVES"], rows) + note
+    table(&["VOLUMES", ">COPIES", "COLD CODE", "DATA SURVIVES"], rows) + "\n"
 }
 
 fn capacity(store: &Store) -> String {

@@ -2,6 +2,7 @@
 
 mod convert;
 mod create;
+mod losses;
 mod set;
 mod show;
 mod transfer;
@@ -28,6 +29,8 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Create(volume) => create::empty(cluster, volume).await,
         VolumeCommand::List(filter) => show::list(cluster, filter).await,
         VolumeCommand::Info { name } => show::info(cluster, name).await,
+        VolumeCommand::Repair { name } => losses::repair(cluster, name).await,
+        VolumeCommand::AcknowledgeLoss { name } => losses::acknowledge(cluster, name).await,
         VolumeCommand::Evict { name } => evict(cluster, name).await,
         VolumeCommand::Delete { names, force, now, when_unused, batch, missing } => {
             let found =

@@ -124,6 +124,9 @@ fn obstacle(overview: &Overview) -> Option<String> {
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }
+    if let Some(unknown) = problems.into_iter().find(|it| it.code == ProblemCode::StateUnknown) {
+        return Some(unknown.message);
+    }
     let store = overview.store.as_ref()?;
     let is_complete = store.peers.safety.redundancy.incomplete == 0;
     if !is_complete {

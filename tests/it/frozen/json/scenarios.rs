@@ -79,6 +79,8 @@ fn volumes(answers: &Answers) {
     site.record_when("volume info disk", |info| info["space"].is_object());
     site.watch();
     site.record("volume evict disk");
+    site.record("volume repair disk");
+    site.record("volume acknowledge-loss disk");
 }
 
 fn backups(answers: &Answers) {

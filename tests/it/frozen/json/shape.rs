@@ -53,6 +53,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "limits.iops", "limits.bytes_per_second", "burst_ms", "stores[].bytes_per_second",
         "latency_micros", "last_ms", "copy_ms", "backup_ms", "verified_ms", "verify_every_ms",
         "lock_for_ms", "as_of_ms", "locked_until_ms", "delivered_ms", "last_error_age_ms", "last_success_age_ms",
+        "state_since_ms", "hosts_may_fail",
         "Web page:volumes[].iops", "throughput", "latency",
     ]),
     ("string", &[
@@ -66,10 +67,10 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "torusctl member status:leader", "volumes[].store", "Web page:volumes[].limits",
         "volumes[].mirror", "deleted_volumes[].mirror", "volume.mirror", "torusctl volume:mirror",
         "cluster_name", "snapshots[].owner", "Snapshot:owner", "receivers[].error",
-        "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason",
+        "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason", "state_reason",
     ]),
     ("Head", &["volumes[].head", "deleted_volumes[].head", "torusctl volume:head"]),
-    ("object", &["torusctl volume info:space"]),
+    ("object", &["torusctl volume info:space", "torusctl volume repair:left"]),
 ];
 
 /// Lists and maps that may be empty: the type of their elements, and how their paths end.
@@ -86,6 +87,7 @@ const ELEMENTS: &[(&str, &[&str])] = &[
             "still_listed[]",
             "shared_by[]",
             "together[]",
+            "waits_for[]",
             "without_backup[]",
         ],
     ),

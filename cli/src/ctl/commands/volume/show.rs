@@ -8,12 +8,15 @@ use space::Space;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
-use torus_client::records::volumes::{VolumeResult, listed, shown};
+use torus_client::records::volumes::{ListedRecord, VolumeResult, all_listed, shown};
 use torus_client::size::Bytes;
 use torus_client::status::backups::BackupStatus;
+use torus_client::status::causes;
+use torus_client::status::volumes::Verdict;
+use torus_client::text::may_fail;
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
-use torus_client::volumes::{deletion, rules, settings};
+use torus_client::volumes::{deletion, losses, rules, settings};
 use torus_client::{Failure, records};
 use torus_metadata::{Snapshot, Volume};
 
@@ -38,7 +41,7 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
     if let Some(order) = filter.sort {
         sort(&mut volumes, order);
     }
-    let records: Vec<_> = volumes.iter().map(|it| listed(it, &metadata)).collect();
+    let records = all_listed(&volumes, &metadata);
     sort(&mut volumes, filter.sort.unwrap_or(VolumeOrder::Name));
     let text = if filter.deleted {
         trash_text(&volumes, &metadata)
@@ -49,7 +52,7 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
 }
 
 fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
-    let row = |volume: &Volume| {
+    let row = |(volume, verdict): (&Volume, Verdict)| {
         let [size, used] = [volume.size, metadata.used(volume)].map(|it| Bytes(it).to_string());
         vec![
             volume.name.clone(),
@@ -58,22 +61,28 @@ fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
             used,
             cell(deletion::deleted_ms(volume).map(utc), "-"),
             cell(volume.trashed.map(|it| span(it.left_ms)), "its clones"),
+            verdict.state().to_string(),
         ]
     };
-    table(&["NAME", ">ID", ">SIZE", ">USED", "DELETED", "KEPT FOR"], volumes.iter().map(row))
+    table(
+        &["NAME", ">ID", ">SIZE", ">USED", "DELETED", "KEPT FOR", "STATE"],
+        volumes.iter().zip(metadata.judge(volumes)).map(row),
+    )
 }
 
 pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
     let (volume, metadata) = (cluster.volume(name).await?, Metadata::read(cluster).await?);
     let space = Space::read(cluster, &volume).await;
     let mut text = info_text(&volume, &metadata, &space);
+    let loss = losses::describe(cluster, &volume, &metadata).await?;
+    text.extend(loss.as_ref().map(|it| format!("\n{}", super::losses::list(&volume.name, it))));
     let copies = BackupStatus::read(cluster, std::slice::from_ref(&volume)).await?;
     if !copies.targets.is_empty() {
         text += &format!("\n{}", tables::backups::list(&copies, &copies.targets));
     }
     let json = VolumeResult::Info {
         space: space.ok().map(|space| space.record(&volume)),
-        volume: Box::new(shown(&volume, &metadata)),
+        volume: Box::new(ListedRecord { loss, ..shown(&volume, &metadata) }),
         backups: records::status::backups(&copies),
     };
     Ok(Report::new(text, json))
@@ -87,7 +96,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
 
     let has_clones = volumes.iter().any(|volume| volume.parent.is_some());
     let columns = settings::columns(volumes);
-    let row = |volume: &Volume| {
+    let row = |(volume, verdict): (&Volume, Verdict)| {
         let mut cells = vec![
             volume.name.clone(),
             Bytes(volume.size).to_string(),
@@ -97,15 +106,16 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
         ];
         cells.extend(columns.iter().map(|(_, value)| cell(value(volume), "-")));
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
+        cells.push(verdict.state().to_string());
         cells.push(cell(volume.user(), "-"));
         cells
     };
     let mut heading = vec!["NAME", ">SIZE", ">USED", ">REPLICATION", ">SNAPSHOTS"];
     heading.extend(columns.iter().map(|(name, _)| *name));
     heading.extend(has_clones.then_some("CLONE OF"));
-    heading.push("IN USE BY");
+    heading.extend(["STATE", "IN USE BY"]);
     let leftovers: String = volumes.iter().filter_map(leftover).collect();
-    table(&heading, volumes.iter().map(row)) + &leftovers
+    table(&heading, volumes.iter().zip(metadata.judge(volumes)).map(row)) + &leftovers
 }
 
 /// A note on a volume whose import was killed.
@@ -116,6 +126,16 @@ fn leftover(volume: &Volume) -> Option<String> {
     })
 }
 
+fn state_lines(volume: &Volume, metadata: &Metadata) -> Vec<(&'static str, String)> {
+    let verdict = metadata.verdict(volume);
+    let hosts = Vec::from_iter(metadata.hosts_of(&verdict.awaited));
+    let mut lines = vec![("State", causes::line(volume, &verdict, metadata.level))];
+    lines.extend(verdict.since_ms.map(|ms| ("Since", utc(ms))));
+    lines.extend((!hosts.is_empty()).then(|| ("Waits for", hosts.join(", "))));
+    lines.extend(verdict.may_fail().map(|hosts| ("Hosts", may_fail(hosts, None))));
+    lines
+}
+
 fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure>) -> String {
     let mut lines = vec![
         ("Name", volume.name.clone()),
@@ -124,10 +144,11 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         ("Replication", volume.copies(&metadata.ring).to_string()),
         ("In use by", cell(volume.user(), "nobody")),
     ];
+    lines.splice(1..1, state_lines(volume, metadata));
     let sharers: Vec<&str> = volume.sharers.values().map(String::as_str).collect();
     lines.extend((!sharers.is_empty()).then(|| ("Shared by", sharers.join(", "))));
     lines.extend(volume.mirror.clone().map(|mirror| ("Mirror", mirror)));
-    lines.extend(records::feed(volume).map(|feed| ("State", feed.to_owned())));
+    lines.extend(records::feed(volume).map(|feed| ("Feed", feed.to_owned())));
     lines.extend(
         settings::describe(volume).into_iter().filter_map(|(name, value)| Some((name, value?))),
     );
@@ -187,14 +208,15 @@ mod tests {
             volume(2, "disk", Some("host-1 (torusblk 77)")),
         ]);
         expect![[r#"
-            NAME          SIZE  USED  REPLICATION  SNAPSHOTS  IN USE BY
-            myVolume  10.0 GiB   0 B            2          0  -
-            disk      10.0 GiB   0 B            2          0  host-1 (torusblk 77)
+            NAME          SIZE  USED  REPLICATION  SNAPSHOTS  STATE    IN USE BY
+            myVolume  10.0 GiB   0 B            2          0  healthy  -
+            disk      10.0 GiB   0 B            2          0  healthy  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"used":0,"windows":[]}"#]].assert_eq(&records::to_json(listed(&metadata.volumes[1], &metadata)).to_string());
+        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
+            State:        healthy
             Size:         10.0 GiB
             Used:         0 B
             Replication:  2
@@ -237,15 +259,16 @@ mod tests {
         let left = volume(4, "new.importing-1a2b3c4d", None);
         let metadata = with(vec![disk.clone(), clone_of(&disk, 2, "copy"), left]);
         expect![[r#"
-            NAME                        SIZE  USED  REPLICATION  SNAPSHOTS  CLONE OF  IN USE BY
-            disk                    10.0 GiB   0 B            2          2  -         -
-            copy                    10.0 GiB   0 B            2          0  disk@mon  -
-            new.importing-1a2b3c4d  10.0 GiB   0 B            2          0  -         -
+            NAME                        SIZE  USED  REPLICATION  SNAPSHOTS  CLONE OF  STATE    IN USE BY
+            disk                    10.0 GiB   0 B            2          2  -         unknown  -
+            copy                    10.0 GiB   0 B            2          0  disk@mon  healthy  -
+            new.importing-1a2b3c4d  10.0 GiB   0 B            2          0  -         healthy  -
             An interrupted import left new.importing-1a2b3c4d: 'torusctl volume delete new.importing-1a2b3c4d' deletes it.
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"
             Name:         disk
+            State:        unknown (the peers have not counted the blocks since the last change)
             Size:         10.0 GiB
             Used:         0 B
             Replication:  2
@@ -257,6 +280,7 @@ mod tests {
         .assert_eq(&info_of(&metadata, 0));
         expect![[r#"
             Name:         copy
+            State:        healthy
             Size:         10.0 GiB
             Used:         0 B
             Replication:  2
