@@ -14,7 +14,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The cluster is unavailable, at least for one daemon."
+          summary: "The cluster or a volume is out of service, at least for one daemon."
           description: "'torusctl status' says what to do."
       - alert: TorusClusterDegraded
         expr: max by (job, code) (torus_cluster_problems{severity="warning"}) > 0
@@ -26,14 +26,14 @@ groups:
       - alert: TorusStoreFailed
         expr: torus_storage_failed == 1
         for: 1m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           summary: "The store at {{ $labels.instance }} has failed."
           description: "Check the disk, then restart the daemon."
       - alert: TorusStoreNearlyFull
         expr: max by (job) (torus_cluster_problems{code=~"peer-(nearly-)?full"}) > 0
         for: 2m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           summary: "A store is full, or nearly so."
           description: "Add a disk to its host, or delete volumes and snapshots."
@@ -47,7 +47,7 @@ groups:
       - alert: TorusBlocksOnOneHost
         expr: max by (job) (torus_cluster_blocks_on_one_host) > 0
         for: 30m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           summary: "{{ $value }} blocks would not survive the loss of a host."
           description: "'torusctl status' says which hosts are down or full."
@@ -58,12 +58,19 @@ groups:
           summary: "The disk at {{ $labels.instance }} has damaged copies."
           description: "Check the disk, and replace it if this goes on."
       - alert: TorusDataLost
-        expr: max by (job) (torus_storage_blocks_damaged) > 0
+        expr: max by (job) (torus_cluster_problems{code="data-damaged"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Some blocks have no intact copy."
-          description: "Start peers that are down. 'torusctl scrub' says which bytes are lost."
+          description: "'torusctl status' names the volumes, and 'torusctl volume info' the bytes."
+      - alert: TorusVolumeOutOfService
+        expr: max by (job, volume, state) (torus_volume_state{state=~"unavailable|damaged|full"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Volume {{ $labels.volume }} is {{ $labels.state }}."
+          description: "'torusctl status' says why, and what to do."
       - alert: TorusVolumeErrors
         expr: max by (job, volume) (increase(torus_volume_errors_total[5m])) > 0
         labels: { severity: critical }

@@ -16,6 +16,7 @@ mod usage;
 // The services.
 mod claim_name;
 pub mod claims;
+mod condition;
 mod controller;
 mod identity;
 mod keyed_lock;

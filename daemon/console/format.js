@@ -53,3 +53,6 @@ export function chart(minutes) {
     element('footer', {}, element('small', {}, 'an hour ago'), element('small', {}, key), element('small', {}, 'now')),
   ];
 }
+
+/** @param {string} state */
+export const volumeState = state => element('b', { class: { healthy: 'good', unknown: '', degraded: 'warning' }[state] ?? 'bad' }, state);

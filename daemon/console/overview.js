@@ -3,7 +3,7 @@
 import * as act from './actions.js';
 import { api } from './api.js';
 import { button, byId, element, fill, fillFacts, withNote } from './dom.js';
-import { bars, bytes, chart, labels, latency, link, meter, rate, span, time, whole } from './format.js';
+import { bars, bytes, chart, labels, latency, link, meter, rate, span, time, volumeState, whole } from './format.js';
 import { actions, number, table, text, word } from './table.js';
 
 /** @typedef {import('./table.js').Row} Row */
@@ -25,6 +25,7 @@ const drawHosts = table('hosts', [
 ]);
 const drawVolumes = table('volumes', [
   text('Volume', it => it.name, (name, it) => withNote(link(name), labels(it.labels).join(' '))),
+  word('State', it => it.state, volumeState),
   number('Size', it => it.size, bytes),
   number('Used', it => it.used, bytes),
   number('IOPS', it => it.iops, whole),
@@ -34,7 +35,7 @@ const drawVolumes = table('volumes', [
   text('Limits', it => it.limits, (limits, it) => withNote(limits, `held ${it.held}% of the time`)),
   number('Last backup', it => it.backup_ms, (ms, it) => withNote(time(ms), it.verified_ms ? `verified ${time(it.verified_ms)}` : 'not verified')),
   text('Client', it => it.client, (client, it) => withNote(client, it.iops == null ? 'no report' : `connections: ${it.connections}`)),
-], 3, true);
+], 4, true);
 const drawTrash = table('trash', [
   text('Volume', it => it.name),
   number('Size', it => it.size, bytes),

@@ -13,8 +13,8 @@ let timer = 0;
 const volumeName = () => location.hash.match(/^#volume\/(.+)/)?.[1];
 
 /** @param {Row} cluster */
-function drawHealth({ health, problems, at_ms }) {
-  document.title = `Torus: ${health}`;
+function drawHealth({ cluster_name, health, problems, at_ms }) {
+  document.title = `${cluster_name ?? 'Torus'}: ${health}`;
   byId('health').dataset.health = health;
   fill('state', `The cluster is ${health}. ${health === 'healthy' ? 'There is nothing to do.' : 'To do:'}`);
   fill('problems', problems.map((/** @type {Row} */ it) => element('li', {}, (it.severity === 'notice' ? 'Note: ' : '') + it.message)));

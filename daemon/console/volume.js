@@ -3,7 +3,7 @@
 import * as act from './actions.js';
 import { api } from './api.js';
 import { button, element, fill, fillFacts, withNote } from './dom.js';
-import { bytes, chart, link, rate, time, whole } from './format.js';
+import { bytes, chart, link, rate, time, volumeState, whole } from './format.js';
 import { actions, number, table, text, word } from './table.js';
 
 /** @typedef {import('./table.js').Row} Row */
@@ -43,6 +43,7 @@ export function drawVolume({ info, settings, row, load, schedules, jobs, mirror 
   fill('volume-actions', Object.entries({ Grow: act.grow, Limit: act.limit, Snapshot: act.snapshot, Clone: act.clone, Delete: act.deleteVolume })
     .map(([label, action]) => button(label, info.name, () => action(volume))));
   fillFacts('facts', [
+    ['State', withNote(volumeState(info.state), info.state_reason)],
     ['Size', withNote(bytes(info.size), `${bytes(info.used)} used`)],
     ['Copies', withNote(whole(info.replication), info.encrypted ? 'encrypted' : '')],
     ['Clients', withNote(info.shared_by.join('; ') || info.in_use_by || 'none', `connections: ${row.connections}`)],

@@ -9,11 +9,13 @@ use torus_blockstore::{Layout, VolumeId};
 use torus_client::metadata::Metadata;
 use torus_client::peers::probe::{Statuses, statuses};
 use torus_client::peers::space::free;
-use torus_metadata::{Domains, Queries, Snapshot, Volume, VolumeSetting};
+use torus_client::status::volumes::Verdict;
+use torus_metadata::{Queries, Snapshot, Volume, VolumeSetting};
 
 use super::Controller;
 use super::parameters::Parameters;
 use super::snapshots::describe;
+use crate::condition::condition;
 use crate::{Handles, SIZE_MAX, signed, wire};
 
 /// The most entries of a page. gRPC clients accept 4 MiB.
@@ -28,7 +30,9 @@ struct Stores {
 impl Controller {
     pub(super) async fn get_volume(&self, request: wire::Id) -> Result<wire::VolumeEntry, Status> {
         let volume = self.volume(self.id_of(&request.id).await?).await?;
-        Ok(self.stores().await?.entry(self.handles().await?, &volume))
+        let metadata = Metadata::without_volumes(&self.cluster).await?;
+        let metadata = metadata.with(&self.cluster, vec![volume.clone()]).await?;
+        Ok(entry(self.handles().await?, &volume, &metadata.verdict(&volume), &metadata))
     }
 
     pub(super) async fn list_volumes(
@@ -41,8 +45,10 @@ impl Controller {
             self.collect(first, limit, |it| it.retired.is_none().then_some(it)).await?;
         let next =
             volumes.drain(limit.min(volumes.len())..).next().map(|it| handles.of_volume(it.id));
-        let stores = self.stores().await?;
-        let entries = volumes.iter().map(|volume| stores.entry(handles, volume)).collect();
+        let metadata = Metadata::without_volumes(&self.cluster).await?;
+        let metadata = metadata.with(&self.cluster, volumes).await?;
+        let judged = metadata.volumes.iter().zip(metadata.judge(&metadata.volumes));
+        let entries = judged.map(|(volume, it)| entry(handles, volume, &it, &metadata)).collect();
         Ok(wire::VolumePage { entries, next: next.unwrap_or_default() })
     }
 
@@ -141,35 +147,19 @@ impl Controller {
     }
 }
 
-impl Stores {
-    fn up(&self) -> impl Iterator<Item = &torus_distributor::Status> {
-        let members = self.metadata.ring.members.iter();
-        members.filter_map(|member| self.statuses.get(&member.peer)?.as_ref().ok())
-    }
-
-    fn entry(&self, handles: &Handles, volume: &Volume) -> wire::VolumeEntry {
-        let ring = &self.metadata.ring;
-        let (domains, layout) = (Domains::of(ring), volume.layout(ring));
-        let mut peers = ring.present_in(&layout);
-        peers.retain(|peer| matches!(self.statuses.get(peer), Some(Ok(_))));
-        let (up, hosts, wanted) = (peers.len(), domains.hosts(&peers), layout.copies as usize);
-        let problem = match self.up().any(|status| status.damaged_volume == volume.id.get()) {
-            true => Some("some blocks have no intact copy".to_owned()),
-            false if up < wanted => Some(format!("{up} peers answer, for {wanted} copies")),
-            false => (hosts < domains.hosts(&ring.present()).min(wanted))
-                .then(|| format!("{hosts} hosts answer, for {wanted} copies")),
-        };
-        let message = problem
-            .as_ref()
-            .map_or("healthy".to_owned(), |it| format!("{it}; see 'torusctl status'"));
-        let condition = Some(wire::Condition { is_abnormal: problem.is_some(), message });
-        let volume = wire::Volume {
-            size: signed(volume.size),
-            id: handles.of_volume(volume.id),
-            ..wire::Volume::default()
-        };
-        wire::VolumeEntry { volume: Some(volume), status: Some(wire::VolumeStatus { condition }) }
-    }
+fn entry(
+    handles: &Handles,
+    volume: &Volume,
+    verdict: &Verdict,
+    metadata: &Metadata,
+) -> wire::VolumeEntry {
+    let condition = Some(condition(volume, verdict, metadata));
+    let volume = wire::Volume {
+        size: signed(volume.size),
+        id: handles.of_volume(volume.id),
+        ..wire::Volume::default()
+    };
+    wire::VolumeEntry { volume: Some(volume), status: Some(wire::VolumeStatus { condition }) }
 }
 
 fn limit(request: &wire::Listing) -> Result<usize, Status> {

@@ -9,11 +9,13 @@ use nix::sys::statvfs::statvfs;
 use tonic::Status;
 use torus_client::Failure;
 use torus_client::cluster::wait_for;
+use torus_client::metadata::Metadata;
 use torus_client::size::Bytes;
 
 use super::file_systems::{device_size, grow};
 use super::notes::{Disk, Folder, Staged, remove};
 use super::{Attach, Node, loops, mounts, rights};
+use crate::condition::condition;
 use crate::{Sharing, Sizes, Usage, required, signed, wire};
 
 /// How long a device may take to follow the size of its volume.
@@ -149,11 +151,28 @@ impl Node {
             (None, Some(_)) if staged.usage.file_system.is_some() => usage_of(path.into()).await?,
             (None, Some(device)) => vec![usage(wire::Unit::Bytes, device_size(device)?, 0, 0)],
         };
-        let condition = wire::Condition {
-            is_abnormal: problem.is_some(),
-            message: problem.unwrap_or("healthy".to_owned()),
+        let condition = match problem {
+            Some(message) => wire::Condition { is_abnormal: true, message },
+            None => self.condition(&folder).await,
         };
         Ok(wire::Statistics { usage, condition: Some(condition) })
+    }
+
+    async fn condition(&self, folder: &Folder) -> wire::Condition {
+        const PATIENCE: Duration = Duration::from_secs(3);
+        let read = async {
+            let volume = self.volume(folder, &self.meta_as_is(folder)?).await?;
+            let metadata = Metadata::without_volumes(&self.cluster).await?;
+            let metadata = metadata.with(&self.cluster, vec![volume.clone()]).await?;
+            Ok::<_, Status>(condition(&volume, &metadata.verdict(&volume), &metadata))
+        };
+        let late = |_| Err(Status::unavailable("the metadata does not answer"));
+        tokio::time::timeout(PATIENCE, read).await.unwrap_or_else(late).unwrap_or_else(|error| {
+            wire::Condition {
+                is_abnormal: error.code() == tonic::Code::Unavailable,
+                message: format!("unknown ({})", error.message()),
+            }
+        })
     }
 }
 

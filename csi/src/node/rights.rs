@@ -53,6 +53,12 @@ impl Node {
             folder.write(&Rights { issued: Some(id), ..rights })?;
             secret_file::write(&file, &pem).map_err(Failure::from)?;
         }
+        self.meta_as_is(folder)
+    }
+
+    /// The same for a caller without the lock of the folder, who must not write there.
+    pub(super) fn meta_as_is(&self, folder: &Folder) -> Result<Client, Status> {
+        let file = folder.credentials();
         let dial =
             if file.exists() { Dial::with_credentials(client_in(&file)?) } else { Dial::default() };
         let addresses = self.cluster.addresses.iter().map(ToString::to_string);

@@ -6,15 +6,19 @@
 use std::collections::BTreeMap;
 
 use torus_client::clock::utc;
+use torus_client::status::causes::extent;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
 use torus_client::status::problems::{ProblemCode, of_certificate, of_credentials, of_fill};
 use torus_client::status::state::{Role, State};
+use torus_client::status::volumes::summary;
 use torus_client::text::count;
-use torus_metadata::{Incident, IssuedCredentials, Presence};
+use torus_metadata::{Incident, IssuedCredentials, Presence, Volume, VolumeState};
 
 /// These kinds are events only after another kind.
-const NORMAL: [&str; 7] = [
+const NORMAL: [&str; 9] = [
+    "volume-available",
+    "volume-writable",
     "peer-back",
     "space-ok",
     "copies-restored",
@@ -24,7 +28,7 @@ const NORMAL: [&str; 7] = [
     "credentials-renewed",
 ];
 /// These are events again when their message changes.
-const CHANGING: [&str; 2] = ["new-leader", "group-changed"];
+const CHANGING: [&str; 4] = ["new-leader", "group-changed", "volume-unavailable", "volume-full"];
 
 pub(super) struct Findings<'a> {
     pub(super) at_ms: u64,
@@ -109,23 +113,43 @@ impl Findings<'_> {
                 "all blocks have all their copies again".to_owned(),
             );
         }
-        let damaged: Vec<_> =
-            peers.peers.iter().filter_map(|it| it.work.as_ref()?.damaged_volume).collect();
-        for volume in &store.metadata.volumes {
+        self.of_volumes(store);
+    }
+
+    /// A loss is an event of its volume. An outage may hit thousands at once, so they share one.
+    fn of_volumes(&mut self, store: &Store) {
+        let verdicts = store.verdicts();
+        for (volume, _) in verdicts.iter().filter(|(volume, _)| volume.census().is_some()) {
             let (name, subject) = (&volume.name, format!("volume {}", volume.name));
-            if damaged.contains(&volume.id.get()) {
-                let task = format!("'torusctl scrub --volume {name}' says which bytes");
-                self.add(
-                    subject,
-                    "data-lost",
-                    format!("volume {name} has blocks without an intact copy; {task}"),
-                );
-            } else if damaged.is_empty() && all_count {
-                self.add(
+            match volume.loss() {
+                Some(loss) => {
+                    let task = format!("'torusctl volume info {name}' says which bytes");
+                    self.add(
+                        subject,
+                        "data-lost",
+                        format!("volume {name} is damaged, as {}; {task}", extent(loss)),
+                    );
+                }
+                None => self.add(
                     subject,
                     "data-readable",
-                    format!("no peer reports lost blocks of volume {name} any more"),
-                );
+                    format!("volume {name} has no lost ranges any more"),
+                ),
+            }
+        }
+        for (state, over) in
+            [(VolumeState::Unavailable, "volume-available"), (VolumeState::Full, "volume-writable")]
+        {
+            let (subject, all) =
+                (format!("{state} volumes"), verdicts.iter().filter(|(_, it)| it.state() == state));
+            let confirmed: Vec<_> = all.filter(|(_, it)| it.since_ms.is_some()).cloned().collect();
+            let was_so = |volume: &Volume| {
+                volume.findings.as_ref().and_then(|it| it.since).is_some_and(|it| it.0 == state)
+            };
+            if !confirmed.is_empty() {
+                self.add(subject, &format!("volume-{state}"), summary(&confirmed));
+            } else if !store.metadata.volumes.iter().any(was_so) {
+                self.add(subject, over, format!("no volume is {state} any more"));
             }
         }
     }

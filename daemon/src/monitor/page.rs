@@ -8,13 +8,14 @@ use torus_blockstore::VolumeId;
 use torus_client::records::backups::{MirrorRecord, mirror};
 use torus_client::records::status::{self, HostsRecord, JobRecord, PeersRecord, TargetRecord};
 use torus_client::records::to_json;
-use torus_client::records::volumes::{ListedRecord, listed};
+use torus_client::records::volumes::{ListedRecord, judged};
 use torus_client::status::events::Event;
 use torus_client::status::group::Group;
 use torus_client::status::load::Load;
 use torus_client::status::overview::Store;
 use torus_client::status::peers::Row;
 use torus_client::status::problems::{Problem, Severity};
+use torus_client::status::volumes::Verdict;
 use torus_client::volumes::settings;
 use torus_metadata::{Activity, Volume};
 use uuid::Uuid;
@@ -24,6 +25,7 @@ use super::sample::Sample;
 #[derive(Serialize)]
 struct Page<'a> {
     at_ms: u64,
+    cluster_name: Option<&'a str>,
     health: &'static str,
     problems: &'a [Problem],
     group: Option<&'a Group>,
@@ -70,6 +72,7 @@ struct VolumePage<'a> {
 #[derive(Serialize)]
 struct VolumeRow<'a> {
     name: &'a str,
+    state: &'static str,
     labels: &'a BTreeMap<String, String>,
     size: u64,
     used: u64,
@@ -91,6 +94,7 @@ pub(super) fn json(sample: &Sample) -> Bytes {
     let activity = sample.activity.clone().unwrap_or_default();
     let page = Page {
         at_ms: sample.at_ms,
+        cluster_name: sample.store().and_then(|store| store.metadata.name.as_deref()),
         health: Severity::of(&sample.problems).health(),
         problems: &sample.problems,
         group: sample.overview.as_ref().map(|it| &it.group),
@@ -104,11 +108,11 @@ pub(super) fn json(sample: &Sample) -> Bytes {
 pub(super) fn volume_json(sample: &Sample, name: &str) -> Bytes {
     let activity = sample.activity.clone().unwrap_or_default();
     let page = sample.store().and_then(|store @ Store { metadata, backups, .. }| {
-        let found = metadata.volumes.iter().find(|it| it.name == name)?;
+        let (found, verdict) = store.verdicts().into_iter().find(|(it, _)| it.name == name)?;
         let jobs = backups.jobs.iter().filter(|it| it.value.volumes.contains(&found.id));
         Some(VolumePage {
-            row: volume(found, store, &activity),
-            info: listed(found, metadata),
+            row: volume(found, &verdict, store, &activity),
+            info: judged(found, &verdict, metadata),
             settings: settings::describe(found).into(),
             load: load(&activity, [found.id]),
             schedules: backups
@@ -153,11 +157,20 @@ fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storag
             .iter()
             .map(|(peer, it)| (peer.0, [it.ended_ms, it.left_ms]))
             .collect(),
-        volumes: store.metadata.volumes.iter().map(|it| volume(it, store, activity)).collect(),
+        volumes: store
+            .verdicts()
+            .iter()
+            .map(|(it, verdict)| volume(it, verdict, store, activity))
+            .collect(),
     }
 }
 
-fn volume<'a>(volume: &'a Volume, store: &Store, activity: &Activity) -> VolumeRow<'a> {
+fn volume<'a>(
+    volume: &'a Volume,
+    verdict: &Verdict,
+    store: &Store,
+    activity: &Activity,
+) -> VolumeRow<'a> {
     let load = Load::of(volume, activity, None);
     let minutes =
         activity.last_hour(volume.id).map(|it| it.read_bytes.saturating_add(it.written_bytes));
@@ -168,6 +181,7 @@ fn volume<'a>(volume: &'a Volume, store: &Store, activity: &Activity) -> VolumeR
     let newest = backups.iter().filter(|it| it.store.is_some()).max_by_key(|it| it.last_ms);
     VolumeRow {
         name: &volume.name,
+        state: verdict.state().name(),
         labels: &volume.labels,
         size: volume.size,
         used: store.metadata.used(volume),

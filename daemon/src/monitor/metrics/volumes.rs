@@ -1,6 +1,7 @@
 //! Metrics of all volumes.
 
 use torus_client::status::load::sum;
+use torus_client::status::overview::Store;
 use torus_metadata::{Operation, Reading, Volume};
 
 use super::{Metrics, Sample, Value};
@@ -50,6 +51,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
             |it| Some(Value::micros(total(it)?.throttled_micros)),
         );
 
+    add_states(metrics, sample);
     let requests = all().filter_map(|it| Some((it, total(it)?))).flat_map(|(volume, total)| {
         Operation::NAMED
             .map(|(operation, name)| ([volume.name.clone(), name.to_owned()], total[operation]))
@@ -73,4 +75,20 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         "1 for each label",
         |()| true,
     );
+}
+
+fn add_states(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let verdicts = sample.and_then(Sample::store).map(Store::verdicts).unwrap_or_default();
+    let states =
+        verdicts.iter().map(|(volume, it)| ([volume.name.clone(), it.state().to_string()], ()));
+    metrics.each(["volume", "state"], states).add(
+        "volume_state",
+        "1 for its state: healthy, degraded, full, unavailable, damaged or unknown",
+        |()| true,
+    );
+    metrics
+        .each(["volume"], verdicts.iter().map(|(volume, it)| ([volume.name.clone()], it)))
+        .add_known("volume_hosts_may_fail", "How many more hosts may fail while it works", |it| {
+            it.may_fail().map(|hosts| hosts as u64)
+        });
 }
