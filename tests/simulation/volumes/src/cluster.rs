@@ -115,7 +115,11 @@ impl Cluster {
         let swarm = &context.swarm;
         let numbers = 0..u32::try_from(swarm.nodes).unwrap_or(0);
         let small = if swarm.full { Some(chance.within(0..swarm.nodes)) } else { None };
-        let usual = if swarm.is_crammed { chance.within(100..400) } else { LARGE_CAPACITY };
+        let usual = if swarm.is_crammed {
+            chance.within(100..400)
+        } else {
+            swarm.capacity.unwrap_or(LARGE_CAPACITY)
+        };
         let nodes: Vec<_> = numbers
             .map(|index| {
                 let is_small = small == Some(index.into());
@@ -364,7 +368,7 @@ impl Cluster {
             SimPeers::start(&self.context, &self.network, &process, &self.nodes, None);
         let metadata = self.metadata.endpoint(&process) as Arc<dyn MetadataService>;
         let view = View::new(Arc::clone(&metadata), Scope::InUse);
-        let pool = Distributor::new(BLOCK_SIZE, Arc::new(peers), view.clone());
+        let pool = Distributor::new(BLOCK_SIZE, Arc::new(peers.clone()), view.clone());
         let pool: Arc<dyn BlockPool> = match self.context.mutation {
             Some(mutation) => Arc::new(BuggyPool {
                 inner: Arc::new(pool),
@@ -389,7 +393,7 @@ impl Cluster {
             ..Options::new("clients".to_owned(), || 1)
         };
         let services = Services { pool, meta: metadata, groups: self.groups.clone(), view };
-        Client { process, services, options, _connectors: connectors }
+        Client { process, services, options, peers, _connectors: connectors }
     }
 }
 
@@ -462,6 +466,7 @@ pub(crate) struct Client {
     pub(crate) process: Arc<Process>,
     pub(crate) services: Services,
     pub(crate) options: Options,
+    pub(crate) peers: SimPeers,
     _connectors: Vec<AbortOnDropHandle<()>>,
 }
 

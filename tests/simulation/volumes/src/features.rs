@@ -13,6 +13,7 @@ mod copies;
 mod history;
 mod outside;
 mod site;
+mod states;
 mod steps;
 mod tenant;
 
@@ -29,6 +30,7 @@ use torus_simulation::{Chance, Isolation, Report, Simulation};
 pub use self::bugs::FeatureBug;
 use self::outside::Outside;
 use self::site::Site;
+pub use self::states::{STATES, StateBug};
 use self::tenant::Tenant;
 use crate::nemesis::Nemesis;
 use crate::run::simulate_as;

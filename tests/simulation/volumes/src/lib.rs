@@ -53,7 +53,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub use enumeration::{Enumerated, enumerate_crashes};
-pub use features::{FEATURES, FeatureBug};
+pub use features::{FEATURES, FeatureBug, STATES, StateBug};
 pub use mutation::Mutation;
 pub use run::simulate;
 use swarm::Swarm;

@@ -60,6 +60,8 @@ pub(crate) struct Swarm {
     pub(crate) full: bool,
     /// All nodes are small, and the run only [fills](super::full) them.
     pub(crate) is_crammed: bool,
+    /// Blocks of each node, if it has no room to spare.
+    pub(crate) capacity: Option<u64>,
     pub(crate) ring_changes: bool,
     pub(crate) snapshots: bool,
     pub(crate) resizes: bool,
@@ -128,6 +130,7 @@ impl Swarm {
             pasts: off,
             full: off,
             is_crammed: off,
+            capacity: None,
             ring_changes: off,
             snapshots: off,
             resizes: off,
@@ -223,6 +226,7 @@ impl Swarm {
             pasts: Chance::new(seed, "pasts").percent(40),
             full: on(25),
             is_crammed: false,
+            capacity: None,
             ring_changes: on(35),
             snapshots: on(50),
             resizes: on(30),

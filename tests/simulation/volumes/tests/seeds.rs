@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use torus_simulate::{FEATURES, FeatureBug, Mutation, SIMULATION, simulate};
+use torus_simulate::{FEATURES, FeatureBug, Mutation, SIMULATION, STATES, StateBug, simulate};
 use torus_simulation::{Limit, PlantedBug};
 use torus_tests::run;
 
@@ -69,6 +69,35 @@ fn a_seed_of_the_features_always_gives_the_same_run() {
 fn each_planted_bug_of_the_features_is_found() {
     for bug in FeatureBug::ALL {
         let batch = FEATURES.run_batch(1, Limit::Seeds(200), Some(*bug), |_| {});
+        assert!(!batch.failures.is_empty(), "{bug:?}");
+    }
+}
+
+#[test]
+fn the_states_of_volumes_stand_their_trial() {
+    let batch = STATES.run_batch(1, Limit::Seeds(30), None, |_| {});
+    let failures: Vec<_> = batch.failures.iter().map(|it| (it.seed, &it.violation)).collect();
+    assert_eq!(failures, []);
+}
+
+/// In these, two copies of the log rot while the third is down, and a host fails beside a full one.
+#[test]
+fn rare_seeds_of_the_states_pass() {
+    for seed in [861, 937] {
+        assert_eq!((STATES.simulate)(seed, None, false).violation, None, "{seed}");
+    }
+}
+
+#[test]
+fn a_seed_of_the_states_always_gives_the_same_run() {
+    let hash = || (STATES.simulate)(3, None, false).hash;
+    assert_eq!(hash(), hash());
+}
+
+#[test]
+fn a_planted_bug_in_each_source_of_evidence_is_found() {
+    for bug in StateBug::ALL {
+        let batch = STATES.run_batch(1, Limit::Seeds(400), Some(*bug), |_| {});
         assert!(!batch.failures.is_empty(), "{bug:?}");
     }
 }
