@@ -1,0 +1,86 @@
+//! Problems of space. A store of 64 MiB is nearly full with 32 MiB, and full with 48 MiB.
+
+use torus_tests::NbdClient;
+
+use super::*;
+use crate::transfer::import_of;
+
+#[track_caller]
+fn write_until_refused(client: &mut NbdClient) {
+    let data = vec![7; 1 << 20];
+    let mut offsets = (0..client.size()).step_by(data.len());
+    let error = offsets.find_map(|offset| client.write_through(offset, &data).err());
+    assert_eq!(error.map(|error| error.kind()), Some(std::io::ErrorKind::StorageFull));
+}
+
+/// Fills the only store under a client, and applies one of the remedies that both problems offer.
+#[track_caller]
+fn check_full([of_volume, of_peer]: [&str; 2], act: fn(&mut Cluster)) {
+    let cluster = &mut start(&[1], 1);
+    cluster.fill("old", 30, "o");
+    cluster.create_volume("db", "32MiB");
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    write_until_refused(&mut client);
+    follow(cluster, "volume-full", of_volume, |cluster, _| {
+        follow(cluster, "peer-full", of_peer, |cluster, _| act(cluster));
+    });
+    wait_until("writes are accepted", BOUND, || client.write_through(0, &[8; 4096]));
+}
+
+#[test]
+fn a_full_store_is_enlarged() {
+    check_full(["with a larger --size"; 2], |cluster| {
+        cluster.set_size("128MiB");
+        restart_with(cluster, 0, &[]);
+    });
+}
+
+#[test]
+fn a_full_store_is_joined_by_another() {
+    check_full(["add disks", "add a disk to its host"], |cluster| {
+        cluster.set_size("192MiB");
+        add_disk(cluster, 1, &[]);
+    });
+}
+
+#[test]
+fn a_full_store_loses_a_volume() {
+    check_full(["delete volumes"; 2], |cluster| {
+        cluster.torusctl("volume delete old").success();
+    });
+}
+
+#[test]
+fn nearly_full_stores_get_room_for_coding() {
+    let cluster = &mut start(&[1, 2, 3], 3);
+    cluster.torusctl("volume create db 1MiB --cold-code 2+1").success();
+    cluster.fill("old", 34, "o");
+    follow(cluster, "coding-paused", "delete data", |cluster, _| {
+        follow(cluster, "peer-nearly-full", "delete volumes", |cluster, _| {
+            cluster.torusctl("volume delete old").success();
+        });
+    });
+}
+
+#[test]
+fn disks_are_added_for_thin_volumes_and_cold_data() {
+    let cluster = &mut start(&[1], 1);
+    cluster.torusctl("volume create db 60MiB --class ssd").success();
+    let add_hard_disk = |cluster: &mut Cluster, _: &str| add_disk(cluster, 1, &["--class", "hdd"]);
+    follow(cluster, "overprovisioned", "add disks", add_hard_disk);
+
+    cluster.torusctl("cluster set class hdd").success();
+    cluster.fill("archive", 34, "a");
+    cluster.torusctl("volume set db --cold-class hdd").success();
+    follow(cluster, "class-full", "add a disk of that class", add_hard_disk);
+}
+
+#[test]
+fn the_volume_of_a_killed_import_is_deleted() {
+    let cluster = &mut start(&[1], 1);
+    let mut import = import_of(cluster, "yes | head -c 8388608");
+    wait_until("the import has a volume", BOUND, || cluster.volumes().pop().ok_or(import.log()));
+    import.kill9();
+    follow_command(cluster, "import-left", "volume delete");
+}
