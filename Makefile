@@ -8,8 +8,8 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-low-memory bench metadata-load many-blocks soak-metadata simulate simulate-codes simulate-selftest \
-	simulate-metadata simulate-metadata-selftest simulate-features fuzz package image
+	test-low-memory bench metadata-load many-blocks soak-metadata soak-states simulate simulate-codes simulate-selftest \
+	simulate-metadata simulate-metadata-selftest simulate-features simulate-states fuzz package image
 
 build:
 	@tests/setup build
@@ -176,7 +176,7 @@ BENCH_RUN = $<
 bench-compare: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $(FOR_DOCS) $<
 bench-aged: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
 bench-codes: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $<
-bench-threads: BENCH_RUN = $(BESIDE) $<
+bench-threads bench-states: BENCH_RUN = $(BESIDE) $<
 bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
 bench-backup: BENCH_RUN = $< "$(MEBIBYTES)" "$(COPIES)"
 bench-disaster: BENCH_RUN = tests/kernel/run --timeout 600 -- $<
@@ -198,8 +198,12 @@ soak-metadata: build
 	@tests/setup soak-metadata
 	$(call RUN,soak-metadata) --minutes $(or $(MINUTES),30) --from $(or $(SEED),$(FROM))
 
+soak-states: build
+	@tests/setup soak-states
+	@for seed in $(or $(SEED),$$(seq $(FROM) $$(($(FROM) + $(or $(RUNS),4) - 1)))); do tests/scripts/states $$seed || exit; done
+
 simulate: MINUTES ?= 1000000
-simulate simulate-metadata simulate-features:
+simulate simulate-metadata simulate-features simulate-states:
 	@tests/setup build
 	$(call RUN,$@) $(BATCH)
 

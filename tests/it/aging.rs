@@ -126,8 +126,9 @@ fn restored_metadata_has_a_snapshot_that_was_compacted_and_reports_one_that_was_
     lose_the_metadata(&mut aged.cluster);
     restore(&mut aged.cluster, &file);
     aged.assert_has("disk@b", &content);
+    crate::states::wait_for_state(&aged.cluster, "disk", "unavailable");
     let health = aged.cluster.ctl_line("health");
-    assert!(health.code == 1 && health.stdout.contains("not found all blocks"), "{health}");
+    assert!(health.code == 2 && health.stdout.contains("not found all blocks"), "{health}");
     aged.cluster.ctl_line("snapshot delete disk@a").success();
     aged.cluster.ctl_line("wait --healthy --timeout 1m").success();
     aged.assert_has("disk", &content);

@@ -8,6 +8,18 @@ use crate::refused::{FAILURE, USAGE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(30);
 
+/// Without the fields that change when a command opens a volume, or with a census.
+fn volumes(cluster: &Cluster) -> serde_json::Value {
+    let mut list = cluster.ctl_json(&["volume", "list"]);
+    for volume in list["volumes"].as_array_mut().expect("volumes") {
+        let of_census = ["state", "state_reason", "state_since_ms", "hosts_may_fail"];
+        for field in ["epoch", "head", "inode_index", "windows"].into_iter().chain(of_census) {
+            volume[field].take();
+        }
+    }
+    list
+}
+
 #[test]
 fn volumes_with_bad_names_or_sizes_are_not_created() {
     let cluster =
@@ -24,11 +36,11 @@ fn volumes_with_bad_names_or_sizes_are_not_created() {
         ("new", "1EiB", FAILURE, "EiB"),
         ("new", "10XB", USAGE, "10XB"),
     ];
-    let before = cluster.ctl_json(&["volume", "list"]);
+    let before = volumes(&cluster);
     for (name, size, code, part) in cases {
         let outcome = cluster.ctl(&["volume", "create-block", name, size]);
         assert_refused(&outcome, code, part);
-        assert_eq!(cluster.ctl_json(&["volume", "list"]), before, "after {name:?} {size}");
+        assert_eq!(volumes(&cluster), before, "after {name:?} {size}");
     }
 }
 
@@ -50,23 +62,13 @@ fn cluster_with_clone() -> Cluster {
 #[track_caller]
 fn check_refused(cluster: &Cluster, cases: &[(&str, i32, &str)]) {
     let folder = cluster.folder().to_str().expect("a path in UTF-8");
-    let state = || {
-        let mut list = cluster.ctl_json(&["volume", "list"]);
-        // Commands that open a volume need a log file of their own.
-        for volume in list["volumes"].as_array_mut().expect("volumes") {
-            for field in ["epoch", "head", "inode_index", "windows"] {
-                volume[field].take();
-            }
-        }
-        list
-    };
-    let before = state();
+    let before = volumes(cluster);
     for &(command, code, part) in cases {
         let command = command.replace("FOLDER", folder);
         let outcome = cluster.ctl(&command.split(' ').collect::<Vec<_>>());
         println!("torusctl {command}: {}", outcome.stderr.trim());
         assert_refused(&outcome, code, part);
-        assert_eq!(state(), before, "after {command}");
+        assert_eq!(volumes(cluster), before, "after {command}");
     }
 }
 

@@ -198,7 +198,7 @@ fn trimmed_and_zeroed_ranges_read_as_zeroes() {
 }
 
 /// Makes an authority in `dir`, and certificates for a server and a client. They are valid for 30 days.
-fn make_certificates(dir: &Path, days_ago: u32) {
+pub(crate) fn make_certificates(dir: &Path, days_ago: u32) {
     fs::create_dir(dir).unwrap();
     let names = "[req]\ndistinguished_name = name\n[name]\n[ca]\nbasicConstraints = critical, CA:TRUE\n\
                  [server]\nsubjectAltName = DNS:localhost\n[client]\nbasicConstraints = CA:FALSE\n\

@@ -23,7 +23,7 @@ fn cluster(hosts: &[u8]) -> Cluster {
 
 /// Waits until the peers count so many coded blocks, and all parts are in place.
 #[track_caller]
-fn wait_for_coded(cluster: &Cluster, blocks: u64) {
+pub(crate) fn wait_for_coded(cluster: &Cluster, blocks: u64) {
     wait_until(&format!("{blocks} blocks are coded"), BOUND, || {
         let status = cluster.ctl_json(&["status"]);
         let redundancy = &status["redundancy"];
@@ -231,8 +231,8 @@ fn a_scrub_repairs_pieces_and_lost_ones_are_reported() {
         fs::write(&table, vec![0; fs::read(&table).unwrap().len()]).unwrap();
     }
     cluster.restart_all();
-    cluster.wait_for_health(1);
-    wait_for_problem(&cluster, "pieces-missing", "torusctl scrub");
+    cluster.wait_for_peers(3);
+    wait_for_problem(&cluster, "pieces-missing", "torusctl volume repair db");
     assert_refused(&cluster, "scrub", "db");
     cluster.ctl_line("volume delete db --now").success();
     cluster.wait_for_health(0);

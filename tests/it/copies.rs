@@ -7,6 +7,7 @@ mod mirrors;
 mod names;
 mod offline;
 mod refusals;
+mod repairs;
 mod restores;
 mod schedules;
 mod stores;
@@ -95,10 +96,10 @@ fn options(daemons: usize) -> ClusterOptions {
 }
 
 /// A folder that outlives clusters.
-struct Nas(TempDir);
+pub(crate) struct Nas(TempDir);
 
 impl Nas {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let nas = Self(tempfile::tempdir().unwrap());
         fs::create_dir(nas.path()).unwrap();
         nas
@@ -109,7 +110,7 @@ impl Nas {
     }
 
     /// The command that adds it.
-    fn add(&self) -> String {
+    pub(crate) fn add(&self) -> String {
         format!("backup store add file://{}", self.path().display())
     }
 
@@ -119,7 +120,7 @@ impl Nas {
         cluster
     }
 
-    fn set_mounted(&self, is_mounted: bool) {
+    pub(crate) fn set_mounted(&self, is_mounted: bool) {
         let (here, away) = (self.path(), self.0.path().join("away"));
         if is_mounted {
             fs::remove_file(&here).unwrap();
@@ -134,7 +135,7 @@ impl Nas {
     }
 
     /// The objects with data and their sizes, the largest last.
-    fn objects(&self) -> Vec<(u64, PathBuf)> {
+    pub(crate) fn objects(&self) -> Vec<(u64, PathBuf)> {
         fn below(path: &Path) -> Vec<(u64, PathBuf)> {
             match fs::read_dir(path) {
                 Ok(entries) => entries.flatten().flat_map(|entry| below(&entry.path())).collect(),

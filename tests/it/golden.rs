@@ -29,6 +29,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("receivers", Part::Receivers),
     ("level-10", Part::Receivers),
     ("0.2.0", Part::Job),
+    ("states", Part::States),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -52,6 +53,7 @@ enum Part {
     Receivers,
     Users,
     Job,
+    States,
 }
 
 type Check = fn(&Archive);
@@ -72,6 +74,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::Receivers, check_receivers),
     (Part::Users, check_users),
     (Part::Job, check_job),
+    (Part::States, check_states),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -249,6 +252,13 @@ fn check_job(archive: &Archive) {
     let job: Value = serde_json::from_str(&answer.stdout).unwrap();
     assert_eq!(job["state"], "succeeded", "{job}");
     assert_eq!(job["result"]["id"], archive.volume("ordered")["id"], "{job}");
+}
+
+/// A new census would find the loss again, but not that it was acknowledged.
+fn check_states(archive: &Archive) {
+    archive.says("status", "Cluster   golden");
+    archive.says("--json notify list", "ntfy");
+    archive.says("--json volume info rotten", "\"acknowledged\": true");
 }
 
 fn golden() -> PathBuf {

@@ -104,7 +104,7 @@ fn two_disks_of_one_host_answer_no_flush() {
                 .filter(|log| !log.contains("too few peers or hosts"))
                 .map_or(Ok(()), Err)
         });
-        assert!(problem(&cluster, "peers-lost").0.contains("are on 1 host"));
+        assert!(problem(&cluster, "peers-lost").0.contains("need 2 hosts, and 1 is up"));
         assert!(!flush.is_finished());
         cluster.restart(2);
         flush.join().unwrap().unwrap();

@@ -10,6 +10,7 @@
 )]
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
+mod advice;
 mod aging;
 mod api;
 mod backup;
@@ -71,6 +72,7 @@ mod scripts;
 mod secrets;
 mod snapshots;
 mod space;
+mod states;
 mod strangers;
 mod surroundings;
 mod syncs;

@@ -117,7 +117,12 @@ fn status_works_without_a_majority() {
     ] {
         assert!(status.contains(part), "{part:?} is not in\n{status}");
     }
-    assert!(alone(&cluster, 2, &["--stale", "volume", "list"]).success().stdout.contains("disk"));
+    assert!(
+        alone(&cluster, 2, &["--stale", "volume", "list", "disk"])
+            .success()
+            .stdout
+            .contains("unknown")
+    );
     assert_refused(&alone(&cluster, 2, &["volume", "list"]), FAILURE, "torusctl status");
     let change = alone(&cluster, 2, &["--stale", "volume", "create-block", "new", "16MiB"]);
     assert_refused(&change, USAGE, "--stale");

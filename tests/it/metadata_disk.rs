@@ -11,11 +11,11 @@ use crate::refused::{FAILURE, assert_refused};
 const BOUND: Duration = Duration::from_secs(90);
 
 /// A small file system, which only root can mount.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     #[track_caller]
-    fn mount(at: PathBuf, size: &str) -> Self {
+    pub(crate) fn mount(at: PathBuf, size: &str) -> Self {
         std::fs::create_dir_all(&at).unwrap();
         let path = at.to_str().expect("a path in UTF-8");
         let options = format!("size={size}");

@@ -55,7 +55,7 @@ fn shell(cluster: &Cluster, line: &str) -> Outcome {
 
 /// Starts an import from a pipe that `feeder` fills and does not close.
 #[track_caller]
-fn import_of(cluster: &Cluster, feeder: &str) -> Process {
+pub(crate) fn import_of(cluster: &Cluster, feeder: &str) -> Process {
     let mut command = Command::new("/bin/bash");
     let ctl = format!("{} -C {}", text(&binary("torusctl")), cluster.members());
     let line = format!("exec {ctl} volume import --size 64MiB - new < <({feeder}; exec sleep 60)");

@@ -64,13 +64,22 @@ fn a_watch_shows_every_change_while_members_die() {
     let mut second = cluster.ctl_begin(&["--json", "watch", "volumes", "--from", &from]);
     let names = |watch: &Process| -> Vec<_> {
         let of_volume = |item: Value| Some(item["volume"]["name"].as_str()?.to_owned());
-        printed(watch).into_iter().filter_map(of_volume).collect()
+        // Each census changes the older volumes too.
+        let names = printed(watch).into_iter().filter_map(of_volume);
+        names.filter(|name| expected[6..].contains(name)).collect()
     };
     wait_until("the second half", BOUND, || {
         let names = names(&second);
         if names.len() == expected.len() - 6 { Ok(()) } else { Err(format!("{names:?}")) }
     });
     assert_eq!(names(&second), expected[6..]);
+    assert_eq!(
+        printed(&second)
+            .iter()
+            .filter_map(|it| it["revision"].as_u64())
+            .find(|it| *it <= seen[5].0),
+        None
+    );
     for watch in [&mut watch, &mut second] {
         watch.interrupt();
         assert_eq!(watch.wait(BOUND), 0);

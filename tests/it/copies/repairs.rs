@@ -1,0 +1,80 @@
+//! Lost ranges that are fetched from a backup.
+
+use torus_tests::PAGE;
+
+use super::*;
+use crate::states::{damage_page, wait_for_state};
+
+#[test]
+fn a_volume_in_use_gets_back_what_its_backup_has_and_nothing_older() {
+    let nas = Nas::new();
+    let mut cluster = nas.cluster(1);
+    cluster.fill("db", 2, "a");
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    client.write_through(8192, &[b'b'; PAGE]).unwrap();
+    json(&cluster, "backup create db");
+    client.write_through(0, &[b'c'; PAGE]).unwrap();
+    drop(client);
+    server.stop();
+    damage_page(&cluster, b'b');
+    damage_page(&cluster, b'c');
+    assert_eq!(cluster.ctl_line("scrub --volume db").code, 1);
+    let lost = || {
+        let ranges = cluster.info("db")["loss"]["ranges"].take();
+        let own = ranges.as_array().unwrap().iter().filter(|it| it["snapshot"].is_null());
+        own.map(|it| (it["offset"].as_u64().unwrap(), it["backup"].is_string())).collect::<Vec<_>>()
+    };
+    assert_eq!(lost(), [(0, false), (8192, true)]);
+
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    assert!(client.read(8192, 4096).is_err());
+    let repair = cluster.ctl_line("volume repair db");
+    assert!(repair.code == 1 && repair.stdout.starts_with("Fetched 4.0 KiB"), "{repair}");
+    assert_eq!(client.read(8192, 4096).unwrap(), [b'b'; PAGE]);
+    assert!(client.read(0, 4096).is_err());
+    client.write_through(0, &[b'd'; PAGE]).unwrap();
+    wait_for_state(&cluster, "db", "healthy");
+}
+
+#[test]
+fn a_clone_that_has_overwritten_its_lost_page_becomes_healthy_without_a_backup() {
+    let nas = Nas::new();
+    let mut cluster = nas.cluster(1);
+    cluster.fill("db", 1, "a");
+    cluster.ctl_line("volume clone db copy").success();
+    damage_page(&cluster, b'a');
+    assert_eq!(cluster.ctl_line("scrub").code, 1);
+    assert!(cluster.ctl_line("volume flatten copy").stderr.contains("has damaged blocks"));
+    let offset = cluster.info("copy")["loss"]["ranges"][0]["offset"].as_u64().unwrap();
+    let server = cluster.serve("copy");
+    server.connect().unwrap().write_through(offset, &[b'a'; PAGE]).unwrap();
+    server.stop();
+    cluster.ctl_line("volume repair copy").success();
+    wait_for_state(&cluster, "copy", "healthy");
+    cluster.ctl_line("volume flatten copy").success();
+    cluster.assert_filled("copy", 1, "a");
+    assert_eq!(cluster.info("db")["state"], "damaged");
+}
+
+#[test]
+fn a_restore_is_unavailable_while_its_store_is_gone() {
+    let nas = Nas::new();
+    let mut cluster = nas.cluster(1);
+    cluster.fill("db", 16, "a");
+    json(&cluster, "backup create db");
+    json(&cluster, "backup restore db --as new --rate 512KiB");
+    let away = cluster.folder().join("away");
+    fs::rename(nas.path(), &away).unwrap();
+    // It has the data in its cache.
+    cluster.kill9(0);
+    cluster.restart(0);
+    cluster.wait_for_peers(1);
+    wait_until("the restore fails", BOUND, || {
+        let info = cluster.info("new");
+        let is_named = info["state_reason"].as_str().is_some_and(|it| it.contains("restore"));
+        if is_named && info["state"] == "unavailable" { Ok(()) } else { Err(info) }
+    });
+    assert_eq!(cluster.ctl_line("health").code, 2);
+}
