@@ -173,7 +173,8 @@ impl CensusTaker<'_> {
         if volume.is_incomplete && is_whole && volume.trashed.is_none() {
             examiner.services.meta.execute(Command::MarkComplete(id)).await?;
         }
-        tracing::debug!(volume = %id, elapsed = ?began.elapsed(), waits_for = ?count.waiting.iter().next(), "took a census");
+        let waits_for = count.waiting.iter().next();
+        tracing::debug!(volume = %id, elapsed = ?began.elapsed(), ?waits_for, "took a census");
         self.agenda.counted(id, &count, began..Instant::now());
         Ok(Some((id, findings)))
     }
