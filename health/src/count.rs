@@ -52,9 +52,10 @@ impl Count {
             if is_sure { (nowhere.digest(), tally.remains) } else { (known.lost, known.remains) };
         let is_known = nowhere.digest() == lost;
         let has_remains = volume.trashed.is_some() || remains.is_disjoint(&count.census.silent);
+        // Before level 10, no loss is recorded.
+        let may_have_loss = volume.findings.as_ref().is_none_or(|it| it.loss.is_some());
         // Most pages of a damaged copy are sound, so the volume waits for the last one.
-        let is_lost =
-            |gap| is_known && (has_remains || gap == Gap::IntactCopy && volume.loss().is_some());
+        let is_lost = |gap| is_known && (has_remains || gap == Gap::IntactCopy && may_have_loss);
         if !nowhere.is_empty() {
             (count.census.lost, count.census.remains) = (lost, remains);
         }
