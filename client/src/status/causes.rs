@@ -80,13 +80,12 @@ pub(crate) fn demand(class: Option<&DiskClass>, found: Spread, needed: Spread) -
 
 /// `it has lost 8.0 KiB and data of 2 snapshots`
 pub fn extent(loss: &Loss) -> String {
-    let (head, snapshots): (Vec<_>, Vec<_>) =
-        loss.parts.iter().partition(|it| it.snapshot.is_none());
+    let snapshots = loss.parts.iter().filter(|it| it.snapshot.is_some()).count();
     let parts = [
-        head.first().map(|it| {
+        loss.of_head().map(|it| {
             format!("{}{}", if it.is_map_lost { "up to " } else { "" }, Bytes(it.bytes()))
         }),
-        (!snapshots.is_empty()).then(|| format!("data of {}", count(snapshots.len(), "snapshot"))),
+        (snapshots > 0).then(|| format!("data of {}", count(snapshots, "snapshot"))),
         loss.log.map(|log| match log {
             LostLog::Unmapped => "some recent writes".to_owned(),
             LostLog::Cut => "the end of its log, which may have had its last writes".to_owned(),

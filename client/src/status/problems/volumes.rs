@@ -70,9 +70,8 @@ fn reported<'a>(store: &Store, verdict: &'a Verdict) -> Vec<(ProblemCode, &'a Ca
 /// `None` if another problem says it, and what to do.
 fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> {
     let Metadata { ring, level, .. } = &store.metadata;
-    let are_all_up = || store.peers.peers.iter().all(|row| !row.member || row.is_up());
     Some(match cause {
-        Cause::Gap(Gap::Pieces) if are_all_up() => ProblemCode::PiecesMissing,
+        Cause::Gap(Gap::Pieces) if are_all_up(store) => ProblemCode::PiecesMissing,
         Cause::TooFewUp { .. } if ring.members.is_empty() => return None,
         Cause::TooFewUp { .. } | Cause::Gap(Gap::Pieces) => ProblemCode::PeersLost,
         Cause::Gap(Gap::IntactCopy) => ProblemCode::DataDamaged,
@@ -82,7 +81,7 @@ fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> 
         | Cause::Stalled => ProblemCode::VolumeUnavailable,
         Cause::NoSpace => ProblemCode::VolumeFull,
         Cause::Unsound => ProblemCode::CopiesMissing,
-        Cause::Gap(Gap::SecondHost) if are_all_up() => ProblemCode::BlocksOnOneHost,
+        Cause::Gap(Gap::SecondHost) if are_all_up(store) => ProblemCode::BlocksOnOneHost,
         Cause::Gap(Gap::Copies) if verdict.awaited.is_empty() => ProblemCode::CopiesMissing,
         Cause::Shortage(Shortage::Peers { found, .. }) if *found >= ring.replication as usize => {
             ProblemCode::TooFewPeers
@@ -97,6 +96,10 @@ fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> 
         | Cause::Preparing
         | Cause::Uncounted => return None,
     })
+}
+
+fn are_all_up(store: &Store) -> bool {
+    store.peers.peers.iter().all(|row| !row.member || row.is_up())
 }
 
 /// Tells apart the causes of one code that need different advice.
@@ -182,11 +185,12 @@ fn of_losses(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem> {
         damaged.filter_map(|(volume, _)| Some((*volume, volume.loss()?))).collect();
     let (first, rest) = damaged.split_at(damaged.len().min(LOSSES_MAX));
     let pieces = store.peers.safety.redundancy.unreadable;
-    let are_all_up = store.peers.peers.iter().all(|row| !row.member || row.is_up());
-    let of_pieces = damaged.first().filter(|_| pieces > 0 && are_all_up).map(|(volume, _)| {
-        let (blocks, task) = (count(pieces, "block"), repair(volume));
-        ProblemCode::PiecesMissing.problem(format!("too few pieces are left of {blocks}: {task}"))
-    });
+    let of_pieces =
+        damaged.first().filter(|_| pieces > 0 && are_all_up(store)).map(|(volume, _)| {
+            let (blocks, task) = (count(pieces, "block"), repair(volume));
+            ProblemCode::PiecesMissing
+                .problem(format!("too few pieces are left of {blocks}: {task}"))
+        });
     first.chunks(1).chain([rest]).filter_map(of_damaged).chain(of_pieces).collect()
 }
 
