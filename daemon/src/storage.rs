@@ -53,7 +53,7 @@ pub(crate) struct Storage {
 pub(crate) enum StoreState {
     Unused,
     Opening,
-    Open(Status),
+    Open(Box<Status>),
     /// Why it failed.
     Failed(String),
     /// It is used again when the disk works.
@@ -232,7 +232,7 @@ impl Storage {
         let answer = keeper.execute(Request::Status);
         match (keeper.failure(), answer) {
             (Some(failure), _) => StoreState::Failed(chain(failure)),
-            (None, Ok((Response::Status(status), _))) => StoreState::Open(status),
+            (None, Ok((Response::Status(status), _))) => StoreState::Open(Box::new(status)),
             (None, other) => unreachable!("Status answered {other:?}"),
         }
     }

@@ -23,6 +23,7 @@ mod deleted;
 mod growth;
 mod listing;
 mod pieces;
+mod sync_times;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,7 @@ pub(crate) use damage::Damage;
 use deleted::Deleted;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use sync_times::SyncTimes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -77,6 +79,7 @@ pub struct Keeper {
     /// Only the fields about rebalancing are used. Its ring is the one that the count is for.
     progress: Mutex<Status>,
     growth: Mutex<Growth>,
+    sync_times: Mutex<SyncTimes>,
     failure: OnceLock<Error>,
     failed: CancellationToken,
     usability: Usability,
@@ -101,6 +104,7 @@ impl Keeper {
             suspected: Notify::new(),
             progress: Mutex::default(),
             growth: Mutex::default(),
+            sync_times: Mutex::default(),
             failure: OnceLock::new(),
             failed: CancellationToken::new(),
             usability: Usability::default(),
@@ -167,8 +171,7 @@ impl Keeper {
             Attempt::Sync => {
                 let began = Instant::now();
                 self.store.check_syncs().map_err(|error| self.refuse(error))?;
-                // An idle disk has no other syncs. It must not be called slow for minutes after a single long one.
-                self.add_to_mean(began.elapsed(), 8);
+                self.sync_times.lock().record_check(began.elapsed());
                 Ok(())
             }
             Attempt::Stamp(stamp) => {
@@ -254,15 +257,7 @@ impl Keeper {
     /// Counts a sync that requests have waited for.
     pub(crate) fn record_sync(&self, took: Duration) {
         self.counters().syncs.record(took);
-        self.add_to_mean(took, 1);
-    }
-
-    /// Adds to the mean time of a sync, in which older ones count less. A shorter one weighs so many `sixteenths`.
-    fn add_to_mean(&self, took: Duration, sixteenths: u64) {
-        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let mean = &mut self.progress().sync_micros;
-        let weight = if took < *mean { sixteenths } else { 1 };
-        *mean = if *mean == 0 { took } else { (*mean * (16 - weight) + took * weight) / 16 };
+        self.sync_times.lock().record(took);
     }
 
     /// The refusal for an error of a change. The store has failed if its disk cannot be written.
@@ -468,6 +463,7 @@ impl Keeper {
     fn status(&self) -> Status {
         let usage = self.usage();
         let mut status = *self.progress();
+        status.sync_micros = self.sync_times.lock().mean_micros;
         status.used_blocks = usage.used_blocks;
         status.capacity_blocks = usage.geometry.capacity_blocks;
         let counted_ring = std::mem::replace(&mut status.ring, self.ring().0);
@@ -488,6 +484,7 @@ impl Keeper {
         let block_size = self.store.geometry().block_size.into();
         Status {
             counted_revision: status.counted_revision.or(Some(Revision(0))),
+            sustained_sync_micros: Some(self.sync_times.lock().sustained_micros()),
             is_unchecked: self.standing.require_checked().is_err(),
             growth_per_day: blocks.map(|blocks| blocks.saturating_mul(block_size)),
             ..status

@@ -80,7 +80,7 @@ fn a_slow_disk_is_named_and_avoided() {
         }
         if server.log().contains("much slower than others") { Ok(()) } else { Err("not yet") }
     });
-    // The peer reports a mean of its syncs, which needs more of them than the client does.
+    // That takes 20 s of slow syncs.
     wait_until("the disk is named", BOUND, || {
         let health = cluster.ctl(&["--json", "health"]);
         let is_named = health.code == 1 && health.stdout.contains("\"disk-slow\"");

@@ -84,6 +84,8 @@ pub struct Work {
     bytes_per_second: u64,
     /// How long a sync of its disk takes.
     pub sync_micros: u64,
+    #[serde(skip)]
+    pub(crate) sustained_sync_micros: u64,
     /// Blocks without an intact copy, and the volume of the first.
     pub damaged_blocks: u64,
     pub damaged_volume: Option<u64>,
@@ -225,6 +227,7 @@ impl From<&Status> for Work {
             bytes_per_second: status.bytes_per_second,
             damaged_blocks: status.damaged_blocks,
             sync_micros: status.sync_micros,
+            sustained_sync_micros: status.sustained_sync_micros.unwrap_or(status.sync_micros),
             damaged_volume: (status.damaged_volume > 0).then_some(status.damaged_volume),
         }
     }

@@ -1,7 +1,6 @@
 //! Tests of single requests.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use expect_test::{Expect, expect};
@@ -13,7 +12,7 @@ use torus_metadata::RingVersion;
 
 use super::Keeper;
 use crate::testing::{BLOCK_SIZE, FaultyStore, block, volume};
-use crate::{Attempt, Request, StateQuery};
+use crate::{Request, StateQuery};
 
 fn keeper() -> (Keeper, Arc<FaultyStore>) {
     let store = FaultyStore::new(3);
@@ -360,14 +359,4 @@ fn other_volumes_do_not_wait_for_a_slow_put() {
     drop(hanging);
     first_put.recv().unwrap().unwrap();
     first_fence.recv().unwrap().unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_idle_disk_soon_stops_counting_as_slow_after_one_long_sync() {
-    let (keeper, _) = keeper();
-    keeper.record_sync(Duration::from_millis(320));
-    for _ in 0..5 {
-        keeper.attempt(Attempt::Sync).unwrap();
-    }
-    assert_eq!(keeper.progress().sync_micros, 10_000);
 }

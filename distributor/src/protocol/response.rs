@@ -11,7 +11,7 @@
 //! | list, damaged       | block and state of each block                                        |
 //! | parts               | name and state of each copy and piece; "missing" for a deleted block |
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
-//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked; more is ignored |
+//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained time of a sync; more is ignored |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -73,6 +73,8 @@ pub struct Status {
     pub growth_per_day: Option<i64>,
     /// Whether it refuses writers and recoveries as [unchecked](Refusal::Unchecked).
     pub is_unchecked: bool,
+    /// How long syncs have taken throughout the last 20 s; 0 just after a start. Older versions do not say it.
+    pub sustained_sync_micros: Option<u64>,
 }
 
 /// The reply to a successful request.
@@ -145,7 +147,7 @@ impl Response {
                 encode(&(
                     status,
                     [revision, status.blocks_on_one_host, growth, coded, unreadable, volume],
-                    u64::from(status.is_unchecked),
+                    [status.is_unchecked.into(), status.sustained_sync_micros.unwrap_or(0)],
                 ))
             }
         };
@@ -174,6 +176,7 @@ impl Response {
                     [u64; 6],
                 ) = Field::take(body)?;
                 let is_unchecked = u64::take(body) == Some(1);
+                let sustained_sync_micros = u64::take(body);
                 body.clear();
                 Response::FullStatus(Status {
                     redundancy: Redundancy {
@@ -185,6 +188,7 @@ impl Response {
                     counted_revision: Some(Revision(revision)),
                     blocks_on_one_host,
                     is_unchecked,
+                    sustained_sync_micros,
                     growth_per_day: Some(growth.cast_signed()).filter(|growth| *growth != i64::MIN),
                     ..status
                 })
@@ -341,8 +345,8 @@ mod tests {
         };
         let older = frame(FULL_STATUS, 0, &bytes);
         assert_eq!(decode_reply(FULL_STATUS, older), Ok(Ok(Response::FullStatus(status))));
-        let bytes = [bytes, 1_u64.to_le_bytes().into()].concat();
-        let status = Status { is_unchecked: true, ..status };
+        let bytes = [bytes, 1_u64.to_le_bytes().into(), 24_u64.to_le_bytes().into()].concat();
+        let status = Status { is_unchecked: true, sustained_sync_micros: Some(24), ..status };
         check(FULL_STATUS, Ok(Response::FullStatus(status)), 0, &bytes);
         let later = frame(FULL_STATUS, 0, &[&bytes[..], &[7; 8]].concat());
         assert_eq!(decode_reply(FULL_STATUS, later), Ok(Ok(Response::FullStatus(status))));

@@ -122,7 +122,7 @@ fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
 
 /// Disks that take much longer than most others of their class.
 fn of_slow_disks(peers: &[&Row]) -> Vec<Problem> {
-    let time = |row: &Row| row.work.as_ref().map_or(0, |work| work.sync_micros);
+    let time = |row: &Row| row.work.as_ref().map_or(0, |work| work.sustained_sync_micros);
     let mut times: Vec<u64> = peers.iter().copied().map(time).filter(|time| *time > 0).collect();
     times.sort_unstable();
     let usual = times.get((times.len().saturating_sub(1)) / 2).copied().unwrap_or_default();
