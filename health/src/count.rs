@@ -51,7 +51,7 @@ impl Count {
         let (lost, remains) =
             if is_sure { (nowhere.digest(), tally.remains) } else { (known.lost, known.remains) };
         let is_known = nowhere.digest() == lost;
-        let has_remains = volume.trashed.is_some() || remains.is_disjoint(&count.census.silent);
+        let has_remains = volume.trashed.is_some() || remains.iter().all(|peer| roll.counts(*peer));
         // Before level 10, no loss is recorded.
         let may_have_loss = volume.findings.as_ref().is_none_or(|it| it.loss.is_some());
         // Most pages of a damaged copy are sound, so the volume waits for the last one.
