@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
-use torus_distributor::{Distributor, Part, Peers, Placer};
+use torus_distributor::{Distributor, Peers, Placer};
 use torus_metadata::{
     Feed, Findings, Gap, Loss, LostLog, MetadataService, Queries, Query, Refusal, View, Volume,
 };
@@ -16,6 +16,7 @@ use torus_volume::{BlockBits, Groups, LogNeeds, Losses, Needs, Options, Services
 
 use crate::count::Count;
 use crate::error::Error;
+use crate::log_end::LogEnd;
 use crate::roll::{Answer, Roll};
 use crate::situation::Situation;
 use crate::tally::Tally;
@@ -200,8 +201,7 @@ impl Examiner {
         let (mut needs, mut log) = self.needs(roll, family).await?;
         let (tally, table_error) =
             (Tally::of(roll, &family.volumes, &needs.blocks).await?, needs.error.clone());
-        let mut is_cut = roll.is_complete()
-            && is_log_cut(roll, family.volume(), &log, |it| it.seal.is_some()).await?;
+        let mut is_cut = LogEnd { roll, volume: family.volume(), needs: &log }.is_cut().await?;
         if !tally.flawed.is_empty() || table_error.is_some() || is_cut {
             let before = family.clone();
             if !self.refresh(family).await? {
@@ -224,21 +224,8 @@ impl Examiner {
             needs.blocks = needs.blocks.iter().filter(|block| !unfilled.contains(*block)).collect();
         }
         let mut count = Count::new(roll, family.volume(), tally, &needs.blocks);
-        log.peers.iter().for_each(|peers| count.add_log_end(roll, family.volume(), peers));
-        // A recovery looks for such a block on all peers, also behind one that is not sealed.
-        if !count.census.silent.is_empty()
-            && is_log_cut(roll, family.volume(), &log, |_| true).await?
-        {
-            count.add_gap(Gap::LastWrites, None, Vec::new());
-        }
-        let mut in_log = log.blocks.iter().chain(log.open.keys());
-        count.is_log_broken = is_cut || in_log.any(|block| count.lost.contains(*block));
-        // For these, a recovery waits only for their own peers.
-        let is_gone = |(block, peers): (_, Vec<_>)| {
-            count.waiting.contains(block)
-                && peers.iter().all(|it| !count.census.silent.contains(it))
-        };
-        count.is_log_broken |= family.volume().lock.is_none() && log.open.into_iter().any(is_gone);
+        LogEnd { roll, volume: family.volume(), needs: &log }.add_to(&mut count).await?;
+        count.is_log_broken |= is_cut;
         match table_error.or(needs.error) {
             Some(_) if has_inode(&count.waiting) => count.add_gap(Gap::List, None, Vec::new()),
             Some(error) if !has_inode(&count.lost) => return Err(Error::Table(error)),
@@ -281,21 +268,4 @@ impl Examiner {
 
 fn has_inode(blocks: &BlockBits) -> bool {
     blocks.iter().any(|block| block.kind == BlockKind::INode)
-}
-
-/// Whether the log of a dead writer goes on in a block that only peers had which were given up. It goes on after each
-/// block with a part that `leads_on`.
-async fn is_log_cut(
-    roll: &Roll,
-    volume: &Volume,
-    log: &LogNeeds,
-    leads_on: fn(&Part) -> bool,
-) -> Result<bool, Error> {
-    let are_given_up = |peers: &Vec<_>| peers.iter().all(|it| roll.situation.peer(*it).is_none());
-    if volume.lock.is_some() || !log.peers.iter().any(are_given_up) {
-        return Ok(false);
-    }
-    let found = roll.ask_all(log.open.keys().copied().collect()).await?;
-    let is_last = |block| found.get(block).is_none_or(|parts| !parts.iter().any(leads_on));
-    Ok(log.open.iter().find(|(block, _)| is_last(*block)).is_some_and(|(_, it)| are_given_up(it)))
 }

@@ -14,6 +14,7 @@ mod verdict;
 mod count;
 mod error;
 mod examiner;
+mod log_end;
 mod roll;
 mod survey;
 mod tally;

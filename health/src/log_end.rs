@@ -1,0 +1,59 @@
+//! Predicts what a recovery would make of the end of a volume's log. The rules are those of `torus_volume`'s recovery,
+//! and the simulation of the states compares the two.
+
+use torus_distributor::Part;
+use torus_metadata::{Gap, Volume};
+use torus_volume::LogNeeds;
+
+use crate::count::Count;
+use crate::error::Error;
+use crate::roll::Roll;
+
+pub(crate) struct LogEnd<'a> {
+    pub(crate) roll: &'a Roll,
+    pub(crate) volume: &'a Volume,
+    pub(crate) needs: &'a LogNeeds,
+}
+
+impl LogEnd<'_> {
+    /// Whether the log of a dead writer is known to go on in a block whose peers were all given up.
+    pub(crate) async fn is_cut(&self) -> Result<bool, Error> {
+        Ok(self.roll.is_complete() && self.ends_on_removed_peers(|it| it.seal.is_some()).await?)
+    }
+
+    /// Adds what a recovery would wait for, and whether it would lose writes.
+    pub(crate) async fn add_to(&self, count: &mut Count) -> Result<(), Error> {
+        let Self { roll, volume, needs } = *self;
+        needs.peers.iter().for_each(|peers| count.add_log_end(roll, volume, peers));
+        // A recovery looks for such a block on all peers, also behind one that is not sealed.
+        if !count.census.silent.is_empty() && self.ends_on_removed_peers(|_| true).await? {
+            count.add_gap(Gap::LastWrites, None, Vec::new());
+        }
+        let has_lost =
+            needs.blocks.iter().chain(needs.open.keys()).any(|it| count.lost.contains(*it));
+        // For an open block, a recovery waits only for that block's own peers.
+        let would_give_up = needs.open.iter().any(|(block, peers)| {
+            count.waiting.contains(*block)
+                && peers.iter().all(|it| !count.census.silent.contains(it))
+        });
+        count.is_log_broken = has_lost || (volume.lock.is_none() && would_give_up);
+        Ok(())
+    }
+
+    /// The log goes on after each block with a part that `leads_on`.
+    async fn ends_on_removed_peers(&self, leads_on: fn(&Part) -> bool) -> Result<bool, Error> {
+        let Self { roll, volume, needs } = *self;
+        let are_removed =
+            |peers: &Vec<_>| peers.iter().all(|it| roll.situation.peer(*it).is_none());
+        if volume.lock.is_some() || !needs.peers.iter().any(are_removed) {
+            return Ok(false);
+        }
+        let found = roll.ask_all(needs.open.keys().copied().collect()).await?;
+        let is_last = |block| found.get(block).is_none_or(|parts| !parts.iter().any(leads_on));
+        Ok(needs
+            .open
+            .iter()
+            .find(|(block, _)| is_last(*block))
+            .is_some_and(|(_, it)| are_removed(it)))
+    }
+}
