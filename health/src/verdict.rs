@@ -67,7 +67,8 @@ pub fn judge<'a>(
         verdict.add(volume.loss().is_some_and(|loss| !loss.is_acknowledged), Cause::Loss);
         verdict.add(situation.spare_votes.is_none(), Cause::NoMajority);
         verdict.add(situation.is_stale, Cause::Stale);
-        verdict.add(situation.failing_fills.contains(&volume.id), Cause::FillFails);
+        let fill_fails = volume.feed.is_some() && situation.failing_fills.contains(&volume.id);
+        verdict.add(fill_fails, Cause::FillFails);
         verdict.add_writes(volume, capacity);
         verdict.add_data(situation, volume, capacity);
         verdict.add(!capacity.missed.is_empty(), Cause::Gap(Gap::Copies));

@@ -81,6 +81,8 @@ fn check_places(metadata: &Metadata, after: &Ring, leaving: &[PeerId]) -> Result
     let (new, mut situation, before) =
         (Metadata::new_volume(), metadata.situation(), &metadata.ring);
     situation.ring = after.clone();
+    // What this ring lacks is certain, however old the metadata is.
+    situation.is_stale = false;
     let (peers, hosts) = (before.members.len(), Domains::of(before).hosts(&before.present()));
     let leaving: Vec<_> = before.members.iter().filter(|it| leaving.contains(&it.peer)).collect();
     // Peers keep their blocks if their class is too small, so they would never be empty.
