@@ -55,7 +55,7 @@ impl Agent {
             // A newer backup has replaced one of them.
             let snapshots: Option<Vec<_>> = backups.iter().map(find).collect();
             let snapshots = snapshots.ok_or(torus_metadata::Refusal::Conflict)?;
-            let repair = Repair::new(&services, owner, &snapshots, &self.options).await;
+            let repair = Repair::new(&services, owner, &snapshots, &self.options).await?;
             let stepped = repair.step(&mut lost, &fetch).await;
             drop(sources);
             match (stepped, failed.get()) {

@@ -59,6 +59,21 @@ fn a_clone_that_has_overwritten_its_lost_page_becomes_healthy_without_a_backup()
 }
 
 #[test]
+fn a_clone_is_repaired_after_its_parent_was_deleted() {
+    let nas = Nas::new();
+    let cluster = nas.cluster(1);
+    cluster.fill("db", 1, "a");
+    cluster.ctl_line("volume clone db copy").success();
+    json(&cluster, "backup create copy");
+    cluster.ctl_line("volume delete db --when-unused").success();
+    damage_page(&cluster, b'a');
+    assert_eq!(cluster.ctl_line("scrub").code, 1);
+    cluster.ctl_line("volume repair copy").success();
+    wait_for_state(&cluster, "copy", "healthy");
+    cluster.assert_filled("copy", 1, "a");
+}
+
+#[test]
 fn a_restore_is_unavailable_while_its_store_is_gone() {
     let nas = Nas::new();
     let mut cluster = nas.cluster(1);

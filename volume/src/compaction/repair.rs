@@ -13,6 +13,7 @@ use torus_metadata::{Refusal, Snapshot, Volume};
 use super::Compactor;
 use super::survey::{Owner, owners};
 use crate::block_bits::BlockBits;
+use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::forwarding::Manifest;
@@ -53,19 +54,21 @@ impl<'a> Repair<'a> {
         volume: &'a Volume,
         backups: &[(&Volume, &Snapshot)],
         options: &'a Options,
-    ) -> Self {
+    ) -> Result<Self, Error> {
         let mut places = Vec::new();
         for (volume, it) in backups {
-            places.push(Places::open(services, volume, Some(it), &it.head, options).await.ok());
+            places.push(unless_lost(
+                Places::open(services, volume, Some(it), &it.head, options).await,
+            )?);
         }
-        Self {
+        Ok(Self {
             services,
             options,
             volume,
             backups: places,
             remains: Remains::default(),
             missed: BTreeSet::new(),
-        }
+        })
     }
 
     /// Commits a forwarding for some of the `lost` blocks, and takes them from the set. Returns `false` if nothing more can be
@@ -118,12 +121,14 @@ impl<'a> Repair<'a> {
         let opened =
             Places::open(self.services, self.volume, owner.snapshot, owner.head, self.options);
         // Without the whole map, it is not known which pages the blocks had.
-        let Ok(places) = opened.await else { return Ok(None) };
+        let Some(places) = unless_lost(opened.await)? else { return Ok(None) };
         self.missed.clear();
         let mut all = BlockBits::default();
         let mut page = 0;
         loop {
-            let Ok(runs) = places.next_in(owned, &mut page).await else { return Ok(None) };
+            let Some(runs) = unless_lost(places.next_in(owned, &mut page).await)? else {
+                return Ok(None);
+            };
             let Some(runs) = runs else { break };
             for run in runs {
                 let lost = self.salvage(&places, &[run]).await?.lost;
@@ -146,10 +151,7 @@ impl<'a> Repair<'a> {
                 pages.filter(|page| sound.iter().all(|it| it.number != *page)).collect();
             for (number, backup) in self.backups.iter().enumerate() {
                 let Some(backup) = backup else { continue };
-                let shared = match backup.shared(run).await {
-                    Err(error) if error.is_loss() => continue,
-                    shared => shared?,
-                };
+                let Some(shared) = unless_lost(backup.shared(run).await)? else { continue };
                 salvage.in_backups.extend(
                     left.extract_if(.., |it| shared.contains(it)).map(|page| (number, page)),
                 );
@@ -195,5 +197,13 @@ impl<'a> Repair<'a> {
         }
         compactor.packer.store_pending(true).await?;
         Ok(compactor.packer.reserve(&all_lost).await?)
+    }
+}
+
+/// `None` if a part of the map is lost. A peer that does not answer is an error, as it may have that part.
+fn unless_lost<T>(read: Result<T, LoadError>) -> Result<Option<T>, LoadError> {
+    match read {
+        Err(error) if error.is_loss() => Ok(None),
+        read => read.map(Some),
     }
 }
