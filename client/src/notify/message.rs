@@ -49,7 +49,9 @@ impl Message {
         };
         let health = severity.health();
         let name = cluster_name.clone().unwrap_or_else(|| format!("{:.8}", cluster.to_string()));
-        let mut subject = format!("Torus {name} is {health}; {headline}");
+        // One full or damaged volume is critical, but the cluster still serves the others.
+        let state = if severity == Severity::Critical { "in a critical state" } else { health };
+        let mut subject = format!("Torus {name} is {state}; {headline}");
         if news.changes() > 1 {
             subject += &format!(" (and {} more)", news.changes() - 1);
         }
@@ -73,7 +75,9 @@ impl Message {
 /// What is wrong, without what to do about it.
 pub(super) fn what(entry: &Entry) -> String {
     let start = entry.message.split(": ").next().unwrap_or_default();
-    start.replace(char::is_control, " ").chars().take(HEADLINE_MAX).collect()
+    let start = start.replace(char::is_control, " ");
+    let Some((end, _)) = start.char_indices().nth(HEADLINE_MAX) else { return start };
+    format!("{}...", &start[..start[..end].rfind(' ').unwrap_or(end)])
 }
 
 fn list(heading: &str, entries: &[Entry], words: fn(&Entry) -> String) -> String {
@@ -86,4 +90,16 @@ fn list(heading: &str, entries: &[Entry], words: fn(&Entry) -> String) -> String
         lines += &format!("- {}\n", count(entries.len() - LISTED, "more problem"));
     }
     if lines.is_empty() { lines } else { format!("\n{heading}:\n{lines}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_headline_ends_after_a_word() {
+        let entry =
+            Entry::new(String::new(), String::new(), Severity::Warning, "größer ".repeat(20));
+        assert_eq!(what(&entry), ["größer"; 14].join(" ") + "...");
+    }
 }
