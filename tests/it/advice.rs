@@ -24,7 +24,6 @@ const UNPROVOKED: &[(&str, &str)] = &[
     ("metadata-silent", "a leader that reaches a majority and reports so, but answers no read"),
     ("old-version", "the programs of an earlier release; tests/scripts/upgrade covers it"),
     ("snapshot-overdue", "200,000 changes of the metadata"),
-    ("space-running-out", "a long history of growth"),
 ];
 
 #[test]

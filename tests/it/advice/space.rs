@@ -1,6 +1,6 @@
 //! Problems of space. A store of 64 MiB is nearly full with 32 MiB, and full with 48 MiB.
 
-use torus_tests::NbdClient;
+use torus_tests::{NbdClient, Process};
 
 use super::*;
 use crate::transfer::import_of;
@@ -83,4 +83,24 @@ fn the_volume_of_a_killed_import_is_deleted() {
     wait_until("the import has a volume", BOUND, || cluster.volumes().pop().ok_or(import.log()));
     import.kill9();
     follow_command(cluster, "import-left", "volume delete");
+}
+
+#[test]
+fn a_disk_is_added_before_the_space_runs_out() {
+    let cluster = &mut start_with_clocks();
+    cluster.stop(0);
+    let mut torusd = cluster.daemon_command(0);
+    // The history of a store follows the monotonic clock.
+    torusd.env("FAKETIME_DONT_FAKE_MONOTONIC", "0");
+    let _daemon = Process::start("torusd", &mut torusd, &cluster.folder().join("hasty.log"));
+    for step in 0..5 {
+        set_clocks(cluster, &format!("+{}h", 8 * step));
+        cluster.wait_for_peers(1);
+        cluster.fill(&format!("part{step}"), 4, "d");
+        cluster.run_worker("rebalance");
+    }
+    follow(cluster, "space-running-out", "add disks", |cluster, _| {
+        cluster.set_size("512MiB");
+        add_disk(cluster, 1, &[]);
+    });
 }
