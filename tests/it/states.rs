@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use torus_tests::{Cluster, ClusterOptions, wait_until};
+use torus_tests::{Cluster, ClusterOptions, PAGE, wait_until};
 
 const BOUND: Duration = Duration::from_secs(90);
 
@@ -92,4 +92,24 @@ fn a_loss_outlasts_a_restart_and_ends_when_it_is_acknowledged() {
     }
     cluster.wait_until_healthy(BOUND);
     assert_eq!(cluster.info("db")["loss"]["ranges"][0]["lost"], 4096);
+}
+
+#[test]
+fn a_recovery_records_that_it_has_lost_flushed_writes() {
+    let mut cluster =
+        Cluster::start(&ClusterOptions { daemons: 1, replication: 1, ..Default::default() });
+    cluster.create_volume("db", "4MiB");
+    let mut server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    client.write_through(0, &[b'a'; PAGE]).unwrap();
+    client.write_through(0, &[b'b'; PAGE]).unwrap();
+    server.kill9();
+    damage_page(&cluster, b'b');
+
+    let server = cluster.serve("db");
+    assert_eq!(server.connect().unwrap().read(0, 4096).unwrap(), [b'a'; PAGE]);
+    cluster.run_worker("census");
+    assert_eq!(cluster.info("db")["state"], "damaged");
+    cluster.ctl_line("volume acknowledge-loss db").success();
+    wait_for_state(&cluster, "db", "healthy");
 }

@@ -16,8 +16,8 @@ use torus_blockstore::{
     PoolError, Protection, ReplicationError, Seal, Spread,
 };
 use torus_metadata::{
-    Applied, Command, Error as MetadataError, Followed, Head, MetadataService, Outcome, Refusal,
-    Snapshot, View, Volume,
+    Applied, Command, Error as MetadataError, FeatureLevel, Followed, Head, MetadataService,
+    Outcome, Queries, Refusal, Snapshot, View, Volume,
 };
 
 use self::past::LastCheckpoint;
@@ -208,6 +208,21 @@ impl Cluster {
                 Err(error) => self.wait_for_metadata(&error).await,
             }
         }
+    }
+
+    /// No census can find that loss once the recovery has committed its head.
+    pub(crate) async fn report_cut_log(&self) -> Result<(), Error> {
+        loop {
+            match self.view.service().level().await {
+                Ok(level) if level < FeatureLevel::STATES => return Ok(()),
+                Ok(_) => break,
+                Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
+                Err(error) => self.wait_for_metadata(&error).await,
+            }
+        }
+        self.execute(Command::ReportCutLog(self.identity.volume, self.identity.epoch))
+            .await
+            .map(drop)
     }
 
     /// Deletes blocks on all peers and returns those that failed. All peers are asked even if only

@@ -10,7 +10,9 @@
 
 use std::cmp::Reverse;
 
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Placement};
+use torus_blockstore::{
+    BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Placement, Seal,
+};
 use torus_metadata::{Volume, Window};
 
 use crate::record::{Header, UNIT, decode_header, resembles_record};
@@ -147,6 +149,15 @@ pub(crate) fn shows_end(block: BlockRef, epoch: Epoch, copy: &BlockCopy<'_>, len
             .step_by(UNIT as usize)
             .take_while(|offset| (*offset as usize) < copy.bytes.len())
             .all(|offset| !resembles_record(&copy.bytes[offset as usize..], block, epoch, offset)),
+    }
+}
+
+/// Whether a copy is certainly damaged. An unsettled one may only have been torn by a power loss.
+pub(crate) fn is_damaged(block: BlockRef, copy: &BlockCopy<'_>) -> bool {
+    match copy.state {
+        BlockState::Sealed(seal) => seal != Seal::of(copy.bytes),
+        BlockState::Open { .. } => whole_records(block, copy.bytes).is_none(),
+        BlockState::Unsettled => false,
     }
 }
 

@@ -97,7 +97,7 @@ fn unknown_fields_are_skipped_and_unknown_commands_rejected() {
     let lock = Command::LockVolume { volume, session: SessionId(5), writer: None, former: None };
     assert_eq!(hex(&encode(&lock)), "8212820905");
     assert_eq!(decode(b"\x82\x12\x85\x09\x05\xf6\xf6\x81\x07"), Some(lock));
-    assert_eq!(decode(b"\x82\x18\x63\x82\x09\x05"), None, "command 99");
+    assert_eq!(decode(b"\x82\x18\xff\x82\x09\x05"), None, "command 255");
     assert_eq!(decode(b"\x82\x12\x81\x09"), None, "no session");
     assert_eq!(decode(b"\x82\x12\x82\x00\x05"), None, "volume 0");
 }

@@ -481,4 +481,7 @@ pub enum Command {
     /// Says whether the requests of the writer with this epoch get no answer.
     #[n(98)]
     ReportStall(#[n(0)] VolumeId, #[n(1)] Epoch, #[n(2)] bool),
+    /// Says that the recovery with this epoch ends the log at a damaged record.
+    #[n(99)]
+    ReportCutLog(#[n(0)] VolumeId, #[n(1)] Epoch),
 }

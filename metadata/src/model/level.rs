@@ -181,6 +181,7 @@ impl Command {
             Self::RecordFindings(_)
             | Self::AcknowledgeLoss(_)
             | Self::ReportStore(..)
+            | Self::ReportCutLog(..)
             | Self::ReportStall(..) => FeatureLevel::STATES,
             Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
         }

@@ -284,7 +284,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::CommitWindow { volume, .. }
         | Command::CommitHead { volume, .. }
         | Command::RejectRequest { volume, .. }
-        | Command::ReportStall(volume, ..)
+        | Command::ReportCutLog(volume, _) | Command::ReportStall(volume, ..)
         | Command::WantLock(volume)
         | Command::ShareVolume { volume, .. }
         | Command::TakeStep { volume, .. }

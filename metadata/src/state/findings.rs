@@ -3,7 +3,7 @@
 use torus_blockstore::{Epoch, PeerId, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, Findings, Refusal, StoreReport};
+use crate::model::{Event, Findings, LostLog, Refusal, StoreReport};
 
 impl State {
     pub(super) fn record_findings(
@@ -43,6 +43,16 @@ impl State {
         let peer = self.peers.get_mut(&peer).ok_or(Refusal::NoSuchPeer)?;
         peer.store = Some(report);
         Change::done(vec![Event::PeerChanged(peer.clone())])
+    }
+
+    pub(super) fn report_cut_log(&mut self, id: VolumeId, epoch: Epoch) -> Result<Change, Refusal> {
+        let volume = self.volume_locked_by(id, epoch)?;
+        let loss = volume.findings.get_or_insert_default().loss.get_or_insert_default();
+        if loss.log.replace(LostLog::Cut) == Some(LostLog::Cut) {
+            return Change::nothing();
+        }
+        loss.is_acknowledged = false;
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
     pub(super) fn report_stall(

@@ -11,7 +11,7 @@ use torus_blockstore::{BlockRef, BlockState, Epoch, PeerId, PoolError, Seal};
 use torus_metadata::{Head, Queries, Volume};
 
 use super::given_up::{ROUNDS, Registered};
-use super::{BlockCopy, Chain, LogBlock, Records, best_copy, log_blocks, shows_end};
+use super::{BlockCopy, Chain, LogBlock, Records, best_copy, is_damaged, log_blocks, shows_end};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
 use crate::log::BlockContent;
@@ -420,7 +420,7 @@ impl Recovery<'_> {
     ///
     /// One intact copy is enough to know the end. A damaged one cannot be distinguished from one that
     /// a power loss has torn. But two are enough, as at most one of them is damaged. Those of peers that have
-    /// gone back in time prove nothing, and neither do those that fail their seal.
+    /// gone back in time prove nothing, and neither do those that are certainly damaged.
     async fn late_peers(
         &self,
         located: &Located,
@@ -439,11 +439,16 @@ impl Recovery<'_> {
         };
         let reliable = copies.iter().filter(|(peer, _)| !forgetful.contains(peer));
         let reliable: Vec<_> = reliable.map(|(_, copy)| copy).collect();
-        let fails_seal = |(state, bytes): &(BlockState, Bytes)| {
-            state.seal().is_some_and(|seal| seal != Seal::of(bytes))
-        };
-        let credible = reliable.iter().filter(|copy| !copy.as_ref().is_some_and(fails_seal));
-        if credible.count() >= 2 || reliable.iter().any(is_end) || is_planted(InjectedBug::LogEnd) {
+        let damaged = reliable
+            .iter()
+            .copied()
+            .flatten()
+            .filter(|copy| is_damaged(located.block, &view(copy)))
+            .count();
+        if reliable.len() - damaged >= 2
+            || reliable.iter().any(is_end)
+            || is_planted(InjectedBug::LogEnd)
+        {
             return Ok(Vec::new());
         }
         let given_up = Registered::query(self.cluster, self.volume).await.given_up;
@@ -454,6 +459,9 @@ impl Recovery<'_> {
         } else if late.is_empty() {
             let block = located.block;
             tracing::warn!(%block, length, "the log ends with an unreadable record, and there is no other copy");
+            if damaged > 0 {
+                self.cluster.report_cut_log().await?;
+            }
         }
         Ok(late)
     }

@@ -433,6 +433,7 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::RecordFindings(vec![(volume, findings(size))]),
             Command::AcknowledgeLoss(volume),
             Command::ReportStore(PeerId(uuid::Uuid::nil()), STORE),
+            Command::ReportCutLog(volume, Epoch(size)),
             Command::ReportStall(volume, Epoch(size), true),
             Command::RecordSpace { volume, all: size, own: vec![(snapshot, size)] },
             Command::AskSeveralWriters { volumes: vec![volume], task },

@@ -180,6 +180,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
         | Command::MarkSwept { .. }
         | Command::RecordFindings(_)
         | Command::ReportStore(..)
+        | Command::ReportCutLog(..)
         | Command::ReportStall(..)
         | Command::RecordSpace { .. }
         | Command::RecordChange(_) => return None,
