@@ -77,8 +77,11 @@ fn a_loss_outlasts_a_restart_and_ends_when_it_is_acknowledged() {
         ..ClusterOptions::default()
     });
     cluster.fill("db", 1, "d");
+    cluster.pause_worker("census");
     damage_page(&cluster, b'd');
     assert_eq!(cluster.ctl_line("scrub").code, 1);
+    assert!(cluster.ctl_line("audit").stdout.contains("update the lost ranges of volume db"));
+    cluster.resume_worker("census");
     let before = wait_for_state(&cluster, "db", "damaged");
     assert_eq!(before["state_reason"], "it has lost 4.0 KiB");
 

@@ -211,7 +211,7 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
             }
             _ => {}
         }
-        *audit = describe(state, command).map(|change| AuditEntry {
+        *audit = describe(state, command, user).map(|change| AuditEntry {
             at_ms: now_ms(),
             user: caller.to_string(),
             host: caller.address.to_string(),

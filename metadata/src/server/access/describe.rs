@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use torus_blockstore::{PeerId, Size, VolumeId};
+use torus_dial::User;
 
 use crate::model::{Command, Healing, Ring, Task};
 use crate::state::State;
@@ -10,7 +11,7 @@ use crate::state::State;
 /// Says what a command of an administrator changes. `None` for what clients and daemons do all the time. There is no
 /// default, so that the audit trail misses no new command.
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
+pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) -> Option<String> {
     let name = |id: &VolumeId| {
         let volume = state.volumes.get(id).or(state.trash.get(id));
         volume.map_or_else(|| format!("with ID {id}"), |volume| volume.name.clone())
@@ -35,6 +36,10 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<String> {
             }
             None => format!("create volume {} of {}", new.name, Size(new.size)),
         },
+        Command::RecordFindings(all) if user.is_some() => {
+            let names: Vec<_> = all.iter().map(|(volume, _)| name(volume)).collect();
+            format!("update the lost ranges of volume {}", names.join(", "))
+        }
         Command::AcknowledgeLoss(volume) => {
             format!("acknowledge the loss in volume {}", name(volume))
         }

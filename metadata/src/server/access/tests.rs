@@ -193,7 +193,7 @@ fn revoked_credentials_are_good_for_nothing() {
 #[test]
 fn changes_are_described() {
     let state = state();
-    let describe = |command| describe(&state, &command).unwrap_or("-".to_owned());
+    let describe = |command| describe(&state, &command, None).unwrap_or("-".to_owned());
     let lines = [
         describe(Command::DeleteVolume { volume: volume(1), force: true }),
         describe(Command::DeleteVolume { volume: volume(5), force: true }),
