@@ -62,10 +62,7 @@ impl Metadata {
 
     /// Adds these volumes, and what else their states depend on.
     pub async fn with(mut self, cluster: &Cluster, volumes: Vec<Volume>) -> Result<Self, Failure> {
-        let windows = volumes.iter().flat_map(|volume| &volume.windows);
-        let mut versions: BTreeSet<_> = windows.map(|window| window.ring).collect();
-        versions.remove(&self.ring.version);
-        for version in versions {
+        for version in self.ring.former_versions(&volumes) {
             self.former_rings.extend(cluster.query(|meta| meta.ring(Some(version))).await?);
         }
         if volumes.iter().any(|volume| matches!(volume.feed, Some(Feed::Filling { .. }))) {

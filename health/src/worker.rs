@@ -2,7 +2,6 @@
 
 mod agenda;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -213,13 +212,7 @@ impl CensusTaker<'_> {
     async fn situation(&self) -> Result<Option<Situation>, Setback> {
         let view = &self.examiner.services.view;
         let Some(mut situation) = Situation::of_view(&view.read()) else { return Ok(None) };
-        let mut versions: BTreeSet<_> = self
-            .agenda
-            .volumes(&view.read())
-            .flat_map(|it| &it.windows)
-            .map(|it| it.ring)
-            .collect();
-        versions.remove(&situation.ring.version);
+        let versions = situation.ring.former_versions(self.agenda.volumes(&view.read()));
         for version in versions {
             situation.former_rings.extend(self.examiner.services.meta.ring(Some(version)).await?);
         }

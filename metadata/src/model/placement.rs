@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, ErasureCode, Layout};
 
-use super::{Coding, Feed, Mark, Ring, Volume, Window};
+use super::{Coding, Feed, Mark, Ring, RingVersion, Volume, Window};
 use crate::planted::{InjectedBug, is_planted};
 
 impl Volume {
@@ -113,4 +113,15 @@ impl Volume {
 pub fn layouts<'a>(ring: &Ring, volumes: impl IntoIterator<Item = &'a Volume>) -> BTreeSet<Layout> {
     let own = volumes.into_iter().flat_map(|volume| volume.layouts(ring));
     own.chain([Layout::anywhere(ring.replication)]).collect()
+}
+
+impl Ring {
+    /// The other versions that place the logs of these volumes.
+    pub fn former_versions<'a>(
+        &self,
+        volumes: impl IntoIterator<Item = &'a Volume>,
+    ) -> BTreeSet<RingVersion> {
+        let windows = volumes.into_iter().flat_map(|volume| &volume.windows);
+        windows.map(|window| window.ring).filter(|version| *version != self.version).collect()
+    }
 }
