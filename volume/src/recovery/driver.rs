@@ -460,7 +460,8 @@ impl Recovery<'_> {
             let block = located.block;
             tracing::warn!(%block, length, "the log ends with an unreadable record, and there is no other copy");
             if damaged > 0 {
-                self.cluster.report_cut_log().await?;
+                let reported = timeout_at(self.deadline, self.cluster.report_cut_log()).await;
+                reported.map_err(|_| OpenError::TimedOut)??;
             }
         }
         Ok(late)
