@@ -1,6 +1,6 @@
 //! Problems of space. A store of 64 MiB is nearly full with 32 MiB, and full with 48 MiB.
 
-use torus_tests::{NbdClient, Process};
+use torus_tests::NbdClient;
 
 use super::*;
 use crate::transfer::import_of;
@@ -89,15 +89,15 @@ fn the_volume_of_a_killed_import_is_deleted() {
 fn a_disk_is_added_before_the_space_runs_out() {
     let cluster = &mut start_with_clocks();
     cluster.stop(0);
-    let mut torusd = cluster.daemon_command(0);
     // The history of a store follows the monotonic clock.
-    torusd.env("FAKETIME_DONT_FAKE_MONOTONIC", "0");
-    let _daemon = Process::start("torusd", &mut torusd, &cluster.folder().join("hasty.log"));
+    cluster.restart_with_variables(0, &[], &[("FAKETIME_DONT_FAKE_MONOTONIC", "0")]);
+    cluster.wait_for_peers(1);
     for step in 0..5 {
-        set_clocks(cluster, &format!("+{}h", 8 * step));
+        set_clocks(cluster, &format!("+{}h", 9 * step));
         cluster.wait_for_peers(1);
-        cluster.fill(&format!("part{step}"), 4, "d");
+        // Each pass takes a sample.
         cluster.run_worker("rebalance");
+        cluster.fill(&format!("part{step}"), 4, "d");
     }
     follow(cluster, "space-running-out", "add disks", |cluster, _| {
         cluster.set_size("512MiB");
