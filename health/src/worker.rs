@@ -151,7 +151,19 @@ impl CensusTaker<'_> {
         Ok(None)
     }
 
+    /// A writer may free the map in which the lost ranges are sought. Then the next attempt has a newer one.
     async fn count(
+        &mut self,
+        roll: &Roll,
+        id: VolumeId,
+    ) -> Result<Option<(VolumeId, Findings)>, Error> {
+        match self.count_once(roll, id).await {
+            Err(Error::Ranges(_)) => self.count_once(roll, id).await,
+            counted => counted,
+        }
+    }
+
+    async fn count_once(
         &mut self,
         roll: &Roll,
         id: VolumeId,

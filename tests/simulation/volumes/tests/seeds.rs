@@ -80,11 +80,13 @@ fn the_states_of_volumes_stand_their_trial() {
     assert_eq!(failures, []);
 }
 
-/// In these, two copies of the log rot while the third is down; a host fails beside a full one; and the disk with
-/// a damaged piece is lost while other peers are down.
+/// - 529: a writer frees its map while a census reads it.
+/// - 861: two copies of the log rot while the third is down.
+/// - 937: a host fails beside a full one.
+/// - 1572: the disk with a damaged piece is lost while other peers are down.
 #[test]
 fn rare_seeds_of_the_states_pass() {
-    for seed in [861, 937, 1572] {
+    for seed in [529, 861, 937, 1572] {
         assert_eq!((STATES.simulate)(seed, None, false).violation, None, "{seed}");
     }
 }
