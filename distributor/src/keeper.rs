@@ -20,6 +20,7 @@ mod claims;
 mod content;
 mod damage;
 mod deleted;
+mod failure;
 mod growth;
 mod listing;
 mod pieces;
@@ -36,6 +37,7 @@ use bytes::Bytes;
 use claims::Claims;
 pub(crate) use damage::Damage;
 use deleted::Deleted;
+use failure::to_refusal;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use sync_times::SyncTimes;
@@ -258,23 +260,6 @@ impl Keeper {
     pub(crate) fn record_sync(&self, took: Duration) {
         self.counters().syncs.record(took);
         self.sync_times.lock().record(took);
-    }
-
-    /// The refusal for an error of a change. The store has failed if its disk cannot be written.
-    fn refuse(&self, error: Error) -> Refusal {
-        if error.is_failed_write() { self.fail(error) } else { to_refusal(error) }
-    }
-
-    fn fail(&self, error: Error) -> Refusal {
-        if self.failure.set(error).is_ok() {
-            tracing::error!(
-                error = self.failure.get().map(|error| error as &(dyn std::error::Error + 'static)),
-                "the block store failed, so this peer counts as down: check the disk, then restart the \
-                 daemon"
-            );
-            self.failed.cancel();
-        }
-        Refusal::Disk
     }
 
     /// Whether `epoch` is not durable here yet, so that its first request must wait for the disk.
@@ -566,26 +551,5 @@ impl Keeper {
             ranges.iter().map(|(block, range)| (*block, range)),
             only_cached,
         )
-    }
-}
-
-/// Converts an error of the store. Logs disk errors, because the protocol does not transmit their
-/// details.
-fn to_refusal(error: Error) -> Refusal {
-    match error {
-        Error::Full { .. } => Refusal::Full,
-        Error::NoSuchBlock { .. } => Refusal::NoSuchBlock,
-        Error::Offset { .. } | Error::TooLong { .. } | Error::TooShort { .. } => Refusal::BadOffset,
-        Error::Sealed { .. } | Error::SealConflict { .. } => Refusal::Sealed,
-        Error::Unsettled { .. } => Refusal::Unsettled,
-        Error::Checksum { .. } => Refusal::Corrupt,
-        Error::WrongForm { .. } => Refusal::Invalid,
-        error => {
-            tracing::error!(
-                error = &error as &(dyn std::error::Error + 'static),
-                "the disk failed a request"
-            );
-            Refusal::Disk
-        }
     }
 }

@@ -1,0 +1,55 @@
+//! Turns errors of the store into refusals, and notices when the store has failed.
+
+use torus_blockstore::Error;
+
+use super::Keeper;
+use crate::Refusal;
+
+impl Keeper {
+    /// The refusal for an error of a change. The store has failed if its disk cannot be written.
+    pub(super) fn refuse(&self, error: Error) -> Refusal {
+        if error.is_failed_write() { self.fail(error) } else { to_refusal(error) }
+    }
+
+    pub(super) fn fail(&self, error: Error) -> Refusal {
+        match self.failure.set(error) {
+            Ok(()) => {
+                tracing::error!(
+                    error = self.failure().map(|error| error as &(dyn std::error::Error + 'static)),
+                    "the block store failed, so this peer counts as down: check the disk, then \
+                     restart the daemon"
+                );
+                self.failed.cancel();
+            }
+            // Another thread has run into the effect of a failed sync before this one could log the cause.
+            Err(cause @ Error::Io { .. })
+                if matches!(self.failure(), Some(Error::Poisoned { .. })) =>
+            {
+                return to_refusal(cause);
+            }
+            Err(_) => {}
+        }
+        Refusal::Disk
+    }
+}
+
+/// Converts an error of the store. Logs disk errors, because the protocol does not transmit their
+/// details.
+pub(super) fn to_refusal(error: Error) -> Refusal {
+    match error {
+        Error::Full { .. } => Refusal::Full,
+        Error::NoSuchBlock { .. } => Refusal::NoSuchBlock,
+        Error::Offset { .. } | Error::TooLong { .. } | Error::TooShort { .. } => Refusal::BadOffset,
+        Error::Sealed { .. } | Error::SealConflict { .. } => Refusal::Sealed,
+        Error::Unsettled { .. } => Refusal::Unsettled,
+        Error::Checksum { .. } => Refusal::Corrupt,
+        Error::WrongForm { .. } => Refusal::Invalid,
+        error => {
+            tracing::error!(
+                error = &error as &(dyn std::error::Error + 'static),
+                "the disk failed a request"
+            );
+            Refusal::Disk
+        }
+    }
+}
