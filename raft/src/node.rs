@@ -230,6 +230,13 @@ impl RaftNode {
         Status { snapshot_age_ms, is_full: self.space.is_low(), ..status }
     }
 
+    /// On the leader: the voters that answer its heartbeats too late, or not at all. They add nothing to its majority.
+    pub fn late_voters(&self) -> Vec<u64> {
+        let metrics = self.metrics();
+        let voters = metrics.membership_config.voter_ids();
+        voters.filter(|voter| metrics.state.is_leader() && self.network.is_late(*voter)).collect()
+    }
+
     /// Whether the file system of the log is too full for commands. None should be proposed then
     /// until space is freed. Existing data is not affected.
     pub fn is_full(&self) -> bool {

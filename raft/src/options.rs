@@ -69,11 +69,12 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// A failed leader is replaced after 1.0 to 1.3 s. A disk sync may take up to 0.4 s, many times
-    /// what a healthy disk needs, without causing an election. Shorter heartbeats would cost CPU on
-    /// idle members: openraft checks its timers five times per heartbeat.
+    /// A failed leader is replaced after 1.0 to 1.3 s. A disk sync may take nearly 0.4 s, many times
+    /// what a healthy disk needs, without causing an election. openraft gives a heartbeat one interval
+    /// (`HeartbeatWorker::do_run`), so that is the longest round trip to a voter. Two must fit into the lease, each
+    /// rounded up to a tick of 13/64 of the interval.
     fn default() -> Self {
-        Self { heartbeat_ms: 200, election_min_ms: 400, election_max_ms: 650 }
+        Self { heartbeat_ms: 256, election_min_ms: 400, election_max_ms: 650 }
     }
 }
 

@@ -20,7 +20,7 @@ use crate::wire::proto::response::Outcome;
 /// waits for the follower's disk, and a slow disk would cause one timeout after the other. Failure
 /// detection does not depend on it, because heartbeats have a connection and a timeout of their
 /// own.
-const APPEND_TIMEOUT_FACTOR: u32 = 10;
+const APPEND_TIMEOUT_FACTOR: u32 = 6;
 /// Requests of a stream that may be unanswered.
 const IN_FLIGHT_MAX: usize = 8;
 /// How long a new commit index waits for entries that it can be sent with.
@@ -79,6 +79,9 @@ impl Link {
             }
             AppendEntriesResponse::HigherVote(_) => None,
         };
+        if self.last_heartbeat.is_some() {
+            self.network.heartbeat_answered(self.target);
+        }
         if let Some(last) = last {
             confirmed.confirm(self.target, leader, last);
         }

@@ -7,6 +7,9 @@
 //! The client first sends [`MAGIC`]. Then both sides send frames: the length of the rest (u32), the
 //! CRC-32 of the message (u32), both little-endian, and the message, a `Request` of
 //! `proto/raft.proto` or the `Response` to it. Requests are answered in order.
+//!
+//! Now and then a message is padded to fill a packet. Heartbeats are small, so a leader whose path drops full-sized
+//! packets would otherwise keep its followers, although no client can use it.
 
 use std::io;
 use std::time::Duration;
@@ -30,12 +33,18 @@ pub(super) const MAGIC_PREFIX: &[u8] = b"TORUSRF";
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CRC_SIZE: usize = 4;
+/// As large as a jumbo frame.
+static PADDING: [u8; 9000] = [0; 9000];
+/// No message has a field with this number, so all versions skip it.
+const PADDING_FIELD: u32 = 1000;
+const PADDING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One end of a connection.
 pub(super) struct Connection {
     frames: Framed<Box<dyn Socket>, LengthDelimitedCodec>,
     /// When it was opened or a message was last sent.
     last_used: Instant,
+    next_padding: Instant,
 }
 
 impl Connection {
@@ -50,12 +59,17 @@ impl Connection {
     pub(super) fn new(socket: Box<dyn Socket>) -> Self {
         let mut frames = LengthDelimitedCodec::builder();
         frames.little_endian().max_frame_length(MESSAGE_SIZE_MAX);
-        Self { frames: frames.new_framed(socket), last_used: Instant::now() }
+        let now = Instant::now();
+        Self { frames: frames.new_framed(socket), last_used: now, next_padding: now }
     }
 
     pub(super) async fn send(&mut self, message: &impl Message) -> io::Result<()> {
         self.last_used = Instant::now();
-        self.frames.send(encode(message)).await
+        let is_padded = self.next_padding <= self.last_used;
+        if is_padded {
+            self.next_padding = self.last_used + PADDING_INTERVAL;
+        }
+        self.frames.send(encode(message, is_padded)).await
     }
 
     /// Whether it can be used. A connection that is close to [`IDLE_TIMEOUT`] might be closed
@@ -81,10 +95,13 @@ impl Connection {
     }
 }
 
-fn encode(message: &impl Message) -> Bytes {
+fn encode(message: &impl Message, is_padded: bool) -> Bytes {
     let mut frame = BytesMut::with_capacity(CRC_SIZE + message.encoded_len());
     frame.put_u32_le(0);
     message.encode_raw(&mut frame);
+    if is_padded {
+        prost::encoding::bytes::encode(PADDING_FIELD, &Bytes::from_static(&PADDING), &mut frame);
+    }
     let crc = crc32fast::hash(&frame[CRC_SIZE..]);
     frame[..CRC_SIZE].copy_from_slice(&crc.to_le_bytes());
     frame.freeze()
@@ -106,10 +123,25 @@ fn decode<M: Message + Default>(mut frame: BytesMut) -> io::Result<M> {
 mod tests {
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn padding_is_rare_and_changes_no_message() {
+        let (here, there) = tokio::io::duplex(1 << 16);
+        let [mut here, mut there] = [here, there].map(|it| Connection::new(Box::new(it)));
+        let message = proto::Response { outcome: Some(proto::response::Outcome::ReadIndex(7)) };
+        for is_padded in [true, false, true] {
+            here.send(&message).await.unwrap();
+            let frame = there.frames.next().await.unwrap().unwrap();
+            assert_eq!(frame.len() > PADDING.len(), is_padded);
+            assert_eq!(decode::<proto::Response>(frame).unwrap(), message);
+            tokio::time::advance(PADDING_INTERVAL / 2).await;
+        }
+    }
+
     #[tokio::test]
     async fn golden_bytes() {
         let (here, mut there) = tokio::io::duplex(1000);
         let mut connection = Connection::new(Box::new(here));
+        connection.next_padding += IDLE_TIMEOUT;
         let outcome = Some(proto::response::Outcome::Done(proto::response::Done {}));
         connection.send(&proto::Response { outcome }).await.unwrap();
         connection.send(&proto::Response { outcome: None }).await.unwrap();

@@ -29,6 +29,21 @@ use crate::wire::{proto, required};
 
 pub(super) type RpcError = RPCError<TypeConfig>;
 
+/// A member is late if it has answered no heartbeat in time for this long.
+const LATE: Duration = Duration::from_secs(3);
+/// Longer than the pause between two rounds of an election.
+const ELECTION_PAUSE: Duration = Duration::from_secs(3);
+
+type Connecting = AbortOnDropHandle<io::Result<Connection>>;
+
+/// What a request for a vote leaves to the next one. openraft makes a new link for each, and connecting to a distant
+/// voter takes longer than a request may.
+struct Kept {
+    since: Instant,
+    connection: Option<Connection>,
+    connecting: Option<Connecting>,
+}
+
 /// Makes the links of one node.
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -40,14 +55,29 @@ pub(crate) struct Network {
     /// New addresses of members. They go before those that the links were made with.
     moved: Arc<Mutex<BTreeMap<u64, String>>>,
     learners: Arc<Mutex<BTreeSet<u64>>>,
+    /// When each member last answered a heartbeat in time.
+    heartbeats: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    /// By the member and its address.
+    elections: Arc<Mutex<BTreeMap<(u64, String), Kept>>>,
     /// The log of the node, which says whether it may ask for votes, and where it reports members of another history.
     pub(super) voter: Option<(LogStore, mpsc::Sender<Fork>)>,
 }
 
 impl Network {
     pub(crate) fn new(from: Identity, dial: Dial, blocking: Blocking) -> Self {
-        let (rejected, confirmed, moved, learners) = Default::default();
-        Self { from, blocking, dial, rejected, confirmed, moved, learners, voter: None }
+        let (rejected, confirmed, moved, learners, heartbeats, elections) = Default::default();
+        Self {
+            from,
+            blocking,
+            dial,
+            rejected,
+            confirmed,
+            moved,
+            learners,
+            heartbeats,
+            elections,
+            voter: None,
+        }
     }
 
     /// As [`new`](Self::new), for a node that stands for election if its log allows it.
@@ -80,6 +110,15 @@ impl Network {
         self.learners.lock()
     }
 
+    pub(super) fn heartbeat_answered(&self, member: u64) {
+        self.heartbeats.lock().insert(member, Instant::now());
+    }
+
+    /// Only the leader knows it.
+    pub(crate) fn is_late(&self, member: u64) -> bool {
+        self.heartbeats.lock().get(&member).is_some_and(|last| last.elapsed() > LATE)
+    }
+
     pub(crate) fn link(&self, target: u64, address: &str) -> Link {
         let (network, address) = (self.clone(), address.to_owned());
         Link { network, target, address, connection: None, connecting: None, last_heartbeat: None }
@@ -97,7 +136,7 @@ pub(crate) struct Link {
     /// Only a link for heartbeats has it.
     pub(super) last_heartbeat: Option<Instant>,
     /// A connection attempt in progress.
-    connecting: Option<AbortOnDropHandle<io::Result<Connection>>>,
+    connecting: Option<Connecting>,
 }
 
 /// A member that has committed entries which `leader` lacks, with the connection on which it has shown them.
@@ -114,6 +153,20 @@ impl Link {
         if self.target != target || self.address != address {
             *self = self.network.link(target, address);
         }
+    }
+
+    pub(super) fn resume_election(&mut self) {
+        let mut all = self.network.elections.lock();
+        all.retain(|_, kept| kept.since.elapsed() < ELECTION_PAUSE);
+        if let Some(kept) = all.remove(&(self.target, self.address.clone())) {
+            (self.connection, self.connecting) = (kept.connection, kept.connecting);
+        }
+    }
+
+    pub(super) fn keep_for_election(&mut self) {
+        let (connection, connecting) = (self.connection.take(), self.connecting.take());
+        let kept = Kept { since: Instant::now(), connection, connecting };
+        self.network.elections.lock().insert((self.target, self.address.clone()), kept);
     }
 
     pub(super) fn request(&self, call: Call) -> proto::Request {

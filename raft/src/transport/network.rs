@@ -39,6 +39,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Link {
         let mut link = self.link(target, &node.addr);
         link.last_heartbeat = Some(Instant::now());
+        self.heartbeat_answered(target);
         link
     }
 }
@@ -59,7 +60,10 @@ impl Link {
             last: request.last_log_id.map(Into::into),
             leadership_transfer: request.leadership_transfer,
         };
-        match self.call(RPCTypes::Vote, option.soft_ttl(), call(request)).await? {
+        self.resume_election();
+        let outcome = self.call(RPCTypes::Vote, option.soft_ttl(), call(request)).await;
+        self.keep_for_election();
+        match outcome? {
             Outcome::Voted(proto::response::Voted { vote: Some(vote), granted, last, excerpt }) => {
                 if let Some(excerpt) = excerpt
                     && !matches!(
@@ -174,7 +178,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             // No response confirms nothing (`HeartbeatWorker::do_run`).
             return future::ready(Ok(futures::stream::empty().boxed())).boxed();
         }
-        future::ready(Ok(self.appends(input, option.soft_ttl()).boxed())).boxed()
+        future::ready(Ok(self.appends(input, option.hard_ttl()).boxed())).boxed()
     }
 
     async fn vote(
