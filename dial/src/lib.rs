@@ -6,6 +6,7 @@
 mod authority;
 pub mod expiry;
 mod identity;
+mod metered;
 mod names;
 mod once;
 mod peeked;
@@ -27,6 +28,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 pub use authority::{Authority, Credentials, CredentialsError, fingerprint_of};
 pub use identity::{Access, Caller, Duty, Identity, Name, Quota, Role, User};
+pub use metered::{MeteredSocket, TcpCounts};
 pub use names::{is_own_address, is_own_socket};
 pub use peeked::{MEMBER, PeekedStream};
 pub use security::{
@@ -104,10 +106,17 @@ impl Dial {
 }
 
 async fn tcp(address: String) -> io::Result<TcpStream> {
+    tcp_by(address, TcpStream::connect).await
+}
+
+async fn tcp_by<F: Future<Output = io::Result<TcpStream>>>(
+    address: String,
+    connect: impl Fn(std::net::SocketAddr) -> F,
+) -> io::Result<TcpStream> {
     let mut addresses = names::resolve(address).await?.into_iter().peekable();
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     while let Some(address) = addresses.next() {
-        let connecting = TcpStream::connect(address);
+        let connecting = connect(address);
         let connected = match addresses.peek() {
             Some(_) => tokio::time::timeout(ADDRESS_TIMEOUT, connecting)
                 .await

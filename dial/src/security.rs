@@ -143,7 +143,10 @@ fn tls_halves(stream: TlsStream<impl Side>) -> Halves {
 /// # Errors
 /// If nobody answers, or another peer.
 pub async fn connect_for_data(address: &str, peer: Uuid) -> io::Result<Halves> {
-    let stream = tcp(address.to_owned()).await?;
+    secure_for_data(tcp(address.to_owned()).await?, peer).await
+}
+
+pub(crate) async fn secure_for_data(stream: TcpStream, peer: Uuid) -> io::Result<Halves> {
     Ok(match security()? {
         None => plain_halves(stream),
         Some(client) => tls_halves(client.connect(stream, peer_name(peer), Protocol::Data).await?),
