@@ -43,8 +43,8 @@ pub use layout::{ClassError, DiskClass, Layout};
 pub use mfile::{Mfile, MfileOptions};
 pub use payload::{Payload, joined_crc};
 pub use pool::{
-    Append, BlockPool, ByteRange, Placement, PoolError, PoolFuture, Protection, ReplicationError,
-    Space, Spread,
+    Append, BlockPool, ByteRange, Complaint, Placement, PoolError, PoolFuture, Protection,
+    ReplicationError, Space, Spread,
 };
 pub use size::Size;
 pub use spec::{BlockLayer, BlockLayerKind, BlockSpec, SpecError};

@@ -131,6 +131,23 @@ pub struct Space {
     pub wanted: u64,
 }
 
+/// Why a client does without a peer.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, minicbor::Encode, minicbor::Decode,
+)]
+#[cbor(index_only)]
+pub enum Complaint {
+    /// It cannot connect.
+    #[n(0)]
+    Unreachable,
+    /// The peer answers much later than others, or not at all.
+    #[n(1)]
+    Slow,
+    /// The peer is well now, but has failed several times.
+    #[n(2)]
+    OnProbation,
+}
+
 /// The pending result of a call.
 pub type PoolFuture<T, E = PoolError> = BoxFuture<'static, Result<T, E>>;
 
@@ -149,8 +166,8 @@ pub trait BlockPool: Send + Sync + 'static {
     /// peers are down: see [`protection`](Self::protection).
     fn replication(&self, volume: VolumeId) -> u32;
 
-    /// A placement in the current ring without the peers that are down, failing, slow or full, as far as
-    /// the others keep the copies as far apart.
+    /// A placement in the current ring without the peers that are down, and without those that are failing, slow or
+    /// full if the others are enough.
     fn current_placement(&self, volume: VolumeId) -> PoolFuture<Placement>;
 
     /// The same for a complete block, which may belong to the volume's cold class.
@@ -252,6 +269,11 @@ pub trait BlockPool: Send + Sync + 'static {
     /// The [space](Self::space) where [`placement_of`](Self::placement_of) puts this block.
     fn space_for(&self, block: BlockRef) -> Space {
         self.space(block.volume)
+    }
+
+    /// The peers of a volume that this client avoids or cannot reach.
+    fn complaints(&self, _volume: VolumeId) -> Vec<(PeerId, Complaint)> {
+        Vec::new()
     }
 
     /// Reports to `peer` that its copy of `block` seems corrupt. The peer verifies and repairs it.

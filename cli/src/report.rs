@@ -48,11 +48,15 @@ impl Report {
         }
     }
 
-    /// Adds a warning that has no code, if there is one, to the text and to the JSON object.
-    pub(crate) fn with_warning_in_text(mut self, warning: Option<String>) -> Self {
-        if let Some(warning) = warning {
-            self.text += &format!("Warning: {warning}\n");
-            self.json["warnings"] = [warning].into();
+    /// Adds warnings that have no code to the text and to the JSON object.
+    pub(crate) fn with_warnings_in_text(
+        mut self,
+        warnings: impl IntoIterator<Item = String>,
+    ) -> Self {
+        let warnings = Vec::from_iter(warnings);
+        if !warnings.is_empty() {
+            self.text.extend(warnings.iter().map(|warning| format!("Warning: {warning}\n")));
+            self.json["warnings"] = warnings.into();
         }
         self
     }

@@ -18,7 +18,7 @@ use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
     Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
-    MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of, send_order_over,
+    MetadataService, Outcome, Queries, Refusal, Ring, Symptoms, Volume, host_of, send_order_over,
 };
 use uuid::Uuid;
 
@@ -163,11 +163,12 @@ impl Cluster {
     /// Finds a daemon that answers, which is then asked first. Fails early if no daemon listens at all:
     /// otherwise a call would wait as long as for a group without a leader.
     pub async fn reach(&self) -> Result<(), Failure> {
-        self.reached.get_or_try_init(|| self.connect_to_any()).await.map(drop)
+        self.reached.get_or_try_init(|| Box::pin(self.connect_to_any())).await.map(drop)
     }
 
     async fn connect_to_any(&self) -> Result<Reached, Failure> {
         if let Some(reached) = find_member(&self.admin, &self.client).await? {
+            self.level.fetch_max(reached.level, Ordering::Relaxed);
             return Ok(reached);
         }
         check_plain(self.addresses.iter().map(Address::as_str)).await?;
@@ -303,6 +304,7 @@ impl Cluster {
         &self,
         needed: FeatureLevel,
     ) -> Result<Result<(), Refusal>, Failure> {
+        self.reach().await?;
         // The level never falls.
         if self.level.load(Ordering::Relaxed) < needed.0 {
             self.level.store(self.query(Queries::level).await?.0, Ordering::Relaxed);
@@ -323,6 +325,11 @@ impl Cluster {
     pub async fn activity(&self) -> Result<Activity, Failure> {
         self.check_monitoring().await?;
         self.query(|client| Box::pin(client.activity())).await
+    }
+
+    pub async fn symptoms(&self) -> Result<Symptoms, Failure> {
+        self.require(FeatureLevel::SYMPTOMS).await?;
+        self.query(|client| Box::pin(client.symptoms())).await
     }
 
     /// The metadata service.

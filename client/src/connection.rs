@@ -73,11 +73,10 @@ pub(crate) async fn find_member(
     admin: &AdminClient,
     client: &Client,
 ) -> Result<Option<Reached>, Failure> {
-    match admin.survey().await {
-        Ok((address, _, warning)) => {
-            client.prefer(&address);
+    match client.survey(admin).await {
+        Ok((status, warning)) => {
             warning.iter().for_each(|warning| tracing::warn!("{warning}"));
-            Ok(Some(Reached { warning }))
+            Ok(Some(Reached { warning, level: status.level.0 }))
         }
         Err(error @ AdminError::SeveralClusters { .. }) => Err(Failure::usage(error)),
         Err(error @ AdminError::UnrelatedCluster { .. }) => Err(error.into()),
@@ -90,6 +89,8 @@ pub(crate) async fn find_member(
 pub(crate) struct Reached {
     /// About addresses that seem to belong to another cluster.
     pub(crate) warning: Option<String>,
+    /// The feature level that the daemon knew of, or 0.
+    pub(crate) level: u32,
 }
 
 /// Describes this process to other clients that find a volume in use.

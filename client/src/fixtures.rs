@@ -159,6 +159,7 @@ pub(crate) fn group_status() -> GroupStatus {
         known_level: FeatureLevel::OWN,
         version: "0.1.0".to_owned(),
         clock_ms: 0,
+        late: Vec::new(),
         undecided: Vec::new(),
         first_contact_age_ms: None,
         certificates: [].into(),
@@ -183,6 +184,7 @@ pub fn store(ring: &[u16], answer: &[u16]) -> Store {
     let states = [1, 2, 3].map(|number| answer.contains(&number));
     let peers = Peers::new(&metadata, &group(&states), &up(answer));
     Store {
+        symptoms: Default::default(),
         metadata,
         peers,
         backups: Default::default(),
@@ -240,6 +242,7 @@ pub fn cluster(copies: u32, peers: &str) -> Overview {
     let group = Group::new(&status, &answers);
     let peers = Peers::new(&metadata, &group, &statuses);
     let store = Some(Store {
+        symptoms: Default::default(),
         metadata,
         peers,
         backups: Default::default(),

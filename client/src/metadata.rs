@@ -57,7 +57,9 @@ pub struct Daemon {
 
 impl Metadata {
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
-        Self::without_volumes(cluster).await?.with(cluster, cluster.volumes().await?).await
+        cluster.reach().await?;
+        let (this, volumes) = tokio::try_join!(Self::without_volumes(cluster), cluster.volumes())?;
+        this.with(cluster, volumes).await
     }
 
     /// Adds these volumes, and what else their states depend on.
@@ -82,6 +84,13 @@ impl Metadata {
     }
 
     pub async fn without_volumes(cluster: &Cluster) -> Result<Self, Failure> {
+        cluster.reach().await?;
+        let (settings, mut peers, mut group, mut ring) = tokio::try_join!(
+            cluster.query(|meta| meta.query(Query::Cluster)),
+            cluster.query(Queries::peers),
+            cluster.query(Queries::group),
+            cluster.ring()
+        )?;
         let Answer::Cluster {
             global: Some(global),
             healing,
@@ -90,12 +99,10 @@ impl Metadata {
             name,
             maintenance,
             ..
-        } = cluster.query(|meta| meta.query(Query::Cluster)).await?
+        } = settings
         else {
             return Err(refused(&Refusal::NotInitialised));
         };
-        let mut peers = cluster.query(Queries::peers).await?;
-        let mut group = cluster.query(Queries::group).await?;
         // Version 0.1 listed no members after 'torusctl recover' until the first one joined.
         if group.members.is_empty() {
             group.members = cluster.administer(cluster.admin.status()).await?.members;
@@ -107,7 +114,7 @@ impl Metadata {
             let member = others.find(|member| member.address == peer.address);
             peer.node = member.map(|member| member.node);
         }
-        let (mut ring, former_rings, volumes) = (cluster.ring().await?, Vec::new(), Vec::new());
+        let (former_rings, volumes) = (Vec::new(), Vec::new());
         // The ring learns of a new class only when a volume depends on it.
         ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
         Ok(Self {

@@ -6,6 +6,7 @@ pub mod last_copies;
 pub mod leave;
 pub mod maintenance;
 pub mod moving;
+pub mod network;
 pub mod probe;
 pub mod rings;
 pub mod shares;

@@ -42,6 +42,7 @@ record! {
         maintenance: bool = healing.is_in_maintenance,
         rebuild_rate: Option<u64> = healing.rebuild_rate,
         min_rebuild_rate: Option<u64> = healing.rebuild_rate_min,
+        slow_peers: &'static str = healing.slow_peers.unwrap_or_default().name(),
     }
 }
 

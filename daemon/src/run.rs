@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use torus_blockstore::{Mfile, OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::address::Address;
+use torus_distributor::{Identity, PathProber};
 use torus_host::threads::runtime;
 use torus_host::{hangup, heap, interrupt, logging, open_files};
 use torus_metadata::{Member, MemberOptions, MemberState};
@@ -267,6 +268,10 @@ async fn run_member(
             MemberState::WaitingForInit | MemberState::Joining { .. } => {}
             MemberState::Running { cluster, .. } => {
                 if let Some(options) = options.take() {
+                    let identity = Identity { cluster, peer: options.identity.peer() };
+                    let prober = PathProber::new(identity, address.as_str(), storage.view.clone());
+                    let probing = member.workers().drive(prober);
+                    tokio::spawn(stop.clone().run_until_cancelled_owned(probing));
                     let open = async {
                         place.settle().await?;
                         storage.open(options, cluster, member.own_service(), &data.next()).await

@@ -142,6 +142,7 @@ impl Storage {
         let entered = data.enter();
         let server = PeerServer::start(identity, Arc::clone(&store), Arc::new(fences))?;
         server.keeper().hold_until_checked();
+        server.forward_within(self.view.clone());
         let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
             Purpose::Repair,
             cluster,

@@ -25,6 +25,7 @@ pub(crate) async fn watch(
     keeper: &Keeper,
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
+    let attempt = |kind| keeper.time_check(kind, attempt(kind));
     loop {
         let read = within(READ_TIMEOUT, attempt(Attempt::Read), keeper).await;
         if read.is_err() {
@@ -39,9 +40,10 @@ pub(crate) async fn watch(
 /// Waits for an attempt, however long it takes. The disk is stalled from `limit` on.
 async fn within(
     limit: Duration,
-    mut attempt: BoxFuture<'static, Result<(), Refusal>>,
+    attempt: impl Future<Output = Result<(), Refusal>>,
     keeper: &Keeper,
 ) -> Result<(), Refusal> {
+    let mut attempt = std::pin::pin!(attempt);
     if let Ok(ended) = timeout(limit, &mut attempt).await {
         return ended;
     }

@@ -1,5 +1,7 @@
 //! Gets some answers from several sources, without waiting long for a slow one.
 
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -10,6 +12,32 @@ use crate::PeerError;
 
 /// The time without a reply after which another peer is tried too.
 pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(1);
+
+/// One read in so many may ask a second peer earlier, as in Dean and Barroso, "The Tail at Scale" (2013).
+const READS_PER_HEDGE: u32 = 20;
+/// So many may do it at once.
+const HEDGES_MAX: u32 = 64;
+
+/// When a read that should take `expected` asks a second peer, if the [`Budget`] allows it.
+pub(crate) fn early_delay(expected: Duration) -> Duration {
+    (4 * expected).clamp(Duration::from_millis(10), HEDGE_DELAY)
+}
+
+/// Keeps early hedges from adding to an overload. It counts the reads that have yet to pay for past ones.
+#[derive(Debug, Default)]
+pub(crate) struct Budget(AtomicU32);
+
+impl Budget {
+    pub(crate) fn count_read(&self) {
+        _ = self.0.fetch_update(Relaxed, Relaxed, |debt| debt.checked_sub(1));
+    }
+
+    pub(crate) fn take_hedge(&self) -> bool {
+        let add =
+            |debt| Some(debt + READS_PER_HEDGE).filter(|it| *it <= HEDGES_MAX * READS_PER_HEDGE);
+        self.0.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+}
 
 /// Data could not be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,4 +81,17 @@ pub(crate) async fn first<T, F: Future<Output = Result<T, Miss>>>(
     attempts: Vec<F>,
 ) -> Result<T, Miss> {
     gather(1, attempts).await?.pop().ok_or_else(Miss::default)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_burst_one_read_in_twenty_is_hedged() {
+        let budget = Budget::default();
+        assert_eq!((0..100).filter(|_| budget.take_hedge()).count(), 64);
+        let reads = (0..1000).inspect(|_| budget.count_read());
+        assert_eq!(reads.filter(|_| budget.take_hedge()).count(), 50);
+    }
 }

@@ -16,31 +16,31 @@
 //! unsettled ones. They cannot append, delete or fence, restore recently deleted blocks, or use the
 //! reserve of the store (see `space`).
 
+mod checks;
 mod claims;
 mod content;
 mod damage;
 mod deleted;
+mod disk_times;
 mod failure;
 mod growth;
 mod listing;
 mod pieces;
-mod sync_times;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
+use checks::Timers;
 use claims::Claims;
 pub(crate) use damage::Damage;
 use deleted::Deleted;
 use failure::to_refusal;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use sync_times::SyncTimes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -53,7 +53,7 @@ use torus_metadata::{Revision, RingVersion};
 use crate::condition::{Standing, Usability};
 use crate::counters::StoreCounters;
 use crate::load::ClientLoad;
-use crate::{Attempt, Refusal, Request, Response, Stall, StateQuery, Status, Usage};
+use crate::{Refusal, Request, Response, Stall, StateQuery, Status, Usage};
 
 /// The epoch of repair requests. No writer has it.
 pub(crate) const REPAIR_EPOCH: Epoch = Epoch(0);
@@ -81,7 +81,7 @@ pub struct Keeper {
     /// Only the fields about rebalancing are used. Its ring is the one that the count is for.
     progress: Mutex<Status>,
     growth: Mutex<Growth>,
-    sync_times: Mutex<SyncTimes>,
+    timers: Timers,
     failure: OnceLock<Error>,
     failed: CancellationToken,
     usability: Usability,
@@ -106,7 +106,7 @@ impl Keeper {
             suspected: Notify::new(),
             progress: Mutex::default(),
             growth: Mutex::default(),
-            sync_times: Mutex::default(),
+            timers: Timers::default(),
             failure: OnceLock::new(),
             failed: CancellationToken::new(),
             usability: Usability::default(),
@@ -166,26 +166,6 @@ impl Keeper {
         self.failure().is_none() && self.stall().is_none()
     }
 
-    /// Uses the disk, whatever is cached. Blocks the thread.
-    pub fn attempt(&self, attempt: Attempt) -> Result<(), Refusal> {
-        match attempt {
-            Attempt::Read => self.store.check_reads().map_err(to_refusal),
-            Attempt::Sync => {
-                let began = Instant::now();
-                self.store.check_syncs().map_err(|error| self.refuse(error))?;
-                self.sync_times.lock().record_check(began.elapsed());
-                Ok(())
-            }
-            Attempt::Stamp(stamp) => {
-                self.sync()?;
-                self.store.save_stamp(stamp).map_err(to_refusal)
-            }
-            Attempt::Fence(volume, epoch) => {
-                self.fences.raise(volume, epoch).map(drop).map_err(|error| self.refuse(error))
-            }
-        }
-    }
-
     /// The progress of rebalancing, for status reports. Do not hold it for long.
     pub(crate) fn progress(&self) -> MutexGuard<'_, Status> {
         self.progress.lock()
@@ -231,6 +211,7 @@ impl Keeper {
                 self.local_parts(block).for_each(|name| self.suspect(name));
                 now(Response::Done)
             }
+            Request::Probe { sync } => Ok(self.probe(sync)),
             Request::Status => {
                 self.store.check_files().map_err(|error| self.fail(error))?;
                 now(Response::Status(self.status()))
@@ -242,24 +223,10 @@ impl Keeper {
         }
     }
 
-    /// Syncs the store. Replies that are due [`Due::AfterSync`] can then be sent.
-    pub fn sync(&self) -> Result<(), Refusal> {
-        self.store
-            .sync()
-            .map_err(|error| self.refuse(error))
-            .inspect_err(|_| self.counters().errors += 1)
-    }
-
     /// [Packs](BlockStore::pack) short blocks, and frees their space. Blocks the thread.
     pub fn pack(&self, limit: usize) -> Result<(), Refusal> {
         self.store.pack(limit).map_err(|error| self.refuse(error))?;
         self.sync()
-    }
-
-    /// Counts a sync that requests have waited for.
-    pub(crate) fn record_sync(&self, took: Duration) {
-        self.counters().syncs.record(took);
-        self.sync_times.lock().record(took);
     }
 
     /// Whether `epoch` is not durable here yet, so that its first request must wait for the disk.
@@ -312,6 +279,7 @@ impl Keeper {
         if begins && self.store.state(block).is_none() && self.usage().is_for_checkpoints() {
             return Err(Refusal::Full);
         }
+        self.timers.count_written(bytes.len());
         self.store
             .append_checked(block, offset, bytes, append.data.crc(), append.past_cache)
             .map_err(|error| self.refuse(error))
@@ -363,6 +331,7 @@ impl Keeper {
             _ => {}
         }
         self.deleted.lock().remove(block);
+        self.timers.count_written(data.len());
         self.store.put(block, data).map_err(|error| self.refuse(error))?;
         self.growth.lock().moved += i64::from(epoch == REPAIR_EPOCH && before.is_none());
         self.completed.fetch_add(1, Ordering::Release);
@@ -448,7 +417,7 @@ impl Keeper {
     fn status(&self) -> Status {
         let usage = self.usage();
         let mut status = *self.progress();
-        status.sync_micros = self.sync_times.lock().mean_micros;
+        status.sync_micros = self.timers.syncs.lock().mean_micros;
         status.used_blocks = usage.used_blocks;
         status.capacity_blocks = usage.geometry.capacity_blocks;
         let counted_ring = std::mem::replace(&mut status.ring, self.ring().0);
@@ -469,7 +438,8 @@ impl Keeper {
         let block_size = self.store.geometry().block_size.into();
         Status {
             counted_revision: status.counted_revision.or(Some(Revision(0))),
-            sustained_sync_micros: Some(self.sync_times.lock().sustained_micros()),
+            sustained_sync_micros: Some(self.timers.syncs.lock().sustained_micros(Instant::now())),
+            sustained_read_micros: self.timers.reads.lock().sustained_micros(Instant::now()),
             is_unchecked: self.standing.require_checked().is_err(),
             growth_per_day: blocks.map(|blocks| blocks.saturating_mul(block_size)),
             ..status

@@ -32,6 +32,7 @@ mod outbox;
 mod server;
 
 mod hedge;
+mod judge;
 mod parts;
 mod peers;
 mod pool;
@@ -39,6 +40,7 @@ mod rings;
 mod write;
 
 mod disk;
+mod paths;
 mod rebalance;
 mod session;
 mod stamp;
@@ -51,7 +53,8 @@ pub use counters::{Count, StoreCounters, Traffic};
 pub use error::{FrameError, PeerError, Refusal};
 pub use keeper::{Due, Keeper};
 pub use parts::{Part, Parts};
-pub use peers::{Health, HealthMap, PeerFuture, Peers, Purpose, TcpPeers};
+pub use paths::PathProber;
+pub use peers::{Health, HealthMap, OpenRequests, PeerFuture, Peers, Purpose, TcpPeers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;
 pub use protocol::{Redundancy, Request, Response, StateQuery, Status};

@@ -1,7 +1,9 @@
 //! Sends requests to peers, and tracks which peers are up.
 
 mod connection;
+mod detours;
 mod link;
+mod open;
 mod tcp;
 
 use std::collections::BTreeMap;
@@ -14,6 +16,8 @@ use torus_blockstore::PeerId;
 
 use crate::{PeerError, Request, Response, Usage};
 
+pub use open::OpenRequests;
+pub(crate) use open::REQUEST_TIMEOUT;
 pub use tcp::{Purpose, TcpPeers};
 
 /// Whether a peer is up.

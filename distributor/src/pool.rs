@@ -4,10 +4,11 @@
 //! and flushes continue while the service is unavailable. It holds no locks while it waits.
 
 mod coded;
-mod latency;
+mod judging;
 mod place;
 mod read;
 mod read_many;
+mod replicate;
 #[cfg(test)]
 mod tests;
 
@@ -18,32 +19,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use torus_blockstore::{
-    Append, BlockPool, BlockRef, BlockState, ByteRange, DiskClass, Epoch, PeerId, Placement,
+    Append, BlockPool, BlockRef, BlockState, ByteRange, Complaint, Epoch, PeerId, Placement,
     PoolError, PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
 };
 use torus_metadata::{PeerMap, RingVersion, View};
 
-use self::latency::Latencies;
-use crate::hedge::Miss;
+use self::replicate::{Answer, Change};
+use crate::hedge::{Budget, Miss};
+use crate::judge::Judge;
 use crate::protocol::LIST_MAX;
 use crate::rings::Rings;
-use crate::write::{Event, ReplicatedWrite};
 use crate::{PeerError, Peers, Refusal, Request, Response};
 
 /// How long operations wait after a start for the first reply of the metadata service, and for the
 /// first connection to each peer.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The shortest time between two warnings about failed requests to the same peer.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The reply of one peer to a replicated operation.
-type Answer = (PeerId, Result<Response, PeerError>);
 
 /// Stores and finds blocks on the peers of the ring.
 #[derive(Clone)]
@@ -56,15 +50,16 @@ struct Shared {
     peers: Arc<dyn Peers>,
     view: View,
     rings: Rings,
-    /// Peers that get no new blocks until the given time.
-    unhealthy: Mutex<BTreeMap<PeerId, Instant>>,
+    /// Peers that have not checked their stores, and get no new blocks until the given time.
+    unchecked: Mutex<BTreeMap<PeerId, Instant>>,
     /// Peers that count as completely full until the given time.
     full: Mutex<BTreeMap<PeerId, Instant>>,
     /// Peers of an older version, which are not asked for many blocks at once until the given time.
     outdated: Mutex<BTreeMap<PeerId, Instant>>,
     /// The time of the last warning about each peer.
     warnings: Mutex<BTreeMap<PeerId, Instant>>,
-    latencies: Mutex<Latencies>,
+    judge: Mutex<Judge>,
+    hedges: Budget,
 }
 
 impl Distributor {
@@ -75,11 +70,12 @@ impl Distributor {
             peers,
             rings: Rings::new(view.clone()),
             view,
-            unhealthy: Mutex::default(),
+            unchecked: Mutex::default(),
             outdated: Mutex::default(),
             full: Mutex::default(),
             warnings: Mutex::default(),
-            latencies: Mutex::default(),
+            judge: Mutex::default(),
+            hedges: Budget::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -128,35 +124,6 @@ impl Distributor {
             (peer, Ok(Response::Done))
         }
     }
-
-    /// Sends a request to each peer at once, and waits for the replies. `request` gets the position of the peer in `peers`.
-    /// With `sync`, the time that each peer takes is measured.
-    fn replicate(
-        &self,
-        peers: Vec<PeerId>,
-        request: impl Fn(usize) -> Request,
-        wait_for: WaitFor,
-        sync: Option<TimedSync>,
-    ) -> PoolFuture<(), ReplicationError> {
-        let send = |(index, &peer): (usize, &PeerId)| {
-            self.shared.peers.request(peer, request(index)).map(move |answer| (peer, answer))
-        };
-        let answers = peers.iter().enumerate().map(send).collect();
-        self.outcome(peers, answers, wait_for, sync)
-    }
-
-    /// The outcome of an operation that all of `peers` have been sent.
-    fn outcome(
-        &self,
-        peers: Vec<PeerId>,
-        answers: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
-        wait_for: WaitFor,
-        sync: Option<TimedSync>,
-    ) -> PoolFuture<(), ReplicationError> {
-        let shared = Arc::clone(&self.shared);
-        async move { shared.collect(ReplicatedWrite::new(peers), answers, wait_for, sync).await }
-            .boxed()
-    }
 }
 
 /// The part of a peer's reply that `accept` takes.
@@ -173,93 +140,7 @@ fn accepted<T>(
     }
 }
 
-/// A sync for a volume of this class.
-struct TimedSync {
-    began: Instant,
-    class: Option<DiskClass>,
-}
-
-/// How long to wait for the replies to a replicated operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitFor {
-    /// Until all peers have replied or one has failed, so that the caller can continue without it.
-    AllOrFailure,
-    /// Until all peers have replied or failed.
-    All,
-}
-
 impl Shared {
-    async fn collect(
-        &self,
-        mut write: ReplicatedWrite,
-        mut answers: FuturesUnordered<impl Future<Output = Answer>>,
-        wait_for: WaitFor,
-        sync: Option<TimedSync>,
-    ) -> Result<(), ReplicationError> {
-        loop {
-            let answer = if write.has_failed() && wait_for != WaitFor::All {
-                answers.next().now_or_never().flatten()
-            } else {
-                answers.next().await
-            };
-            if let Some((peer, Ok(_))) = answer
-                && let Some(sync) = &sync
-            {
-                self.measure(peer, sync);
-            }
-            let event = match answer {
-                Some((peer, answer)) => self.event_of(peer, answer),
-                None => Event::StopWaiting,
-            };
-            if let Some(outcome) = write.step(event) {
-                return outcome;
-            }
-        }
-    }
-
-    /// Converts the reply to a replicated operation, and logs errors.
-    fn event_of(&self, peer: PeerId, answer: Result<Response, PeerError>) -> Event {
-        match answer {
-            Ok(_) => Event::Done(peer),
-            Err(PeerError::Refused(Refusal::Fenced { newest })) => Event::Fenced(peer, newest),
-            Err(error) => {
-                // The link logs when a peer comes and goes.
-                let is_logged = matches!(
-                    error,
-                    PeerError::NoReply
-                        | PeerError::Refused(Refusal::ShuttingDown | Refusal::Unchecked)
-                );
-                if !is_logged && self.may_warn(peer) {
-                    tracing::warn!(%peer, %error, "a peer failed a request");
-                } else {
-                    tracing::debug!(%peer, %error, "a peer failed a request");
-                }
-                self.record_failure(peer, &error);
-                Event::Failed(peer)
-            }
-        }
-    }
-
-    /// Records how long a peer took for a sync.
-    fn measure(&self, peer: PeerId, TimedSync { began, class }: &TimedSync) {
-        let now = Instant::now();
-        let took = now.duration_since(*began);
-        if self.latencies.lock().record(peer, class.as_ref(), took, now) {
-            tracing::warn!(%peer, ?took, "the peer is much slower than others; avoiding it");
-        }
-    }
-
-    /// Limits the rate of warnings about a peer, because many requests can fail at once.
-    fn may_warn(&self, peer: PeerId) -> bool {
-        let now = Instant::now();
-        let mut warnings = self.warnings.lock();
-        let is_new = warnings.get(&peer).is_none_or(|&last| last + WARNING_INTERVAL <= now);
-        if is_new {
-            warnings.insert(peer, now);
-        }
-        is_new
-    }
-
     /// The registered peers. Waits until they and the ring were read.
     async fn registered(&self) -> Result<PeerMap, PoolError> {
         let peers = self.view.wait_for(|known| known.ring.as_ref().and(known.peers.clone()));
@@ -319,10 +200,7 @@ impl BlockPool for Distributor {
         let read = (0..peers.len()).min_by_key(|&index| self.shared.distance(peers[index]));
         let request =
             |index| Request::Append(Append { past_cache: Some(index) != read, ..append.clone() });
-        let class = || self.shared.rings.volume(append.block.volume, |it| it.classes.class.clone());
-        let sync =
-            append.sync.then(|| TimedSync { began: Instant::now(), class: class().ok().flatten() });
-        self.replicate(peers, request, WaitFor::AllOrFailure, sync)
+        self.shared.replicate(peers, Change::Append(append.block.volume), request)
     }
 
     fn seal(
@@ -332,7 +210,9 @@ impl BlockPool for Distributor {
         epoch: Epoch,
         seal: Seal,
     ) -> PoolFuture<(), ReplicationError> {
-        self.replicate(peers, |_| Request::Seal { block, epoch, seal }, WaitFor::All, None)
+        let change =
+            Change::Seal { block, needed: self.replication(block.volume).div_ceil(2) as usize };
+        self.shared.replicate(peers, change, |_| Request::Seal { block, epoch, seal })
     }
 
     fn read(
@@ -387,7 +267,7 @@ impl BlockPool for Distributor {
         data: Bytes,
     ) -> PoolFuture<(), ReplicationError> {
         let request = |_| Request::Put { block, epoch, data: data.clone() };
-        self.replicate(peers, request, WaitFor::All, None)
+        self.shared.replicate(peers, Change::Put(block), request)
     }
 
     fn delete(
@@ -402,7 +282,7 @@ impl BlockPool for Distributor {
             .collect();
         let answers =
             peers.iter().map(|&peer| self.send_in_sequence(peer, Arc::clone(&batches))).collect();
-        self.outcome(peers, answers, WaitFor::All, None)
+        Arc::clone(&self.shared).collect(peers, Change::Delete, answers).boxed()
     }
 
     fn list(
@@ -430,6 +310,10 @@ impl BlockPool for Distributor {
 
     fn space_for(&self, block: BlockRef) -> Space {
         self.shared.space(block.volume, Some(block))
+    }
+
+    fn complaints(&self, volume: VolumeId) -> Vec<(PeerId, Complaint)> {
+        self.shared.complaints(volume)
     }
 
     fn report_corrupt(&self, peer: PeerId, block: BlockRef) {

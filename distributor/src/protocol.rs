@@ -22,6 +22,9 @@ pub(crate) use response::{decode_reply, encode_reply};
 /// How many bytes the body of a frame may be longer than a block, for arguments and lists.
 pub(crate) const BODY_EXTRA: u32 = 64 * 1024;
 
+/// The body of a probe and of its reply. It fills several packets, also with jumbo frames.
+pub(crate) static PADDING: [u8; 32 << 10] = [0; 32 << 10];
+
 /// The largest number of blocks or ranges in one request.
 pub(crate) const LIST_MAX: usize = 1024;
 /// The largest number of blocks whose parts one request asks for. All their parts fit into [`BODY_EXTRA`].

@@ -5,18 +5,22 @@
 //! - One thread syncs the store. All replies that wait when a sync starts share it. Later requests
 //!   of the same connection continue in the meantime, and their replies can be sent earlier.
 //! - Cached reads run on the connection's task. Other reads, and all other requests that do disk
-//!   I/O, run on the blocking pool.
+//!   I/O, run on the blocking pool. Reads wait for their [turn](read_queue).
 
 mod access;
 mod connection;
+mod forward;
+mod read_queue;
 mod syncer;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 pub use connection::{ServeError, refuse};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -26,13 +30,14 @@ use tokio_util::sync::CancellationToken;
 use torus_base::OnPanic;
 use torus_blockstore::{Append, BlockStore, FenceTable, LARGE_TRANSFER, PeerId};
 use torus_dial::Halves;
-use torus_metadata::{ConnectedUser, Stopwatch};
+use torus_metadata::{ConnectedUser, Stopwatch, View};
 use uuid::Uuid;
 
 use crate::counters::Traffic;
 use crate::keeper::{Due, Keeper};
 use crate::outbox::Outbox;
 use crate::server::connection::ReplyTo;
+use crate::server::read_queue::{ReadQueue, Turn};
 use crate::server::syncer::{Syncer, Waiter};
 use crate::{PeerError, Refusal, Request, Response};
 
@@ -55,6 +60,9 @@ struct Inner {
     identity: Identity,
     keeper: Arc<Keeper>,
     syncer: Syncer,
+    reads: Mutex<ReadQueue<(Request, Responder)>>,
+    /// Has the addresses of the peers to which connections are forwarded.
+    view: OnceLock<View>,
     runtime: Handle,
     traffic: [Arc<Traffic>; 2],
     /// Cancelled at shutdown, and when the store fails.
@@ -81,7 +89,9 @@ impl PeerServer {
         let syncer = Syncer::start(Arc::clone(&keeper))?;
         let (runtime, stop) = (Handle::current(), keeper.failed().child_token());
         let traffic = Default::default();
-        Ok(Self { inner: Arc::new(Inner { identity, keeper, syncer, runtime, traffic, stop }) })
+        let (reads, view) = (Mutex::new(ReadQueue::new()), OnceLock::new());
+        let inner = Inner { identity, keeper, syncer, reads, view, runtime, traffic, stop };
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// The identity of this server.
@@ -152,7 +162,10 @@ impl PeerServer {
             Request::Append(append) => {
                 matches!(responder, Responder::Local(_)) || !uses_direct_io(append)
             }
-            Request::Suspect { .. } | Request::Status | Request::FullStatus => true,
+            Request::Suspect { .. }
+            | Request::Status
+            | Request::FullStatus
+            | Request::Probe { .. } => true,
             Request::State(query) => !query.verify,
             Request::Read { block, ranges } => {
                 if let Some(read) = self.inner.keeper.read_cached(*block, ranges).transpose() {
@@ -174,16 +187,46 @@ impl PeerServer {
             self.execute(request, responder);
             return None;
         }
+        if let Some((volume, _)) = request.blocks_read() {
+            self.inner.reads.lock().push(volume, (request, responder));
+            self.start_reads();
+            return None;
+        }
         let is_append = matches!(request, Request::Append(_));
         let server = self.clone();
-        let executing = self.inner.runtime.spawn_blocking(move || {
-            let outbox = responder.outbox();
-            server.execute(request, responder);
-            if let Some(outbox) = outbox {
-                outbox.flush();
-            }
-        });
+        let execute = move || _ = server.execute_and_send(request, responder);
+        let executing = self.inner.runtime.spawn_blocking(execute);
         is_append.then_some(executing)
+    }
+
+    fn next_read(&self) -> Option<((Request, Responder), Turn)> {
+        self.inner.reads.lock().pop()
+    }
+
+    /// Gives a thread to each read that the disk can take. The thread goes on with those that wait.
+    fn start_reads(&self) {
+        while let mut next @ Some(_) = self.next_read() {
+            let server = self.clone();
+            self.inner.runtime.spawn_blocking(move || {
+                while let Some(((request, responder), turn)) = next {
+                    let blocks = request.blocks_read().map_or(1, |(_, blocks)| blocks);
+                    let took = server.execute_and_send(request, responder) / blocks;
+                    server.keeper().record_read(took);
+                    server.inner.reads.lock().done(turn, took);
+                    next = server.next_read();
+                    server.start_reads();
+                }
+            });
+        }
+    }
+
+    /// Returns how long the execution has taken.
+    fn execute_and_send(&self, request: Request, responder: Responder) -> Duration {
+        let (outbox, began) = (responder.outbox(), Instant::now());
+        self.execute(request, responder);
+        let took = began.elapsed();
+        outbox.inspect(|outbox| outbox.flush());
+        took
     }
 
     fn execute(&self, request: Request, mut responder: Responder) {

@@ -27,6 +27,7 @@ pub(crate) enum Event {
 pub(crate) struct ReplicatedWrite {
     waiting: BTreeSet<PeerId>,
     failed: BTreeSet<PeerId>,
+    succeeded: usize,
     is_over: bool,
 }
 
@@ -34,12 +35,22 @@ impl ReplicatedWrite {
     /// Starts an operation on `peers`.
     pub(crate) fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
         let waiting = peers.into_iter().collect();
-        Self { waiting, failed: BTreeSet::new(), is_over: false }
+        Self { waiting, failed: BTreeSet::new(), succeeded: 0, is_over: false }
     }
 
     /// Whether a peer has failed.
     pub(crate) fn has_failed(&self) -> bool {
         !self.failed.is_empty()
+    }
+
+    /// The peers that have not replied.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = PeerId> {
+        self.waiting.iter().copied()
+    }
+
+    /// The number of peers that have executed the request.
+    pub(crate) fn succeeded(&self) -> usize {
+        self.succeeded
     }
 
     /// Processes an event. Returns the outcome if this event decides it.
@@ -48,9 +59,7 @@ impl ReplicatedWrite {
             return None;
         }
         match event {
-            Event::Done(peer) => {
-                self.waiting.remove(&peer);
-            }
+            Event::Done(peer) => self.succeeded += usize::from(self.waiting.remove(&peer)),
             Event::Failed(peer) => {
                 if self.waiting.remove(&peer) {
                     self.failed.insert(peer);

@@ -6,6 +6,7 @@
 //!
 //! A missing answer is never taken for missing data, and an outdated census never makes a volume healthy.
 
+mod diagnosis;
 mod exposure;
 mod machines;
 mod situation;
@@ -22,6 +23,7 @@ mod tally;
 mod worker;
 
 pub use count::Count;
+pub use diagnosis::{Ailment, BadPaths, Diagnosis, Patient, SlowDisk, bad_paths, diagnose};
 pub use error::Error;
 pub use examiner::{Examiner, Family};
 pub use roll::Roll;

@@ -27,7 +27,10 @@ use self::attempts::{AttemptError, Round};
 use self::contacts::Contacts;
 use self::renewals::Renewals;
 use self::request_ids::RequestIdPool;
-use crate::model::{Activity, Answer, Applied, Command, Query, Report, Revision, SessionId};
+use crate::model::{
+    Activity, Answer, Applied, Command, Query, Report, Revision, SessionId, Symptoms,
+};
+use crate::rpc::admin::{AdminError, GroupStatus};
 use crate::rpc::link::OwnCluster;
 use crate::rpc::{Backend, Call, CallReply, CallRequest, Failure, Freshness, Reply, metadata_stub};
 use crate::service::error::Error;
@@ -157,6 +160,17 @@ impl Client {
         self.contacts(|contacts| contacts.prefer(address));
     }
 
+    /// Like [`AdminClient::survey`], over the connections of this client. The member that it finds is asked first from then on.
+    pub async fn survey(
+        &self,
+        admin: &AdminClient,
+    ) -> Result<(GroupStatus, Option<String>), AdminError> {
+        let link = |address: &str| self.contacts(|contacts| contacts.channel(address));
+        let (address, status, warning) = admin.survey_over(link).await?;
+        self.prefer(&address);
+        Ok((status, warning))
+    }
+
     /// The known members. If the leader is known, it comes first.
     pub fn members(&self) -> Vec<String> {
         self.contacts(|contacts| contacts.order())
@@ -167,6 +181,14 @@ impl Client {
         match self.call(Call::Activity).await? {
             Reply::Activity(activity) => Ok(activity),
             _ => Err(Error::Protocol { what: "the activity of the volumes" }),
+        }
+    }
+
+    /// What daemons and clients have found out about the peers. Needs [`FeatureLevel::SYMPTOMS`](crate::FeatureLevel).
+    pub async fn symptoms(&self) -> Result<Symptoms, Error> {
+        match self.call(Call::Symptoms).await? {
+            Reply::Symptoms(symptoms) => Ok(symptoms),
+            _ => Err(Error::Protocol { what: "the reports about the peers" }),
         }
     }
 
@@ -198,7 +220,7 @@ impl Client {
         let end = begin + self.deadline;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut patience = match call {
-            Call::KeepAlive(..) | Call::Activity => KEEP_ALIVE_TIMEOUT,
+            Call::KeepAlive(..) | Call::Activity | Call::Symptoms => KEEP_ALIVE_TIMEOUT,
             Call::Execute(..) | Call::Query(..) => ATTEMPT_TIMEOUT,
         };
         let mut is_outcome_unknown = false;
@@ -214,7 +236,13 @@ impl Client {
             let call = &call;
             let attempt = |address: String| {
                 let timeout = patience.min(end.saturating_duration_since(Instant::now()));
-                async move { self.attempt(&address, call, timeout).await }
+                async move {
+                    tokio::select! {
+                        biased;
+                        result = self.attempt(&address, call, timeout) => result,
+                        reply = Box::pin(self.ask_others(&address, call)) => Ok(reply),
+                    }
+                }
             };
             if let Some((_, reply)) = round.try_each(order, Some(end), attempt).await? {
                 return Ok(reply);
@@ -234,6 +262,46 @@ impl Client {
         }
     }
 
+    /// Offers a command to the other members while `silent` does not answer. Long before the attempt times out, they
+    /// have either elected a new leader, or can pass the command on to the old one.
+    async fn ask_others(&self, silent: &str, call: &Call) -> Reply {
+        if !matches!(call, Call::Execute(..)) || self.local_only || self.is_relayed {
+            return std::future::pending().await;
+        }
+        // A call that is passed on to a dead leader takes long, so both are tried at once.
+        tokio::select! {
+            biased;
+            reply = self.offer(silent, call, false) => reply,
+            reply = self.offer(silent, call, true) => {
+                self.contacts(Contacts::begin_relaying);
+                reply
+            }
+        }
+    }
+
+    async fn offer(&self, silent: &str, call: &Call, relay: bool) -> Reply {
+        let (mut named, mut turns) = (None::<String>, 0..);
+        loop {
+            if named.is_none() {
+                // A leader that is only slow gets each relayed command twice.
+                tokio::time::sleep(if relay { 2 * PAUSE_MAX } else { PAUSE_MAX }).await;
+            }
+            let mut others = self.members();
+            others.retain(|it| it != silent);
+            let next = || others.get(turns.next()? % others.len().max(1)).cloned();
+            let is_named = named.is_some();
+            let Some(other) = named.take().or_else(next) else { continue };
+            match self.call_remote(&other, call, ATTEMPT_TIMEOUT, relay).await {
+                Ok(Ok(reply)) => return reply,
+                // Two members may name each other.
+                Ok(Err(Failure::NotLeader { leader })) if !is_named => {
+                    named = leader.filter(|it| it != silent)
+                }
+                _ => {}
+            }
+        }
+    }
+
     async fn attempt(
         &self,
         address: &str,
@@ -245,7 +313,10 @@ impl Client {
                 let answer = tokio::time::timeout(timeout, local.backend.call(call.clone())).await;
                 answer.unwrap_or(Err(Failure::Unavailable))
             }
-            None => self.call_remote(address, call, timeout).await?,
+            None => {
+                let relay = self.is_relayed || self.contacts(|contacts| contacts.needs_relay());
+                self.call_remote(address, call, timeout, relay).await?
+            }
         };
         if let Err(Failure::NotLeader { leader }) = &result {
             if self.local_only {
@@ -263,14 +334,12 @@ impl Client {
         address: &str,
         call: &Call,
         timeout: Duration,
+        relay: bool,
     ) -> Result<Result<Reply, Failure>, AttemptError> {
         if let Some(local) = &self.shared.local {
             local.find_cluster().await;
         }
-        let (channel, relay) = self.contacts(|contacts| {
-            (contacts.channel(address), self.is_relayed || contacts.needs_relay())
-        });
-        let mut member = metadata_stub(channel?);
+        let mut member = metadata_stub(self.contacts(|contacts| contacts.channel(address))?);
         let request = CallRequest { call: call.clone(), relay };
         let answer = tokio::time::timeout(timeout, member.call(request)).await;
         self.contacts(|contacts| {
@@ -287,9 +356,12 @@ impl Client {
             };
             contacts.learn(members);
             match &result {
-                Ok(Reply::Response(_) | Reply::KeptAlive(_) | Reply::Activity(_)) => {
-                    contacts.set_leader(address)
-                }
+                Ok(
+                    Reply::Response(_)
+                    | Reply::KeptAlive(_)
+                    | Reply::Activity(_)
+                    | Reply::Symptoms(_),
+                ) => contacts.set_leader(address),
                 Ok(Reply::Answer(_)) => contacts.prefer(address),
                 Err(_) => contacts.not_leader(address),
             }

@@ -32,8 +32,8 @@ use torus_blockstore::{BlockSpec, DiskClass, PeerId};
 use torus_dial::User;
 
 pub use self::activity::{
-    Activity, Counters, Latency, Meter, Minute, Operation, Reading, Report, Requests, Scrub,
-    Stopwatch, VolumeActivity,
+    Activity, Counters, LastingComplaint, Latency, Meter, Minute, Operation, Passage, Path,
+    Reading, Report, Requests, Scrub, Stopwatch, Symptoms, VolumeActivity,
 };
 pub use self::classes::{Classes, Cooling, Mark};
 pub use self::coding::{Candidates, Coding};
@@ -44,7 +44,7 @@ pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};
 pub use self::head::{Head, LogPosition};
-pub use self::healing::{Healing, Maintenance, Obstacle, heal, obstacle};
+pub use self::healing::{Healing, Maintenance, Obstacle, SlowPeers, heal, obstacle};
 pub use self::importing::{final_name, temporary_name};
 pub use self::limits::Limits;
 pub use self::loss::{Loss, LostLog, LostPart, LostRange};

@@ -18,7 +18,7 @@ use torus_dial::Caller;
 use self::link::Link;
 use crate::model::{
     Activity, Answer, AuditEntry, Command, EventKind, Query, Report, RequestId, Response, Revision,
-    SessionId,
+    SessionId, Symptoms,
 };
 use crate::service::error::Error;
 use crate::service::{Filter, WatchItem};
@@ -67,6 +67,9 @@ pub(crate) enum Call {
     /// Only the leader answers, from feature level 6 on.
     #[n(3)]
     Activity,
+    /// Only the leader answers, from feature level 10 on.
+    #[n(4)]
+    Symptoms,
 }
 
 /// The result of a call.
@@ -81,6 +84,8 @@ pub(crate) enum Reply {
     KeptAlive(#[n(0)] Vec<SessionId>),
     #[n(3)]
     Activity(#[n(0)] Activity),
+    #[n(4)]
+    Symptoms(#[n(0)] Symptoms),
 }
 
 /// How up to date a result must be.

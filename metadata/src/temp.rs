@@ -145,6 +145,11 @@ impl TempService {
         &self.core.workers
     }
 
+    /// As [`Client::symptoms`](crate::Client::symptoms).
+    pub fn symptoms(&self) -> crate::model::Symptoms {
+        self.core.activity.symptoms()
+    }
+
     /// The routes of a gRPC server, to which a [`Client`](crate::Client) can connect.
     pub fn routes(&self, address: &str) -> tonic::service::Routes {
         let backend = Arc::clone(&self.core) as Arc<dyn Backend>;
@@ -270,6 +275,7 @@ impl Backend for Core {
                     self.activity.add(reports);
                     Reply::KeptAlive(self.extend_sessions(&sessions)?)
                 }
+                Call::Symptoms => Reply::Symptoms(self.activity.symptoms()),
                 Call::Activity => Reply::Activity(self.activity.read(&self.replica.read().state)),
             })
         }

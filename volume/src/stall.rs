@@ -1,4 +1,4 @@
-//! Tells the metadata when the requests of a writer get no answer. The peers cannot see that: the cause may be on the
+//! Tells the metadata when a request of a writer gets no answer. The peers cannot see that: the cause may be on the
 //! client's side.
 
 use std::sync::Arc;
@@ -19,12 +19,14 @@ pub(crate) async fn report(
     volume: VolumeId,
     epoch: Epoch,
 ) {
-    let (mut progress, mut since, mut is_reported) = (None, Instant::now(), false);
+    let (mut throttled, mut since, mut is_reported) = (0, Instant::now(), false);
     loop {
         sleep(INTERVAL).await;
-        let now = waiting(&meter);
-        if now.is_none() || now != progress {
-            (progress, since) = (now, Instant::now());
+        // A limit may hold a request back for any time.
+        let before = std::mem::replace(&mut throttled, meter.lock().counters.throttled_micros);
+        if !meter.has_marked() || throttled != before {
+            meter.mark();
+            since = Instant::now();
         }
         let is_stalled = since.elapsed() >= PATIENCE;
         // A stall is reported again and again, as a lock that is taken anew does not have it.
@@ -36,11 +38,4 @@ pub(crate) async fn report(
             is_reported = is_stalled || sent.is_err();
         }
     }
-}
-
-/// While requests wait: what changes when one is answered, or is held back by a limit.
-fn waiting(meter: &Meter) -> Option<(u64, u64)> {
-    let reading = meter.lock();
-    (reading.queue > 0)
-        .then(|| (reading.counters.all().latency.count(), reading.counters.throttled_micros))
 }

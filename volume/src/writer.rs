@@ -327,6 +327,9 @@ impl Writer {
         });
         self.checkpoints.tick(self.map.table.has_dead() || has_loss == Some(true));
         self.check_window();
+        if let Some(metering) = &self.metering {
+            metering.note_complaints(self.cluster.pool.complaints(self.cluster.identity.volume));
+        }
         self.reclaimer.tick();
         self.collector.tick();
         self.paging.tick();

@@ -128,6 +128,7 @@ impl Command {
             | Self::Watch(_)
             | Self::Top(_)
             | Self::Iostat(_)
+            | Self::Network
             | Self::Login { .. } => false,
         }
     }
@@ -150,6 +151,8 @@ pub(crate) enum Command {
     Top(LabelFilter),
     /// Print the requests, throughput and latency of volumes
     Iostat(IostatArguments),
+    /// Show the round trip, the loss and the packet size between all hosts
+    Network,
     /// Show what has happened to the cluster, and who changed what
     Events(EventsArguments),
     /// Get mail, or have a webhook or a program called, when a problem begins or ends

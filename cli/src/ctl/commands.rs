@@ -11,6 +11,7 @@ mod iostat;
 mod member;
 mod metadata;
 mod mirror;
+mod network;
 mod notify;
 mod peer;
 mod recover;
@@ -135,6 +136,7 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
         Command::Top(labels) => {
             return top::run(cluster, labels, arguments.json).await.map(|()| None);
         }
+        Command::Network => network::run(cluster).await,
         Command::Iostat(options) => {
             return iostat::run(cluster, options, arguments.json).await.map(|()| None);
         }

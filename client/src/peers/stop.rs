@@ -49,8 +49,8 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
         reasons.push("the voters are changing, and the former ones are still needed".to_owned());
     }
     let stops = |id: u64| stopping.iter().any(|daemon| daemon.id == Some(id));
-    let voters = group.members.iter().filter(|member| member.role.votes());
-    let left = voters.filter(|member| member.state.is_running() && !stops(member.id)).count();
+    let voters = group.members.iter().filter(|member| member.has_working_vote());
+    let left = voters.filter(|member| !stops(member.id)).count();
     let (_, _, needed) = group.votes();
     if left < needed {
         reasons.push(format!(

@@ -58,7 +58,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Gap(Gap::Pieces) => "the peers that are up have too few pieces of some blocks",
         Cause::Gap(Gap::IntactCopy) => "no peer that is up has an intact copy of some blocks",
         Cause::PastMargin => "the peers that are down may have the last copy of some blocks",
-        Cause::Stalled => "no request of the client has been answered for 30 s",
+        Cause::Stalled => "a request of the client has waited for 30 s",
         Cause::FillFails => "a restore or an import cannot get the rest of the data",
         Cause::Stale => "no majority has confirmed the metadata",
         Cause::NoSpace => "writes are refused for lack of space",

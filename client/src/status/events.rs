@@ -59,6 +59,11 @@ fn severity(kind: &str) -> Severity {
     match kind {
         "data-lost" | "changes-lost" | "volume-full" | "volume-unavailable" => Severity::Critical,
         "peer-lost"
+        | "disk-slow"
+        | "network-slow"
+        | "packets-too-large"
+        | "path-down"
+        | "peer-flapping"
         | "majority-lost"
         | "metadata-differed"
         | "copies-missing"

@@ -73,6 +73,9 @@ pub struct Member {
     /// Its metadata differs from that of others, and no majority says which is right.
     #[serde(skip)]
     pub differs: bool,
+    /// It votes, but does not answer the leader in time.
+    #[serde(skip)]
+    pub is_late: bool,
     /// The certificates that it shows to browsers and NBD clients, by their names.
     #[serde(skip)]
     pub certificates: BTreeMap<String, Lifetime>,
@@ -181,7 +184,7 @@ impl Group {
     pub fn quorum(&self) -> String {
         let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
         for member in &self.members {
-            let votes = member.role.votes() && member.state.is_running();
+            let votes = member.has_working_vote();
             *hosts.entry(host_of(&member.address)).or_default() += usize::from(votes);
         }
         self.quorum_of(hosts.into_values().collect())
@@ -200,6 +203,11 @@ impl Group {
 }
 
 impl Member {
+    /// Whether the leader can count on it for a majority.
+    pub(crate) fn has_working_vote(&self) -> bool {
+        self.role.votes() && self.state.is_running() && !self.is_late
+    }
+
     fn new(status: &GroupStatus, member: &GroupMember, answer: &MemberProbe) -> Self {
         let (state, own) = match answer {
             MemberProbe::Silent => (State::Down, None),
@@ -240,6 +248,7 @@ impl Member {
             feature_level: own.map(|own| own.known_level.0),
             version: own.map(|own| own.version.clone()).filter(|version| !version.is_empty()),
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
+            is_late: status.late.contains(&member.node),
             differs: status.undecided.contains(&member.node),
             certificates: own.map(|own| own.certificates.clone()).unwrap_or_default(),
             workers: own.map(|own| own.workers.clone()).unwrap_or_default(),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use torus_blockstore::{Layout, PeerId};
 use torus_metadata::{RingKind, RingMember, host_of, machines};
 
-use super::group::Group;
+use super::group::{Group, Member};
 use super::overview::{Overview, Store};
 use crate::metadata::Metadata;
 use crate::status::state::State;
@@ -78,8 +78,20 @@ impl<'a> Hosts<'a> {
         group: &'a Group,
         counts: fn(&State) -> bool,
     ) -> BTreeMap<Machine<'a>, usize> {
-        let members =
-            group.members.iter().map(|it| (&*it.address, it.role.votes() && counts(&it.state)));
+        self.votes_of(group, |it| it.role.votes() && counts(&it.state))
+    }
+
+    /// The votes of each machine on which the leader can count.
+    pub(crate) fn working_votes(&self, group: &'a Group) -> Vec<usize> {
+        self.votes_of(group, Member::has_working_vote).into_values().collect()
+    }
+
+    fn votes_of(
+        &self,
+        group: &'a Group,
+        counts: impl Fn(&Member) -> bool,
+    ) -> BTreeMap<Machine<'a>, usize> {
+        let members = group.members.iter().map(|it| (&*it.address, counts(it)));
         let sum = |votes: Vec<bool>| votes.into_iter().map(usize::from).sum();
         self.group(members).into_iter().map(|(machine, votes)| (machine, sum(votes))).collect()
     }
@@ -130,7 +142,7 @@ impl<'a> Hosts<'a> {
 
     /// As [`Group::quorum`], with the hosts of a machine as one.
     pub fn quorum(&self, group: &'a Group) -> String {
-        group.quorum_of(self.votes(group, State::is_running).into_values().collect())
+        group.quorum_of(self.working_votes(group))
     }
 
     /// The number of hosts with a daemon.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use torus_backup::Row;
-use torus_metadata::{IssuedCredentials, Queries};
+use torus_metadata::{FeatureLevel, IssuedCredentials, Queries, Symptoms};
 
 use super::backups::BackupStatus;
 use super::group::Group;
@@ -38,6 +38,8 @@ pub struct Store {
     pub receivers: Vec<Row<Receiver>>,
     /// Those that are not revoked, if the user may list them.
     pub credentials: Vec<IssuedCredentials>,
+    /// Empty without a leader, and until all peers are upgraded.
+    pub symptoms: Symptoms,
 }
 
 impl Overview {
@@ -75,31 +77,39 @@ impl Overview {
             read = self::read(&cluster.stale()).await.ok();
         }
         let is_old = cluster.is_stale || is_silent;
-        let store = read.map(|(metadata, statuses, backups, receivers, credentials)| {
+        let store = read.map(|(metadata, statuses, backups, receivers, credentials, symptoms)| {
             let peers = Peers::new(&metadata, &group, &statuses);
-            Store { metadata, peers, backups, receivers, credentials }
+            Store { metadata, peers, backups, receivers, credentials, symptoms }
         });
         Ok(Self { group, store, is_old, is_silent })
     }
 }
 
 /// What a [`Store`] is made of.
-type Parts = (Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>, Vec<IssuedCredentials>);
+type Parts =
+    (Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>, Vec<IssuedCredentials>, Symptoms);
 
 async fn read(cluster: &Cluster) -> Result<Parts, Failure> {
     let metadata = Metadata::read(cluster).await?;
-    let (statuses, backups, receivers, credentials) = tokio::join!(
+    let symptoms = async {
+        match metadata.level >= FeatureLevel::SYMPTOMS && !cluster.is_stale {
+            true => cluster.symptoms().await,
+            false => Ok(Symptoms::default()),
+        }
+    };
+    let (statuses, backups, receivers, credentials, symptoms) = tokio::join!(
         statuses(&metadata),
         BackupStatus::read(cluster, &metadata.volumes),
         notify::visible(cluster),
-        cluster.query(Queries::credentials)
+        cluster.query(Queries::credentials),
+        symptoms
     );
     let mut credentials = match credentials {
         Err(failure) if failure.code() == Code::Forbidden => Vec::new(),
         listed => listed?,
     };
     credentials.retain(|it| !it.is_revoked);
-    Ok((metadata, statuses, backups?, receivers?, credentials))
+    Ok((metadata, statuses, backups?, receivers?, credentials, symptoms?))
 }
 
 impl Store {

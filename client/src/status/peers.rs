@@ -86,6 +86,8 @@ pub struct Work {
     pub sync_micros: u64,
     #[serde(skip)]
     pub(crate) sustained_sync_micros: u64,
+    #[serde(skip)]
+    pub(crate) sustained_read_micros: u64,
     /// Blocks without an intact copy, and the volume of the first.
     pub damaged_blocks: u64,
     pub damaged_volume: Option<u64>,
@@ -228,6 +230,7 @@ impl From<&Status> for Work {
             damaged_blocks: status.damaged_blocks,
             sync_micros: status.sync_micros,
             sustained_sync_micros: status.sustained_sync_micros.unwrap_or(status.sync_micros),
+            sustained_read_micros: status.sustained_read_micros,
             damaged_volume: (status.damaged_volume > 0).then_some(status.damaged_volume),
         }
     }
@@ -246,7 +249,11 @@ impl Peers {
         let matters = |row: &&Row| row.stores_blocks() && (row.member || row.work.is_some());
         let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
         let (_, running, majority) = group.votes();
-        let mut safety = Safety::of(statuses, &metadata.ring);
+        // A peer that is cut off from the others counts only its own copies.
+        let mut connected = statuses.clone();
+        let isolated = peers.iter().filter(|row| row.state == State::Isolated);
+        isolated.filter_map(|row| row.daemon.peer()).for_each(|it| _ = connected.remove(&it));
+        let mut safety = Safety::of(&connected, &metadata.ring);
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
         safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);
         Self {

@@ -70,6 +70,14 @@ pub enum ProblemCode {
     BlocksNotFound,
     /// The disk of a peer is much slower than those of others.
     DiskSlow,
+    /// A host loses packets, or answers clients much later than others although its disk is quick.
+    NetworkSlow,
+    /// A path drops full-sized packets.
+    PacketsTooLarge,
+    /// A host or a client cannot reach a peer that is running.
+    PathDown,
+    /// A peer or its link keeps failing and returning.
+    PeerFlapping,
     /// The disk with the metadata of a peer is full.
     MetadataDiskFull,
     /// A peer writes no snapshots of its metadata.
@@ -104,6 +112,10 @@ pub enum ProblemCode {
     OldVersion,
     /// A peer works for the others, but cannot be reached from here.
     PeerUnreachable,
+    /// A voter runs, but does not answer the leader in time.
+    VoterLate,
+    /// Clients avoid a peer whose disk has much more to do than others.
+    DiskBusy,
     /// The clock of a host differs from most others.
     ClockWrong,
     /// The metadata does not survive the loss of one daemon or host, as there are only two, or only one may vote.

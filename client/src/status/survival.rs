@@ -14,7 +14,6 @@ use super::group::Group;
 use super::hosts::Hosts;
 use super::overview::Store;
 use super::peers::Peers;
-use super::state::State;
 use crate::metadata::Metadata;
 use crate::text::{count, may_fail};
 
@@ -173,8 +172,7 @@ impl<'a> Hosts<'a> {
     /// How many more hosts may fail, whichever they are, while all volumes can be opened, read and written.
     pub fn may_fail(&self, group: &'a Group, store: &Store) -> usize {
         let (_, _, majority) = group.votes();
-        let votes =
-            spare_domains(self.votes(group, State::is_running).into_values().collect(), majority);
+        let votes = spare_domains(self.working_votes(group), majority);
         let (survivals, new) =
             (Survivals::new(self.metadata, &store.peers.reliable()), Metadata::new_volume());
         let all = store.verdicts().into_iter().chain([(&new, store.verdict_on_new())]);

@@ -10,7 +10,7 @@ use torus_volume::{Services, SnapshotUsage, is_slow_to_count, recorded_usage, sn
 
 use super::lineage::steps_to_release;
 use super::opening::{self, abandon, cannot_open, interrupted, maintain};
-use super::writers::perform;
+use super::writers::{perform, perform_on};
 use crate::advice::refused;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
@@ -44,6 +44,7 @@ pub async fn create(
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
     let snapshot = check(names)?;
+    let mut volumes = Vec::new();
     for name in names {
         // Checked before anything is opened.
         let volume = cluster.volume(&name.volume).await?;
@@ -51,9 +52,10 @@ pub async fn create(
             let (volume, snapshot) = (name.volume.clone(), name.snapshot.clone());
             return Err(refused(&Refusal::SnapshotExists { volume, snapshot }));
         }
+        volumes.push(volume);
     }
-    let volumes: Vec<String> = names.iter().map(|name| name.volume.clone()).collect();
-    take(cluster, &volumes, snapshot, unique_ms(), limit, observer).await
+    let task = Task::Snapshot { name: snapshot.to_owned(), created_ms: unique_ms() };
+    perform_on(cluster, volumes, &task, limit, &observer.stop()?).await
 }
 
 /// The time, but never the same twice in this process. A command that fails knows its own snapshots by it, and deletes them.

@@ -36,13 +36,25 @@ pub(super) async fn perform(
     limit: Duration,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
+    perform_on(cluster, find_all(cluster, names).await?, task, limit, stop).await
+}
+
+async fn find_all(cluster: &Cluster, names: &[String]) -> Result<Vec<Metadata>, Failure> {
+    join_all(names.iter().map(|name| cluster.volume(name))).await.into_iter().collect()
+}
+
+/// Like [`perform`], for volumes that were read just now.
+pub(super) async fn perform_on(
+    cluster: &Cluster,
+    mut volumes: Vec<Metadata>,
+    task: &Task,
+    limit: Duration,
+    stop: &CancellationToken,
+) -> Result<(), Failure> {
+    let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let mut connection = None;
     let mut skips_opening = matches!(task, Task::Snapshot { .. });
     for _ in 0..RACES {
-        let mut volumes = Vec::new();
-        for name in names {
-            volumes.push(cluster.volume(name).await?);
-        }
         let (used, free): (Vec<&Metadata>, Vec<_>) =
             volumes.iter().partition(|volume| volume.lock.is_some());
         let (closed, free): (Vec<&Metadata>, Vec<_>) =
@@ -83,6 +95,7 @@ pub(super) async fn perform(
                 if let TaskError::Failed(failure) = error {
                     return Err(failure);
                 }
+                volumes = find_all(cluster, &names).await?;
             }
         }
     }

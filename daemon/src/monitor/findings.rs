@@ -3,20 +3,23 @@
 //! A sample says how each subject is. That is an event if the last event of the subject says something else. So a new
 //! leader goes on where the former one has stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_client::clock::utc;
 use torus_client::status::causes::extent;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
-use torus_client::status::problems::{ProblemCode, of_certificate, of_credentials, of_fill};
+use torus_client::status::problems::{
+    ProblemCode, of_certificate, of_credentials, of_fill, of_sickness,
+};
 use torus_client::status::state::{Role, State};
 use torus_client::status::volumes::summary;
 use torus_client::text::count;
 use torus_metadata::{Incident, IssuedCredentials, Presence, Volume, VolumeState};
 
 /// These kinds are events only after another kind.
-const NORMAL: [&str; 9] = [
+const NORMAL: [&str; 10] = [
+    "hardware-ok",
     "volume-available",
     "volume-writable",
     "peer-back",
@@ -29,6 +32,9 @@ const NORMAL: [&str; 9] = [
 ];
 /// These are events again when their message changes.
 const CHANGING: [&str; 4] = ["new-leader", "group-changed", "volume-unavailable", "volume-full"];
+
+/// Reports have gaps, as after an election. So a host is well again only after this long.
+const WELL_MS: u64 = 15_000;
 
 pub(super) struct Findings<'a> {
     pub(super) at_ms: u64,
@@ -94,6 +100,28 @@ impl Findings<'_> {
                 None => continue,
             };
             self.add(format!("store of {subject}"), kind, message);
+        }
+    }
+
+    /// `well_since_ms` remembers since when each host has shown no fault.
+    pub(super) fn of_hardware(&mut self, store: &Store, well_since_ms: &mut BTreeMap<String, u64>) {
+        let mut sick = BTreeSet::new();
+        for problem in of_sickness(store) {
+            for host in problem.hosts.iter().filter(|host| sick.insert((*host).clone())) {
+                let kind = problem.code.to_string();
+                self.add(format!("hardware of host {host}"), &kind, problem.message.clone());
+            }
+        }
+        well_since_ms.retain(|host, _| !sick.contains(host));
+        let up = store.peers.by_host().into_iter().filter(|rows| rows.iter().all(|it| it.is_up()));
+        for host in up.filter_map(|rows| rows[0].host.as_ref()).filter(|it| !sick.contains(*it)) {
+            if self.at_ms.abs_diff(*well_since_ms.entry(host.clone()).or_insert(self.at_ms))
+                < WELL_MS
+            {
+                continue;
+            }
+            let message = format!("the disks and the network of host {host} show no fault now");
+            self.add(format!("hardware of host {host}"), "hardware-ok", message);
         }
     }
 

@@ -34,6 +34,7 @@ struct Recorder<'a> {
     read: u64,
     /// The damaged and the repaired copies that are recorded.
     damage: [u64; 2],
+    well_since_ms: BTreeMap<String, u64>,
     /// Since when this daemon has had no majority, until that is recorded.
     cut_off_ms: &'a Mutex<Option<u64>>,
 }
@@ -58,6 +59,7 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
         known: BTreeMap::new(),
         read: 0,
         damage: [0; 2],
+        well_since_ms: BTreeMap::new(),
         cut_off_ms: &cut_off_ms,
     };
     tokio::join!(watching, monitor.storage.workers.drive(recorder));
@@ -95,7 +97,10 @@ impl Worker for Recorder<'_> {
         self.record_outage().await?;
         self.record_damage().await?;
         match member.zip(self.client).filter(|_| !is_leader) {
-            Some((member, client)) => Ok(copy_activity(monitor, member, client).await?),
+            Some((member, client)) => {
+                self.well_since_ms.clear();
+                Ok(copy_activity(monitor, member, client).await?)
+            }
             None => Ok(self.record_findings().await?),
         }
     }
@@ -133,6 +138,7 @@ impl Recorder<'_> {
         {
             findings.of_group(&overview.group);
             findings.of_peers(store);
+            findings.of_hardware(store, &mut self.well_since_ms);
             findings.of_data(store);
             findings.of_schedules(store);
             findings.of_certificates(&overview.group);

@@ -2,12 +2,11 @@
 //! there is one. Replies are matched by request ID.
 //!
 //! A request fails when the connection breaks, when the peer sends nothing at all for
-//! [`IDLE_TIMEOUT`], or after [`REQUEST_TIMEOUT`].
+//! [`IDLE_TIMEOUT`], or when the queue [stops moving](super::open).
 //!
 //! The connection requests the peer's status regularly and after each deletion. This serves as
 //! keep-alive, and reports the space usage.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,17 +16,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use torus_blockstore::PeerId;
+use torus_blockstore::{PeerId, field};
 use uuid::Uuid;
 
+use super::open::OpenRequests;
 use crate::outbox::Outbox;
-use crate::protocol::frame::{self, Frame, FrameReader, Head, REPLY};
+use crate::protocol::frame::{self, Frame, FrameReader, Head, NOTICE, REPLY};
 use crate::protocol::hello::{Hello, Welcome};
 use crate::protocol::{DELETE, decode_reply};
 use crate::{FrameError, PeerError, Refusal, Request, Response, Usage};
-
-/// The timeout of a single request.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection is closed if nothing is received for this time, although status requests were
 /// sent.
@@ -60,16 +57,15 @@ pub(super) struct Connection {
     usage: Mutex<Option<Usage>>,
 }
 
-/// Requests without a reply. Requests with higher IDs have later deadlines.
+/// Requests without a reply.
 #[derive(Default)]
 struct PendingRequests {
     is_closed: bool,
-    requests: BTreeMap<u64, PendingRequest>,
+    requests: OpenRequests<PendingRequest>,
 }
 
 struct PendingRequest {
     op: u8,
-    deadline: Instant,
     reply: Reply,
 }
 
@@ -86,6 +82,8 @@ pub(super) enum LinkError {
     BlockSize { found: u32, expected: u32 },
     #[error("the peer does not respond")]
     Silent,
+    #[error("the detour is no longer needed")]
+    DetourEnded,
 }
 
 /// The expected identity of the peer, and how it is used.
@@ -99,16 +97,28 @@ pub(super) struct Target {
     pub(super) rests: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    Direct,
+    /// Through a third peer.
+    Forwarded,
+}
+
 impl Connection {
     /// Performs the handshake with the peer.
     pub(super) async fn open(
         target: Target,
+        route: Route,
         reader: &mut (impl AsyncRead + Unpin),
         writer: impl AsyncWrite + Send + Unpin + 'static,
     ) -> Result<Arc<Self>, LinkError> {
         let outbox = Outbox::new(writer);
         let hello = Hello { cluster: *target.cluster.as_bytes(), peer: Some(target.peer) };
-        outbox.push(vec![hello.encode().into()], None);
+        let hello = match route {
+            Route::Direct => hello.encode(),
+            Route::Forwarded => hello.encode_for_forwarding(),
+        };
+        outbox.push(vec![hello.into()], None);
         outbox.flush();
         let mut bytes = [0; Welcome::LEN];
         reader.read_exact(&mut bytes).await?;
@@ -145,14 +155,13 @@ impl Connection {
         let (op, flags, body) = request.encode();
         let is_bulk = body.payload.length() >= BULK;
         let parts = frame::encode(Head { op, flags, status: 0, id }, body);
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let in_flight = {
             let mut pending = self.pending.lock();
             if pending.is_closed {
                 return fail(reply, PeerError::NoReply);
             }
-            pending.requests.insert(id, PendingRequest { op, deadline, reply });
-            pending.requests.len() - 1
+            pending.requests.sent(id, PendingRequest { op, reply }, Instant::now());
+            pending.requests.count() - 1
         };
         if self.target.rests {
             self.used.notify_waiters();
@@ -192,11 +201,11 @@ impl Connection {
         let mut ticks = 0_u64;
         loop {
             while let Some(frame) = frames.buffered()? {
-                self.handle_reply(frame)?;
+                self.handle_reply(frame, last_received)?;
             }
             // Registered before the check, so that no request is missed.
             let used = self.used.notified();
-            if self.target.rests && ticks > 0 && self.pending.lock().requests.is_empty() {
+            if self.target.rests && ticks > 0 && self.pending.lock().requests.count() == 0 {
                 tokio::select! {
                     // Nothing is expected but the end of the connection.
                     filled = frames.fill() => if !filled? { return Ok(()) },
@@ -222,15 +231,23 @@ impl Connection {
                         self.request_status();
                     }
                     ticks += 1;
+                    if let Some(id) = frames.arriving() {
+                        self.pending.lock().requests.advanced(id, last_received);
+                    }
                     self.expire(now);
                 }
             }
         }
     }
 
-    fn handle_reply(&self, frame: Frame) -> Result<(), LinkError> {
+    fn handle_reply(&self, frame: Frame, now: Instant) -> Result<(), LinkError> {
+        if frame.head == NOTICE
+            && let Some(id) = field::decode(&frame.body)
+        {
+            self.pending.lock().requests.advanced(id, now);
+        }
         // The request may have timed out.
-        let Some(request) = self.pending.lock().requests.remove(&frame.head.id) else {
+        let Some(request) = self.pending.lock().requests.answered(frame.head.id, now) else {
             return Ok(());
         };
         if frame.head.op != request.op | REPLY {
@@ -258,11 +275,8 @@ impl Connection {
     /// Fails the requests whose deadline has passed.
     fn expire(&self, now: Instant) {
         let mut pending = self.pending.lock();
-        while let Some(first) = pending.requests.first_entry()
-            && first.get().deadline <= now
-        {
-            // The caller may have stopped waiting.
-            drop(first.remove().reply.send(Err(PeerError::TooSlow)));
+        while let Some(request) = pending.requests.pop_expired(now) {
+            fail(request.reply, PeerError::TooSlow);
         }
     }
 
@@ -270,9 +284,9 @@ impl Connection {
         let requests = {
             let mut pending = self.pending.lock();
             pending.is_closed = true;
-            std::mem::take(&mut pending.requests)
+            pending.requests.take_all()
         };
-        for request in requests.into_values() {
+        for request in requests {
             fail(request.reply, PeerError::NoReply);
         }
     }
@@ -297,6 +311,7 @@ mod tests {
 
     use super::*;
     use crate::Status;
+    use crate::peers::REQUEST_TIMEOUT;
     use crate::protocol::encode_reply;
 
     const TARGET: Target = Target {
@@ -322,7 +337,8 @@ mod tests {
             block_size: TARGET.block_size,
         };
         far.write_all(&welcome.encode()).await.unwrap();
-        let connection = Connection::open(target, &mut reader, writer).await.unwrap();
+        let connection =
+            Connection::open(target, Route::Direct, &mut reader, writer).await.unwrap();
         let mut hello = [0; Hello::LEN];
         far.read_exact(&mut hello).await.unwrap();
         (connection, reader, far)

@@ -8,12 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::io::AsyncRead;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_base::Backoff;
+use torus_blockstore::PeerId;
 
-use super::connection::{Connection, LinkError, Reply, Target, fail};
+use super::connection::{Connection, LinkError, Reply, Route, Target, fail};
+use super::detours::Detours;
 use super::{Health, HealthMap};
 use crate::{PeerError, Refusal, Request, Usage};
 
@@ -23,6 +26,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before reconnecting. It doubles with each failed attempt.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How often the direct path is tried while a detour is in use.
+const DETOUR_CHECK: Duration = Duration::from_secs(10);
 
 /// The largest number of requests that wait for the first attempt to connect.
 const MAX_QUEUED: usize = 1024;
@@ -50,6 +56,7 @@ struct Connector {
     is_on_this_host: Arc<AtomicBool>,
     /// `None` if another link reports whether the peer is up.
     health: Option<Arc<watch::Sender<HealthMap>>>,
+    detours: Option<Detours>,
 }
 
 impl Link {
@@ -59,6 +66,7 @@ impl Link {
         target: Target,
         address: String,
         health: Option<Arc<watch::Sender<HealthMap>>>,
+        detours: Option<Detours>,
     ) -> Self {
         let state = Arc::new(Mutex::new(LinkState::Connecting(Vec::new())));
         let (sender, address) = watch::channel(address);
@@ -68,6 +76,7 @@ impl Link {
             state: Arc::clone(&state),
             is_on_this_host: Arc::clone(&is_on_this_host),
             health,
+            detours,
         };
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             needed.await;
@@ -170,22 +179,53 @@ impl Connector {
     }
 
     async fn connect_and_run(&self, address: &str) -> LinkError {
+        match self.connect(address, self.target.peer, Route::Direct).await {
+            Ok((connection, reader)) => {
+                self.set_up(&connection);
+                connection.run(reader).await
+            }
+            Err(error @ (LinkError::Io(_) | LinkError::Silent)) => {
+                self.run_detour(address).await.unwrap_or(error)
+            }
+            Err(error) => error,
+        }
+    }
+
+    /// Uses a detour until the peer answers at `address` again. `None` if there is none.
+    async fn run_detour(&self, address: &str) -> Option<LinkError> {
+        let peer = self.target.peer;
+        let third = self.detours.as_ref()?.to(peer)?;
+        let (connection, reader) =
+            self.connect(&third.address, third.id, Route::Forwarded).await.ok()?;
+        tracing::warn!(%peer, address, through = third.address, "reaching a peer by a detour");
+        self.set_up(&connection);
+        let mended = async {
+            while self.connect(address, peer, Route::Direct).await.is_err() {
+                tokio::time::sleep(DETOUR_CHECK).await;
+            }
+        };
+        tokio::select! {
+            error = connection.run(reader) => Some(error),
+            () = mended => Some(LinkError::DetourEnded),
+        }
+    }
+
+    /// Connects to the target, which is `peer` or is behind it.
+    async fn connect(
+        &self,
+        address: &str,
+        peer: PeerId,
+        route: Route,
+    ) -> Result<(Arc<Connection>, impl AsyncRead + Unpin + use<>), LinkError> {
         let connecting = async {
-            let (mut reader, writer) =
-                torus_dial::connect_for_data(address, self.target.peer.0).await?;
-            let connection = Connection::open(self.target.clone(), &mut reader, writer).await?;
+            let (mut reader, writer) = torus_dial::connect_for_data(address, peer.0).await?;
+            let connection =
+                Connection::open(self.target.clone(), route, &mut reader, writer).await?;
             self.is_on_this_host
                 .store(torus_dial::is_own_address(address).await, Ordering::Relaxed);
             Ok((connection, reader))
         };
-        match timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(Ok((connection, reader))) => {
-                self.set_up(&connection);
-                connection.run(reader).await
-            }
-            Ok(Err(error)) => error,
-            Err(_) => LinkError::Silent,
-        }
+        timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Silent))
     }
 
     /// Sends the queued requests before any later ones, and marks the peer as up.

@@ -16,9 +16,10 @@ use torus_blockstore::PeerId;
 use torus_metadata::PeerMap;
 use uuid::Uuid;
 
-use super::connection::{BULK, REQUEST_TIMEOUT, Reply, Target};
+use super::connection::{BULK, Reply, Target};
+use super::detours::Detours;
 use super::link::Link;
-use super::{Health, HealthMap, PeerFuture, Peers};
+use super::{Health, HealthMap, PeerFuture, Peers, REQUEST_TIMEOUT};
 use crate::{PeerError, PeerServer, Request, Usage};
 
 type Links = BTreeMap<PeerId, Arc<PeerLinks>>;
@@ -57,6 +58,7 @@ impl ReadLink {
                 target,
                 address.to_owned(),
                 None,
+                None,
             ),
             needed,
         }
@@ -64,7 +66,12 @@ impl ReadLink {
 }
 
 impl PeerLinks {
-    fn start(target: Target, address: &str, health: &Arc<watch::Sender<HealthMap>>) -> Self {
+    fn start(
+        target: Target,
+        address: &str,
+        health: &Arc<watch::Sender<HealthMap>>,
+        detours: Option<Detours>,
+    ) -> Self {
         let on = |helper: &Handle| {
             let _entered = helper.enter();
             ReadLink::start(&target, address)
@@ -72,7 +79,13 @@ impl PeerLinks {
         Self {
             reads: ReadLink::start(&target, address),
             large_reads: target.helper.as_ref().map(on),
-            others: Link::start(ready(()), target, address.to_owned(), Some(Arc::clone(health))),
+            others: Link::start(
+                ready(()),
+                target,
+                address.to_owned(),
+                Some(Arc::clone(health)),
+                detours,
+            ),
         }
     }
 
@@ -131,6 +144,7 @@ impl TcpPeers {
         let updater = LinkUpdater {
             purpose,
             peers_known,
+            peers: watch::Sender::default(),
             cluster,
             block_size,
             local: local.as_ref().map(|server| server.identity().peer),
@@ -199,15 +213,23 @@ struct LinkUpdater {
     links: Arc<ArcSwap<Links>>,
     health: Arc<watch::Sender<HealthMap>>,
     peers_known: watch::Sender<bool>,
+    peers: watch::Sender<PeerMap>,
 }
 
 impl LinkUpdater {
     async fn run(self, peers: impl Stream<Item = PeerMap>) {
         let mut changes = pin!(peers);
         while let Some(peers) = changes.next().await {
+            self.peers.send_replace(Arc::clone(&peers));
             self.update_links(peers.values().map(|peer| (peer.id, peer.address.clone())).collect());
             self.peers_known.send_if_modified(|is_known| !std::mem::replace(is_known, true));
         }
+    }
+
+    /// Volumes do without a peer rather than load a third one.
+    fn detours(&self) -> Option<Detours> {
+        let local = self.local.filter(|_| matches!(self.purpose, Purpose::Repair))?;
+        Some(Detours { local, peers: self.peers.subscribe(), health: self.health.subscribe() })
     }
 
     fn update_links(&self, addresses: BTreeMap<PeerId, String>) {
@@ -242,7 +264,7 @@ impl LinkUpdater {
                     helper,
                     rests,
                 };
-                Arc::new(PeerLinks::start(target, &address, &self.health))
+                Arc::new(PeerLinks::start(target, &address, &self.health, self.detours()))
             });
             link.set_address(&address);
             links.insert(peer, link);

@@ -4,6 +4,7 @@
 //! other pieces. Only the caller can check a range, so after a wrong checksum the whole block is read and verified.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use super::Shared;
 use super::read::send_requests;
 use crate::erasure::{CHUNK, decode};
 use crate::hedge::{Miss, first, gather};
+use crate::judge::is_much_longer;
 use crate::parts::{Part, Parts, assemble, pieces_of, readable_codes};
 use crate::{PeerError, Refusal, Request, Response};
 
@@ -56,7 +58,11 @@ impl Shared {
         mut places: Vec<(Piece, PeerId)>,
     ) -> Stripe {
         let rank = self.ranking();
-        let others: Vec<_> = places.extract_if(.., |(_, peer)| rank(*peer) > 0).collect();
+        // To compute a piece takes a read from most of the other peers.
+        let all: Duration = places.iter().map(|(_, peer)| self.read_wait(*peer)).sum();
+        let is_slow = |wait| is_much_longer(wait, all.saturating_sub(wait));
+        let is_worse = |peer| rank(peer) > 0 || is_slow(self.read_wait(peer));
+        let others: Vec<_> = places.extract_if(.., |(_, peer)| is_worse(*peer)).collect();
         let healthy = places.len();
         places.extend(others);
         Stripe { block, code, places, healthy }
@@ -64,7 +70,7 @@ impl Shared {
 
     /// Reads from whatever parts the peers have. `rejected` is the number of results that the caller has found wrong.
     pub(super) async fn read_from_parts(
-        &self,
+        self: &Arc<Self>,
         block: BlockRef,
         ranges: &[ByteRange],
         rejected: usize,
@@ -177,7 +183,7 @@ impl Stripe {
 
     /// Reads ranges of the block, and concatenates them. `None` also if a piece is not where it should be: then the block
     /// probably still has its copies.
-    pub(super) async fn read(&self, shared: &Shared, ranges: &[ByteRange]) -> Option<Bytes> {
+    pub(super) async fn read(&self, shared: &Arc<Shared>, ranges: &[ByteRange]) -> Option<Bytes> {
         let is_inside =
             |range: &ByteRange| range.offset.saturating_add(range.length) <= shared.block_size;
         let spans: Vec<_> =
@@ -219,7 +225,7 @@ impl Stripe {
 
     async fn read_piece(
         &self,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         piece: Piece,
         ranges: Vec<ByteRange>,
     ) -> Result<Bytes, Miss> {
@@ -244,7 +250,7 @@ impl Stripe {
     /// Computes ranges of a data piece from the other pieces.
     async fn compute(
         &self,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         wanted: Piece,
         ranges: &[ByteRange],
     ) -> Result<Bytes, Miss> {
@@ -268,12 +274,11 @@ impl Stripe {
 
     async fn request(
         &self,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         (piece, peer): (Piece, PeerId),
         ranges: &[ByteRange],
     ) -> Result<Bytes, PeerError> {
-        send_requests(&*shared.peers, peer, piece.of(self.block), ranges, shared.block_size.into())
-            .await
+        send_requests(shared, peer, piece.of(self.block), ranges).await
     }
 }
 

@@ -8,14 +8,12 @@ use tokio::time::{Instant, timeout};
 use torus_blockstore::{
     BlockRef, Layout, PeerId, Placement, PoolError, Protection, Space, VolumeId,
 };
-use torus_metadata::{Domains, RingVersion, Volume};
+use torus_metadata::{Domains, RingVersion, SlowPeers, Volume};
 
 use super::{STARTUP_TIMEOUT, Shared};
+use crate::judge::Verdict;
 use crate::space::{peers_with_room, space};
 use crate::{Health, PeerError, Placer, Refusal, Request, Usage};
-
-/// How long a peer gets no new blocks after a disk error or a timeout.
-const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
 
 /// How long a peer counts as completely full after it had no space for a block. By then it has reported
 /// its usage.
@@ -26,23 +24,24 @@ const CHECK_BACKOFF: Duration = Duration::from_secs(2);
 
 impl Shared {
     /// Places no new blocks on a peer for a while if the error is likely to repeat.
-    pub(super) fn record_failure(&self, peer: PeerId, error: &PeerError) {
-        let (peers, time) = match error {
-            PeerError::TooSlow | PeerError::StoreDown | PeerError::Refused(Refusal::Disk) => {
-                (&self.unhealthy, FAILURE_BACKOFF)
+    pub(super) fn record_failure(self: &Arc<Self>, peer: PeerId, error: &PeerError) {
+        let now = Instant::now();
+        match error {
+            PeerError::TooSlow => self.avoid_after_timeout(peer),
+            PeerError::StoreDown | PeerError::Refused(Refusal::Disk) => {
+                self.avoid(peer, Verdict::Out, "it cannot use its disk")
             }
-            PeerError::Refused(Refusal::Full) => (&self.full, FULL_BACKOFF),
-            PeerError::Refused(Refusal::Unchecked) => (&self.unhealthy, CHECK_BACKOFF),
-            _ => return,
-        };
-        peers.lock().insert(peer, Instant::now() + time);
+            PeerError::Refused(Refusal::Full) => {
+                _ = self.full.lock().insert(peer, now + FULL_BACKOFF)
+            }
+            PeerError::Refused(Refusal::Unchecked) => {
+                _ = self.unchecked.lock().insert(peer, now + CHECK_BACKOFF)
+            }
+            _ => {}
+        }
     }
 
-    pub(super) fn is_unhealthy(&self, peer: PeerId, now: Instant) -> bool {
-        self.unhealthy.lock().get(&peer).is_some_and(|&until| now < until)
-    }
-
-    /// A placement on the healthy members of the current ring that accept new blocks: those of the log, or this `block`.
+    /// The [placement](Self::placement), once it is known which peers are up.
     pub(super) async fn current_placement(
         &self,
         volume: VolumeId,
@@ -50,32 +49,45 @@ impl Shared {
     ) -> Result<Placement, PoolError> {
         self.registered().await?;
         let ring = self.rings.current().ok_or(PoolError::UnknownRing { version: 0 })?;
+        let layout = self.rings.volume(volume, |it| layout(it, block, &ring))?;
+        self.wait_for_health(&members(&ring, &layout)).await;
+        self.placement(volume, block)
+    }
+
+    /// A placement on the healthy members of the current ring that accept new blocks: those of the log, or this `block`.
+    pub(super) fn placement(
+        &self,
+        volume: VolumeId,
+        block: Option<BlockRef>,
+    ) -> Result<Placement, PoolError> {
+        let ring = self.rings.current().ok_or(PoolError::UnknownRing { version: 0 })?;
         let of_volume = |it: &Volume| (layout(it, block, &ring), it.has_own_layout());
         let (layout, is_own) = self.rings.volume(volume, of_volume)?;
-        let members = ring.ring().members.iter().filter(|member| member.suits(&layout));
-        let members: Vec<PeerId> = members.map(|member| member.peer).collect();
-        self.wait_for_health(&members).await;
-        let health = Arc::clone(&self.peers.health().borrow());
-        let now = Instant::now();
-        let is_healthy = |peer: &PeerId| {
-            matches!(health.get(peer), Some(Health::Up { .. })) && !self.is_unhealthy(*peer, now)
-        };
+        let (domains, needed, now) = (ring.domains(), layout.copies as usize, Instant::now());
+        let is_unchecked =
+            |peer| self.unchecked.lock().get(&peer).is_some_and(|&until| now < until);
         let mut healthy = ring.ring().present_in(&layout);
-        healthy.retain(is_healthy);
-        let (domains, needed) = (ring.domains(), layout.copies as usize);
-        let is_slow = |peer: &&PeerId| self.latencies.lock().is_slow(**peer, now);
-        let slow: Vec<PeerId> = healthy.iter().filter(is_slow).copied().collect();
+        healthy.retain(|peer| self.peers.is_up(*peer) && !is_unchecked(*peer));
+        let avoided = self.judge.lock().avoided();
+        let out = avoided.iter().filter(|(_, verdict)| *verdict == Verdict::Out);
+        drop_while_enough(&mut healthy, out, |rest| domains.suffice(rest, needed));
         let was_full = |peer| self.full.lock().get(&peer).is_some_and(|&until| now < until);
         let usage =
             |peer| if was_full(peer) { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) };
         let healthy: Vec<_> = healthy.into_iter().map(|peer| (peer, usage(peer))).collect();
         // A slow peer is better than a full one.
         let mut accepted = peers_with_room(domains, needed, &healthy);
-        domains.drop_spare(&mut accepted, needed, slow);
+        let may_lose_copies = self.view.read().healing.slow_peers != Some(SlowPeers::Wait);
+        let spread = domains.spread(&accepted, needed);
+        drop_while_enough(&mut accepted, &avoided, |rest| {
+            domains.spread(rest, needed) == spread
+                || (may_lose_copies && domains.are_redundant(rest, needed))
+        });
         if accepted.is_empty() {
             return Err(PoolError::TooFewPeers { found: 0, needed });
         }
-        let excluded = members.into_iter().filter(|peer| !accepted.contains(peer)).collect();
+        let mut excluded = members(&ring, &layout);
+        excluded.retain(|peer| !accepted.contains(peer));
         Ok(Placement { ring: ring.version().0, excluded, layout: is_own.then_some(layout) })
     }
 
@@ -140,4 +152,22 @@ impl Shared {
 fn layout(volume: &Volume, block: Option<BlockRef>, ring: &Placer) -> Layout {
     let ring = ring.ring();
     block.map_or_else(|| volume.layout(ring), |block| volume.layout_of(&block, ring))
+}
+
+fn members(ring: &Placer, layout: &Layout) -> Vec<PeerId> {
+    ring.ring().members.iter().filter(|it| it.suits(layout)).map(|it| it.peer).collect()
+}
+
+/// Removes each of the `avoided` peers, in their order, if the rest `are_enough`.
+fn drop_while_enough<'a>(
+    peers: &mut Vec<PeerId>,
+    avoided: impl IntoIterator<Item = &'a (PeerId, Verdict)>,
+    are_enough: impl Fn(&[PeerId]) -> bool,
+) {
+    for (avoided, _) in avoided {
+        let rest: Vec<_> = peers.iter().copied().filter(|peer| peer != avoided).collect();
+        if are_enough(&rest) {
+            *peers = rest;
+        }
+    }
 }

@@ -1,24 +1,26 @@
 //! Reads a block from any peer that has it.
 //!
-//! Peers are tried one after another. The next one is tried when a peer fails or does not reply
-//! within a second. The first successful reply is returned. A read fails only after all peers that
+//! Peers are tried one after another. The next one is tried when a peer fails or is
+//! [late](crate::hedge). The first successful reply is returned. A read fails only after all peers that
 //! may have the block were tried. If a peer has a piece instead of a copy, the block is read [from its pieces](super::coded).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use torus_blockstore::{BlockRef, ByteRange, Layout, PeerId, PoolError, PoolFuture};
 use torus_metadata::Volume;
 
 use super::Shared;
-use crate::hedge::{HEDGE_DELAY, Miss};
+use crate::hedge::{HEDGE_DELAY, Miss, early_delay};
+use crate::judge::{TOLERATED, is_much_longer};
 use crate::protocol::{LIST_MAX, total_length};
-use crate::{Health, PeerError, Peers, Refusal, Request, Response};
+use crate::{Health, PeerError, Refusal, Request, Response};
 
 type Answer = BoxFuture<'static, (PeerId, Result<Bytes, PeerError>)>;
 
@@ -41,6 +43,8 @@ struct BlockRead {
     damaged: Vec<PeerId>,
     /// Whether the pieces of the block were searched for.
     has_searched: bool,
+    /// When the second of the places may be asked. `None` if there is none, or that time has passed.
+    early_hedge: Option<Duration>,
 }
 
 /// Reads `ranges` of `block`. Sends the first request immediately if the peers are known.
@@ -90,6 +94,8 @@ impl BlockRead {
         places.retain(|peer| !avoid.contains(peer));
         let untried = places.iter().rev().copied().collect();
         let (replies, silent, damaged) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+        let early_hedge = (places.len() > 1).then(|| early_delay(shared.read_wait(places[0])));
+        shared.hedges.count_read();
         let places = Some(places);
         let mut read = Self {
             shared,
@@ -102,6 +108,7 @@ impl BlockRead {
             silent,
             damaged,
             has_searched: false,
+            early_hedge,
         };
         read.try_next();
         read
@@ -118,8 +125,7 @@ impl BlockRead {
             self.untried = others;
         }
         if let Some(peer) = self.untried.pop() {
-            let answer =
-                send_requests(&*self.shared.peers, peer, self.block, &self.ranges, self.limit());
+            let answer = send_requests(&self.shared, peer, self.block, &self.ranges);
             self.replies.push(answer.map(move |answer| (peer, answer)).boxed());
         }
     }
@@ -142,24 +148,30 @@ impl BlockRead {
         !self.untried.is_empty() || self.places.is_some()
     }
 
-    /// The largest number of bytes in one request.
-    fn limit(&self) -> u64 {
-        self.shared.block_size.into()
-    }
-
     async fn run(mut self) -> Result<(PeerId, Bytes), PoolError> {
         while !self.replies.is_empty() {
             tokio::select! {
                 biased;
                 Some((peer, answer)) = self.replies.next() => match answer {
-                    Ok(data) => return Ok((peer, data)),
+                    Ok(data) => {
+                        if !self.replies.is_empty() {
+                            // The judge must learn how long the slower peer takes.
+                            tokio::spawn(self.replies.count());
+                        }
+                        return Ok((peer, data));
+                    }
                     Err(PeerError::Refused(Refusal::InPieces)) if !self.has_searched => self.search(peer),
                     Err(error) => {
                         self.record_failure(peer, &error);
                         self.try_next();
                     }
                 },
-                () = sleep(HEDGE_DELAY), if self.has_more() => self.try_next(),
+                () = sleep(self.early_hedge.unwrap_or(HEDGE_DELAY)), if self.has_more() => {
+                    let is_early = self.early_hedge.take().is_some_and(|it| it < HEDGE_DELAY);
+                    if !is_early || self.shared.hedges.take_hedge() {
+                        self.try_next();
+                    }
+                }
             }
         }
         let Self { block, silent, damaged, .. } = self;
@@ -184,8 +196,8 @@ impl BlockRead {
 }
 
 impl Shared {
-    /// The healthy peers that should have the block, the nearest first. A cold block may not have moved yet, so the
-    /// nearest of its former peers is second.
+    /// The healthy peers that should have the block, the nearest first unless another is much quicker. A cold block
+    /// may not have moved yet, so the nearest of its former peers is second.
     pub(super) fn good_places(&self, block: &BlockRef) -> Vec<PeerId> {
         let Some(placer) = self.rings.current() else { return Vec::new() };
         let ring = placer.ring();
@@ -201,6 +213,7 @@ impl Shared {
             let mut places = placer.places_in(block, &BTreeSet::new(), &layout);
             places.retain(|&peer| rank(peer) == 0);
             places.sort_by_key(|&peer| self.distance(peer));
+            self.prefer_quickest(&mut places);
             places
         };
         let mut places = good(present);
@@ -209,6 +222,16 @@ impl Shared {
             places.insert(places.len().min(1), former);
         }
         places
+    }
+
+    fn prefer_quickest(&self, places: &mut [PeerId]) {
+        let mut waits = places.iter().map(|peer| self.read_wait(*peer));
+        if let Some(nearest) = waits.next().filter(|wait| *wait > TOLERATED)
+            && let Some((shortest, position)) = waits.zip(1..).min()
+            && is_much_longer(nearest, shortest)
+        {
+            places.rotate_left(position);
+        }
     }
 
     /// 0 for the peer in this process, 1 for others on this host, 2 across the network.
@@ -234,13 +257,8 @@ impl Shared {
     /// How good peers are now; 0 is best.
     pub(super) fn ranking(&self) -> impl Fn(PeerId) -> u8 {
         let health = self.peers.health().borrow().clone();
-        let now = Instant::now();
         move |peer| match health.get(&peer) {
-            Some(Health::Up { .. })
-                if !self.is_unhealthy(peer, now) && !self.latencies.lock().is_slow(peer, now) =>
-            {
-                0
-            }
+            Some(Health::Up { .. }) if !self.judge.lock().is_avoided(peer) => 0,
             Some(Health::Up { .. }) => 1,
             Some(Health::Unknown) => 2,
             Some(Health::Down) | None => 3,
@@ -250,16 +268,15 @@ impl Shared {
 
 /// Reads all ranges from one peer. Splits them into several requests if necessary.
 pub(super) fn send_requests(
-    peers: &dyn Peers,
+    shared: &Arc<Shared>,
     peer: PeerId,
     block: BlockRef,
     ranges: &[ByteRange],
-    limit: u64,
 ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-    let requests = split(ranges, limit).into_iter();
+    let requests = split(ranges, shared.block_size.into()).into_iter();
     let answers = requests.map(|ranges| {
         let expected = total_length(&ranges);
-        let answer = peers.request(peer, Request::Read { block, ranges });
+        let answer = shared.ask(peer, Request::Read { block, ranges });
         async move { check_length(answer.await?, expected) }
     });
     let mut answers: Vec<_> = answers.collect();

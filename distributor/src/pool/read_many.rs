@@ -54,7 +54,7 @@ pub(super) fn read_many(
         batch.bytes += range.length;
     }
     let answers = full.into_iter().chain(open).map(|(peer, batch)| {
-        let answer = shared.peers.request(peer, Request::ReadMany(batch.ranges.clone()));
+        let answer = shared.ask(peer, Request::ReadMany(batch.ranges.clone()));
         async move { (peer, batch, timeout(HEDGE_DELAY, answer).await) }
     });
     let (answers, mut found) = (join_all(answers), vec![None; ranges.len()]);

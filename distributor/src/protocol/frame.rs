@@ -16,6 +16,9 @@
 //! The checksum of the header and the length limit are checked before memory is allocated for the
 //! body. After an error the connection must be closed, because the start of the next frame is
 //! unknown.
+//!
+//! While a request arrives slowly, the server sends *notices*: replies with op 0 and ID 0, whose body is the `u64` ID of
+//! that request. Older clients ignore them, like any reply to an unknown request.
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -45,6 +48,9 @@ pub(crate) struct Head {
     pub(crate) status: u8,
     pub(crate) id: u64,
 }
+
+/// That of a notice. No request has its ID.
+pub(crate) const NOTICE: Head = Head { op: REPLY, flags: 0, status: 0, id: 0 };
 
 /// A received frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,6 +159,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(FrameError::Checksum { what: "frame body" });
         }
         Ok(Some(frame))
+    }
+
+    /// The ID of the frame of which a part has arrived.
+    pub(crate) fn arriving(&self) -> Option<u64> {
+        Some(decode_header(self.buffer.first_chunk()?, self.limit).ok()?.head.id)
     }
 
     /// Reads more bytes. Returns `false` at the end of the stream.

@@ -24,6 +24,9 @@
 //! |     52 |    4 | CRC        | CRC-32 (IEEE) of the 52 bytes before                    |
 //!
 //! After an error the server closes the connection.
+//!
+//! With the top bit of the version set, a daemon asks the server to forward the connection to the expected peer, which
+//! then replies. Before feature level 10, servers refuse that as an unknown version.
 
 use torus_blockstore::PeerId;
 use torus_blockstore::field::{Field, encode};
@@ -35,6 +38,7 @@ use crate::{FrameError, Refusal};
 pub const MAGIC: [u8; 8] = *b"TORUSDP1";
 
 const VERSION: u32 = 1;
+const FORWARD: u32 = VERSION | 1 << 31;
 
 /// The client's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,11 +61,28 @@ impl Hello {
     pub(crate) const LEN: usize = 48;
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        message(&(self.cluster, self.peer.map_or([0; 16], |peer| peer.encode())))
+        self.encode_as(VERSION)
+    }
+
+    pub(crate) fn encode_for_forwarding(&self) -> Vec<u8> {
+        self.encode_as(FORWARD)
     }
 
     pub(crate) fn decode(bytes: &[u8; Self::LEN]) -> Result<Self, FrameError> {
-        let (cluster, peer) = fields(bytes)?;
+        Self::decode_as(VERSION, bytes)
+    }
+
+    /// `None` if it does not ask to be forwarded.
+    pub(crate) fn to_forward(bytes: &[u8; Self::LEN]) -> Option<Self> {
+        Self::decode_as(FORWARD, bytes).ok()
+    }
+
+    fn encode_as(&self, version: u32) -> Vec<u8> {
+        message(version, &(self.cluster, self.peer.map_or([0; 16], |peer| peer.encode())))
+    }
+
+    fn decode_as(version: u32, bytes: &[u8; Self::LEN]) -> Result<Self, FrameError> {
+        let (cluster, peer) = fields(version, bytes)?;
         Ok(Self { cluster, peer: (peer != [0; 16]).then(|| PeerId::decode(peer)) })
     }
 }
@@ -71,11 +92,11 @@ impl Welcome {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let code = u32::from(self.refusal.as_ref().map_or(0, refusal_code));
-        message(&(code, self.cluster, (self.peer.encode(), self.block_size)))
+        message(VERSION, &(code, self.cluster, (self.peer.encode(), self.block_size)))
     }
 
     pub(crate) fn decode(bytes: &[u8; Self::LEN]) -> Result<Self, FrameError> {
-        let (code, cluster, (peer, block_size)) = fields::<(u32, _, _)>(bytes)?;
+        let (code, cluster, (peer, block_size)) = fields::<(u32, _, _)>(VERSION, bytes)?;
         let refusal = match u8::try_from(code) {
             Ok(0) => None,
             Ok(code) => Some(refusal_from_code(code, 0)),
@@ -85,15 +106,15 @@ impl Welcome {
     }
 }
 
-fn message(fields: &impl Field) -> Vec<u8> {
-    let mut bytes = encode(&(MAGIC, VERSION));
+fn message(version: u32, fields: &impl Field) -> Vec<u8> {
+    let mut bytes = encode(&(MAGIC, version));
     fields.put(&mut bytes);
     crc32fast::hash(&bytes).put(&mut bytes);
     bytes
 }
 
 /// Checks the magic, checksum and version of either message. Returns its other fields.
-fn fields<T: Field>(bytes: &[u8]) -> Result<T, FrameError> {
+fn fields<T: Field>(expected: u32, bytes: &[u8]) -> Result<T, FrameError> {
     let (fields, crc) = bytes.split_at(bytes.len() - size_of::<u32>());
     if !fields.starts_with(&MAGIC) {
         return Err(FrameError::Magic { what: "handshake" });
@@ -103,7 +124,9 @@ fn fields<T: Field>(bytes: &[u8]) -> Result<T, FrameError> {
     }
     let mut fields = &fields[MAGIC.len()..];
     match u32::take(&mut fields) {
-        Some(VERSION) => T::take(&mut fields).ok_or(FrameError::Malformed { what: "handshake" }),
+        Some(version) if version == expected => {
+            T::take(&mut fields).ok_or(FrameError::Malformed { what: "handshake" })
+        }
         version => Err(FrameError::Version(version.unwrap_or_default())),
     }
 }

@@ -22,6 +22,7 @@
 //! | 15 | put piece | 1: may use the reserve | piece, `u32` length and `u32` CRC of its block, then the bytes |
 //! | 16 | release |                        | `u64` ring version, then blocks and pieces               |
 //! | 17 | damaged | 1: start after a name  | block or piece if flagged                                |
+//! | 18 | probe   | 1: sync the disk       | padding                                                  |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`Keeper`](crate::Keeper) for their
 //! rules.
@@ -32,7 +33,7 @@ use torus_blockstore::{Append, BlockRef, ByteRange, Epoch, Payload, Seal, Volume
 use torus_metadata::RingVersion;
 
 use super::frame::{Body, Frame};
-use super::{LIST_MAX, PARTS_MAX, total_length};
+use super::{LIST_MAX, PADDING, PARTS_MAX, total_length};
 
 /// Asks for the states of blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,6 +107,10 @@ pub enum Request {
     Damaged {
         after: Option<BlockRef>,
     },
+    /// Tests the path with full-sized packets in both directions, and with `sync` also the disk. It needs feature level 10.
+    Probe {
+        sync: bool,
+    },
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -125,6 +130,7 @@ pub(super) const PARTS: u8 = 14;
 const PUT_PIECE: u8 = 15;
 const RELEASE: u8 = 16;
 pub(super) const DAMAGED: u8 = 17;
+pub(super) const PROBE: u8 = 18;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -146,6 +152,17 @@ impl Request {
         match self {
             Request::Read { ranges, .. } => Some(total_length(ranges)),
             Request::ReadMany(ranges) => Some(total_length(ranges.iter().map(|(_, range)| range))),
+            _ => None,
+        }
+    }
+
+    /// The volume of a read of ranges, and how many blocks it touches at most.
+    pub(crate) fn blocks_read(&self) -> Option<(VolumeId, u32)> {
+        match self {
+            Request::Read { block, .. } => Some((block.volume, 1)),
+            Request::ReadMany(ranges) => {
+                Some((ranges.first()?.0.volume, ranges.len().try_into().ok()?))
+            }
             _ => None,
         }
     }
@@ -176,6 +193,10 @@ impl Request {
                 (LIST, u8::from(!after.is_empty()), encode(&(volume, after)))
             }
             Request::Suspect { block } => (SUSPECT, 0, encode(&block)),
+            Request::Probe { sync } => {
+                payload.push(Bytes::from_static(&PADDING));
+                (PROBE, u8::from(sync), Vec::new())
+            }
             Request::Status => (STATUS, 0, Vec::new()),
             Request::FullStatus => (FULL_STATUS, 0, Vec::new()),
             Request::ReadMany(ranges) => (READ_MANY, 0, encode(&ranges)),
@@ -198,7 +219,7 @@ impl Request {
         let Frame { head, mut body, crc } = frame;
         let known = match head.op {
             APPEND => FLAG | PAST_CACHE,
-            STATE | LIST | PUT_PIECE | DAMAGED => FLAG,
+            STATE | LIST | PUT_PIECE | DAMAGED | PROBE => FLAG,
             _ => 0,
         };
         if head.flags & !known != 0 || head.status != 0 {
@@ -252,6 +273,10 @@ impl Request {
                 Request::Damaged { after: if flag { Some(Field::take(fields)?) } else { None } }
             }
             SUSPECT => Request::Suspect { block: Field::take(fields)? },
+            PROBE => {
+                fields.clear();
+                Request::Probe { sync: flag }
+            }
             STATUS => Request::Status,
             FULL_STATUS => Request::FullStatus,
             READ_MANY => Request::ReadMany(Field::take(fields)?),
@@ -358,6 +383,7 @@ mod tests {
         check(Request::Status, 11, 0, &[]);
         check(Request::FullStatus, 12, 0, &[]);
         check(Request::Damaged { after: None }, 17, 0, &[]);
+        check(Request::Probe { sync: true }, 18, 1, &[&PADDING]);
         let ranges = vec![(block, ByteRange { offset: 1, length: 2 })];
         check(Request::ReadMany(ranges), 13, 0, &[BLOCK, &bytes]);
         check(Request::Parts(vec![block]), 14, 0, &[BLOCK]);

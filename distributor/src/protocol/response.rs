@@ -11,7 +11,8 @@
 //! | list, damaged       | block and state of each block                                        |
 //! | parts               | name and state of each copy and piece; "missing" for a deleted block |
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
-//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained time of a sync; more is ignored |
+//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained times of a sync and of a read; more is ignored |
+//! | probe               | padding                                                              |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -35,7 +36,7 @@ use torus_metadata::{Revision, RingVersion};
 
 use super::frame::{Body, Frame};
 use super::request::{
-    DAMAGED, FENCE, FETCH, FULL_STATUS, LIST, PARTS, READ, READ_MANY, STATE, STATUS,
+    DAMAGED, FENCE, FETCH, FULL_STATUS, LIST, PARTS, PROBE, READ, READ_MANY, STATE, STATUS,
 };
 use crate::{FrameError, Redundancy, Refusal};
 
@@ -75,6 +76,8 @@ pub struct Status {
     pub is_unchecked: bool,
     /// How long syncs have taken throughout the last 20 s; 0 just after a start. Older versions do not say it.
     pub sustained_sync_micros: Option<u64>,
+    /// The same for reads; 0 if it is not known.
+    pub sustained_read_micros: u64,
 }
 
 /// The reply to a successful request.
@@ -147,7 +150,11 @@ impl Response {
                 encode(&(
                     status,
                     [revision, status.blocks_on_one_host, growth, coded, unreadable, volume],
-                    [status.is_unchecked.into(), status.sustained_sync_micros.unwrap_or(0)],
+                    [
+                        status.is_unchecked.into(),
+                        status.sustained_sync_micros.unwrap_or(0),
+                        status.sustained_read_micros,
+                    ],
                 ))
             }
         };
@@ -156,7 +163,7 @@ impl Response {
 
     fn decode(op: u8, body: &mut Bytes) -> Option<Self> {
         Some(match op {
-            READ | READ_MANY => Response::Data(std::mem::take(body)),
+            READ | READ_MANY | PROBE => Response::Data(std::mem::take(body)),
             FETCH => {
                 let state: Option<BlockState> = Field::take(body)?;
                 Response::Fetched(state.map(|state| (state, std::mem::take(body))))
@@ -177,6 +184,7 @@ impl Response {
                 ) = Field::take(body)?;
                 let is_unchecked = u64::take(body) == Some(1);
                 let sustained_sync_micros = u64::take(body);
+                let sustained_read_micros = u64::take(body).unwrap_or(0);
                 body.clear();
                 Response::FullStatus(Status {
                     redundancy: Redundancy {
@@ -189,6 +197,7 @@ impl Response {
                     blocks_on_one_host,
                     is_unchecked,
                     sustained_sync_micros,
+                    sustained_read_micros,
                     growth_per_day: Some(growth.cast_signed()).filter(|growth| *growth != i64::MIN),
                     ..status
                 })
@@ -345,8 +354,13 @@ mod tests {
         };
         let older = frame(FULL_STATUS, 0, &bytes);
         assert_eq!(decode_reply(FULL_STATUS, older), Ok(Ok(Response::FullStatus(status))));
-        let bytes = [bytes, 1_u64.to_le_bytes().into(), 24_u64.to_le_bytes().into()].concat();
-        let status = Status { is_unchecked: true, sustained_sync_micros: Some(24), ..status };
+        let bytes = [bytes, [1, 24, 25].map(u64::to_le_bytes).concat()].concat();
+        let status = Status {
+            is_unchecked: true,
+            sustained_sync_micros: Some(24),
+            sustained_read_micros: 25,
+            ..status
+        };
         check(FULL_STATUS, Ok(Response::FullStatus(status)), 0, &bytes);
         let later = frame(FULL_STATUS, 0, &[&bytes[..], &[7; 8]].concat());
         assert_eq!(decode_reply(FULL_STATUS, later), Ok(Ok(Response::FullStatus(status))));

@@ -35,6 +35,6 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
         }
         Request::List { volume, .. } => volume.is_some_and(|volume| may(volume, Access::Read)),
         Request::PutPiece { .. } | Request::Release { .. } | Request::Damaged { .. } => false,
-        Request::Status | Request::FullStatus => true,
+        Request::Status | Request::FullStatus | Request::Probe { .. } => true,
     }
 }

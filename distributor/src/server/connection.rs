@@ -12,24 +12,28 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use torus_blockstore::field::encode;
 use torus_metadata::ConnectedUser;
 
 use super::access::allows;
 use super::{Identity, PeerServer, Responder};
 use crate::counters::Counted;
 use crate::outbox::Outbox;
-use crate::protocol::frame::{self, Frame, FrameReader, Head, REPLY};
+use crate::protocol::frame::{self, Body, Frame, FrameReader, Head, NOTICE, REPLY};
 use crate::protocol::hello::{Hello, Welcome};
 use crate::protocol::{APPEND, BODY_EXTRA, LIST_MAX, encode_reply};
 use crate::{FrameError, Refusal, Request, Response};
 
 /// The timeout for the handshake.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection is closed if nothing is received for this time. Clients request the status twice
 /// a second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a client is told that a request is still arriving. Its requests for the status wait behind that one.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The unit of the memory limit, in bytes.
 const UNIT_BYTES: u64 = 4096;
@@ -90,10 +94,15 @@ pub(super) async fn serve(
     writer: impl AsyncWrite + Send + Unpin + 'static,
     user: Option<ConnectedUser>,
 ) -> Result<(), ServeError> {
+    let hello = read_hello(&mut reader).await?;
+    // A forwarded connection has the rights of this daemon.
+    if let Some(hello) = Hello::to_forward(&hello).filter(|_| user.is_none()) {
+        return server.forward(hello, reader, writer).await;
+    }
     let outbox = Outbox::new(writer);
     let keeper = server.keeper();
     let block_size = keeper.store().geometry().block_size;
-    welcome(server.identity(), block_size, keeper.is_usable(), &mut reader, &outbox).await?;
+    welcome(server.identity(), block_size, keeper.is_usable(), &hello, &outbox)?;
     let mut session = Session {
         server,
         outbox: Arc::clone(&outbox),
@@ -120,22 +129,26 @@ pub async fn refuse(
     mut reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Send + Unpin + 'static,
 ) -> Result<(), ServeError> {
-    welcome(identity, 0, false, &mut reader, &Outbox::new(writer)).await
+    welcome(identity, 0, false, &read_hello(&mut reader).await?, &Outbox::new(writer))
 }
 
-/// Performs the handshake. If the client expects another server, or the store cannot be used, it replies with
-/// an error and fails.
-async fn welcome(
-    identity: Identity,
-    block_size: u32,
-    is_usable: bool,
-    reader: &mut (impl AsyncRead + Unpin),
-    outbox: &Outbox,
-) -> Result<(), ServeError> {
+async fn read_hello(reader: &mut (impl AsyncRead + Unpin)) -> Result<[u8; Hello::LEN], ServeError> {
     let mut bytes = [0; Hello::LEN];
     let read = timeout(HELLO_TIMEOUT, reader.read_exact(&mut bytes)).await;
     read.map_err(|_| ServeError::NoHello)??;
-    let refusal = match Hello::decode(&bytes) {
+    Ok(bytes)
+}
+
+/// Answers the handshake. If the client expects another server, or the store cannot be used, it replies with
+/// an error and fails.
+fn welcome(
+    identity: Identity,
+    block_size: u32,
+    is_usable: bool,
+    hello: &[u8; Hello::LEN],
+    outbox: &Outbox,
+) -> Result<(), ServeError> {
+    let refusal = match Hello::decode(hello) {
         Err(FrameError::Version(_)) => Some(Refusal::WrongVersion),
         Err(error) => return Err(error.into()),
         Ok(hello) if hello.cluster != *identity.cluster.as_bytes() => Some(Refusal::WrongCluster),
@@ -175,9 +188,18 @@ impl Session<'_> {
         &mut self,
         mut frames: FrameReader<R>,
     ) -> Result<(), ServeError> {
+        let mut quiet_since = None;
         loop {
             while let Some(frame) = frames.buffered()? {
+                quiet_since = None;
                 self.handle(frame).await;
+            }
+            if let Some(id) = frames.arriving()
+                && quiet_since.get_or_insert_with(Instant::now).elapsed() >= NOTICE_INTERVAL
+            {
+                quiet_since = Some(Instant::now());
+                let notice = frame::encode(NOTICE, Body { fields: encode(&id), ..Body::default() });
+                self.outbox.push(notice, Some(self.acquire_budget(0).await));
             }
             // Send all replies that are ready in one write.
             self.outbox.flush();
@@ -238,7 +260,7 @@ impl Session<'_> {
         match request {
             Request::Fetch { .. } => self.block_size.into(),
             Request::List { .. } | Request::Damaged { .. } => LIST_MAX as u64 * 36,
-            Request::Parts(_) => BODY_EXTRA.into(),
+            Request::Parts(_) | Request::Probe { .. } => BODY_EXTRA.into(),
             other => other.read_bytes().unwrap_or(0),
         }
     }

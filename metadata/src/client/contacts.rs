@@ -117,10 +117,14 @@ impl Contacts {
         self.relay_until.is_some_and(|until| Instant::now() < until)
     }
 
+    pub(super) fn begin_relaying(&mut self) {
+        self.relay_until = Some(Instant::now() + RELAY_TIME);
+    }
+
     /// `address` did not answer.
     pub(super) fn unreachable(&mut self, address: &str) {
         if self.leader.as_deref() == Some(address) {
-            self.relay_until = Some(Instant::now() + RELAY_TIME);
+            self.begin_relaying();
         }
         self.not_leader(address);
         self.preferred.take_if(|preferred| preferred == address);

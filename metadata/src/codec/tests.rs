@@ -220,6 +220,7 @@ fn administrative_messages_round_trip() {
         is_full: true,
         version: "0.1.0".to_owned(),
         clock_ms: 14,
+        late: vec![node],
         undecided: vec![node],
         first_contact_age_ms: Some(9),
         certificates: [(name(), torus_dial::expiry::Lifetime { begin_ms: 15, end_ms: 16 })].into(),

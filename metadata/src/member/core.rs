@@ -362,6 +362,10 @@ impl Backend for Core {
                     self.activity.add(reports);
                     Reply::KeptAlive(ended)
                 }
+                Call::Symptoms => {
+                    self.leader()?;
+                    Reply::Symptoms(self.activity.symptoms())
+                }
                 Call::Activity => {
                     self.leader()?;
                     Reply::Activity(self.activity.read(&self.replica.read().state))

@@ -165,7 +165,7 @@ pub(super) fn install(core: &Arc<Core>, node: RaftNode) {
     let node = core.set_node(node);
     core.spawn(sessions::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(group::run(Arc::clone(core), Arc::clone(&node)));
-    core.spawn(leadership::keep_room(Arc::clone(core), Arc::clone(&node)));
+    core.spawn(leadership::keep_fit(Arc::clone(core), Arc::clone(&node)));
     core.spawn(healing::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(moving::announce(Arc::clone(core), Arc::clone(&node)));
     core.spawn(connectivity::run(Arc::clone(core), Arc::clone(&node)));

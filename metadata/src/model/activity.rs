@@ -6,16 +6,18 @@
 
 mod counters;
 mod meter;
+mod symptoms;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{PeerId, VolumeId};
+use torus_blockstore::{Complaint, PeerId, VolumeId};
 
 pub use self::counters::{Counters, Latency, Operation, Requests};
 pub use self::meter::{Meter, Stopwatch};
+pub use self::symptoms::{LastingComplaint, Passage, Path, Symptoms};
 
 const MINUTE_MS: u64 = 60_000;
 /// Minutes of history.
@@ -32,6 +34,9 @@ pub enum Report {
     Volume(#[n(0)] VolumeId, #[n(1)] Box<Reading>),
     #[n(1)]
     Scrub(#[n(0)] PeerId, #[n(1)] Scrub),
+    /// From feature level 10 on.
+    #[n(2)]
+    Paths(#[n(0)] PeerId, #[n(1)] Vec<Path>),
 }
 
 /// The state of a [`Meter`].
@@ -56,6 +61,10 @@ pub struct Reading {
     pub garbage: u64,
     #[n(6)]
     pub is_closed: bool,
+    /// The peers that the client does without.
+    #[n(7)]
+    #[cbor(default)]
+    pub complaints: Vec<(PeerId, Complaint)>,
 }
 
 /// How far a peer is with verifying its copies. `None`: it is not known.
@@ -82,6 +91,14 @@ pub struct Activity {
     pub volumes: BTreeMap<VolumeId, VolumeActivity>,
     #[n(3)]
     pub scrubs: BTreeMap<PeerId, Scrub>,
+    /// When each peer began to renew its session without a break, and when it last did.
+    #[n(4)]
+    #[cbor(default)]
+    pub(crate) attendance: BTreeMap<PeerId, (u64, u64)>,
+    /// By the peer that has probed them, with the time of its report.
+    #[n(5)]
+    #[cbor(default)]
+    pub(crate) paths: BTreeMap<PeerId, (u64, Vec<Path>)>,
 }
 
 /// What was reported about one volume.
@@ -104,6 +121,10 @@ struct Opening {
     previous: Reading,
     #[n(2)]
     heard_ms: u64,
+    /// Since when it has complained about each peer.
+    #[n(3)]
+    #[cbor(default)]
+    complained_ms: BTreeMap<PeerId, u64>,
 }
 
 /// The work of a volume in one minute.
@@ -123,7 +144,11 @@ impl Activity {
             Report::Volume(id, reading) => {
                 self.volumes.entry(id).or_default().add(*reading, self.clock_ms)
             }
+            Report::Paths(peer, paths) => _ = self.paths.insert(peer, (self.clock_ms, paths)),
             Report::Scrub(peer, new) => {
+                let now_ms = self.clock_ms;
+                let unbroken = self.attendance.get(&peer).filter(|it| it.1 + SILENT_MS > now_ms);
+                self.attendance.insert(peer, (unbroken.map_or(now_ms, |it| it.0), now_ms));
                 let known = self.scrubs.entry(peer).or_default();
                 known.left_ms = new.left_ms.or(known.left_ms);
                 known.ended_ms = new.ended_ms.max(known.ended_ms);
@@ -134,6 +159,8 @@ impl Activity {
     /// Forgets what is too old.
     pub(crate) fn prune(&mut self) {
         let now_ms = self.clock_ms;
+        self.attendance.retain(|_, (_, last_ms)| *last_ms + SILENT_MS > now_ms);
+        self.paths.retain(|_, (heard_ms, _)| *heard_ms + symptoms::PATHS_VALID_MS > now_ms);
         for volume in self.volumes.values_mut() {
             volume.minutes.retain(|minute, _| minute + HISTORY > now_ms / MINUTE_MS);
             volume.openings.retain(|_, it| {
@@ -205,6 +232,8 @@ impl VolumeActivity {
         let (work, _) = reading.since(&opening.last);
         opening.previous = std::mem::replace(&mut opening.last, reading);
         opening.heard_ms = now_ms;
+        let since = |peer| (peer, opening.complained_ms.get(&peer).copied().unwrap_or(now_ms));
+        opening.complained_ms = opening.last.complaints.iter().map(|it| since(it.0)).collect();
         self.total = self.total.combine(&work, u64::saturating_add);
         if work.all().latency.count() > 0 {
             let minute = self.minutes.entry(now_ms / MINUTE_MS).or_default();

@@ -93,6 +93,16 @@ impl Domains {
         found.hosts >= needed.hosts && found.copies >= needed.copies
     }
 
+    /// Whether these peers suffice, and what is written to them survives the loss of a host. If the ring has several
+    /// zones, it must survive the loss of one of those too.
+    pub fn are_redundant(&self, peers: &[PeerId], copies: usize) -> bool {
+        let all: Vec<PeerId> = self.paths.keys().copied().collect();
+        let is_wide = |level| self.width(level, peers) >= self.width(level, &all).min(2);
+        self.suffice(peers, copies)
+            && self.spread(peers, copies).hosts >= 2
+            && (0..self.host_level).all(is_wide)
+    }
+
     /// The fewest of `copies` copies that these peers make when space is short. While hosts are down, the others take
     /// their copies too, but that must not be what fills them.
     pub fn copies_when_short(&self, peers: &[PeerId], copies: usize) -> usize {

@@ -42,6 +42,30 @@ pub struct Healing {
     /// In a command, 0 removes it. `None` keeps it, as older programs do not know it.
     #[n(3)]
     pub rebuild_rate_min: Option<u64>,
+    /// `None` is the default. In a command it keeps the setting, as older programs do not know it.
+    #[n(4)]
+    pub slow_peers: Option<SlowPeers>,
+}
+
+/// What a writer does if a peer is slow, and no other can take its place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum SlowPeers {
+    /// It goes on with fewer copies, on at least two hosts. The peers make the missing one later.
+    #[default]
+    #[n(0)]
+    Skip,
+    #[n(1)]
+    Wait,
+}
+
+impl SlowPeers {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Skip => "skip",
+            Self::Wait => "wait",
+        }
+    }
 }
 
 impl Healing {
@@ -64,6 +88,7 @@ impl Healing {
     pub(crate) fn changed_to(self, new: Self) -> Self {
         Self {
             rebuild_rate_min: new.rebuild_rate_min.or(self.rebuild_rate_min).filter(|it| *it > 0),
+            slow_peers: new.slow_peers.or(self.slow_peers),
             ..new
         }
     }
@@ -76,6 +101,7 @@ impl Default for Healing {
             is_in_maintenance: false,
             rebuild_rate: None,
             rebuild_rate_min: None,
+            slow_peers: None,
         }
     }
 }

@@ -16,7 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`] |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -59,6 +59,8 @@ impl FeatureLevel {
     pub const STAMPS: Self = Self(10);
     /// From this level on, the metadata keeps a census and the losses of each volume.
     pub const STATES: Self = Self(10);
+    /// From this level on, daemons probe the network, and the leader collects what they and the clients find.
+    pub const SYMPTOMS: Self = Self(10);
 
     /// Checks that a cluster of this level can use what came with `needed`.
     ///
@@ -86,6 +88,7 @@ impl Command {
     #[expect(clippy::too_many_lines, reason = "a table of the commands")]
     pub fn level(&self) -> FeatureLevel {
         match self {
+            Self::SetHealing(Healing { slow_peers: Some(_), .. }) => FeatureLevel::SYMPTOMS,
             Self::SetHealing(Healing { rebuild_rate_min: Some(_), .. }) => FeatureLevel(9),
             Self::CommitWindow { window, .. } if window.layout.is_some() => FeatureLevel::CLASSES,
             Self::Init { .. }

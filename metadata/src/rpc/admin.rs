@@ -153,6 +153,10 @@ pub struct GroupStatus {
     /// Milliseconds since this process first reached a majority; 0 until then. Older versions do not say it.
     #[n(26)]
     pub first_contact_age_ms: Option<u64>,
+    /// On the leader: the voters that do not answer its heartbeats in time.
+    #[n(27)]
+    #[cbor(default)]
+    pub late: Vec<NodeId>,
 }
 
 impl GroupStatus {

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use torus_dial::Dial;
 use uuid::Uuid;
 
-use super::admin::AdminStub;
+use super::admin::{AdminStub, StatusResult};
 use super::channel::endpoint;
 
 /// The ID of the cluster that some clients stay in. Unless they are told one, it is that of the first member that answers.
@@ -55,6 +55,23 @@ pub(crate) enum Link {
     Checked(Arc<CheckedLink>),
 }
 
+impl Link {
+    /// The status of the daemon, whatever its cluster is. Later calls need not ask for that again.
+    pub(crate) async fn introduce(&self) -> Result<tonic::Response<StatusResult>, Status> {
+        match self {
+            Self::Unchecked(channel) => AdminStub::new(channel.clone()).status(None).await,
+            Self::Checked(link) => {
+                let connection = link.connection();
+                let reply = AdminStub::new(connection.channel.clone()).status(None).await?;
+                if let Ok(status) = reply.get_ref() {
+                    drop(connection.cluster.set(status.cluster));
+                }
+                Ok(reply)
+            }
+        }
+    }
+}
+
 impl Service<Request<Body>> for Link {
     type Response = Response<Body>;
     type Error = Status;
@@ -87,35 +104,34 @@ pub(crate) struct CheckedLink {
 }
 
 impl CheckedLink {
+    fn connection(&self) -> Arc<Connection> {
+        let mut last = self.last.lock();
+        last.take_if(|last| last.open.strong_count() == 0);
+        Arc::clone(last.get_or_insert_with(|| Connection::new(&self.dial, &self.endpoint)))
+    }
+
     /// A channel to a daemon of the right cluster.
     async fn channel(&self) -> Result<Channel, Status> {
-        let connection = {
-            let mut last = self.last.lock();
-            last.take_if(|last| last.open.strong_count() == 0);
-            Arc::clone(last.get_or_insert_with(|| Connection::new(&self.dial, &self.endpoint)))
-        };
-        match connection.checked.get_or_try_init(|| self.check(&connection.channel)).await {
+        let connection = self.connection();
+        match connection.cluster.get_or_try_init(|| Self::cluster_of(&connection.channel)).await {
             // A daemon without a cluster says so itself, or is about to be given one.
             Err(Mismatch::NoCluster) if self.cluster.get().is_none() => {}
             Err(Mismatch::NoCluster) => {
                 return Err(Status::unavailable("the daemon does not belong to the cluster now"));
             }
-            Err(Mismatch::OtherCluster(found)) => {
+            Ok(found) if self.cluster.get_or_init(|| *found) != found => {
                 let text = format!("the daemon belongs to another cluster, {found}");
                 return Err(Status::unavailable(text));
             }
             Err(Mismatch::Failed(status)) => return Err(status),
-            Ok(()) => {}
+            Ok(_) => {}
         }
         Ok(connection.channel.clone())
     }
 
-    async fn check(&self, channel: &Channel) -> Result<(), Mismatch> {
+    async fn cluster_of(channel: &Channel) -> Result<Uuid, Mismatch> {
         match AdminStub::new(channel.clone()).status(None).await.map(|reply| reply.into_inner()) {
-            Ok(Ok(status)) if *self.cluster.get_or_init(|| status.cluster) == status.cluster => {
-                Ok(())
-            }
-            Ok(Ok(status)) => Err(Mismatch::OtherCluster(status.cluster)),
+            Ok(Ok(status)) => Ok(status.cluster),
             Ok(Err(_)) => Err(Mismatch::NoCluster),
             // A server of the metadata alone has no group.
             Err(status) if status.code() == Code::Unimplemented => Err(Mismatch::NoCluster),
@@ -126,7 +142,6 @@ impl CheckedLink {
 
 enum Mismatch {
     NoCluster,
-    OtherCluster(Uuid),
     Failed(Status),
 }
 
@@ -134,12 +149,12 @@ struct Connection {
     channel: Channel,
     /// Has an owner while the channel can be used.
     open: Weak<()>,
-    checked: OnceCell<()>,
+    cluster: OnceCell<Uuid>,
 }
 
 impl Connection {
     fn new(dial: &Dial, endpoint: &Endpoint) -> Arc<Self> {
         let (channel, open) = dial.single_channel(endpoint);
-        Arc::new(Self { channel, open, checked: OnceCell::new() })
+        Arc::new(Self { channel, open, cluster: OnceCell::new() })
     }
 }

@@ -185,8 +185,16 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
         return Err(forbidden(user).into());
     }
     if let (Call::KeepAlive(_, reports), Some(user)) = (&mut *call, limited(caller)) {
-        reports
-            .retain(|it| matches!(it, Report::Volume(id, _) if user.may(id.get(), Access::Read)));
+        reports.retain_mut(|report| {
+            let Report::Volume(id, reading) = report else { return false };
+            // Complaints raise alarms, and only a writer has any.
+            reading.complaints.truncate(if user.may(id.get(), Access::Write) {
+                state.peers.len()
+            } else {
+                0
+            });
+            user.may(id.get(), Access::Read)
+        });
     }
     if let Call::Execute(_, command, audit) = call {
         if let Command::CreateVolume { name, size, key, .. } = command
@@ -377,7 +385,7 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
     let takes_snapshots =
         |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
     match call {
-        Call::KeepAlive(..) | Call::Activity => true,
+        Call::KeepAlive(..) | Call::Activity | Call::Symptoms => true,
         Call::Query(query, _) => match query {
             Query::Cluster
             | Query::Volumes

@@ -4,8 +4,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
-use crate::model::{Activity, Report};
+use crate::model::{Activity, Report, Symptoms};
 use crate::state::State;
+
+/// Voters copy the activity this often.
+const COPY_AGE_MS: u64 = 10_000;
 
 pub(crate) struct ActivityTracker(Mutex<Tracked>);
 
@@ -32,11 +35,18 @@ impl ActivityTracker {
         activity.volumes.retain(|id, _| state.volumes.contains_key(id));
         activity.scrubs.retain(|id, _| state.peers.contains_key(id));
         activity.prune();
-        activity.clone()
+        // They grow with the square of the hosts, and a new leader gets them within seconds.
+        Activity { paths: Default::default(), ..activity.clone() }
+    }
+
+    pub(crate) fn symptoms(&self) -> Symptoms {
+        self.lock().activity.symptoms()
     }
 
     /// Takes over what the leader has.
-    pub(crate) fn replace(&self, activity: Activity) {
+    pub(crate) fn replace(&self, mut activity: Activity) {
+        // The peers go on reporting until the next copy, which must not look like a break.
+        activity.attendance.values_mut().for_each(|(_, last_ms)| *last_ms += COPY_AGE_MS);
         *self.lock() = Tracked { start: (Instant::now(), activity.clock_ms), activity };
     }
 

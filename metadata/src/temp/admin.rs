@@ -55,6 +55,7 @@ impl Admin {
             voters_max: machine.state.group.voters_max,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
+            late: Vec::new(),
             undecided: Vec::new(),
             first_contact_age_ms: None,
             certificates: torus_dial::expiry::served(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, PeerId, Placement};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement};
 use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
 
 use super::Cluster;
@@ -50,6 +50,9 @@ impl Cluster {
             index: BlockIndex(index),
         };
         let blocks: Vec<_> = (plan.first.0..plan.first.0 + self.window_blocks).map(block).collect();
+        // The pool knows whether it can spare a slow peer. Excluding one more could leave a single copy.
+        let complaints = self.pool.complaints(volume);
+        plan.avoid.retain(|peer| !complaints.contains(&(*peer, Complaint::Slow)));
         loop {
             let placement = self.place(None, &plan.avoid).await;
             let ring = placement.ring;

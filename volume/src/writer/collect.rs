@@ -34,6 +34,11 @@ const VICTIMS_WHEN_BUSY: usize = 1;
 const VICTIMS_WHEN_IDLE: usize = 4;
 /// Clients count as idle after this long without a request.
 const IDLE: Duration = Duration::from_millis(200);
+/// A victim that takes longer to read shows a slow link or disk. Unless it is needed soon, its copy then waits for this
+/// many times as long. The copies of three peers take more of the link than the read.
+const SLOW_READ: Duration = Duration::from_millis(20);
+const REST_FACTOR: u32 = 10;
+const REST_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Collector {
@@ -130,10 +135,14 @@ impl Writer {
         let is_pressing = self.collector.is_behind || to_free > space.wanted / 2;
         let alone = self.collector.is_idle() || is_pressing;
         let most = if alone { VICTIMS_WHEN_IDLE } else { VICTIMS_WHEN_BUSY };
+        let can_wait = !is_pressing
+            && to_free == 0
+            && self.closing.is_none()
+            && self.tasks.flattening.is_empty();
         while self.collector.reading + self.collector.read.len() < most
             && let Some((number, block)) = self.collector.victims.pop_front()
         {
-            self.read_victim(number, block);
+            self.read_victim(number, block, can_wait);
         }
     }
 
@@ -278,7 +287,7 @@ impl Writer {
         self.cluster.window_blocks * u64::from(self.cluster.identity.block_size) / 2
     }
 
-    fn read_victim(&mut self, number: u32, block: BlockRef) {
+    fn read_victim(&mut self, number: u32, block: BlockRef, can_wait: bool) {
         let entry = self.map.table.get(number);
         let entry = entry.filter(|entry| entry.block == block && entry.live > 0);
         let Some(seal) = entry.and_then(|entry| entry.seal) else {
@@ -289,7 +298,14 @@ impl Writer {
         }
         self.collector.reading += 1;
         let cluster = self.cluster.clone();
-        let read = async move { read_whole(&cluster, block, seal.length).await };
+        let read = async move {
+            let began = Instant::now();
+            let content = read_whole(&cluster, block, seal.length).await;
+            if can_wait && began.elapsed() > SLOW_READ {
+                tokio::time::sleep((REST_FACTOR * began.elapsed()).min(REST_MAX)).await;
+            }
+            content
+        };
         self.start(read, move |content| {
             Event::VictimRead(Victim { number, block, content, frames: None })
         });

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use torus_blockstore::{Complaint, PeerId};
 use torus_metadata::Meter;
 
 use crate::map::Map;
@@ -19,6 +20,10 @@ impl Metering {
 
     pub(super) fn count_cache_hit(&self) {
         self.meter.lock().counters.cache_hits += 1;
+    }
+
+    pub(super) fn note_complaints(&self, complaints: Vec<(PeerId, Complaint)>) {
+        self.meter.lock().complaints = complaints;
     }
 
     pub(super) fn count_space(&mut self, map: &Map) {

@@ -53,8 +53,27 @@ pub(crate) enum Setting {
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },
+    /// What writes do if a peer is slow, and no other can take its place
+    SlowPeers { policy: SlowPolicy },
     #[command(flatten)]
     OfNewVolumes(NewDefault),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SlowPolicy {
+    /// Go on with the other copies, on at least two hosts
+    Skip,
+    /// Keep all copies, at the speed of the slow peer
+    Wait,
+}
+
+impl From<SlowPolicy> for torus_metadata::SlowPeers {
+    fn from(policy: SlowPolicy) -> Self {
+        match policy {
+            SlowPolicy::Skip => Self::Skip,
+            SlowPolicy::Wait => Self::Wait,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,10 @@
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Volumes", &["volume", "snapshot", "backup", "mirror", "kubernetes"]),
     ("Cluster", &["init", "peer", "disk", "cluster", "wait", "scrub"]),
-    ("Monitoring", &["status", "health", "top", "iostat", "events", "notify", "watch", "login"]),
+    (
+        "Monitoring",
+        &["status", "health", "top", "iostat", "network", "events", "notify", "watch", "login"],
+    ),
     ("Security", &["token", "client", "credentials", "authority", "audit"]),
     ("Advanced", &["ring", "member", "metadata", "recover"]),
     ("Other", &["completion", "version"]),

@@ -73,6 +73,9 @@ fn change(metadata: &Metadata, setting: &Setting) -> Command {
             let rebuild_rate_min = rate.or(healing.rebuild_rate_min.and(Some(0)));
             Command::SetHealing(Healing { rebuild_rate_min, ..healing })
         }
+        Setting::SlowPeers { policy } => {
+            Command::SetHealing(Healing { slow_peers: Some((*policy).into()), ..healing })
+        }
         Setting::OfNewVolumes(NewDefault(setting)) => {
             let mut defaults = metadata.defaults.clone();
             defaults.apply(setting.clone());
@@ -98,6 +101,7 @@ fn report(Metadata { name, healing, maintenance, defaults, .. }: &Metadata) -> R
         ("heal-after", healing.after_ms.map_or("off".to_owned(), span)),
         ("rebuild-rate", rate(healing.rebuild_rate)),
         ("min-rebuild-rate", rate(healing.rebuild_rate_min)),
+        ("slow-peers", healing.slow_peers.unwrap_or_default().name().to_owned()),
         ("maintenance", in_maintenance),
     ];
     let meaning = match healing {
@@ -136,6 +140,7 @@ mod tests {
             heal-after        10m
             rebuild-rate      auto
             min-rebuild-rate  auto
+            slow-peers        skip
             maintenance       off
             compress          off
             class             any
@@ -151,9 +156,10 @@ mod tests {
             is_in_maintenance: true,
             rebuild_rate: Some(50 << 20),
             rebuild_rate_min: None,
+            slow_peers: None,
         };
         let defaults = VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() };
-        expect![[r#"{"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800}"#]]
+        expect![[r#"{"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"slow_peers":"skip"}"#]]
             .assert_eq(&report(&Metadata { healing: off, defaults, ..metadata(&[]) }).json.to_string());
     }
 

@@ -57,11 +57,12 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
             format!("Created cluster {} of {}.\n", created.cluster, count(created.peers, "peer"));
         return Ok(Report::new(text, record).with_next_step("torusctl peer add --all-peers"));
     }
-    let (ring, warnings) = add_peers(cluster, asked).await.map_err(|failure| {
+    let (ring, mut warnings) = add_peers(cluster, asked).await.map_err(|failure| {
         let step =
             format!("cluster {} is created, but its peers are not added yet", created.cluster);
         failure.context(step).with_hint("continue with 'torusctl peer add --all-peers'")
     })?;
+    warnings.extend(torus_client::peers::network::warnings(cluster).await);
     let mut text = format!(
         "Created cluster {} of {}, with {} of each block.\n",
         created.cluster,

@@ -33,8 +33,12 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             );
             Ok(Report::new(text, &store.peers))
         }
-        PeerCommand::Add { all_peers: true, .. } => add::all(cluster).await.map(results::added),
-        PeerCommand::Add { peers, .. } => add::named(cluster, peers).await.map(results::added),
+        PeerCommand::Add { all_peers, peers, .. } => {
+            let warnings = torus_client::peers::network::warnings(cluster).await;
+            let added =
+                if *all_peers { add::all(cluster).await } else { add::named(cluster, peers).await };
+            Ok(results::added(added?, warnings))
+        }
         PeerCommand::Drain { peers, no_wait } => {
             let drained = leave::drain(cluster, peers, !no_wait, &Progress::idle()).await?;
             Ok(results::drained(drained, !no_wait))

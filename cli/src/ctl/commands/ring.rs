@@ -27,7 +27,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             let before = metadata.ring;
             let ring = cluster.change_ring(|ring| with_replication(ring, *replication)).await?;
             let report = Report::new(format!("{}\n", summary(&ring)), records::ring(&ring));
-            Ok(report.with_warning_in_text(shortage_warning(cluster, &before).await?))
+            Ok(report.with_warnings_in_text(shortage_warning(cluster, &before).await?))
         }
         RingCommand::SetWeight { weights } => {
             let mut metadata = Metadata::read(cluster).await?;

@@ -100,6 +100,15 @@ fn of_members(group: &Group) -> Vec<Problem> {
             let task = "check its disk and its network";
             add(ProblemCode::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
         }
+        if member.is_late && member.state == State::Up {
+            add(
+                ProblemCode::VoterLate,
+                format!(
+                    "{name} does not answer the leader in time, so its vote does not count: see \
+                     'torusctl network', and check its metadata disk"
+                ),
+            );
+        }
         if member.feature_level.is_some() && member.feature_level < newest {
             let task = "upgrade it, as new features require all peers to be upgraded";
             add(

@@ -4,6 +4,7 @@ use torus_health::Verdict;
 use torus_metadata::{Peer, Volume};
 
 use super::classes::names;
+use super::sickness::shunned_by;
 use super::{Problem, ProblemCode};
 use crate::metadata::Daemon;
 use crate::status::exposure::exposed_among;
@@ -18,12 +19,13 @@ pub(super) fn of_logs<'a>(
     exposed.retain(|volume| !peers.iter().any(|peer| peer.is_behind_with(volume)));
     let (open, left): (Vec<_>, Vec<_>) =
         exposed.into_iter().partition(|volume| volume.lock.is_some());
+    let shunned = shunned_by(store, &open).map(|peers| {
+        format!("their clients get no timely answers from {peers}; this ends when they do")
+    });
+    let usual = "the programs that use them copy these writes within a few seconds; if this \
+                 persists, restart them";
     let tasks = [
-        (
-            open,
-            "the programs that use them copy these writes within a few seconds; if this persists, \
-             restart them",
-        ),
+        (open, shunned.as_deref().unwrap_or(usual)),
         (left, "they were not closed properly; open them again on the hosts that have used them"),
     ];
     let exposed =
@@ -35,7 +37,7 @@ pub(super) fn of_logs<'a>(
             names.join(", ")
         ))
         });
-    peers.iter().filter_map(|peer| of_past(store, peer)).chain(exposed)
+    peers.iter().filter_map(|peer| of_past(store, peer)).chain(Vec::from_iter(exposed))
 }
 
 /// A peer that has gone back in time, and has not caught up yet.

@@ -1,12 +1,10 @@
 //! Problems of the peers as stores of blocks, of the ring and of the volumes.
 
-use std::collections::BTreeSet;
-
 use torus_health::Verdict;
 use torus_metadata::Volume;
 
 use super::logs::of_logs;
-use super::{Problem, ProblemCode, absent};
+use super::{Problem, ProblemCode, absent, sickness};
 use crate::peers::rings::too_small;
 use crate::size::Bytes;
 use crate::status::group::Group;
@@ -15,10 +13,6 @@ use crate::status::overview::Store;
 use crate::status::peers::Row;
 use crate::text::{count, percent};
 use crate::volumes::lineage::is_leftover;
-
-/// A disk is slow if a flush takes this many times as long as on others, and at least this long.
-const SLOW_FACTOR: u64 = 5;
-const SLOW_MICROS: u64 = 20_000;
 
 pub(super) fn of_store(
     group: &Group,
@@ -38,11 +32,13 @@ pub(super) fn of_store(
     }
     problems.extend(of_logs(store, verdicts));
     problems.extend(of_restored_metadata(store));
-    let classes: BTreeSet<_> = store.peers.peers.iter().map(|row| &row.class).collect();
-    for class in classes {
-        let peers: Vec<&Row> = store.peers.peers.iter().filter(|row| row.class == *class).collect();
-        problems.extend(of_slow_disks(&peers));
-    }
+    let sick = sickness::of_sickness(store);
+    // A peer that answers small packets is running, so starting it would not help.
+    let is_running = |hosts: &[String]| {
+        sick.iter().any(|it| it.code == ProblemCode::PacketsTooLarge && it.hosts == hosts)
+    };
+    problems.retain(|it| it.code != ProblemCode::PeerDown || !is_running(&it.hosts));
+    problems.extend(sick);
     let (usable, provisioned) = (store.usable(), store.provisioned());
     if 0 < usable && usable < provisioned {
         problems.push(ProblemCode::Overprovisioned.problem(format!(
@@ -118,26 +114,6 @@ fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
             row.daemon.handle()
         ))),
     }
-}
-
-/// Disks that take much longer than most others of their class.
-fn of_slow_disks(peers: &[&Row]) -> Vec<Problem> {
-    let time = |row: &Row| row.work.as_ref().map_or(0, |work| work.sustained_sync_micros);
-    let mut times: Vec<u64> = peers.iter().copied().map(time).filter(|time| *time > 0).collect();
-    times.sort_unstable();
-    let usual = times.get((times.len().saturating_sub(1)) / 2).copied().unwrap_or_default();
-    let is_slow = |row: &&Row| time(row) >= SLOW_MICROS.max(SLOW_FACTOR * usual);
-    let problem = |row: &Row| {
-        ProblemCode::DiskSlow.problem(format!(
-            "the disk of peer {} takes {} ms for a flush, and others {} ms: check it, and replace it if it is \
-             failing",
-            row.daemon,
-            time(row) / 1000,
-            usual.div_ceil(1000)
-        )).about(row.daemon.handle()).caused_by(&row.host)
-    };
-    let slow = peers.iter().copied().filter(|_| times.len() > 1).filter(is_slow);
-    slow.map(problem).collect()
 }
 
 /// A store that is full or nearly full.

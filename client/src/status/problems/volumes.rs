@@ -7,6 +7,7 @@ use torus_health::{Cause, Shortage, Verdict};
 use torus_metadata::{FeatureLevel, Gap, Loss, Volume, VolumeState};
 
 use super::classes::names;
+use super::sickness::shunned_by;
 use super::{Problem, ProblemCode};
 use crate::metadata::{Daemon, Metadata};
 use crate::peers::rings::too_small;
@@ -38,11 +39,8 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
             VolumeState::Unknown => "in an unknown state",
             state => state.name(),
         };
-        let (names, why, task) = (
-            names(all.iter().map(|it| it.0)),
-            describe(cause),
-            advice(&store.metadata, cause, &all),
-        );
+        let (names, why, task) =
+            (names(all.iter().map(|it| it.0)), describe(cause), advice(store, cause, &all));
         let problem = code.problem(format!("{volumes} {names} {verb} {state}, as {why}: {task}"));
         problem.about(subject).with_extent(all.len() as u64)
     });
@@ -115,7 +113,7 @@ fn subject(cause: &Cause, volume: &Volume) -> String {
     }
 }
 
-fn advice(metadata: &Metadata, cause: &Cause, all: &[&Judged<'_>]) -> String {
+fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<'_>]) -> String {
     let awaited: BTreeSet<_> = all.iter().flat_map(|(_, verdict)| &verdict.awaited).collect();
     let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id));
     let awaited: Vec<_> = awaited.map(|peer| Daemon::from(peer).to_string()).collect();
@@ -124,10 +122,11 @@ fn advice(metadata: &Metadata, cause: &Cause, all: &[&Judged<'_>]) -> String {
         Cause::NoSpace => "add disks, start the full peers with a larger --size, or delete \
              volumes and snapshots"
             .to_owned(),
-        Cause::Stalled => format!(
-            "see the log of {}, and check its network",
-            all[0].0.user().unwrap_or("the client")
-        ),
+        Cause::Stalled => {
+            let client = all[0].0.user().unwrap_or("the client");
+            let peers = shunned_by(store, &[all[0].0]).map(|it| format!("it waits for {it}; "));
+            format!("{}see the log of {client}, and check its network", peers.unwrap_or_default())
+        }
         Cause::Uncounted => "wait a moment; if this persists, see the worker census in 'torusctl \
              peer workers', and check the network between the peers"
             .to_owned(),
@@ -173,9 +172,8 @@ fn of_new(store: &Store) -> Option<Problem> {
         .causes
         .iter()
         .find(|it| matches!(it, Cause::TooFewUp { .. }) && !ring.members.is_empty())?;
-    let message = too_small(ring).unwrap_or_else(|| {
-        format!("{}: {}", describe(cause), advice(&store.metadata, cause, &[&judged]))
-    });
+    let message = too_small(ring)
+        .unwrap_or_else(|| format!("{}: {}", describe(cause), advice(store, cause, &[&judged])));
     Some(ProblemCode::PeersLost.problem(message).about(subject(cause, &volume)))
 }
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::{AdminClient, status_of};
+use super::{AdminClient, STATUS_TIMEOUT, with_timeout};
 use crate::client::attempts::{AttemptError, Round};
 use crate::rpc::admin::{AdminError, GroupStatus};
-use crate::rpc::link::Links;
+use crate::rpc::link::{Link, Links};
 
 /// How long to wait for further answers once it is clear which cluster is meant.
 const STRANGER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -63,8 +63,20 @@ impl AdminClient {
 
     /// The same, and a warning if some addresses seem not to belong to that cluster.
     pub async fn survey(&self) -> Result<(String, GroupStatus, Option<String>), AdminError> {
-        let any = &Links::to_any_cluster(&self.links.dial);
-        let ask = |address| async move { (address, status_of(any, address, None).await) };
+        let any = Links::to_any_cluster(&self.links.dial);
+        self.survey_over(|address| any.to(address).ok_or(AttemptError::Address)).await
+    }
+
+    /// The same over the caller's links, which are then connected. The leader is chosen if it answers about as soon as others.
+    pub(crate) async fn survey_over(
+        &self,
+        link: impl Fn(&str) -> Result<Link, AttemptError>,
+    ) -> Result<(String, GroupStatus, Option<String>), AdminError> {
+        let (link, began, mut grace) = (&link, Instant::now(), None);
+        let ask = |address| async move {
+            let answer = async { with_timeout(STATUS_TIMEOUT, link(address)?.introduce()).await };
+            (address, answer.await)
+        };
         let asked = self.addresses.iter().map(String::as_str).map(ask);
         let mut asked: FuturesUnordered<_> = asked.collect();
         let mut silent: BTreeSet<&str> = self.addresses.iter().map(String::as_str).collect();
@@ -74,7 +86,11 @@ impl AdminClient {
             let next = match self.patience(&answers, &silent) {
                 Patience::Full => asked.next().await,
                 Patience::Brief => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
-                Patience::Over => None,
+                Patience::Over if statuses.iter().any(leads) => None,
+                Patience::Over => {
+                    let end = *grace.get_or_insert_with(|| Instant::now() + began.elapsed() / 4);
+                    timeout_at(end, asked.next()).await.unwrap_or(None)
+                }
             };
             let Some((address, answer)) = next else { break };
             silent.remove(address);
@@ -110,7 +126,7 @@ impl AdminClient {
         let warning = warning(&answers, chosen, down);
         let found = strangers(&answers, chosen);
         let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
-        match own.rev().max_by_key(|(answer, _)| answer.rank(self.addresses.len())) {
+        match own.rev().max_by_key(|(it, status)| (it.rank(self.addresses.len()), leads(status))) {
             Some((answer, status)) => Ok((answer.address, status, warning)),
             None => Err(AdminError::OnlyOtherClusters { own: chosen, found }),
         }
@@ -135,6 +151,11 @@ impl AdminClient {
         let own = answers.iter().filter(|it| it.cluster == cluster);
         own.rev().max_by_key(|it| it.rank(asked)).filter(|it| it.is_large(asked))
     }
+}
+
+/// A leader that is cut off goes on calling itself so.
+fn leads(status: &GroupStatus) -> bool {
+    status.leader == Some(status.node) && status.quorum_acked_ms.is_some_and(|ms| ms < 1000)
 }
 
 /// The cluster that has answered at more than half of the addresses that were `asked`.

@@ -298,6 +298,7 @@ fn healing() -> impl Strategy<Value = Healing> {
             is_in_maintenance,
             rebuild_rate,
             rebuild_rate_min: after_ms,
+            slow_peers: after_ms.map(|_| crate::SlowPeers::Wait),
         },
     )
 }

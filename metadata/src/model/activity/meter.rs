@@ -1,6 +1,6 @@
 //! Counts the work of an open volume.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -39,16 +39,19 @@ impl Stopwatch {
 pub struct Meter {
     opened: Stopwatch,
     reading: Mutex<Reading>,
+    /// How often the queue was [marked](Self::mark), and how many marked requests are left. Both change under the lock.
+    marks: AtomicU64,
+    marked: AtomicU64,
 }
 
-/// A request in the queue. It may be dropped without an answer.
-struct Queued<'a>(&'a Meter);
+/// A request in the queue, with the number of marks before it. It may be dropped without an answer.
+struct Queued<'a>(&'a Meter, u64);
 
 impl Meter {
     /// `None`: requests are not counted.
     pub fn start() -> Option<Self> {
         let reading = Mutex::new(Reading { opening: rand::random(), ..Reading::default() });
-        Some(Self { opened: Stopwatch::start()?, reading })
+        Some(Self { opened: Stopwatch::start()?, reading, marks: 0.into(), marked: 0.into() })
     }
 
     /// Requests wait for the result, so keep it for a moment only.
@@ -58,8 +61,9 @@ impl Meter {
 
     /// Begins a request. Call the result with whether it has succeeded.
     pub fn begin(&self, operation: Operation, bytes: u64) -> impl FnOnce(bool) {
-        self.lock().queue += 1;
-        let (queued, began) = (Queued(self), self.opened.elapsed());
+        let (began, mut reading) = (self.opened.elapsed(), self.lock());
+        reading.queue += 1;
+        let queued = Queued(self, self.marks.load(Ordering::Relaxed));
         move |is_ok| {
             let took = self.opened.elapsed().saturating_sub(began);
             drop(queued);
@@ -72,6 +76,18 @@ impl Meter {
         }
     }
 
+    /// Marks the requests that wait now.
+    pub fn mark(&self) {
+        let reading = self.lock();
+        self.marks.fetch_add(1, Ordering::Relaxed);
+        self.marked.store(reading.queue, Ordering::Relaxed);
+    }
+
+    /// Whether a request has waited since the last mark.
+    pub fn has_marked(&self) -> bool {
+        self.marked.load(Ordering::Relaxed) > 0
+    }
+
     pub fn report(&self, volume: VolumeId) -> Report {
         let open_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         Report::Volume(volume, Box::new(Reading { open_ms, ..self.lock().clone() }))
@@ -80,6 +96,28 @@ impl Meter {
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        self.0.lock().queue -= 1;
+        let Self(meter, marks) = *self;
+        let mut reading = meter.lock();
+        reading.queue -= 1;
+        if marks < meter.marks.load(Ordering::Relaxed) {
+            meter.marked.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_answers_do_not_hide_a_request_that_waits() {
+        let meter = Meter::start().unwrap();
+        let stuck = meter.begin(Operation::Write, 1);
+        meter.mark();
+        meter.begin(Operation::Read, 1)(true);
+        let _later = meter.begin(Operation::Write, 1);
+        assert!(meter.has_marked());
+        stuck(true);
+        assert!(!meter.has_marked());
     }
 }

@@ -230,6 +230,7 @@ fn setting_changes(old: &Healing, new: &Healing) -> Option<String> {
             format!("set heal-after to {}", after.as_deref().unwrap_or("off")),
             format!("set rebuild-rate to {}", rate.as_deref().unwrap_or("auto")),
             format!("set min-rebuild-rate to {}", least.as_deref().unwrap_or("auto")),
+            format!("set slow-peers to {}", it.slow_peers.unwrap_or_default().name()),
         ]
     };
     let former = texts(old);

@@ -45,7 +45,11 @@ pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
         (Reply::Response(Ok(Applied { outcome: Outcome::Volume(volume), .. })), Some(user)) => {
             show(user, volume);
         }
-        (Reply::Activity(_), None) | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
+        (Reply::Symptoms(symptoms), Some(user)) => {
+            symptoms.complaints.retain(|it| user.may(it.volume.get(), Access::Read))
+        }
+        (Reply::Activity(_) | Reply::Symptoms(_), None)
+        | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
     }
 }
 

@@ -178,6 +178,7 @@ pub(super) fn parse(line: &str) -> Command {
             is_in_maintenance: words.len() > 2,
             rebuild_rate: None,
             rebuild_rate_min: None,
+            slow_peers: None,
         }),
         "open" => Command::OpenSession { owner: words[1].to_owned(), ttl_ms: number(words[2]) },
         "close" => Command::CloseSession(SessionId(at(1))),

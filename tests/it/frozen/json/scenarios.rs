@@ -72,6 +72,7 @@ fn volumes(answers: &Answers) {
     site.script(
         "volume list
          iostat disk
+         network
          peer blocks 1
          peer blocks 1 --with-places
          metadata dump",
@@ -164,6 +165,7 @@ fn peers(answers: &Answers) {
          cluster set heal-after 20m
          cluster set rebuild-rate 100MiB
          cluster set min-rebuild-rate 10MiB
+         cluster set slow-peers wait
          cluster set compress on
          cluster set class any
          cluster set cold-class off

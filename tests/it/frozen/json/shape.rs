@@ -92,7 +92,7 @@ const ELEMENTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("array", &["lost_volumes[]", "load[]"]),
-    ("object", &["lost_blocks[]"]),
+    ("object", &["lost_blocks[]", "paths[]"]),
     ("Backup", BACKUPS),
     ("Default schedule", &["defaults[]"]),
     ("Snapshot", SNAPSHOTS),

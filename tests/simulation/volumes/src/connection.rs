@@ -1,15 +1,15 @@
 //! A connection of a process to a node. Requests and answers arrive in the order in which they were
 //! sent until the connection breaks. Messages in flight may then still arrive or not.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use torus_distributor::{PeerError, Refusal, Request, Response};
+use torus_distributor::{OpenRequests, PeerError, Refusal, Request, Response};
 
+use super::hardware::{request_bytes, response_bytes};
 use super::network::{Host, Network, Process};
 use super::node::{Incarnation, Node, Requester};
 
@@ -31,8 +31,10 @@ pub(crate) struct Connection {
 
 struct State {
     is_broken: bool,
+    /// Whether a task waits for the next timeout.
+    is_timed: bool,
     next: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
+    waiting: OpenRequests<oneshot::Sender<Answer>>,
     last_request: Instant,
     last_answer: Instant,
 }
@@ -62,8 +64,9 @@ impl Connection {
                 node: node.host(),
                 state: Mutex::new(State {
                     is_broken: false,
+                    is_timed: false,
                     next: 0,
-                    waiting: BTreeMap::new(),
+                    waiting: OpenRequests::default(),
                     last_request: now,
                     last_answer: now,
                 }),
@@ -102,7 +105,10 @@ impl Connection {
         }
         let id = state.next;
         state.next += 1;
-        state.waiting.insert(id, reply);
+        state.waiting.sent(id, reply, Instant::now());
+        if !std::mem::replace(&mut state.is_timed, true) {
+            tokio::spawn(Arc::clone(self).time_requests());
+        }
         if state.is_broken {
             return;
         }
@@ -110,7 +116,8 @@ impl Connection {
             drop(state);
             return self.lose_message();
         }
-        let arrival = self.network.arrival(self.process.host).max(state.last_request);
+        let carried = self.network.context.hardware.carry(self.hosts(), request_bytes(&request));
+        let arrival = (self.network.arrival(self.process.host) + carried).max(state.last_request);
         state.last_request = arrival;
         // The delivering task runs as long as this end exists.
         let _ = self.requests.send(Message { id, arrival, content: request });
@@ -125,9 +132,30 @@ impl Connection {
             drop(state);
             return self.lose_message();
         }
-        let arrival = self.network.arrival(self.node).max(state.last_answer);
+        let carried = self
+            .network
+            .context
+            .hardware
+            .carry(self.hosts(), content.as_ref().map_or(0, response_bytes));
+        let arrival = (self.network.arrival(self.node) + carried).max(state.last_answer);
         state.last_answer = arrival;
         let _ = self.answers.send(Message { id, arrival, content });
+    }
+
+    async fn time_requests(self: Arc<Self>) {
+        while let Some(deadline) = self.expire() {
+            sleep_until(deadline).await;
+        }
+    }
+
+    /// Fails the requests that have timed out, and returns the next deadline.
+    fn expire(&self) -> Option<Instant> {
+        let mut state = self.lock();
+        while let Some(reply) = state.waiting.pop_expired(Instant::now()) {
+            drop(reply.send(Err(PeerError::TooSlow)));
+        }
+        state.is_timed = state.waiting.count() > 0;
+        state.waiting.deadline()
     }
 
     /// A message was lost. All later messages are lost too, and the ends notice that after a while.
@@ -147,7 +175,7 @@ impl Connection {
     /// Closes the connection. All waiting requests fail.
     pub(crate) fn close(&self) {
         self.closed.cancel();
-        self.lock().waiting.clear();
+        self.lock().waiting = OpenRequests::default();
     }
 
     pub(crate) async fn closed(&self) {
@@ -155,7 +183,7 @@ impl Connection {
     }
 
     fn deliver(&self, id: u64, content: Result<Response, Refusal>) {
-        if let Some(reply) = self.lock().waiting.remove(&id) {
+        if let Some(reply) = self.lock().waiting.answered(id, Instant::now()) {
             // The requester may be gone.
             let _ = reply.send(content.map_err(PeerError::Refused));
         }

@@ -31,6 +31,7 @@ mod events;
 mod features;
 mod full;
 mod groups;
+mod hardware;
 mod hosts;
 mod idle;
 mod lost_metadata;
@@ -53,7 +54,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub use enumeration::{Enumerated, enumerate_crashes};
-pub use features::{FEATURES, FeatureBug, STATES, StateBug};
+pub use features::{FEATURES, FeatureBug, SICK, STATES, SickBug, StateBug};
 pub use mutation::Mutation;
 pub use run::simulate;
 use swarm::Swarm;
@@ -85,6 +86,7 @@ struct Context {
     /// Is set by a run of [`features`].
     feature_bug: OnceLock<FeatureBug>,
     trace: Trace,
+    hardware: hardware::Hardware,
     requests: AtomicU64,
     faults_over: AtomicBool,
 }
@@ -130,6 +132,7 @@ fn op_number(request: &Request) -> u64 {
         Request::PutPiece { .. } => 15,
         Request::Release { .. } => 16,
         Request::Damaged { .. } => 17,
+        Request::Probe { .. } => 18,
     }
 }
 

@@ -66,7 +66,7 @@ impl Process {
 
 /// The paths between all hosts.
 pub(crate) struct Network {
-    context: Arc<Context>,
+    pub(crate) context: Arc<Context>,
     chance: Chance,
     state: Mutex<State>,
     healed: Notify,

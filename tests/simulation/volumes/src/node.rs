@@ -348,6 +348,7 @@ impl Node {
         move |attempt| {
             let (node, incarnation) = (Arc::clone(&self), Weak::clone(&incarnation));
             async move {
+                node.context.hardware.use_disk(node.host(), attempt == Attempt::Read).await;
                 node.while_hung().await;
                 let Some(incarnation) = incarnation.upgrade() else { return pending().await };
                 let done = incarnation.keeper.attempt(attempt);
@@ -423,7 +424,10 @@ impl Node {
             return requester.answer(Err(Refusal::Disk));
         }
         let in_place = match &request {
-            Request::Append(_) | Request::Suspect { .. } | Request::Status => true,
+            Request::Append(_)
+            | Request::Suspect { .. }
+            | Request::Status
+            | Request::Probe { .. } => true,
             Request::Read { .. } | Request::ReadMany(_) => self.network.coin(),
             Request::State(query) => !query.verify,
             _ => false,
@@ -433,6 +437,9 @@ impl Node {
         }
         let (node, incarnation) = (Arc::clone(self), Arc::clone(incarnation));
         tokio::spawn(async move {
+            if matches!(request, Request::Read { .. } | Request::ReadMany(_)) {
+                node.context.hardware.use_disk(node.host(), true).await;
+            }
             node.disk_time(0..4).await;
             if incarnation.is_alive() {
                 node.execute(&incarnation, request, requester);
@@ -558,6 +565,7 @@ impl Node {
         mut queue: mpsc::UnboundedReceiver<(Response, Requester)>,
     ) {
         while let Some(first) = queue.recv().await {
+            self.context.hardware.use_disk(self.host(), false).await;
             self.disk_time(0..6).await;
             if !incarnation.is_alive() {
                 return;

@@ -19,7 +19,6 @@ use super::connection::{Answer, Connection};
 use super::network::{Network, Process};
 use super::node::{Incarnation, Node, Requester, lock};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -140,13 +139,8 @@ impl Peers for SimPeers {
                 }
             }
         }
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
         async move {
-            let answer = match timeout_at(deadline, answer).await {
-                Ok(Ok(answer)) => answer,
-                Ok(Err(_)) => Err(PeerError::NoReply),
-                Err(_) => Err(PeerError::TooSlow),
-            };
+            let answer = answer.await.unwrap_or(Err(PeerError::NoReply));
             if let Some(durable) = durable.filter(|_| answer.is_ok()) {
                 process.witness.confirmed(peer, durable);
             }

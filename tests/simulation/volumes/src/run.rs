@@ -64,6 +64,7 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
             mutation,
             feature_bug: OnceLock::new(),
             trace: Trace::new(move || started.elapsed(), is_verbose),
+            hardware: Default::default(),
             requests: AtomicU64::new(0),
             faults_over: AtomicBool::new(false),
         })

@@ -4,7 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use torus_simulate::{FEATURES, FeatureBug, Mutation, SIMULATION, STATES, StateBug, simulate};
+use torus_simulate::{
+    FEATURES, FeatureBug, Mutation, SICK, SIMULATION, STATES, SickBug, StateBug, simulate,
+};
 use torus_simulation::{Limit, PlantedBug};
 use torus_tests::run;
 
@@ -101,6 +103,17 @@ fn a_seed_of_the_states_always_gives_the_same_run() {
 fn a_planted_bug_in_each_source_of_evidence_is_found() {
     for bug in StateBug::ALL {
         let batch = STATES.run_batch(1, Limit::Seeds(400), Some(*bug), |_| {});
+        assert!(!batch.failures.is_empty(), "{bug:?}");
+    }
+}
+
+#[test]
+fn one_sick_component_holds_nobody_up_and_is_named() {
+    let batch = SICK.run_batch(1, Limit::Seeds(100), None, |_| {});
+    assert_eq!(Vec::from_iter(batch.failures.iter().map(|it| (it.seed, &it.violation))), []);
+    assert!(SICK.missing_events(&batch).is_empty());
+    for bug in SickBug::ALL {
+        let batch = SICK.run_batch(1, Limit::Seeds(100), Some(*bug), |_| {});
         assert!(!batch.failures.is_empty(), "{bug:?}");
     }
 }

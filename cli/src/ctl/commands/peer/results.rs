@@ -12,7 +12,7 @@ use torus_metadata::Peer;
 
 use crate::report::Report;
 
-pub(super) fn added(result: Added) -> Report {
+pub(super) fn added(result: Added, warnings: Vec<String>) -> Report {
     let Added { peers: added, silent, ring, shortage } = &result;
     let mut text = match &added[..] {
         [] => "Nothing to add: these peers store blocks already.\n".to_owned(),
@@ -26,7 +26,7 @@ pub(super) fn added(result: Added) -> Report {
     let (added, left_out) = (uuids(added), uuids(silent));
     let ring = records::ring(ring);
     Report::new(text, PeerResult::Added { added, left_out, ring })
-        .with_warning_in_text(shortage.clone())
+        .with_warnings_in_text(shortage.iter().cloned().chain(warnings))
 }
 
 pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
@@ -79,7 +79,7 @@ pub(super) fn removed(result: Removed) -> Report {
         other_address
             .map(|address| format!("To do: use another peer, as in torusctl -C {address}\n")),
     );
-    Report::new(text, json).with_warning_in_text(shortage)
+    Report::new(text, json).with_warnings_in_text(shortage)
 }
 
 pub(super) fn verdict(Verdict { peers, reasons }: Verdict) -> Report {
@@ -125,12 +125,15 @@ mod tests {
     fn the_report_names_the_added_peers() {
         let peers = [1, 2, 3].map(peer);
         let report = |peers: &[Peer], silent: &[Peer]| {
-            added(Added {
-                peers: peers.to_vec(),
-                silent: silent.to_vec(),
-                ring: ring(&[1, 2]),
-                shortage: None,
-            })
+            added(
+                Added {
+                    peers: peers.to_vec(),
+                    silent: silent.to_vec(),
+                    ring: ring(&[1, 2]),
+                    shortage: None,
+                },
+                Vec::new(),
+            )
         };
         expect![[r#"
             Added 2 peers: 1 (127.0.0.1:40001), 2 (127.0.0.1:40002)

@@ -43,7 +43,7 @@ pub(super) async fn plan(
         return Ok(report);
     }
     let refusal = moving::check(&metadata, &leaving, &joining, &statuses).err();
-    Ok(report.with_warning_in_text(
+    Ok(report.with_warnings_in_text(
         refusal.map(|it| format!("this change would be refused, because {}", it.line())),
     ))
 }

@@ -1,0 +1,107 @@
+//! Disks and links that work, but badly.
+
+use torus_blockstore::Complaint;
+use torus_health::{Ailment, BadPaths, Patient, SlowDisk, diagnose};
+use torus_metadata::{Passage, Peer, Volume};
+
+use super::classes::names;
+use super::{Problem, ProblemCode};
+use crate::metadata::Daemon;
+use crate::status::overview::Store;
+use crate::text::some_names;
+
+pub fn of_sickness(store: &Store) -> Vec<Problem> {
+    let patients: Vec<_> = store.metadata.peers.iter().map(|peer| patient(store, peer)).collect();
+    let found = diagnose(&patients, &store.symptoms);
+    let peers = store.metadata.peers.iter();
+    let of_peers = peers.filter_map(|peer| Some(of_peer(store, peer, found.peers.get(&peer.id)?)));
+    of_peers.chain(found.paths.iter().filter_map(of_paths)).collect()
+}
+
+fn patient<'a>(store: &Store, peer: &'a Peer) -> Patient<'a> {
+    let row = store.peers.peers.iter().find(|row| row.daemon.peer() == Some(peer.id));
+    let work = row.and_then(|row| row.work.as_ref());
+    let times = work.map(|it| [it.sync_micros, it.sustained_sync_micros, it.sustained_read_micros]);
+    let [recent_sync_micros, sync_micros, read_micros] = times.unwrap_or_default();
+    Patient { peer, recent_sync_micros, sync_micros, read_micros }
+}
+
+fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
+    let daemon = Daemon::from(peer);
+    let slow = |what, SlowDisk { micros, usual_micros }| {
+        let (ms, usual) = (micros / 1000, usual_micros.div_ceil(1000));
+        ProblemCode::DiskSlow.problem(format!(
+            "the disk of peer {daemon} takes {ms} ms for a {what}, and others {usual} ms: check \
+             it, and replace it if it is failing"
+        ))
+    };
+    let problem = match ailment {
+        Ailment::SlowSyncs(disk) => slow("flush", *disk),
+        Ailment::SlowReads(disk) => slow("read", *disk),
+        Ailment::Busy => ProblemCode::DiskBusy.problem(format!(
+            "the disk of peer {daemon} is much busier than others, so clients avoid it: find the \
+             busy volume with 'torusctl top', and limit it"
+        )),
+        Ailment::Shunned(complaint, volumes) => {
+            let names = names(store.metadata.volumes.iter().filter(|it| volumes.contains(&it.id)));
+            match complaint {
+                Complaint::Unreachable => ProblemCode::PathDown.problem(format!(
+                    "the clients of {names} cannot reach peer {daemon}, which is running: check \
+                     the network and the firewalls between them"
+                )),
+                Complaint::Slow => ProblemCode::NetworkSlow.problem(format!(
+                    "peer {daemon} answers the clients of {names} much later than others, although \
+                     its disk is quick: check its network link and the load on its host"
+                )),
+                Complaint::OnProbation => ProblemCode::PeerFlapping.problem(format!(
+                    "peer {daemon} has held up the clients of {names} several times, so they \
+                     avoid it for up to ten minutes: check its link and its disk"
+                )),
+            }
+        }
+    };
+    problem.about(daemon.handle()).caused_by([peer.host()])
+}
+
+pub fn of_paths(paths @ BadPaths { host, others, worst }: &BadPaths) -> Option<Problem> {
+    let (code, fault, task) = match worst.passage {
+        Passage::Clear => return None,
+        Passage::Lossy => (
+            ProblemCode::NetworkSlow,
+            format!("loses {:.1}% of its packets", f64::from(worst.loss_permille) / 10.0),
+            "check the cables and the switch ports",
+        ),
+        Passage::Narrow => (
+            ProblemCode::PacketsTooLarge,
+            format!("drops full-sized packets, and passes those of {} bytes", worst.packet_bytes),
+            "set the same MTU on all hosts and switch ports",
+        ),
+        Passage::Flapping => (
+            ProblemCode::PeerFlapping,
+            "keeps failing and returning".to_owned(),
+            "check the cables and the switch ports",
+        ),
+        Passage::Down => (
+            ProblemCode::PathDown,
+            "is down, although the hosts are running".to_owned(),
+            "check the routes and the firewalls",
+        ),
+    };
+    let to = match others.first().filter(|_| others.len() == 1) {
+        Some(other) => format!("host {other}"),
+        None => format!("{} other hosts", others.len()),
+    };
+    let problem = code.problem(format!("the network between host {host} and {to} {fault}: {task}"));
+    Some(problem.about(format!("host {host}")).caused_by(paths.suspects()))
+}
+
+/// The running peers that the clients of these volumes avoid or cannot reach, such as `peer 2 (h2:40000)`.
+pub(super) fn shunned_by(store: &Store, volumes: &[&Volume]) -> Option<String> {
+    let mut complaints = store.symptoms.complaints.clone();
+    complaints
+        .retain(|it| it.lasting_ms > 0 && volumes.iter().any(|volume| volume.id == it.volume));
+    let peers =
+        store.metadata.peers.iter().filter(|peer| complaints.iter().any(|it| it.peer == peer.id));
+    let peers: Vec<_> = peers.map(|peer| format!("peer {}", Daemon::from(peer))).collect();
+    (!peers.is_empty()).then(|| some_names(peers.iter().map(String::as_str)))
+}

@@ -1,0 +1,215 @@
+//! Decides which peers a client avoids. Pure.
+//!
+//! A peer is compared only with its *witnesses*: the two peers of its class on other hosts that are well and were used
+//! last. If one of those is slow too, the cause is the load or this client, and nobody is blamed.
+//!
+//! A verdict is a preference. The [placement](crate::pool) still uses an avoided peer if it needs one. Reads get no
+//! verdict: they go where the expected wait is short, which costs no copy.
+
+mod gauge;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use torus_blockstore::PeerId;
+
+use self::gauge::{Gauge, MEMORY};
+pub(crate) use self::gauge::{Ticket, Work};
+
+/// A peer is slow if its writes of one period take this many times as long as those of its witnesses.
+const SLOW_FACTOR: u32 = 5;
+const PERIOD: Duration = Duration::from_secs(5);
+/// No peer is avoided for a shorter wait than this.
+pub(crate) const TOLERATED: Duration = Duration::from_millis(20);
+/// A peer is silent after this long without an answer, and after this many times the worst time of its witnesses.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+const SILENT_FACTOR: u32 = 4;
+/// The first probation. It doubles with each relapse.
+const PROBATION_MIN: Duration = Duration::from_secs(5);
+/// The longest one. A peer that has been well for as long starts afresh.
+const PROBATION_MAX: Duration = Duration::from_secs(600);
+/// A probation ends with so many good probes in a row.
+const GOOD_PROBES: u32 = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    /// It works, but holds up the others.
+    Suspect,
+    /// It has failed a request.
+    Out,
+}
+
+/// The result of a probe during a probation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    Good,
+    Slow,
+    Failed,
+}
+
+/// How good a witness one peer is for another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Likeness {
+    Same,
+    /// It is on the client's host, so it does not suffer from a full link.
+    Nearer,
+}
+
+/// Gets a peer and a witness. `None` if they cannot be compared.
+pub(crate) type Alike<'a> = &'a dyn Fn(PeerId, PeerId) -> Option<Likeness>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Judge {
+    peers: BTreeMap<PeerId, Record>,
+    period_began: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    reads: Gauge,
+    writes: Gauge,
+    probation: Option<Probation>,
+    /// The end and the length of the last probation.
+    released: Option<(Instant, Duration)>,
+}
+
+#[derive(Debug)]
+struct Probation {
+    verdict: Verdict,
+    /// The probation is counted from here.
+    last_failure: Instant,
+    length: Duration,
+    good_probes: u32,
+    /// Whether a probe was good since the last failure.
+    has_worked: bool,
+}
+
+impl Judge {
+    pub(crate) fn sent(&mut self, peer: PeerId, work: Work, now: Instant) -> Ticket {
+        self.gauge(peer, work).sent(work, now)
+    }
+
+    pub(crate) fn answered(&mut self, peer: PeerId, ticket: Ticket, now: Instant) {
+        self.gauge(peer, ticket.work).answered(ticket, now);
+    }
+
+    pub(crate) fn abandoned(&mut self, peer: PeerId, ticket: Ticket) {
+        self.gauge(peer, ticket.work).abandoned(ticket);
+    }
+
+    /// How long a read from the peer would take now.
+    pub(crate) fn read_wait(&self, peer: PeerId, now: Instant) -> Duration {
+        self.peers.get(&peer).map_or(Duration::ZERO, |it| it.reads.expected_wait(now))
+    }
+
+    /// Ends the period if it is over. Returns the peers that were slow in it.
+    pub(crate) fn find_slow(&mut self, alike: Alike<'_>, now: Instant) -> Vec<PeerId> {
+        if now < *self.period_began.get_or_insert(now) + PERIOD {
+            return Vec::new();
+        }
+        self.period_began = Some(now);
+        let ended = self.peers.iter_mut().map(|(peer, it)| Some((*peer, it.writes.end_period()?)));
+        let mut means: Vec<_> = ended.flatten().filter(|(_, mean)| *mean > TOLERATED).collect();
+        means.retain(|&(peer, mean)| {
+            let usual = self.witnesses(peer, alike, now).filter_map(|it| it.usual(now)).max();
+            usual.is_some_and(|usual| mean > SLOW_FACTOR * usual)
+        });
+        means.into_iter().map(|(peer, _)| peer).collect()
+    }
+
+    /// Whether writes have waited too long for the peer while others answer.
+    pub(crate) fn is_silent(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
+        let Some(record) = self.peers.get(&peer) else { return false };
+        let worst = self.witnesses(peer, alike, now).map(|it| it.worst(now)).max();
+        worst.is_some_and(|worst| record.writes.silence(now) >= PATIENCE.max(SILENT_FACTOR * worst))
+    }
+
+    /// Whether a timeout is not the fault of the peer, because all its witnesses have stalled too.
+    pub(crate) fn is_excused(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
+        self.witnesses(peer, alike, now).map(|it| it.worst(now)).min() > Some(PATIENCE)
+    }
+
+    /// Avoids a peer. Returns whether its probation begins now, so that it must be [probed](Self::probed).
+    pub(crate) fn avoid(&mut self, peer: PeerId, verdict: Verdict, now: Instant) -> bool {
+        let record = self.peers.entry(peer).or_default();
+        let relapse = record.released.filter(|(then, _)| now < *then + PROBATION_MAX);
+        let length = relapse.map_or(PROBATION_MIN, |(_, last)| (2 * last).min(PROBATION_MAX));
+        let verdict = record.probation.as_ref().map_or(verdict, |it| it.verdict.max(verdict));
+        let probation =
+            Probation { verdict, last_failure: now, length, good_probes: 0, has_worked: false };
+        record.probation.replace(probation).is_none()
+    }
+
+    /// Returns whether the probation is over.
+    pub(crate) fn probed(&mut self, peer: PeerId, probe: Probe, now: Instant) -> bool {
+        let record = self.peers.entry(peer).or_default();
+        let Some(probation) = &mut record.probation else { return true };
+        probation.good_probes = if probe == Probe::Good { probation.good_probes + 1 } else { 0 };
+        match probe {
+            Probe::Failed => (probation.last_failure, probation.has_worked) = (now, false),
+            Probe::Good => (probation.verdict, probation.has_worked) = (Verdict::Suspect, true),
+            Probe::Slow => probation.verdict = Verdict::Suspect,
+        }
+        let is_over = probation.good_probes >= GOOD_PROBES
+            && probation.last_failure + probation.length <= now;
+        if is_over {
+            record.released = Some((now, probation.length));
+            record.probation = None;
+            record.writes.forget_times();
+        }
+        is_over
+    }
+
+    pub(crate) fn forget(&mut self, peer: PeerId) {
+        self.peers.remove(&peer);
+    }
+
+    pub(crate) fn is_avoided(&self, peer: PeerId) -> bool {
+        self.peers.get(&peer).is_some_and(|it| it.probation.is_some())
+    }
+
+    /// Whether the peer is avoided although its probes are good.
+    pub(crate) fn is_recovering(&self, peer: PeerId) -> bool {
+        let probation = self.peers.get(&peer).and_then(|it| it.probation.as_ref());
+        probation.is_some_and(|it| it.good_probes >= GOOD_PROBES)
+    }
+
+    /// The avoided peers. The one that has failed last comes first.
+    pub(crate) fn avoided(&self) -> Vec<(PeerId, Verdict)> {
+        let all = self.peers.iter().filter_map(|(peer, it)| Some((*peer, it.probation.as_ref()?)));
+        let mut all: Vec<_> = all.collect();
+        all.sort_by_key(|(_, it)| (it.has_worked, Reverse(it.last_failure)));
+        all.into_iter().map(|(peer, it)| (peer, it.verdict)).collect()
+    }
+
+    fn gauge(&mut self, peer: PeerId, work: Work) -> &mut Gauge {
+        let record = self.peers.entry(peer).or_default();
+        match work {
+            Work::Read => &mut record.reads,
+            Work::Flush | Work::Bulk => &mut record.writes,
+        }
+    }
+
+    fn witnesses(
+        &self,
+        peer: PeerId,
+        alike: Alike<'_>,
+        now: Instant,
+    ) -> impl Iterator<Item = &Gauge> {
+        let well = self.peers.iter().filter(|(_, it)| it.probation.is_none());
+        let used = well.filter(|(other, it)| **other != peer && it.writes.idle_for(now) <= MEMORY);
+        let mut found: Vec<_> =
+            used.filter_map(|(other, it)| Some((alike(peer, *other)?, &it.writes))).collect();
+        found.sort_by_key(|(likeness, it)| (*likeness, it.idle_for(now)));
+        found.into_iter().take(2).map(|(_, it)| it)
+    }
+}
+
+/// Whether a wait is so much longer than another that the difference matters.
+pub(crate) fn is_much_longer(wait: Duration, other: Duration) -> bool {
+    wait > TOLERATED.max(2 * other)
+}

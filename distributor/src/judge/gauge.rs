@@ -1,0 +1,147 @@
+//! Measures how quickly a peer serves one kind of request. Pure.
+//!
+//! Behind whole blocks, a request is timed from the previous answer, so that its wait in the queue does not count. A busy
+//! client has its whole queue at the slowest peer, however little slower that is.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Without requests, the expected wait halves in this time. So a peer that was slow is tried again.
+const HALF_LIFE: Duration = Duration::from_secs(2);
+/// Fewer requests say nothing about a period.
+const SAMPLES_MIN: u32 = 6;
+/// Older times say nothing about the present load.
+pub(super) const MEMORY: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Work {
+    Read,
+    /// A small write that waits for a sync.
+    Flush,
+    /// A large one, or the seal that follows the data of a block.
+    Bulk,
+}
+
+/// An open request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    pub(super) work: Work,
+    sent: Instant,
+    is_queued: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Gauge {
+    open: u32,
+    open_bulk: u32,
+    /// The end and the length of the last time that was counted.
+    last: Option<(Instant, Duration)>,
+    /// The last answer, or the request that ended an idle time.
+    progress: Option<Instant>,
+    /// The mean time, in which older requests count less.
+    recent: Duration,
+    period: Period,
+    last_period: Period,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Period {
+    count: u32,
+    sum: Duration,
+    longest: Duration,
+    longest_ended: Option<Instant>,
+}
+
+impl Gauge {
+    pub(super) fn sent(&mut self, work: Work, now: Instant) -> Ticket {
+        if self.open == 0 {
+            (self.recent, self.progress) = (self.faded(now), Some(now));
+        }
+        self.open += 1;
+        self.open_bulk += u32::from(work == Work::Bulk);
+        Ticket { work, sent: now, is_queued: self.open_bulk > 0 }
+    }
+
+    pub(super) fn answered(&mut self, ticket: Ticket, now: Instant) {
+        let gap = self.silence(now);
+        (self.recent, self.progress) = ((self.recent * 7 + gap) / 8, Some(now));
+        self.abandoned(ticket);
+        // The requests that share a sync are answered together, and count once.
+        if self.last.is_some_and(|(ended, took)| ticket.sent < ended && now < ended + took / 8) {
+            return;
+        }
+        let took = if ticket.is_queued { gap } else { now - ticket.sent };
+        self.last = Some((now, took));
+        let period = &mut self.period;
+        (period.count, period.sum) = (period.count.saturating_add(1), period.sum + took);
+        if took >= period.longest {
+            (period.longest, period.longest_ended) = (took, Some(now));
+        }
+    }
+
+    /// A request has ended in a way that says nothing about speed.
+    pub(super) fn abandoned(&mut self, ticket: Ticket) {
+        self.open = self.open.saturating_sub(1);
+        self.open_bulk = self.open_bulk.saturating_sub((ticket.work == Work::Bulk).into());
+    }
+
+    /// For how long requests have been open without any answer.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        if self.open > 0 { self.age(now) } else { Duration::ZERO }
+    }
+
+    pub(super) fn idle_for(&self, now: Instant) -> Duration {
+        match self.progress {
+            None => Duration::MAX,
+            Some(_) if self.open > 0 => Duration::ZERO,
+            Some(_) => self.age(now),
+        }
+    }
+
+    /// How long a new request would take.
+    pub(super) fn expected_wait(&self, now: Instant) -> Duration {
+        match self.open {
+            0 => self.faded(now),
+            open => (self.recent * (open + 1)).max(self.silence(now)),
+        }
+    }
+
+    /// The longest time of late, including that of an open request.
+    pub(super) fn worst(&self, now: Instant) -> Duration {
+        let is_recent = |it: &Period| it.longest_ended.is_some_and(|then| now < then + MEMORY);
+        let periods = [self.period, self.last_period].into_iter().filter(is_recent);
+        periods.map(|it| it.longest).fold(self.latest(now), Duration::max)
+    }
+
+    /// The usual time, or the latest if that is longer: a load may have begun just now. `None` before the first answer.
+    pub(super) fn usual(&self, now: Instant) -> Option<Duration> {
+        let mean = |it: Period| it.sum.checked_div(it.count);
+        Some(mean(self.period).max(mean(self.last_period))?.max(self.latest(now)))
+    }
+
+    fn latest(&self, now: Instant) -> Duration {
+        self.silence(now).max(self.last.map_or(Duration::ZERO, |(_, took)| took))
+    }
+
+    /// Ends the period if it has enough requests. Returns their mean without the longest, which may be a hiccup.
+    pub(super) fn end_period(&mut self) -> Option<Duration> {
+        let Period { count, sum, longest, .. } = self.period;
+        (count >= SAMPLES_MIN).then(|| {
+            self.last_period = std::mem::take(&mut self.period);
+            sum.saturating_sub(longest) / (count - 1)
+        })
+    }
+
+    pub(super) fn forget_times(&mut self) {
+        (self.last, self.period, self.last_period) = Default::default();
+    }
+
+    fn age(&self, now: Instant) -> Duration {
+        self.progress.map_or(Duration::ZERO, |then| now.saturating_duration_since(then))
+    }
+
+    fn faded(&self, now: Instant) -> Duration {
+        self.recent / (1 << (self.age(now).as_secs() / HALF_LIFE.as_secs()).min(31))
+    }
+}

@@ -1,0 +1,158 @@
+//! Three peers answer writes after given times.
+
+use super::*;
+use crate::testing::peer;
+
+const ONE_CLASS: Alike<'static> = &|_, _| Some(Likeness::Same);
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// Each round sends a write to all peers, and waits for them. Returns those that were found slow.
+fn slow_in(rounds: impl IntoIterator<Item = [u64; 3]>, alike: Alike<'_>) -> Vec<PeerId> {
+    let (mut judge, mut now, mut found) = (Judge::default(), Instant::now(), Vec::new());
+    for round in rounds {
+        for (number, millis) in (1..).zip(round) {
+            let ticket = judge.sent(peer(number), Work::Bulk, now);
+            judge.answered(peer(number), ticket, now + ms(millis));
+        }
+        now += ms(round.into_iter().max().unwrap() + 50);
+        found.extend(judge.find_slow(alike, now));
+    }
+    found.dedup();
+    found
+}
+
+#[test]
+fn only_a_peer_that_is_much_slower_than_its_class_is_slow() {
+    let steady = |round| slow_in([round; 200], ONE_CLASS);
+    assert_eq!(steady([2, 3, 45]), [peer(3)]);
+    assert_eq!(steady([2, 3, 950]), [peer(3)]);
+    assert_eq!(steady([1, 1, 19]), [], "it is quick enough");
+    assert_eq!(steady([300, 400, 900]), [], "all are under load");
+    assert_eq!(steady([2, 400, 400]), [], "most are slow");
+    assert_eq!(
+        slow_in([[2, 3, 45]; 200], &|a, b| ONE_CLASS(a, b)
+            .filter(|_| a != peer(3) && b != peer(3))),
+        []
+    );
+}
+
+#[test]
+fn one_hiccup_is_no_reason() {
+    let rounds = (0..200).map(|round| [2, 2, if round == 9 { 4000 } else { 2 }]);
+    assert_eq!(slow_in(rounds, ONE_CLASS), []);
+}
+
+#[test]
+fn a_long_queue_does_not_make_a_peer_slow() {
+    let (mut judge, mut now) = (Judge::default(), Instant::now());
+    (0..64).for_each(|_| _ = judge.sent(peer(1), Work::Bulk, now));
+    for _ in 0..500 {
+        for (number, millis) in [(2, 25), (1, 30)] {
+            let ticket = judge.sent(peer(number), Work::Bulk, now);
+            judge.answered(peer(number), ticket, now + ms(millis));
+        }
+        now += ms(30);
+        assert_eq!(judge.find_slow(ONE_CLASS, now), []);
+        assert!(!judge.is_silent(peer(1), ONE_CLASS, now));
+    }
+}
+
+#[test]
+fn silence_counts_only_while_the_others_answer() {
+    // When peer 3 is found silent, if the others answer after these times.
+    let silent_after = |others: &[u64]| {
+        let (mut judge, now) = (Judge::default(), Instant::now());
+        let [ticket, ..] = [1, 2, 3].map(|number| judge.sent(peer(number), Work::Flush, now));
+        for (number, millis) in (1..).zip(others) {
+            judge.answered(peer(number), ticket, now + ms(*millis));
+        }
+        let found = (0..5000).find(|it| judge.is_silent(peer(3), ONE_CLASS, now + ms(*it)));
+        (found, judge.is_excused(peer(3), ONE_CLASS, now + ms(5000)))
+    };
+    assert_eq!(silent_after(&[2, 3]), (Some(1000), false));
+    assert_eq!(silent_after(&[2, 600]), (Some(2400), false));
+    assert_eq!(silent_after(&[2]), (None, false));
+    assert_eq!(silent_after(&[]), (None, true));
+}
+
+#[test]
+fn probation_doubles_with_each_relapse() {
+    let (mut judge, mut now) = (Judge::default(), Instant::now());
+    let mut seconds_after = |well_for: u64| {
+        now += ms(well_for * 1000);
+        assert!(judge.avoid(peer(1), Verdict::Suspect, now));
+        assert!(!judge.avoid(peer(1), Verdict::Suspect, now));
+        let is_over = |_: &u32| {
+            now += ms(1000);
+            judge.probed(peer(1), Probe::Good, now)
+        };
+        (1..1000).find(is_over).unwrap()
+    };
+    assert_eq!([9; 9].map(&mut seconds_after), [5, 10, 20, 40, 80, 160, 320, 600, 600]);
+    assert_eq!(seconds_after(600), 5);
+}
+
+#[test]
+fn a_peer_that_flaps_stays_on_probation() {
+    let (mut judge, now) = (Judge::default(), Instant::now());
+    judge.avoid(peer(1), Verdict::Suspect, now);
+    for second in 1..100 {
+        let probe = if second % 8 < 4 { Probe::Failed } else { Probe::Good };
+        assert!(!judge.probed(peer(1), probe, now + ms(second * 1000)));
+    }
+}
+
+#[test]
+fn a_peer_that_answers_again_is_the_first_to_be_used() {
+    let (mut judge, now) = (Judge::default(), Instant::now());
+    judge.avoid(peer(2), Verdict::Out, now);
+    judge.avoid(peer(1), Verdict::Out, now + ms(1));
+    judge.probed(peer(1), Probe::Good, now + ms(2));
+    assert_eq!(judge.avoided(), [(peer(2), Verdict::Out), (peer(1), Verdict::Suspect)]);
+}
+
+#[test]
+fn the_wait_for_a_read_grows_with_the_queue_and_fades() {
+    let (mut judge, now) = (Judge::default(), Instant::now());
+    let [ticket, ..] = [(); 4].map(|()| judge.sent(peer(1), Work::Read, now));
+    assert_eq!(judge.read_wait(peer(1), now + ms(300)), ms(300));
+    let now = now + ms(800);
+    judge.answered(peer(1), ticket, now);
+    assert_eq!(judge.read_wait(peer(1), now), ms(400));
+    (0..3).for_each(|_| judge.abandoned(peer(1), ticket));
+    assert_eq!([0, 4000].map(|it| judge.read_wait(peer(1), now + ms(it))), [ms(100), ms(25)]);
+}
+
+#[test]
+fn requests_that_share_a_sync_do_not_hide_a_slow_disk() {
+    for work in [Work::Flush, Work::Bulk] {
+        let (mut judge, mut now, mut found) = (Judge::default(), Instant::now(), Vec::new());
+        for _ in 0..60 {
+            for (number, millis) in [(1, 2), (2, 100)] {
+                let tickets = [(); 50].map(|()| judge.sent(peer(number), work, now));
+                tickets
+                    .into_iter()
+                    .for_each(|it| judge.answered(peer(number), it, now + ms(millis)));
+            }
+            now += ms(100);
+            found.extend(judge.find_slow(ONE_CLASS, now));
+        }
+        assert_eq!(found, [peer(2)]);
+    }
+}
+
+#[test]
+fn a_peer_that_has_never_answered_is_no_witness() {
+    let (mut judge, mut now) = (Judge::default(), Instant::now());
+    judge.find_slow(ONE_CLASS, now);
+    for _ in 0..10 {
+        let ticket = judge.sent(peer(1), Work::Flush, now);
+        judge.answered(peer(1), ticket, now + ms(30));
+        now += ms(1000);
+    }
+    judge.sent(peer(2), Work::Bulk, now);
+    assert_eq!(judge.find_slow(ONE_CLASS, now), []);
+}

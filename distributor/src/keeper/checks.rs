@@ -1,0 +1,92 @@
+//! Syncs and checks the disk, and keeps track of how long that takes.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::disk_times::DiskTimes;
+use super::failure::to_refusal;
+use super::{Due, Keeper};
+use crate::protocol::PADDING;
+use crate::{Attempt, Refusal, Response};
+
+/// So many bytes between two checks do not hold up reads.
+const LIGHT_WRITES: u64 = 16 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    pub(super) syncs: Mutex<DiskTimes>,
+    pub(super) reads: Mutex<DiskTimes>,
+    /// Since the last check.
+    written_bytes: AtomicU64,
+    /// The next sync must reach the disk, even if nothing was written.
+    is_probed: AtomicBool,
+}
+
+impl Timers {
+    pub(super) fn count_written(&self, bytes: usize) {
+        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+}
+
+impl Keeper {
+    /// Uses the disk, whatever is cached. Blocks the thread.
+    pub fn attempt(&self, attempt: Attempt) -> Result<(), Refusal> {
+        match attempt {
+            Attempt::Read => self.store.check_reads().map_err(to_refusal),
+            Attempt::Sync => self.store.check_syncs().map_err(|error| self.refuse(error)),
+            Attempt::Stamp(stamp) => {
+                self.sync()?;
+                self.store.save_stamp(stamp).map_err(to_refusal)
+            }
+            Attempt::Fence(volume, epoch) => {
+                self.fences.raise(volume, epoch).map(drop).map_err(|error| self.refuse(error))
+            }
+        }
+    }
+
+    /// Times a check of the disk. The sync is the last one of a round.
+    pub(crate) async fn time_check<T>(
+        &self,
+        attempt: Attempt,
+        check: impl Future<Output = T>,
+    ) -> T {
+        let Timers { syncs, reads, written_bytes, .. } = &self.timers;
+        let times = if attempt == Attempt::Read { reads } else { syncs };
+        times.lock().begin_check(Instant::now());
+        let result = check.await;
+        let bytes = match attempt {
+            Attempt::Read => written_bytes.load(Ordering::Relaxed).saturating_sub(LIGHT_WRITES),
+            _ => written_bytes.swap(0, Ordering::Relaxed),
+        };
+        times.lock().end_check(bytes, Instant::now());
+        result
+    }
+
+    /// Syncs the store. Replies that are due [`Due::AfterSync`] can then be sent.
+    pub fn sync(&self) -> Result<(), Refusal> {
+        let is_probed = self.timers.is_probed.swap(false, Ordering::Relaxed);
+        let synced = if is_probed { self.store.check_syncs() } else { self.store.sync() };
+        synced.map_err(|error| self.refuse(error)).inspect_err(|_| self.counters().errors += 1)
+    }
+
+    /// Counts a sync that requests have waited for.
+    pub(crate) fn record_sync(&self, took: Duration) {
+        self.counters().syncs.record(took);
+        self.timers.syncs.lock().record(took);
+    }
+
+    /// Counts a read that was not cached.
+    pub(crate) fn record_read(&self, took: Duration) {
+        self.timers.reads.lock().record(took);
+    }
+
+    /// The probes of all clients share their syncs, so they hold no threads while the disk hangs.
+    pub(super) fn probe(&self, sync: bool) -> (Response, Due) {
+        self.timers.is_probed.fetch_or(sync, Ordering::Relaxed);
+        (Response::Data(Bytes::from_static(&PADDING)), if sync { Due::AfterSync } else { Due::Now })
+    }
+}

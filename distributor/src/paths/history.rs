@@ -1,0 +1,136 @@
+//! Sums up the last probes of one path. Pure.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use torus_blockstore::PeerId;
+use torus_dial::TcpCounts;
+use torus_metadata::{Passage, Path};
+
+/// A path is lossy if so many of the last probes have lost packets. That takes a loss of about 2 %.
+const PROBES: usize = 15;
+const LOSSY_PROBES: usize = 5;
+/// A full link loses packets too, but it delays them by more than this first.
+const QUEUE_DELAY: Duration = Duration::from_millis(10);
+/// A path flaps if it has broken so often in this time, until it has been steady for a while.
+const FLAPS: usize = 3;
+const FLAPS_WITHIN: Duration = Duration::from_secs(600);
+const STEADY: Duration = Duration::from_secs(60);
+
+/// The result of one probe.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Finding {
+    /// With the packets of this probe.
+    Answered(TcpCounts),
+    /// The host has stopped acknowledging packets.
+    Broke,
+    Unreachable,
+    /// Only packets up to this size pass.
+    OnlyUpTo(u32),
+    /// The host answers, but its daemon does not.
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The newest ones come first.
+    answers: VecDeque<TcpCounts>,
+    breaks: VecDeque<Instant>,
+    since: Option<(Passage, Instant)>,
+}
+
+impl History {
+    /// Returns what is known of the path now.
+    pub(super) fn add(&mut self, to: PeerId, finding: Finding, now: Instant) -> Option<Path> {
+        let before = self.since;
+        let (mut passage, packet_bytes) = match finding {
+            Finding::Answered(counts) => {
+                self.answers.push_front(counts);
+                self.answers.truncate(PROBES);
+                let was_lossy = matches!(before, Some((Passage::Lossy, _)));
+                (if self.is_lossy(was_lossy) { Passage::Lossy } else { Passage::Clear }, counts.mtu)
+            }
+            Finding::Broke => {
+                self.breaks.push_front(now);
+                self.breaks.truncate(FLAPS);
+                (Passage::Down, 0)
+            }
+            Finding::Unreachable => (Passage::Down, 0),
+            Finding::OnlyUpTo(bytes) => (Passage::Narrow, bytes),
+            Finding::Unknown => {
+                self.since.take_if(|(passage, _)| *passage == Passage::Down);
+                return None;
+            }
+        };
+        let is_within = |nth, time| self.breaks.get(nth).is_some_and(|then| now < *then + time);
+        if matches!(passage, Passage::Clear | Passage::Down)
+            && is_within(0, STEADY)
+            && is_within(FLAPS - 1, FLAPS_WITHIN)
+        {
+            passage = Passage::Flapping;
+        }
+        let (_, since) =
+            *self.since.insert(before.filter(|it| it.0 == passage).unwrap_or((passage, now)));
+        let sum = |count: fn(&TcpCounts) -> u32| self.answers.iter().map(count).sum::<u32>();
+        let round_trip = self.answers.front().map_or(Duration::ZERO, |it| it.round_trip);
+        Some(Path {
+            to,
+            passage,
+            lasting_ms: (now - since).as_millis().try_into().unwrap_or(u64::MAX),
+            round_trip_micros: round_trip.as_micros().try_into().unwrap_or(u32::MAX),
+            loss_permille: sum(|it| it.lost).saturating_mul(1000) / sum(|it| it.sent).max(1),
+            packet_bytes,
+        })
+    }
+
+    /// Once it is, fewer losses keep it so.
+    fn is_lossy(&self, was_lossy: bool) -> bool {
+        let is_full = |it: &TcpCounts| it.round_trip > it.shortest_round_trip + QUEUE_DELAY;
+        let count = self.answers.iter().filter(|it| it.lost > 0 && !is_full(it)).count();
+        count >= if was_lossy { LOSSY_PROBES / 2 } else { LOSSY_PROBES }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::peer;
+
+    /// One probe every 2 s: `.` is clean, `l` loses a packet, `q` loses one in a queue, `b` breaks, `u` is unreachable.
+    fn after(script: &str) -> (Passage, u64) {
+        let (mut history, mut now, mut last) = (History::default(), Instant::now(), None);
+        let answer = |lost, millis| {
+            let round_trip = Duration::from_millis(millis);
+            Finding::Answered(TcpCounts { sent: 20, lost, round_trip, ..TcpCounts::default() })
+        };
+        for step in script.chars() {
+            let finding = match step {
+                'l' => answer(1, 1),
+                'q' => answer(1, 40),
+                'b' => Finding::Broke,
+                'u' => Finding::Unreachable,
+                _ => answer(0, 1),
+            };
+            now += Duration::from_secs(2);
+            last = history.add(peer(1), finding, now);
+        }
+        last.map(|it| (it.passage, it.lasting_ms / 1000)).unwrap()
+    }
+
+    #[test]
+    fn only_steady_loss_on_a_link_with_room_counts() {
+        assert_eq!(after("l.l.ll.l.."), (Passage::Lossy, 4));
+        assert_eq!(after("lll.......").0, Passage::Clear);
+        assert_eq!(after("qqqqqqqqqq").0, Passage::Clear);
+        assert_eq!(after("lllll..............").0, Passage::Clear);
+    }
+
+    #[test]
+    fn a_path_flaps_from_its_third_break_until_it_is_steady() {
+        assert_eq!(after(".buuuu"), (Passage::Down, 8));
+        assert_eq!(after(".u.u.u.").0, Passage::Clear, "restarts break nothing");
+        assert_eq!(after(".b.b.bu."), (Passage::Flapping, 4));
+        assert_eq!(after(&format!(".b.b.b{}", ".".repeat(30))).0, Passage::Clear);
+    }
+}

@@ -1,0 +1,97 @@
+//! The requests of a connection that have no reply yet, and when they time out. Pure.
+//!
+//! Only the oldest one is timed, from the moment when it became the oldest. So a long queue on a full link fails
+//! nothing as long as it moves.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long a connection may make no progress.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Requests by their IDs, which must grow. It is public for the simulation.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct OpenRequests<T> {
+    /// Each with the time when it was sent.
+    requests: BTreeMap<u64, (Instant, T)>,
+    /// When the oldest one last advanced, or was answered.
+    progress: Option<Instant>,
+}
+
+impl<T> Default for OpenRequests<T> {
+    fn default() -> Self {
+        Self { requests: BTreeMap::new(), progress: None }
+    }
+}
+
+impl<T> OpenRequests<T> {
+    pub fn count(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub fn sent(&mut self, id: u64, request: T, now: Instant) {
+        self.requests.insert(id, (now, request));
+    }
+
+    /// More of the request, or of its reply, has got through.
+    pub fn advanced(&mut self, id: u64, now: Instant) {
+        if self.requests.keys().next() == Some(&id) {
+            self.progress = Some(now);
+        }
+    }
+
+    /// `None` if the request has timed out.
+    pub fn answered(&mut self, id: u64, now: Instant) -> Option<T> {
+        self.advanced(id, now);
+        self.requests.remove(&id).map(|(_, request)| request)
+    }
+
+    /// When the next request times out, unless it is answered.
+    pub fn deadline(&self) -> Option<Instant> {
+        let (sent, _) = self.requests.values().next()?;
+        Some(self.progress.map_or(*sent, |it| it.max(*sent)) + REQUEST_TIMEOUT)
+    }
+
+    /// Removes a request that has timed out.
+    pub fn pop_expired(&mut self, now: Instant) -> Option<T> {
+        self.deadline().filter(|deadline| *deadline <= now)?;
+        self.requests.pop_first().map(|(_, (_, request))| request)
+    }
+
+    pub fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
+        std::mem::take(&mut self.requests).into_values().map(|(_, request)| request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Four requests are sent at once, and some are answered at these seconds. Returns when the others time out.
+    fn timeouts(answers: &[(u64, u64)]) -> Vec<(u64, u64)> {
+        let (mut open, start, mut found) = (OpenRequests::default(), Instant::now(), Vec::new());
+        (1..=4).for_each(|id| open.sent(id, id, start));
+        for second in 0..30 {
+            let now = start + Duration::from_secs(second);
+            for (id, _) in answers.iter().filter(|(_, at)| *at == second) {
+                assert_eq!(open.answered(*id, now), Some(*id));
+            }
+            found.extend(std::iter::from_fn(|| open.pop_expired(now)).map(|id| (id, second)));
+        }
+        found
+    }
+
+    #[test]
+    fn a_queue_times_out_only_when_it_stops() {
+        assert_eq!(timeouts(&[(1, 4), (2, 8), (3, 12), (4, 16)]), []);
+        assert_eq!(timeouts(&[(1, 4), (2, 8)]), [(3, 13), (4, 13)]);
+    }
+
+    #[test]
+    fn later_answers_do_not_excuse_a_request() {
+        assert_eq!(timeouts(&[(2, 2), (3, 3), (4, 4)]), [(1, 5)]);
+    }
+}

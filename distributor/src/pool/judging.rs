@@ -1,0 +1,185 @@
+//! Tells the [judge](crate::judge) what becomes of requests, and probes the peers that it avoids.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::time::{Instant, sleep, timeout};
+use torus_blockstore::{Complaint, LARGE_TRANSFER, PeerId, VolumeId};
+use torus_metadata::Peer;
+
+use super::Shared;
+use crate::judge::{Likeness, PATIENCE, Probe, TOLERATED, Ticket, Verdict, Work, is_much_longer};
+use crate::peers::REQUEST_TIMEOUT;
+use crate::{Health, PeerError, Refusal, Request, Response};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A link that has fallen to a lower speed shows only with the data of a block, which is so many requests.
+const LARGE_PROBE: usize = 16;
+const LARGE_EVERY: usize = 5;
+
+/// A request that the judge counts as open.
+struct Timed {
+    shared: Arc<Shared>,
+    peer: PeerId,
+    ticket: Ticket,
+    does_time_count: bool,
+}
+
+impl Timed {
+    fn end(mut self, answer: &Result<Response, PeerError>) {
+        // A refusal is quick even if the disk is not.
+        self.does_time_count = matches!(answer, Ok(_) | Err(PeerError::TooSlow));
+    }
+}
+
+impl Drop for Timed {
+    fn drop(&mut self) {
+        let mut judge = self.shared.judge.lock();
+        match self.does_time_count {
+            true => judge.answered(self.peer, self.ticket, Instant::now()),
+            false => judge.abandoned(self.peer, self.ticket),
+        }
+    }
+}
+
+impl Shared {
+    /// Sends a request, and times it if it waits for the disk. The result must be polled without delay.
+    pub(super) fn ask(
+        self: &Arc<Self>,
+        peer: PeerId,
+        request: Request,
+    ) -> impl Future<Output = Result<Response, PeerError>> + use<> {
+        let work = match &request {
+            Request::Read { .. } | Request::ReadMany(_) => Some(Work::Read),
+            Request::Append(append) if !append.sync => None,
+            Request::Append(append) if append.data.length() < LARGE_TRANSFER => Some(Work::Flush),
+            Request::Append(_) | Request::Seal { .. } | Request::Put { .. } => Some(Work::Bulk),
+            _ => None,
+        };
+        let answer = self.peers.request(peer, request);
+        let timed = work.map(|work| {
+            let ticket = self.judge.lock().sent(peer, work, Instant::now());
+            // A read that is dropped was too slow for its caller.
+            Timed { shared: Arc::clone(self), peer, ticket, does_time_count: work == Work::Read }
+        });
+        answer.inspect(|answer| timed.into_iter().for_each(|it| it.end(answer)))
+    }
+
+    /// How long a read from the peer would take now.
+    pub(super) fn read_wait(&self, peer: PeerId) -> Duration {
+        self.judge.lock().read_wait(peer, Instant::now())
+    }
+
+    pub(super) fn avoid_slow(self: &Arc<Self>) {
+        let slow = self.judge.lock().find_slow(&self.alike(), Instant::now());
+        // Without an equal, nothing could show that the link of this host is the cause.
+        for peer in slow.into_iter().filter(|peer| !self.equals(*peer).is_empty()) {
+            self.avoid(peer, Verdict::Suspect, "it is much slower than others");
+        }
+    }
+
+    pub(super) fn avoid_if_silent(self: &Arc<Self>, peer: PeerId) {
+        if self.judge.lock().is_silent(peer, &self.alike(), Instant::now()) {
+            self.avoid(peer, Verdict::Suspect, "it is silent while others answer");
+        }
+    }
+
+    pub(super) fn avoid_after_timeout(self: &Arc<Self>, peer: PeerId) {
+        if !self.judge.lock().is_excused(peer, &self.alike(), Instant::now()) {
+            self.avoid(peer, Verdict::Out, "a request has timed out");
+        }
+    }
+
+    pub(super) fn avoid(self: &Arc<Self>, peer: PeerId, verdict: Verdict, reason: &str) {
+        if self.judge.lock().avoid(peer, verdict, Instant::now()) {
+            tracing::warn!(%peer, "avoiding a peer, as {reason}");
+            tokio::spawn(supervise(Arc::downgrade(self), peer));
+        }
+    }
+
+    /// What this client holds against the members that suit the log of a volume.
+    pub(super) fn complaints(&self, volume: VolumeId) -> Vec<(PeerId, Complaint)> {
+        let Some(placer) = self.rings.current() else { return Vec::new() };
+        let ring = placer.ring();
+        let members =
+            self.rings.volume(volume, |it| ring.present_in(&it.layout(ring))).unwrap_or_default();
+        let health = Arc::clone(&self.peers.health().borrow());
+        let judge = self.judge.lock();
+        let complaint = |peer| match health.get(&peer)? {
+            Health::Down => Some((peer, Complaint::Unreachable)),
+            _ if judge.is_recovering(peer) => Some((peer, Complaint::OnProbation)),
+            _ => judge.is_avoided(peer).then_some((peer, Complaint::Slow)),
+        };
+        members.into_iter().filter_map(complaint).collect()
+    }
+
+    /// The disks of one host often fall sick together, so they say nothing about each other unless there is no other host.
+    fn alike(&self) -> impl Fn(PeerId, PeerId) -> Option<Likeness> {
+        |peer, witness| {
+            let is_nearer =
+                self.peers.is_on_this_host(witness) && !self.peers.is_on_this_host(peer);
+            let peers = self.view.read().peers.clone()?;
+            let (peer, witness) = (peers.get(&peer)?, peers.get(&witness)?);
+            let is_beside = |it: &Peer| it.host() == peer.host();
+            let is_alike = peer.class() == witness.class()
+                && (!is_beside(witness) || peers.values().all(is_beside));
+            is_alike.then_some(if is_nearer { Likeness::Nearer } else { Likeness::Same })
+        }
+    }
+
+    /// The other members that are well, and should be as fast as this one.
+    fn equals(&self, peer: PeerId) -> Vec<PeerId> {
+        let mut others = self.rings.current().map(|it| it.ring().present()).unwrap_or_default();
+        others.retain(|it| *it != peer && self.alike()(peer, *it) == Some(Likeness::Same));
+        others.retain(|it| self.peers.is_up(*it) && !self.judge.lock().is_avoided(*it));
+        others
+    }
+
+    /// A probe that takes long is repeated with a peer that is well. Those take turns.
+    async fn probe(&self, peer: PeerId, turn: usize) -> Probe {
+        let count = if turn % LARGE_EVERY == LARGE_EVERY - 1 { LARGE_PROBE } else { 1 };
+        let Some(took) = self.time_probes(peer, count).await else { return Probe::Failed };
+        if took <= TOLERATED {
+            return Probe::Good;
+        }
+        let others = self.equals(peer);
+        let usual = match others.get(turn % others.len().max(1)) {
+            Some(other) => self.time_probes(*other, count).await,
+            None => None,
+        };
+        // Single probes vary more than means do.
+        let is_slow =
+            usual.map_or(count == 1 && took > PATIENCE, |usual| is_much_longer(took, 2 * usual));
+        if is_slow { Probe::Slow } else { Probe::Good }
+    }
+
+    async fn time_probes(&self, peer: PeerId, count: usize) -> Option<Duration> {
+        let began = Instant::now();
+        let send = |number| self.peers.request(peer, Request::Probe { sync: number == count });
+        for answer in Vec::from_iter((1..=count).map(send)) {
+            // Requests to the peer in this process have no timeout.
+            match timeout(REQUEST_TIMEOUT, answer).await.ok()? {
+                // An older version refuses it, but has received it.
+                Ok(_) | Err(PeerError::Refused(Refusal::Invalid)) => {}
+                Err(_) => return None,
+            }
+        }
+        Some(began.elapsed())
+    }
+}
+
+/// Probes a peer until its probation is over.
+async fn supervise(shared: Weak<Shared>, peer: PeerId) {
+    for turn in 0.. {
+        sleep(PROBE_INTERVAL).await;
+        let Some(shared) = shared.upgrade() else { return };
+        if !shared.peers.health().borrow().contains_key(&peer) {
+            return shared.judge.lock().forget(peer);
+        }
+        let probe = shared.probe(peer, turn).await;
+        if shared.judge.lock().probed(peer, probe, Instant::now()) {
+            return tracing::info!(%peer, "the peer has passed its probation");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends a change to several peers, and waits for their replies.
+//!
+//! It does not wait for an avoided peer that a new placement would leave out. That peer counts as failed, so the writer
+//! goes on without it exactly as if it were dead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use torus_blockstore::{BlockRef, PeerId, PoolFuture, ReplicationError, VolumeId};
+
+use super::Shared;
+use crate::judge::PATIENCE;
+use crate::write::{Event, ReplicatedWrite};
+use crate::{PeerError, Refusal, Request, Response};
+
+/// How often a change that waits asks the judge.
+const TICK: Duration = Duration::from_millis(125);
+/// The shortest time between two warnings about failed requests to the same peer.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The reply of one peer.
+pub(super) type Answer = (PeerId, Result<Response, PeerError>);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Change {
+    /// It ends at the first failure, so that the writer can continue without that peer.
+    Append(VolumeId),
+    /// It waits for avoided peers too until so many have succeeded: a recovery cannot choose others.
+    Seal {
+        block: BlockRef,
+        needed: usize,
+    },
+    Put(BlockRef),
+    /// It waits for all peers.
+    Delete,
+}
+
+impl Shared {
+    /// Sends a request to each peer at once. `request` gets the position of the peer in `peers`.
+    pub(super) fn replicate(
+        self: &Arc<Self>,
+        peers: Vec<PeerId>,
+        change: Change,
+        request: impl Fn(usize) -> Request,
+    ) -> PoolFuture<(), ReplicationError> {
+        let send = |(index, &peer): (usize, &PeerId)| {
+            self.ask(peer, request(index)).map(move |answer| (peer, answer))
+        };
+        let answers = peers.iter().enumerate().map(send).collect();
+        if let Change::Append(_) = change {
+            return Arc::clone(self).collect(peers, change, answers).boxed();
+        }
+        // Only writers poll without delay. A reply that is picked up late would look slow.
+        let task = tokio::spawn(Arc::clone(self).collect(peers.clone(), change, answers));
+        let ended = AbortOnDropHandle::new(task);
+        ended.map(|it| it.unwrap_or(Err(ReplicationError::Lost { failed: peers }))).boxed()
+    }
+
+    /// The outcome of a change that all of `peers` have been sent.
+    pub(super) async fn collect(
+        self: Arc<Self>,
+        peers: Vec<PeerId>,
+        change: Change,
+        mut answers: FuturesUnordered<impl Future<Output = Answer>>,
+    ) -> Result<(), ReplicationError> {
+        let (mut write, mut waited) = (ReplicatedWrite::new(peers), Duration::ZERO);
+        self.avoid_slow();
+        loop {
+            let event = if write.has_failed() && matches!(change, Change::Append(_)) {
+                self.event_of(answers.next().now_or_never().flatten())
+            } else if let Some(peer) = self.dispensable(&write, change) {
+                Event::Failed(peer)
+            } else {
+                let began = Instant::now();
+                let Ok(answer) = timeout(TICK, answers.next()).await else {
+                    // After a pause of this process, replies may be waiting in the sockets.
+                    let was_paused = began.elapsed() > PATIENCE / 2;
+                    waited = if was_paused { Duration::ZERO } else { waited + TICK };
+                    if waited >= PATIENCE {
+                        write.waiting().for_each(|peer| self.avoid_if_silent(peer));
+                    }
+                    continue;
+                };
+                self.event_of(answer)
+            };
+            if let Some(outcome) = write.step(event) {
+                return outcome;
+            }
+        }
+    }
+
+    /// A peer that has not replied, and is not worth waiting for.
+    fn dispensable(&self, write: &ReplicatedWrite, change: Change) -> Option<PeerId> {
+        let (volume, block) = match change {
+            Change::Delete => return None,
+            Change::Seal { needed, .. } if write.succeeded() < needed => return None,
+            Change::Append(volume) => (volume, None),
+            Change::Seal { block, .. } | Change::Put(block) => (block.volume, Some(block)),
+        };
+        let mut avoided = write.waiting().filter(|peer| self.judge.lock().is_avoided(*peer));
+        avoided
+            .find(|peer| self.placement(volume, block).is_ok_and(|it| it.excluded.contains(peer)))
+    }
+
+    /// Converts a reply, and logs errors.
+    fn event_of(self: &Arc<Self>, answer: Option<Answer>) -> Event {
+        let Some((peer, answer)) = answer else { return Event::StopWaiting };
+        match answer {
+            Ok(_) => Event::Done(peer),
+            Err(PeerError::Refused(Refusal::Fenced { newest })) => Event::Fenced(peer, newest),
+            Err(error) => {
+                // The link logs when a peer comes and goes.
+                let is_logged = matches!(
+                    error,
+                    PeerError::NoReply
+                        | PeerError::Refused(Refusal::ShuttingDown | Refusal::Unchecked)
+                );
+                if !is_logged && self.may_warn(peer) {
+                    tracing::warn!(%peer, %error, "a peer failed a request");
+                } else {
+                    tracing::debug!(%peer, %error, "a peer failed a request");
+                }
+                self.record_failure(peer, &error);
+                Event::Failed(peer)
+            }
+        }
+    }
+
+    /// Limits the rate of warnings about a peer, because many requests can fail at once.
+    fn may_warn(&self, peer: PeerId) -> bool {
+        let now = Instant::now();
+        let mut warnings = self.warnings.lock();
+        let is_new = warnings.get(&peer).is_none_or(|&last| last + WARNING_INTERVAL <= now);
+        if is_new {
+            warnings.insert(peer, now);
+        }
+        is_new
+    }
+}

@@ -1,0 +1,156 @@
+//! Names the disks, hosts and paths that are sick. Pure.
+//!
+//! Daemons time their own disks and probe the paths between hosts. Clients only know which peer holds them up, so their
+//! complaints are put down to what the daemons have found. If the disk is quick, it is the network.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_blockstore::{Complaint, PeerId, VolumeId};
+use torus_metadata::{Passage, Path, Peer, Symptoms};
+
+/// A disk is slow if it takes this many times as long as others of its class, and at least this long.
+const SLOW_FACTOR: u64 = 5;
+const SLOW_SYNC_MICROS: u64 = 20_000;
+/// The reads of an idle disk may come from its own cache, so this is more than a short queue of seeks takes.
+const SLOW_READ_MICROS: u64 = 100_000;
+/// What ends sooner may be a restart.
+const LASTING_MS: u64 = 10_000;
+/// By then, a slow disk has shown in its own times.
+const UNEXPLAINED_MS: u64 = 35_000;
+
+/// A peer, with the times of its disk in microseconds. 0: not known.
+#[derive(Clone, Copy, Debug)]
+pub struct Patient<'a> {
+    pub peer: &'a Peer,
+    pub recent_sync_micros: u64,
+    /// These two leave out hiccups, and the time that much data explains.
+    pub sync_micros: u64,
+    pub read_micros: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Diagnosis {
+    pub peers: BTreeMap<PeerId, Ailment>,
+    pub paths: Vec<BadPaths>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ailment {
+    SlowSyncs(SlowDisk),
+    SlowReads(SlowDisk),
+    /// Clients avoid it, and the load on its disk explains that.
+    Busy,
+    /// The clients of these volumes have this complaint, which nothing else explains.
+    Shunned(Complaint, BTreeSet<VolumeId>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowDisk {
+    pub micros: u64,
+    pub usual_micros: u64,
+}
+
+/// The paths from one host to others that have the same fault.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BadPaths {
+    pub host: String,
+    pub others: BTreeSet<String>,
+    pub worst: Path,
+}
+
+impl BadPaths {
+    /// Of a single path, either end may be the cause.
+    pub fn suspects(&self) -> impl Iterator<Item = &String> {
+        [&self.host].into_iter().chain(self.others.iter().filter(|_| self.others.len() == 1))
+    }
+}
+
+pub fn diagnose(patients: &[Patient<'_>], symptoms: &Symptoms) -> Diagnosis {
+    let paths = bad_paths(patients.iter().map(|it| it.peer), symptoms, LASTING_MS);
+    let [syncs, reads, recent] = [
+        slow_disks(
+            patients,
+            |it| (it.sync_micros, it.sync_micros.max(it.recent_sync_micros)),
+            SLOW_SYNC_MICROS,
+        ),
+        slow_disks(patients, |it| (it.read_micros, it.read_micros), SLOW_READ_MICROS),
+        slow_disks(patients, |it| (it.recent_sync_micros, it.recent_sync_micros), SLOW_SYNC_MICROS),
+    ];
+    let ailment = |peer: &Peer| {
+        let is_explained = || paths.iter().flat_map(BadPaths::suspects).any(|it| it == peer.host());
+        match (syncs.get(&peer.id), reads.get(&peer.id)) {
+            (Some(disk), _) => Some(Ailment::SlowSyncs(*disk)),
+            (_, Some(disk)) => Some(Ailment::SlowReads(*disk)),
+            _ => match worst_complaint(peer.id, symptoms).filter(|_| !is_explained())? {
+                (Complaint::Slow, _) if recent.contains_key(&peer.id) => Some(Ailment::Busy),
+                (complaint, volumes) => Some(Ailment::Shunned(complaint, volumes)),
+            },
+        }
+    };
+    let peers = patients.iter().filter_map(|it| Some((it.peer.id, ailment(it.peer)?))).collect();
+    Diagnosis { peers, paths }
+}
+
+/// `time` gives the least and the most that a disk takes. Each is judged by its least, against the most of the others.
+fn slow_disks(
+    patients: &[Patient<'_>],
+    time: fn(&Patient<'_>) -> (u64, u64),
+    least_micros: u64,
+) -> BTreeMap<PeerId, SlowDisk> {
+    let mut classes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for patient in patients.iter().filter(|it| time(it).0 > 0) {
+        classes.entry(patient.peer.class()).or_default().push((time(patient), patient.peer.id));
+    }
+    let slow = classes.into_values().flat_map(|mut disks| {
+        disks.sort_unstable_by_key(|((_, most), _)| *most);
+        let ((_, usual_micros), _) = disks[(disks.len() - 1) / 2];
+        disks.retain(|((micros, _), _)| *micros >= least_micros.max(SLOW_FACTOR * usual_micros));
+        disks.into_iter().map(move |((micros, _), peer)| (peer, SlowDisk { micros, usual_micros }))
+    });
+    slow.collect()
+}
+
+fn worst_complaint(peer: PeerId, symptoms: &Symptoms) -> Option<(Complaint, BTreeSet<VolumeId>)> {
+    let lasting = symptoms.complaints.iter().filter(|it| {
+        let least =
+            if it.complaint == Complaint::Unreachable { LASTING_MS } else { UNEXPLAINED_MS };
+        it.peer == peer && it.lasting_ms >= least
+    });
+    let worst = lasting.clone().map(|it| it.complaint).min()?;
+    Some((worst, lasting.filter(|it| it.complaint == worst).map(|it| it.volume).collect()))
+}
+
+/// Groups the paths that have been bad for `least_ms` by the hosts that most of them have in common.
+pub fn bad_paths<'a>(
+    peers: impl Iterator<Item = &'a Peer>,
+    symptoms: &Symptoms,
+    least_ms: u64,
+) -> Vec<BadPaths> {
+    let hosts: BTreeMap<_, _> = peers.map(|it| (it.id, it.host())).collect();
+    let mut groups: BTreeMap<(Passage, &str), BTreeMap<&str, Path>> = BTreeMap::new();
+    for (from, path) in &symptoms.paths {
+        if path.passage != Passage::Clear
+            && path.lasting_ms >= least_ms
+            && let Some((&from, &to)) = hosts.get(from).zip(hosts.get(&path.to))
+        {
+            groups.entry((path.passage, from)).or_default().insert(to, *path);
+            groups.entry((path.passage, to)).or_default().insert(from, *path);
+        }
+    }
+    let mut found = Vec::new();
+    while let Some((&(passage, host), paths)) = groups.iter().rev().max_by_key(|(_, it)| it.len())
+        && let Some(&worst) = paths.values().max_by_key(|it| it.loss_permille)
+    {
+        let others = paths.keys().map(|it| (*it).to_owned()).collect();
+        found.push(BadPaths { host: host.to_owned(), others, worst });
+        groups.remove(&(passage, host));
+        groups
+            .iter_mut()
+            .filter(|(key, _)| key.0 == passage)
+            .for_each(|(_, it)| _ = it.remove(host));
+    }
+    found
+}
