@@ -8,8 +8,8 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-low-memory bench metadata-load many-blocks soak-metadata soak-states simulate simulate-codes simulate-selftest \
-	simulate-metadata simulate-metadata-selftest simulate-features simulate-states fuzz package image
+	test-low-memory bench metadata-load many-blocks sick-hardware soak-metadata soak-states simulate simulate-codes simulate-selftest \
+	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick fuzz package image
 
 build:
 	@tests/setup build
@@ -165,6 +165,7 @@ FOR_DOCS = $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv BENCH_DRO
 BENCH_SETUP = bench
 bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
 bench-api bench-notify: BENCH_SETUP = test
+bench-sick: BENCH_SETUP = test root
 bench-growth: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
@@ -177,7 +178,7 @@ bench-compare: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $(FOR_DOCS)
 bench-aged: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
 bench-codes: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $<
 bench-threads bench-states: BENCH_RUN = $(BESIDE) $<
-bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
+bench-peer bench-growth bench-sick: BENCH_RUN = $< $(AGAIN)
 bench-backup: BENCH_RUN = $< "$(MEBIBYTES)" "$(COPIES)"
 bench-disaster: BENCH_RUN = tests/kernel/run --timeout 600 -- $<
 
@@ -185,7 +186,9 @@ bench-clients bench-metadata: metadata-load
 
 bench-aged: many-blocks
 
-metadata-load many-blocks: build
+bench-sick: sick-hardware
+
+metadata-load many-blocks sick-hardware: build
 	cargo build $(CARGO_FLAGS) --bin $@
 
 # $(call RUN,PROGRAM) builds with the features of the whole workspace, so that it shares all crates with `make test`.
@@ -203,7 +206,7 @@ soak-states: build
 	@for seed in $(or $(SEED),$$(seq $(FROM) $$(($(FROM) + $(or $(RUNS),4) - 1)))); do tests/scripts/states $$seed || exit; done
 
 simulate: MINUTES ?= 1000000
-simulate simulate-metadata simulate-features simulate-states:
+simulate simulate-metadata simulate-features simulate-states simulate-sick:
 	@tests/setup build
 	$(call RUN,$@) $(BATCH)
 

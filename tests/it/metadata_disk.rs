@@ -173,21 +173,7 @@ pub(crate) fn inject(
     of: Option<&Path>,
     what: &str,
 ) -> Process {
-    let pid = cluster.pid(index).to_string();
-    let mut strace = Command::new(tool("strace"));
-    let calls = what.split_once(':').map_or(what, |(calls, _)| calls);
-    let (trace, inject) = (format!("trace={calls}"), format!("inject={what}"));
-    strace.args(["-f", "-p", &pid, "-e", &trace, "-e", &inject, "-o"]);
-    strace.arg(cluster.folder().join("inject.trace"));
-    if let Some(file) = of {
-        strace.arg("-P").arg(file);
-    }
-    let process = Process::start("strace", &mut strace, &cluster.folder().join("strace.log"));
-    wait_until("the daemon is traced", BOUND, || {
-        let log = process.log();
-        if log.contains("attached") { Ok(()) } else { Err(log) }
-    });
-    process
+    torus_tests::inject_into(cluster.pid(index), cluster.folder(), of, what)
 }
 
 /// Waits until a volume can be created.

@@ -146,3 +146,22 @@ fn restored_metadata_finds_its_blocks_or_gives_them_up() {
         cluster.torusctl("volume delete db --now").success();
     });
 }
+
+#[test]
+fn a_tiebreaker_gives_up_the_lead() {
+    let cluster = &start(&[1, 1], 2);
+    let line = format!("'torusd --no-storage --join {} --token TOKEN'", cluster.address(0));
+    let _tiebreaker = start_quoted(cluster, &line, 2);
+    wait_until("the tiebreaker leads", BOUND, || {
+        let outcome = cluster.torusctl("member transfer-leader 3");
+        if outcome.code == 0 { Ok(()) } else { Err(outcome) }
+    });
+    wait_until("another voter leads", BOUND, || {
+        let group = cluster.ctl_json(&["member", "status"]);
+        if (0..2).any(|index| group["leader"] == cluster.address(index)) {
+            Ok(())
+        } else {
+            Err(group)
+        }
+    });
+}
