@@ -136,7 +136,7 @@ impl Connection {
             .network
             .context
             .hardware
-            .carry(self.hosts(), content.as_ref().map_or(0, response_bytes));
+            .carry((self.node, self.process.host), content.as_ref().map_or(0, response_bytes));
         let arrival = (self.network.arrival(self.node) + carried).max(state.last_answer);
         state.last_answer = arrival;
         let _ = self.answers.send(Message { id, arrival, content });

@@ -37,7 +37,7 @@ impl Hardware {
         }
     }
 
-    /// How long the links at both ends take for a message. Connections share a link evenly.
+    /// How long the links at both ends take for a message from one host to the other. Connections share a link evenly.
     pub(crate) fn carry(&self, (one, other): (Host, Host), bytes: usize) -> Duration {
         let (mut hosts, now) = (self.0.lock().expect("no panic"), Instant::now());
         let time = |host| {
