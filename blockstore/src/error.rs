@@ -105,6 +105,11 @@ impl Error {
         Self::Damaged { path, what: "it was deleted while the daemon was running" }
     }
 
+    /// Other threads get only [`Poisoned`](Self::Poisoned), and may report that first.
+    pub(crate) fn log_failed_sync(&self) {
+        tracing::error!(error = self as &(dyn std::error::Error + 'static), "a sync has failed");
+    }
+
     /// Whether the disk failed to write or to sync. The store must be opened again before it is used.
     pub fn is_failed_write(&self) -> bool {
         match self {

@@ -207,7 +207,7 @@ impl Log {
             .map_err(Error::io("write", path))?;
         let synced = file.sync();
         self.poisoned = synced.is_err();
-        synced.map_err(Error::io("sync", path))?;
+        synced.map_err(Error::io("sync", path)).inspect_err(Error::log_failed_sync)?;
         self.records = number;
         Ok(())
     }

@@ -256,7 +256,7 @@ impl Mfile {
             Ok(()) => state.index.free_slots(&changes.freed_slots()),
             Err(_) => state.poisoned = true,
         }
-        synced
+        synced.inspect_err(Error::log_failed_sync)
     }
 
     fn write_changes(&self, tables: &Tables, changes: &Changes) -> Result<(), Error> {

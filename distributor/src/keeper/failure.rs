@@ -12,22 +12,13 @@ impl Keeper {
     }
 
     pub(super) fn fail(&self, error: Error) -> Refusal {
-        match self.failure.set(error) {
-            Ok(()) => {
-                tracing::error!(
-                    error = self.failure().map(|error| error as &(dyn std::error::Error + 'static)),
-                    "the block store failed, so this peer counts as down: check the disk, then \
-                     restart the daemon"
-                );
-                self.failed.cancel();
-            }
-            // Another thread has run into the effect of a failed sync before this one could log the cause.
-            Err(cause @ Error::Io { .. })
-                if matches!(self.failure(), Some(Error::Poisoned { .. })) =>
-            {
-                return to_refusal(cause);
-            }
-            Err(_) => {}
+        if self.failure.set(error).is_ok() {
+            tracing::error!(
+                error = self.failure().map(|error| error as &(dyn std::error::Error + 'static)),
+                "the block store failed, so this peer counts as down: check the disk, then \
+                 restart the daemon"
+            );
+            self.failed.cancel();
         }
         Refusal::Disk
     }
