@@ -193,32 +193,25 @@ impl Cluster {
     /// taken again.
     pub(crate) async fn execute(&self, command: Command) -> Result<Applied, Error> {
         loop {
-            match self.view.service().execute_until_answered(command.clone()).await {
-                Ok(applied) => return Ok(applied),
+            let attempt = || self.view.service().execute_until_answered(command.clone());
+            match self.until_answered(attempt).await {
                 // The session expired while the service was unavailable. Its keep-alive task takes
                 // the lock again.
-                Err(MetadataError::Refused(Refusal::NotLocked { .. })) => {
+                Err(Error::Refused(Refusal::NotLocked { .. })) => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(MetadataError::Refused(Refusal::StaleEpoch { current, .. })) => {
+                Err(Error::Refused(Refusal::StaleEpoch { current, .. })) => {
                     return Err(Error::TakenOver { newest: current });
                 }
-                Err(MetadataError::Refused(refusal)) => return Err(Error::Refused(refusal)),
-                Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
-                Err(error) => self.wait_for_metadata(&error).await,
+                answer => return answer,
             }
         }
     }
 
     /// No census can find that loss once the recovery has committed its head.
     pub(crate) async fn report_cut_log(&self) -> Result<(), Error> {
-        loop {
-            match self.view.service().level().await {
-                Ok(level) if level < FeatureLevel::STATES => return Ok(()),
-                Ok(_) => break,
-                Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
-                Err(error) => self.wait_for_metadata(&error).await,
-            }
+        if self.until_answered(|| self.view.service().level()).await? < FeatureLevel::STATES {
+            return Ok(());
         }
         self.execute(Command::ReportCutLog(self.identity.volume, self.identity.epoch))
             .await
@@ -248,14 +241,7 @@ impl Cluster {
 
     /// Reads the volume's current metadata, and follows it.
     pub(crate) async fn follow(&self) -> Result<Followed, Error> {
-        loop {
-            match self.view.follow(self.identity.volume).await {
-                Ok(followed) => return Ok(followed),
-                Err(MetadataError::Refused(refusal)) => return Err(Error::Refused(refusal)),
-                Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
-                Err(error) => self.wait_for_metadata(&error).await,
-            }
-        }
+        self.until_answered(|| self.view.follow(self.identity.volume)).await
     }
 
     /// Places a window, or this complete `block`.
@@ -397,9 +383,21 @@ impl Cluster {
         until_ok(RETRY_DELAY, attempt, warn).await
     }
 
-    async fn wait_for_metadata(&self, error: &MetadataError) {
-        tracing::warn!(volume = %self.identity.volume, %error, "waiting for the metadata service");
-        tokio::time::sleep(RETRY_DELAY).await;
+    /// Retries a call while the metadata service is unavailable.
+    async fn until_answered<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, MetadataError>>,
+    {
+        let volume = self.identity.volume;
+        loop {
+            match attempt().await {
+                Ok(answer) => return Ok(answer),
+                Err(MetadataError::Refused(refusal)) => return Err(Error::Refused(refusal)),
+                Err(MetadataError::Forbidden { why }) => return Err(Error::Forbidden { why }),
+                Err(error) => tracing::warn!(%volume, %error, "waiting for the metadata service"),
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 }
 
