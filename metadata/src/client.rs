@@ -13,6 +13,7 @@ mod tests;
 mod watches;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -233,20 +234,21 @@ impl Client {
                 }
                 _ => self.contacts(|contacts| contacts.order()),
             };
-            let call = &call;
+            let (call, is_offered) = (&call, &AtomicBool::new(false));
             let attempt = |address: String| {
                 let timeout = patience.min(end.saturating_duration_since(Instant::now()));
                 async move {
                     tokio::select! {
                         biased;
                         result = self.attempt(&address, call, timeout) => result,
-                        reply = Box::pin(self.ask_others(&address, call)) => Ok(reply),
+                        reply = Box::pin(self.ask_others(&address, call, is_offered)) => Ok(reply),
                     }
                 }
             };
             if let Some((_, reply)) = round.try_each(order, Some(end), attempt).await? {
                 return Ok(reply);
             }
+            round.is_outcome_unknown |= is_offered.load(Ordering::Relaxed);
             is_outcome_unknown = round.is_outcome_unknown;
             let left = end.saturating_duration_since(Instant::now());
             if begin.elapsed() < HAND_OVER_TIME && !left.is_zero() {
@@ -264,15 +266,19 @@ impl Client {
 
     /// Offers a command to the other members while `silent` does not answer. Long before the attempt times out, they
     /// have either elected a new leader, or can pass the command on to the old one.
-    async fn ask_others(&self, silent: &str, call: &Call) -> Reply {
+    async fn ask_others(&self, silent: &str, call: &Call, is_offered: &AtomicBool) -> Reply {
         if !matches!(call, Call::Execute(..)) || self.local_only || self.is_relayed {
             return std::future::pending().await;
         }
+        tokio::time::sleep(PAUSE_MAX).await;
+        is_offered.store(true, Ordering::Relaxed);
+        // A leader that is only slow gets each relayed command twice, so that begins later.
+        let relayed = tokio::time::sleep(PAUSE_MAX).then(|()| self.offer(silent, call, true));
         // A call that is passed on to a dead leader takes long, so both are tried at once.
         tokio::select! {
             biased;
             reply = self.offer(silent, call, false) => reply,
-            reply = self.offer(silent, call, true) => {
+            reply = relayed => {
                 self.contacts(Contacts::begin_relaying);
                 reply
             }
@@ -280,25 +286,22 @@ impl Client {
     }
 
     async fn offer(&self, silent: &str, call: &Call, relay: bool) -> Reply {
-        let (mut named, mut turns) = (None::<String>, 0..);
+        let mut turn = 0;
         loop {
-            if named.is_none() {
-                // A leader that is only slow gets each relayed command twice.
-                tokio::time::sleep(if relay { 2 * PAUSE_MAX } else { PAUSE_MAX }).await;
-            }
             let mut others = self.members();
             others.retain(|it| it != silent);
-            let next = || others.get(turns.next()? % others.len().max(1)).cloned();
-            let is_named = named.is_some();
-            let Some(other) = named.take().or_else(next) else { continue };
-            match self.call_remote(&other, call, ATTEMPT_TIMEOUT, relay).await {
-                Ok(Ok(reply)) => return reply,
-                // Two members may name each other.
-                Ok(Err(Failure::NotLeader { leader })) if !is_named => {
-                    named = leader.filter(|it| it != silent)
+            let mut next = others.get(turn % others.len().max(1)).cloned();
+            // Two members may name each other, so only the first name is followed.
+            for _ in 0..2 {
+                let Some(other) = next.take().filter(|it| it != silent) else { break };
+                match self.call_remote(&other, call, ATTEMPT_TIMEOUT, relay).await {
+                    Ok(Ok(reply)) => return reply,
+                    Ok(Err(Failure::NotLeader { leader })) => next = leader,
+                    _ => {}
                 }
-                _ => {}
             }
+            turn += 1;
+            tokio::time::sleep(PAUSE_MAX).await;
         }
     }
 
