@@ -28,8 +28,10 @@ impl Connection {
     pub async fn open(addresses: Vec<String>) -> Result<Self, Failure> {
         let admin = admin_client(addresses.clone());
         let client = Client::new(addresses.clone()).in_cluster_of(&admin);
-        find_member(&admin, &client).await?;
-        Self::open_with(client, addresses).await
+        match find_member(&admin, &client).await?.and_then(|it| it.global) {
+            Some(global) => Ok(Self::over(View::new(Arc::new(client), Scope::InUse), global, None)),
+            None => Self::open_with(client, addresses).await,
+        }
     }
 
     pub(crate) async fn open_with(client: Client, addresses: Vec<String>) -> Result<Self, Failure> {
@@ -76,7 +78,8 @@ pub(crate) async fn find_member(
     match client.survey(admin).await {
         Ok((status, warning)) => {
             warning.iter().for_each(|warning| tracing::warn!("{warning}"));
-            Ok(Some(Reached { warning, level: status.level.0 }))
+            let global = status.global.clone().filter(|_| status.leads());
+            Ok(Some(Reached { warning, level: status.level.0, global }))
         }
         Err(error @ AdminError::SeveralClusters { .. }) => Err(Failure::usage(error)),
         Err(error @ AdminError::UnrelatedCluster { .. }) => Err(error.into()),
@@ -91,6 +94,8 @@ pub(crate) struct Reached {
     pub(crate) warning: Option<String>,
     /// The feature level that the daemon knew of, or 0.
     pub(crate) level: u32,
+    /// Only from a leader, so that a cluster without one is still found out at once.
+    global: Option<GlobalMetadata>,
 }
 
 /// Describes this process to other clients that find a volume in use.

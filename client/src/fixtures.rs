@@ -160,6 +160,7 @@ pub(crate) fn group_status() -> GroupStatus {
         version: "0.1.0".to_owned(),
         clock_ms: 0,
         late: Vec::new(),
+        global: None,
         undecided: Vec::new(),
         first_contact_age_ms: None,
         certificates: [].into(),

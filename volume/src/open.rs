@@ -1,30 +1,35 @@
 //! Opens a volume: locks and recovers it, starts a new log generation, and starts its writer.
 
+mod locking;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join, try_join};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
-use torus_blockstore::{BlockIndex, Epoch, INodeIndex};
+use tokio::time::Instant;
+use torus_blockstore::{BlockIndex, INodeIndex};
 use torus_metadata::{
-    Command, Error as MetadataError, FeatureLevel, Followed, Head, Lock, LogPosition, Outcome,
-    Queries, Refusal, SessionId, Snapshot, SnapshotId, Volume as Metadata, VolumeFormat, WriterId,
+    Command, Error as MetadataError, Followed, Head, LogPosition, Queries, Refusal, SessionId,
+    Snapshot, SnapshotId, Volume as Metadata, VolumeFormat,
 };
 
+pub(crate) use self::locking::lock;
+use self::locking::{Locked, lock_as_writer, open_journal, refresh};
 use crate::cluster::{Cluster, Services, WindowPlan};
 use crate::format::{Present, Writing, wanted_format};
 use crate::forwarding::Forwardings;
-use crate::journal::{Journal, new_writer};
+use crate::journal::Journal;
 use crate::key::VolumeKey;
 use crate::log::{Identity, WindowBlocks};
 use crate::map::Map;
 use crate::record::Header;
 use crate::recovery::{Recovered, Tail, recover};
+use crate::retry::in_time;
 use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
 use crate::writer::{Start, Writer};
-use crate::{Error, JournalDirectory, OpenError, Options, Volume};
+use crate::{Error, OpenError, Options, Volume};
 
 /// INode indexes that an opener reserves: one for the log generation, the rest for checkpoints.
 const INODES: u64 = 16;
@@ -68,9 +73,17 @@ fn open_found(
     Box::pin(async move {
         let options = options.for_size(found.size);
         let cipher = cipher(&found, &options).await?;
+        let journal = options.journal.as_ref().map(|at| open_journal(at, &found)).transpose()?;
         let lease = Lease::until(Instant::now() + options.session_ttl);
-        let session = open_session(&services.meta, &options).await?;
-        let result = lock_and_start(&services, &found, &options, session, lease, cipher).await;
+        // Until the journal was locked, its former process could still change the volume's writer.
+        let (session, now) =
+            join(open_session(&services.meta, &options), refresh(&services, &found)).await;
+        let session = session?;
+        let started = async {
+            let locked = lock_as_writer(&services, now?, session, journal, &options).await?;
+            start(&services, &found, &options, locked, lease, cipher).await
+        };
+        let result = started.await;
         if result.is_err() {
             // Frees the lock now instead of when the session expires. The first error is the one to
             // report.
@@ -124,28 +137,22 @@ async fn restore_locked(
     Ok(true)
 }
 
-async fn lock_and_start(
+async fn start(
     services: &Services,
     found: &Metadata,
     options: &Options,
-    session: SessionId,
+    locked: Locked,
     lease: Lease,
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
     let deadline = Instant::now() + options.attach_timeout;
-    let Locked { epoch, mut journal, whole_since, is_first_writer } = match &options.journal {
-        Some(directory) => lock_again(services, found, session, directory, options).await?,
-        None if options.keeps_writer => {
-            Locked::new(stand_in(services, found, session).await?, found)
-        }
-        None => Locked::new(lock(services, found, session, None).await?, found),
-    };
+    let Locked { session, epoch, mut journal, whole_since, is_first_writer } = locked;
     let held = Held::Lock { volume: found.id, epoch };
     let lost = keep(&services.meta, options, session, held, lease.clone());
     let mut cluster = Cluster::new(services, found, epoch, options, cipher);
     // Read under the lock: from now on the former writer can commit neither windows nor heads.
-    let followed = timeout_at(deadline, cluster.follow()).await;
-    let mut followed = followed.map_err(|_| OpenError::TimedOut)??;
+    let read = try_join(cluster.follow(), cluster.clone().reserve_inodes(INODES));
+    let (mut followed, mut inodes) = in_time(deadline, read).await?;
     let volume = followed.newest.borrow().1.clone();
     if volume.head.is_none() && cluster.pool.space(volume.id).free == 0 {
         return Err(OpenError::NoSpace { name: volume.name });
@@ -155,11 +162,12 @@ async fn lock_and_start(
     let Recovered { map, replayed, mut tail } =
         recover(&cluster, &volume, budget, options.keeps_writer, deadline).await?;
     let raised = settle_format(&cluster, options, is_first_writer, &followed, &map, tail.as_mut());
-    timeout_at(deadline, raised).await.map_err(|_| OpenError::TimedOut)??;
+    in_time(deadline, raised).await?;
     let has_writes = journal.as_ref().is_some_and(|journal| !journal.is_empty());
     let is_map_ahead = replayed || tail.is_some() || has_writes || volume.head.is_none();
-    let begun = timeout_at(deadline, start_generation(&mut cluster, &volume, is_map_ahead)).await;
-    let (head, window, inodes) = begun.map_err(|_| OpenError::TimedOut)??;
+    cluster.identity.inode = inodes.remove(0);
+    let (head, window) =
+        in_time(deadline, start_generation(&cluster, &volume, is_map_ahead)).await?;
     let has_lost_writes = journal.as_mut().is_some_and(Journal::take_loss);
     let rewritten = tail.as_ref().map(|tail| (tail.peers.clone(), tail.block));
     let pool = Arc::clone(&cluster.pool);
@@ -234,19 +242,17 @@ async fn settle_format(
 /// Starts a new generation of the log. The former checkpoint stays its head, unless the map is
 /// ahead of it.
 pub(crate) async fn start_generation(
-    cluster: &mut Cluster,
+    cluster: &Cluster,
     volume: &Metadata,
     is_map_ahead: bool,
-) -> Result<(Head, WindowBlocks, Vec<INodeIndex>), Error> {
-    let mut inodes = cluster.clone().reserve_inodes(INODES).await?;
-    cluster.identity.inode = inodes.remove(0);
+) -> Result<(Head, WindowBlocks), Error> {
     let plan = WindowPlan { first: BlockIndex(0), after: None, avoid: Default::default() };
-    let window = cluster.clone().open_window(plan).await?;
     let head = first_head(volume, cluster.identity);
-    if !is_map_ahead {
-        cluster.commit_head(head.clone()).await?;
-    }
-    Ok((head, window, inodes))
+    // Either may come first: a head without a window has an empty log.
+    let moved =
+        async { if is_map_ahead { Ok(()) } else { cluster.commit_head(head.clone()).await } };
+    let (window, ()) = try_join(cluster.clone().open_window(plan), moved).await?;
+    Ok((head, window))
 }
 
 pub(crate) async fn find(services: &Services, name: &str) -> Result<Metadata, OpenError> {
@@ -276,177 +282,6 @@ pub(crate) fn find_snapshot<'a>(
     match volume.snapshots.iter().find(|snapshot| snapshot.name == name).ok_or_else(missing)? {
         found if found.keeps_data() => Ok(found),
         _ => Err(MetadataError::from(Refusal::NotFilled { name: volume.name.clone() }).into()),
-    }
-}
-
-fn unexpected(what: &'static str) -> OpenError {
-    MetadataError::Protocol { what }.into()
-}
-
-fn open_journal(at: &JournalDirectory, volume: &Metadata) -> Result<Journal, OpenError> {
-    match Journal::open(at, volume.id, new_writer()) {
-        Ok(Ok(journal)) => Ok(journal),
-        Ok(Err(pid)) => {
-            let process = pid.map_or("another process".to_owned(), |pid| format!("process {pid}"));
-            let owner = volume.lock.as_ref().map(|lock| lock.owner.clone());
-            let owner = owner.unwrap_or_else(|| format!("{process} of this host"));
-            Err(OpenError::InUse { name: volume.name.clone(), owner })
-        }
-        Err(source) => Err(OpenError::Journal { directory: at.path.clone(), source }),
-    }
-}
-
-/// The lock of a writer.
-struct Locked {
-    epoch: Epoch,
-    journal: Option<Journal>,
-    /// See [`Volume::whole_since`].
-    whole_since: Epoch,
-    is_first_writer: bool,
-}
-
-impl Locked {
-    /// That of a writer without a journal. `before`: the volume before it was locked.
-    fn new(epoch: Epoch, before: &Metadata) -> Self {
-        let is_first_writer = before.epoch == Epoch(0);
-        Self { epoch, journal: None, whole_since: Epoch(0), is_first_writer }
-    }
-}
-
-/// Takes the lock for a writer with a journal, at once if its former process had it.
-async fn lock_again(
-    services: &Services,
-    found: &Metadata,
-    session: SessionId,
-    directory: &JournalDirectory,
-    options: &Options,
-) -> Result<Locked, OpenError> {
-    let mut journal = open_journal(directory, found)?;
-    loop {
-        let now = refresh(services, found).await?;
-        let is_former = now.writer == Some(journal.writer());
-        let may_return = |epoch| options.is_shared && is_unbroken_since(&now, epoch);
-        let takes_turn = journal.handed_over().is_some_and(may_return);
-        let is_complete = is_former || takes_turn;
-        let continues = match options.handed_over {
-            Some(epoch) => may_return(epoch),
-            None => is_complete && journal.holder() == options.holder,
-        };
-        let has_other_crashed = !is_former && now.lock.is_none() && !now.windows.is_empty();
-        let is_whole = is_complete && !journal.has_loss() && !has_other_crashed;
-        if (options.must_continue && !continues) || (options.must_be_whole && !is_whole) {
-            return Err(OpenError::Outdated { name: now.name });
-        }
-        if !is_complete {
-            // The clients of this process have had their errors.
-            if journal.holder() != options.holder {
-                journal.note_loss();
-            }
-            // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
-            let had_writes = journal.restart(new_writer(), options.holder);
-            warn_of_loss(&now, had_writes);
-        }
-        // The journal stays handed over while another client has the lock.
-        let writer = if takes_turn { new_writer() } else { journal.writer() };
-        match lock(services, &now, session, Some(writer)).await {
-            Err(OpenError::Metadata(MetadataError::Refused(Refusal::StaleEpoch { .. }))) => {}
-            locked => {
-                let epoch = locked?;
-                if takes_turn {
-                    journal.restart(writer, options.holder);
-                }
-                journal.set_holder(options.holder);
-                journal.shared_in = options.is_shared.then_some(epoch);
-                let whole_since = match (is_whole, now.windows.is_empty()) {
-                    (true, _) => Epoch(0),
-                    // The last writer has closed it, and needs no journal.
-                    (false, true) => now.epoch,
-                    (false, false) => epoch,
-                };
-                let journal = Some(journal);
-                return Ok(Locked { journal, whole_since, ..Locked::new(epoch, &now) });
-            }
-        }
-    }
-}
-
-/// Whether only clients with journals have had the volume since this epoch, and none was evicted. 0 stands for an epoch
-/// that is not known.
-fn is_unbroken_since(volume: &Metadata, epoch: Epoch) -> bool {
-    volume.writer.is_some() && (epoch == Epoch(0) || volume.continuous_since <= Some(epoch))
-}
-
-/// Logs that writes are lost which were acknowledged and not flushed. `had_writes`: this host has some of a former
-/// process.
-fn warn_of_loss(now: &Metadata, had_writes: bool) {
-    let volume = &now.name;
-    if had_writes {
-        tracing::error!(
-            volume,
-            "another client has used the volume; unflushed writes of this host are lost"
-        );
-    } else if now.writer.is_some() && now.lock.is_none() && !now.windows.is_empty() {
-        tracing::warn!(
-            volume,
-            "the last client did not close the volume, and its journal is not here; what it had not flushed is lost"
-        );
-    }
-}
-
-/// Takes the lock of a volume that nobody uses, in the name of its last writer. So that writer can take it back,
-/// and its journal stays valid.
-async fn stand_in(
-    services: &Services,
-    found: &Metadata,
-    session: SessionId,
-) -> Result<Epoch, OpenError> {
-    loop {
-        let now = refresh(services, found).await?;
-        // The metadata would let the same writer take the lock from its own former process.
-        if let Some(Lock { owner, .. }) = now.lock {
-            return Err(OpenError::InUse { name: now.name, owner });
-        }
-        match lock(services, &now, session, now.writer).await {
-            // Somebody else has opened it since.
-            Err(OpenError::Metadata(MetadataError::Refused(Refusal::StaleEpoch { .. }))) => {}
-            locked => return locked,
-        }
-    }
-}
-
-/// The volume's metadata now.
-async fn refresh(services: &Services, found: &Metadata) -> Result<Metadata, OpenError> {
-    let now = services.meta.volume_by_id(found.id).await?.map(|(_, volume)| volume);
-    now.ok_or_else(|| OpenError::NoSuchVolume { name: found.name.clone() })
-}
-
-pub(crate) async fn lock(
-    services: &Services,
-    volume: &Metadata,
-    session: SessionId,
-    writer: Option<WriterId>,
-) -> Result<Epoch, OpenError> {
-    let former = writer.map(|_| volume.epoch);
-    // The format may have changed since `volume` was read.
-    let may_be_new = volume.format > VolumeFormat::Old
-        || services.meta.level().await? >= FeatureLevel::COMPACTION;
-    let command = match volume.needs_new_client() {
-        _ if may_be_new => Command::LockAnyVolume { volume: volume.id, session, writer, former },
-        true => Command::LockFedVolume { volume: volume.id, session, writer, former },
-        false => Command::LockVolume { volume: volume.id, session, writer, former },
-    };
-    match services.meta.execute(command).await {
-        Ok(applied) => match applied.outcome {
-            Outcome::Epoch(epoch) => Ok(epoch),
-            _ => Err(unexpected("the answer to LockVolume is not an epoch")),
-        },
-        Err(MetadataError::Refused(Refusal::InUse { name, owner })) => {
-            Err(OpenError::InUse { name, owner })
-        }
-        Err(MetadataError::Refused(Refusal::NoSuchVolumeId { .. })) => {
-            Err(OpenError::NoSuchVolume { name: volume.name.clone() })
-        }
-        Err(error) => Err(error.into()),
     }
 }
 

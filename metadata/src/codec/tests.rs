@@ -221,11 +221,17 @@ fn administrative_messages_round_trip() {
         version: "0.1.0".to_owned(),
         clock_ms: 14,
         late: vec![node],
+        global: None,
         undecided: vec![node],
         first_contact_age_ms: Some(9),
         certificates: [(name(), torus_dial::expiry::Lifetime { begin_ms: 15, end_ms: 16 })].into(),
         workers: crate::TroubledWorkers { paused: vec![name()], failing: Vec::new() },
     });
+}
+
+#[test]
+fn denials_round_trip() {
+    let (cluster, node, name) = (Uuid::from_u128(7), NodeId(9), || "a:1".to_owned());
     for denied in [
         Denied::Failure(Failure::NotLeader { leader: None }),
         Denied::Failure(Failure::NotLeader { leader: Some(name()) }),

@@ -196,6 +196,7 @@ impl Admin {
                     .get()
                     .map_or(0, |at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
             ),
+            global: machine.state.global.clone(),
             late: node.late_voters().into_iter().map(NodeId).collect(),
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),

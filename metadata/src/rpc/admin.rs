@@ -12,7 +12,7 @@ use torus_dial::expiry::Lifetime;
 use uuid::Uuid;
 
 use super::workers::TroubledWorkers;
-use crate::model::{FeatureLevel, GroupMember, NodeId, Revision, RingKind};
+use crate::model::{FeatureLevel, GlobalMetadata, GroupMember, NodeId, Revision, RingKind};
 
 pub(crate) use super::generated::admin_client::AdminClient as AdminStub;
 pub(crate) use super::generated::admin_server::{Admin, AdminServer};
@@ -157,9 +157,17 @@ pub struct GroupStatus {
     #[n(27)]
     #[cbor(default)]
     pub late: Vec<NodeId>,
+    /// It saves a new client a query. Older versions do not say it.
+    #[n(28)]
+    pub global: Option<GlobalMetadata>,
 }
 
 impl GroupStatus {
+    /// Whether it comes from a leader with a majority. One that is cut off goes on calling itself the leader.
+    pub fn leads(&self) -> bool {
+        self.leader == Some(self.node) && self.quorum_acked_ms.is_some_and(|ms| ms < 1000)
+    }
+
     /// The leader, if it is known and a member.
     pub fn leader(&self) -> Option<&GroupMember> {
         self.members.iter().find(|member| Some(member.node) == self.leader)

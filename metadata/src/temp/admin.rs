@@ -56,6 +56,7 @@ impl Admin {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
             late: Vec::new(),
+            global: Some(global.clone()),
             undecided: Vec::new(),
             first_contact_age_ms: None,
             certificates: torus_dial::expiry::served(),

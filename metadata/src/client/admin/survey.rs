@@ -86,7 +86,7 @@ impl AdminClient {
             let next = match self.patience(&answers, &silent) {
                 Patience::Full => asked.next().await,
                 Patience::Brief => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
-                Patience::Over if statuses.iter().any(leads) => None,
+                Patience::Over if statuses.iter().any(GroupStatus::leads) => None,
                 Patience::Over => {
                     let end = *grace.get_or_insert_with(|| Instant::now() + began.elapsed() / 4);
                     timeout_at(end, asked.next()).await.unwrap_or(None)
@@ -126,7 +126,7 @@ impl AdminClient {
         let warning = warning(&answers, chosen, down);
         let found = strangers(&answers, chosen);
         let own = answers.into_iter().zip(statuses).filter(|(it, _)| it.cluster == chosen);
-        match own.rev().max_by_key(|(it, status)| (it.rank(self.addresses.len()), leads(status))) {
+        match own.rev().max_by_key(|(it, status)| (it.rank(self.addresses.len()), status.leads())) {
             Some((answer, status)) => Ok((answer.address, status, warning)),
             None => Err(AdminError::OnlyOtherClusters { own: chosen, found }),
         }
@@ -151,11 +151,6 @@ impl AdminClient {
         let own = answers.iter().filter(|it| it.cluster == cluster);
         own.rev().max_by_key(|it| it.rank(asked)).filter(|it| it.is_large(asked))
     }
-}
-
-/// A leader that is cut off goes on calling itself so.
-fn leads(status: &GroupStatus) -> bool {
-    status.leader == Some(status.node) && status.quorum_acked_ms.is_some_and(|ms| ms < 1000)
 }
 
 /// The cluster that has answered at more than half of the addresses that were `asked`.

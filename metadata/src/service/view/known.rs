@@ -9,7 +9,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use torus_blockstore::{PeerId, VolumeId};
 
-use crate::model::{Answer, Event, EventKind, Healing, Peer, Revision, Ring, Volume, VolumeList};
+use crate::model::{
+    Answer, Event, EventKind, FeatureLevel, Healing, Peer, Revision, Ring, Volume, VolumeList,
+};
 use crate::service::{Filter, WatchItem};
 
 /// Which volumes a view has.
@@ -31,6 +33,8 @@ pub struct Known {
     pub ring: Option<Arc<Ring>>,
     pub peers: Option<PeerMap>,
     pub healing: Healing,
+    /// At the time of the last listing. It may have risen since.
+    pub level: Option<FeatureLevel>,
     /// Only with [`Scope::All`].
     pub all: Option<VolumeList>,
     scope: Scope,
@@ -111,7 +115,9 @@ impl Known {
     fn apply_list(&mut self, answer: Answer) {
         (self.position, self.revision) = (None, None);
         match answer {
-            Answer::Cluster { healing, .. } => self.healing = healing,
+            Answer::Cluster { healing, level, .. } => {
+                (self.healing, self.level) = (healing, Some(level))
+            }
             Answer::Peers { peers, .. } => {
                 let storing = peers.into_iter().filter(Peer::stores_blocks);
                 self.peers = Some(Arc::new(storing.map(|peer| (peer.id, peer)).collect()));

@@ -24,7 +24,9 @@ async fn writer(services: Services, metadata: Volume) -> Writer {
     let session = open_session(&services.meta, &options).await.unwrap();
     let epoch = lock(&services, &metadata, session, None).await.unwrap();
     let mut cluster = Cluster::new(&services, &metadata, epoch, &options, None);
-    let (head, window, inodes) = start_generation(&mut cluster, &metadata, true).await.unwrap();
+    let mut inodes = cluster.clone().reserve_inodes(16).await.unwrap();
+    cluster.identity.inode = inodes.remove(0);
+    let (head, window) = start_generation(&cluster, &metadata, true).await.unwrap();
     let start = Start {
         map: Map::new(metadata.id, metadata.block_spec.clone()),
         head,
