@@ -20,6 +20,7 @@ use crate::record::{Header, UNIT, decode_header, resembles_record};
 mod driver;
 mod given_up;
 mod needs;
+mod pace;
 
 pub(crate) use driver::{Recovered, Tail, recover};
 pub use needs::{LogNeeds, log_needs};

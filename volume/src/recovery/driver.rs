@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::try_join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use torus_blockstore::{BlockRef, BlockState, Epoch, PeerId, PoolError, Seal};
-use torus_metadata::{Head, Queries, Volume};
+use torus_metadata::{Head, Queries, SlowPeers, Volume};
 
 use super::given_up::{ROUNDS, Registered};
+use super::pace::Pace;
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, is_damaged, log_blocks, shows_end};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
@@ -19,7 +20,7 @@ use crate::map::{Budget, Map};
 use crate::overlay::Overlay;
 use crate::planted::{InjectedBug, is_planted};
 use crate::record::{ExtentKind, Header, PAGE};
-use crate::retry::RETRY_DELAY;
+use crate::retry::{RETRY_DELAY, in_time};
 use crate::{Error, OpenError};
 
 /// Bytes of log that are read ahead, per copy.
@@ -76,8 +77,9 @@ struct Located {
     peers: Vec<PeerId>,
 }
 
-/// The answers of peers about a block: their copy, or `None` if they never had one.
-type Copies = BTreeMap<PeerId, Option<(BlockState, Bytes)>>;
+/// A peer's copy of a block, or `None` if it never had one.
+type Answer = Option<(BlockState, Bytes)>;
+type Copies = BTreeMap<PeerId, Answer>;
 
 /// The best copy of a block.
 struct Found {
@@ -102,8 +104,8 @@ pub(crate) async fn recover(
         let map = Map::new(volume.id, volume.block_spec.clone());
         return Ok(Recovered { map, replayed: false, tail: None });
     };
-    let recovery =
-        Recovery { cluster, volume, head, is_maintenance, deadline, fenced: Mutex::default() };
+    let (fenced, pace) = Default::default();
+    let recovery = Recovery { cluster, volume, head, is_maintenance, deadline, fenced, pace };
     let mut map = recovery.load().await?;
     budget.inspect(|budget| map.allow_patches(*budget));
     recovery.replay(map).await
@@ -118,12 +120,13 @@ struct Recovery<'a> {
     deadline: Instant,
     /// Peers that reject the former writer.
     fenced: Mutex<BTreeSet<PeerId>>,
+    pace: Pace,
 }
 
 impl Recovery<'_> {
     /// The map of the head's checkpoint, with the parts loaded that new blocks need.
     async fn load(&self) -> Result<Map, OpenError> {
-        let inodes = self.cluster.inodes();
+        let inodes = &self.cluster.inodes();
         let root = loop {
             match inodes.root(self.head).await {
                 Ok(root) => break root,
@@ -134,14 +137,15 @@ impl Recovery<'_> {
         };
         let spec = self.volume.block_spec.clone();
         let mut map = Map::stored(self.volume.id, spec, self.head.volume, &root);
-        for (name, place) in map.take_loads() {
-            let bytes = loop {
+        let loads = map.take_loads().into_iter().map(|(name, place)| async move {
+            loop {
                 match inodes.object(place).await {
-                    Ok(bytes) => break bytes,
+                    Ok(bytes) => return Ok::<_, OpenError>((name, place.inode, bytes)),
                     Err(error) => self.wait(error.into()).await?,
                 }
-            };
-            let inode = place.inode;
+            }
+        });
+        for (name, inode, bytes) in try_join_all(loads).await? {
             map.finish_load(name, &bytes).ok_or(LoadError::Format { inode })?;
         }
         Ok(map)
@@ -152,6 +156,11 @@ impl Recovery<'_> {
         let mut located = Vec::new();
         for log_block in log_blocks(&self.volume.windows, position.inode, position.block) {
             located.push(self.locate(log_block).await?);
+        }
+        // Speed must not cost the second copy.
+        let must_wait = self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
+        if must_wait || self.cluster.min_replicas() < 2 {
+            self.pace.be_patient();
         }
         self.fence(&located).await?;
         let ahead = (READ_AHEAD / self.cluster.pool.block_size() as usize).clamp(1, 8);
@@ -272,32 +281,26 @@ impl Recovery<'_> {
     /// Fences those of `peers` that are not fenced yet and answer.
     async fn fence_more(&self, peers: &BTreeSet<PeerId>) -> Result<(), OpenError> {
         let epoch = self.cluster.identity.epoch;
-        let fenced = self.fenced();
-        let asked = peers.difference(&fenced).copied().map(|peer| {
-            let answer = self.cluster.pool.fence(peer, self.volume.id, epoch);
-            async move { (peer, answer.await) }
-        });
-        for (peer, answer) in join_all(asked).await {
-            match answer {
-                Ok(newest) if newest > epoch => {
-                    return Err(OpenError::TakenOver { name: self.volume.name.clone() });
-                }
-                Ok(_) => {
-                    self.fenced.lock().insert(peer);
-                }
-                Err(error) => tracing::info!(%peer, %error, "cannot fence the peer"),
-            }
+        let unfenced = peers.difference(&self.fenced()).copied().collect();
+        let fence = |peer| async move {
+            let answer = self.cluster.pool.fence(peer, self.volume.id, epoch).await;
+            answer.inspect_err(|error| tracing::info!(%peer, %error, "cannot fence the peer")).ok()
+        };
+        let newest = self.pace.ask_all(unfenced, fence).await;
+        if newest.values().any(|newest| *newest > epoch) {
+            return Err(OpenError::TakenOver { name: self.volume.name.clone() });
         }
+        self.fenced.lock().extend(newest.into_keys());
         Ok(())
     }
 
     /// Fetches one copy of a block. All blocks but the last are normally sealed, and one sealed copy is
     /// enough. The peers take turns.
     async fn first_copy(&self, located: &Located) -> Copies {
-        let fenced = self.fenced_of(located);
-        let turn = located.block.index.0 as usize;
-        let peer = fenced.get(turn % fenced.len().max(1)).copied();
-        self.fetch(located.block, peer).await
+        let (block, fenced) = (located.block, self.fenced_of(located));
+        let copy =
+            self.pace.ask_one(fenced, block.index.0 as usize, |peer| self.fetch(peer, block));
+        copy.await.into_iter().collect()
     }
 
     /// Whether a complete copy of the block may be on any peer: after a failover, or if all peers of its
@@ -312,15 +315,11 @@ impl Recovery<'_> {
             true => self.cluster.pool.all_peers().await.unwrap_or_default(),
             false => self.fenced_of(located),
         };
-        self.fetch(located.block, asked).await
+        self.pace.ask_all(asked, |peer| self.fetch(peer, located.block)).await
     }
 
-    async fn fetch(&self, block: BlockRef, peers: impl IntoIterator<Item = PeerId>) -> Copies {
-        let answers = peers.into_iter().map(|peer| {
-            let copy = self.cluster.pool.fetch(peer, block);
-            async move { Some((peer, copy.await.ok()?)) }
-        });
-        join_all(answers).await.into_iter().flatten().collect()
+    async fn fetch(&self, peer: PeerId, block: BlockRef) -> Option<Answer> {
+        self.cluster.pool.fetch(peer, block).await.ok()
     }
 
     /// The best copy of a block on its fenced peers. `None` if they have no records that continue
@@ -431,7 +430,7 @@ impl Recovery<'_> {
         if copies.is_empty() {
             return Ok(located.peers.clone());
         }
-        let is_end = |copy: &&Option<(BlockState, Bytes)>| {
+        let is_end = |copy: &&Answer| {
             copy.as_ref().is_none_or(|copy| shows_end(located.block, epoch, &view(copy), length))
         };
         let Some(forgetful) = self.forgetful(located).await else {
@@ -460,8 +459,7 @@ impl Recovery<'_> {
             let block = located.block;
             tracing::warn!(%block, length, "the log ends with an unreadable record, and there is no other copy");
             if damaged > 0 {
-                let reported = timeout_at(self.deadline, self.cluster.report_cut_log()).await;
-                reported.map_err(|_| OpenError::TimedOut)??;
+                in_time(self.deadline, self.cluster.report_cut_log()).await?;
             }
         }
         Ok(late)
@@ -503,7 +501,7 @@ impl Recovery<'_> {
                 }
                 let mut avoid = BTreeSet::new();
                 let stored = self.cluster.store_block(&content, &mut avoid);
-                timeout_at(self.deadline, stored).await.map_err(|_| OpenError::TimedOut)??;
+                in_time(self.deadline, stored).await?;
                 return Ok(());
             }
             let source = PoolError::Unavailable { block, silent: failed };
@@ -517,6 +515,7 @@ impl Recovery<'_> {
             return Err(error);
         }
         tracing::warn!(volume = %self.volume.name, %error, "recovery cannot continue yet; retrying");
+        self.pace.be_patient();
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
