@@ -25,7 +25,7 @@ const SLOW_FACTOR: u32 = 5;
 const PERIOD: Duration = Duration::from_secs(5);
 /// No peer is avoided for a shorter wait than this.
 pub(crate) const TOLERATED: Duration = Duration::from_millis(20);
-/// A peer is silent after this long without an answer, and after this many times the worst time of its witnesses.
+/// A peer is silent if for this long, its answers are further apart than this many times the worst time of its witnesses.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 const SILENT_FACTOR: u32 = 4;
 /// The first probation. It doubles with each relapse.
@@ -125,7 +125,9 @@ impl Judge {
     pub(crate) fn is_silent(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
         let Some(record) = self.peers.get(&peer) else { return false };
         let worst = self.witnesses(peer, alike, now).map(|it| it.worst(now)).max();
-        worst.is_some_and(|worst| record.writes.silence(now) >= PATIENCE.max(SILENT_FACTOR * worst))
+        worst.is_some_and(|worst| {
+            record.writes.gap_within(PATIENCE, now) >= Some(SILENT_FACTOR * worst)
+        })
     }
 
     /// Whether a timeout is not the fault of the peer, because all its witnesses have stalled too.

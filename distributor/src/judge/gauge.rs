@@ -3,6 +3,7 @@
 //! Behind whole blocks, a request is timed from the previous answer, so that its wait in the queue does not count. A busy
 //! client has its whole queue at the slowest peer, however little slower that is.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,6 +12,8 @@ use tokio::time::Instant;
 const HALF_LIFE: Duration = Duration::from_secs(2);
 /// Fewer requests say nothing about a period.
 const SAMPLES_MIN: u32 = 6;
+/// So many answers are remembered. A peer that gives more while a request waits is busy, and not slow.
+const ANSWERS_MAX: usize = 16;
 /// Older times say nothing about the present load.
 pub(super) const MEMORY: Duration = Duration::from_secs(10);
 
@@ -39,6 +42,10 @@ pub(super) struct Gauge {
     last: Option<(Instant, Duration)>,
     /// The last answer, or the request that ended an idle time.
     progress: Option<Instant>,
+    /// Since when requests have been open without a break.
+    busy_since: Option<Instant>,
+    /// The ends of the last times that were counted, oldest first.
+    answers: VecDeque<Instant>,
     /// The mean time, in which older requests count less.
     recent: Duration,
     period: Period,
@@ -57,6 +64,7 @@ impl Gauge {
     pub(super) fn sent(&mut self, work: Work, now: Instant) -> Ticket {
         if self.open == 0 {
             (self.recent, self.progress) = (self.faded(now), Some(now));
+            self.busy_since = Some(now);
         }
         self.open += 1;
         self.open_bulk += u32::from(work == Work::Bulk);
@@ -73,6 +81,10 @@ impl Gauge {
         }
         let took = if ticket.is_queued { gap } else { now - ticket.sent };
         self.last = Some((now, took));
+        if self.answers.len() == ANSWERS_MAX {
+            self.answers.pop_front();
+        }
+        self.answers.push_back(now);
         let period = &mut self.period;
         (period.count, period.sum) = (period.count.saturating_add(1), period.sum + took);
         if took >= period.longest {
@@ -87,8 +99,16 @@ impl Gauge {
     }
 
     /// For how long requests have been open without any answer.
-    pub(super) fn silence(&self, now: Instant) -> Duration {
+    fn silence(&self, now: Instant) -> Duration {
         if self.open > 0 { self.age(now) } else { Duration::ZERO }
+    }
+
+    /// The mean time between the answers of the last `span`, or the silence if that is longer. `None` if the peer was
+    /// idle meanwhile, or has answered often.
+    pub(super) fn gap_within(&self, span: Duration, now: Instant) -> Option<Duration> {
+        self.busy_since.filter(|since| self.open > 0 && *since + span <= now)?;
+        let count = self.answers.iter().filter(|end| now < **end + span).count();
+        (count < ANSWERS_MAX).then(|| span.div_f64((count + 1) as f64).max(self.silence(now)))
     }
 
     pub(super) fn idle_for(&self, now: Instant) -> Duration {

@@ -231,8 +231,8 @@ impl Connection {
                         self.request_status();
                     }
                     ticks += 1;
-                    if let Some(id) = frames.arriving() {
-                        self.pending.lock().requests.advanced(id, last_received);
+                    if frames.arriving().is_some() {
+                        self.pending.lock().requests.was_receiving(TICK_INTERVAL, now);
                     }
                     self.expire(now);
                 }

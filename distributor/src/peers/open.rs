@@ -36,11 +36,16 @@ impl<T> OpenRequests<T> {
         self.requests.insert(id, (now, request));
     }
 
-    /// More of the request, or of its reply, has got through.
+    /// More of the request has got through.
     pub fn advanced(&mut self, id: u64, now: Instant) {
         if self.requests.keys().next() == Some(&id) {
             self.progress = Some(now);
         }
+    }
+
+    /// Some reply has filled the link for this `time`. It does not count, as the reply of the oldest request may be behind.
+    pub fn was_receiving(&mut self, time: Duration, now: Instant) {
+        self.progress = self.timed_since().map(|since| now.min(since + time));
     }
 
     /// `None` if the request has timed out.
@@ -51,8 +56,12 @@ impl<T> OpenRequests<T> {
 
     /// When the next request times out, unless it is answered.
     pub fn deadline(&self) -> Option<Instant> {
+        Some(self.timed_since()? + REQUEST_TIMEOUT)
+    }
+
+    fn timed_since(&self) -> Option<Instant> {
         let (sent, _) = self.requests.values().next()?;
-        Some(self.progress.map_or(*sent, |it| it.max(*sent)) + REQUEST_TIMEOUT)
+        self.progress.max(Some(*sent))
     }
 
     /// Removes a request that has timed out.
@@ -88,6 +97,14 @@ mod tests {
     fn a_queue_times_out_only_when_it_stops() {
         assert_eq!(timeouts(&[(1, 4), (2, 8), (3, 12), (4, 16)]), []);
         assert_eq!(timeouts(&[(1, 4), (2, 8)]), [(3, 13), (4, 13)]);
+    }
+
+    #[test]
+    fn the_time_in_which_replies_fill_the_link_does_not_count() {
+        let (mut open, start) = (OpenRequests::default(), Instant::now());
+        open.sent(1, (), start);
+        open.was_receiving(Duration::from_secs(3), start + Duration::from_secs(4));
+        assert_eq!(open.deadline(), Some(start + Duration::from_secs(8)));
     }
 
     #[test]

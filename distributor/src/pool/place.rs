@@ -70,7 +70,9 @@ impl Shared {
         healthy.retain(|peer| self.peers.is_up(*peer) && !is_unchecked(*peer));
         let avoided = self.judge.lock().avoided();
         let out = avoided.iter().filter(|(_, verdict)| *verdict == Verdict::Out);
-        drop_while_enough(&mut healthy, out, |rest| domains.suffice(rest, needed));
+        Domains::drop_while_enough(&mut healthy, out.map(|it| it.0), |rest| {
+            domains.suffice(rest, needed)
+        });
         let was_full = |peer| self.full.lock().get(&peer).is_some_and(|&until| now < until);
         let usage =
             |peer| if was_full(peer) { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) };
@@ -79,7 +81,7 @@ impl Shared {
         let mut accepted = peers_with_room(domains, needed, &healthy);
         let may_lose_copies = self.view.read().healing.slow_peers != Some(SlowPeers::Wait);
         let spread = domains.spread(&accepted, needed);
-        drop_while_enough(&mut accepted, &avoided, |rest| {
+        Domains::drop_while_enough(&mut accepted, avoided.iter().map(|it| it.0), |rest| {
             domains.spread(rest, needed) == spread
                 || (may_lose_copies && domains.are_redundant(rest, needed))
         });
@@ -156,18 +158,4 @@ fn layout(volume: &Volume, block: Option<BlockRef>, ring: &Placer) -> Layout {
 
 fn members(ring: &Placer, layout: &Layout) -> Vec<PeerId> {
     ring.ring().members.iter().filter(|it| it.suits(layout)).map(|it| it.peer).collect()
-}
-
-/// Removes each of the `avoided` peers, in their order, if the rest `are_enough`.
-fn drop_while_enough<'a>(
-    peers: &mut Vec<PeerId>,
-    avoided: impl IntoIterator<Item = &'a (PeerId, Verdict)>,
-    are_enough: impl Fn(&[PeerId]) -> bool,
-) {
-    for (avoided, _) in avoided {
-        let rest: Vec<_> = peers.iter().copied().filter(|peer| peer != avoided).collect();
-        if are_enough(&rest) {
-            *peers = rest;
-        }
-    }
 }

@@ -72,10 +72,19 @@ impl Domains {
         unwanted: impl IntoIterator<Item = PeerId>,
     ) {
         let spread = self.spread(peers, copies);
+        Self::drop_while_enough(peers, unwanted, |rest| self.spread(rest, copies) == spread);
+    }
+
+    /// Removes each of `unwanted` from `peers`, in this order, if the rest `are_enough`.
+    pub fn drop_while_enough(
+        peers: &mut Vec<PeerId>,
+        unwanted: impl IntoIterator<Item = PeerId>,
+        are_enough: impl Fn(&[PeerId]) -> bool,
+    ) {
         for unwanted in unwanted {
-            let others: Vec<PeerId> = peers.iter().copied().filter(|it| *it != unwanted).collect();
-            if self.spread(&others, copies) == spread {
-                *peers = others;
+            let rest: Vec<PeerId> = peers.iter().copied().filter(|it| *it != unwanted).collect();
+            if are_enough(&rest) {
+                *peers = rest;
             }
         }
     }
