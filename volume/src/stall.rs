@@ -10,7 +10,8 @@ use torus_metadata::{Command, FeatureLevel, MetadataService, Meter, Queries};
 
 /// Longer than any failover.
 const PATIENCE: Duration = Duration::from_secs(30);
-const INTERVAL: Duration = Duration::from_secs(5);
+const TICK: Duration = Duration::from_secs(1);
+const TICKS_PER_REPORT: u32 = 5;
 
 /// Never ends.
 pub(crate) async fn report(
@@ -19,16 +20,19 @@ pub(crate) async fn report(
     volume: VolumeId,
     epoch: Epoch,
 ) {
-    let (mut throttled, mut since, mut is_reported) = (0, Instant::now(), false);
+    let (mut throttled, mut unthrottled_since, mut is_reported) = (0, Instant::now(), false);
     loop {
-        sleep(INTERVAL).await;
+        let mut longest_wait = Duration::ZERO;
+        for _ in 0..TICKS_PER_REPORT {
+            sleep(TICK).await;
+            longest_wait = meter.pass(TICK);
+        }
         // A limit may hold a request back for any time.
         let before = std::mem::replace(&mut throttled, meter.lock().counters.throttled_micros);
-        if !meter.has_marked() || throttled != before {
-            meter.mark();
-            since = Instant::now();
+        if throttled != before {
+            unthrottled_since = Instant::now();
         }
-        let is_stalled = since.elapsed() >= PATIENCE;
+        let is_stalled = longest_wait.min(unthrottled_since.elapsed()) >= PATIENCE;
         // A stall is reported again and again, as a lock that is taken anew does not have it.
         if (is_stalled || is_reported)
             && meta.level().await.is_ok_and(|it| it >= FeatureLevel::STATES)

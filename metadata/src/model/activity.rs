@@ -65,6 +65,10 @@ pub struct Reading {
     #[n(7)]
     #[cbor(default)]
     pub complaints: Vec<(PeerId, Complaint)>,
+    /// Of the requests without an answer.
+    #[n(8)]
+    #[cbor(default)]
+    pub longest_wait_seconds: u64,
 }
 
 /// How far a peer is with verifying its copies. `None`: it is not known.

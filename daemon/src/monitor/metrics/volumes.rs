@@ -32,6 +32,9 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add_known("volume_queue_requests", "Requests without an answer", |it| {
             now(it, |it| it.queue)
         })
+        .add_known("volume_longest_wait_seconds", "Age of the oldest of these requests", |it| {
+            now(it, |it| it.longest_wait_seconds)
+        })
         .add_known(
             "volume_garbage_bytes",
             "Overwritten data that is still stored, per copy",

@@ -1,6 +1,7 @@
 //! Counts the work of an open volume.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -39,19 +40,26 @@ impl Stopwatch {
 pub struct Meter {
     opened: Stopwatch,
     reading: Mutex<Reading>,
-    /// How often the queue was [marked](Self::mark), and how many marked requests are left. Both change under the lock.
-    marks: AtomicU64,
-    marked: AtomicU64,
+    queue: Mutex<Queue>,
 }
 
-/// A request in the queue, with the number of marks before it. It may be dropped without an answer.
-struct Queued<'a>(&'a Meter, u64);
+/// The requests without an answer.
+#[derive(Debug, Default)]
+struct Queue {
+    /// It advances only by [`Meter::pass`].
+    clock: Duration,
+    /// Their number by the time at which they began.
+    requests: BTreeMap<Duration, u64>,
+}
+
+/// A request in the queue, with the time at which it began. It may be dropped without an answer.
+struct Queued<'a>(&'a Meter, Duration);
 
 impl Meter {
     /// `None`: requests are not counted.
     pub fn start() -> Option<Self> {
         let reading = Mutex::new(Reading { opening: rand::random(), ..Reading::default() });
-        Some(Self { opened: Stopwatch::start()?, reading, marks: 0.into(), marked: 0.into() })
+        Some(Self { opened: Stopwatch::start()?, reading, queue: Mutex::default() })
     }
 
     /// Requests wait for the result, so keep it for a moment only.
@@ -61,9 +69,10 @@ impl Meter {
 
     /// Begins a request. Call the result with whether it has succeeded.
     pub fn begin(&self, operation: Operation, bytes: u64) -> impl FnOnce(bool) {
-        let (began, mut reading) = (self.opened.elapsed(), self.lock());
-        reading.queue += 1;
-        let queued = Queued(self, self.marks.load(Ordering::Relaxed));
+        self.lock().queue += 1;
+        let (began, mut queue) = (self.opened.elapsed(), self.queue.lock());
+        let queued = Queued(self, queue.clock);
+        *queue.requests.entry(queued.1).or_default() += 1;
         move |is_ok| {
             let took = self.opened.elapsed().saturating_sub(began);
             drop(queued);
@@ -76,16 +85,14 @@ impl Meter {
         }
     }
 
-    /// Marks the requests that wait now.
-    pub fn mark(&self) {
-        let reading = self.lock();
-        self.marks.fetch_add(1, Ordering::Relaxed);
-        self.marked.store(reading.queue, Ordering::Relaxed);
-    }
-
-    /// Whether a request has waited since the last mark.
-    pub fn has_marked(&self) -> bool {
-        self.marked.load(Ordering::Relaxed) > 0
+    /// Lets `time` pass. Returns how long the oldest request has waited at least.
+    pub fn pass(&self, time: Duration) -> Duration {
+        let mut queue = self.queue.lock();
+        queue.requests.retain(|_, count| *count > 0);
+        let longest = queue.requests.keys().next().map_or(Duration::ZERO, |it| queue.clock - *it);
+        queue.clock += time;
+        self.lock().longest_wait_seconds = longest.as_secs();
+        longest
     }
 
     pub fn report(&self, volume: VolumeId) -> Report {
@@ -96,12 +103,8 @@ impl Meter {
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        let Self(meter, marks) = *self;
-        let mut reading = meter.lock();
-        reading.queue -= 1;
-        if marks < meter.marks.load(Ordering::Relaxed) {
-            meter.marked.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.0.lock().queue -= 1;
+        self.0.queue.lock().requests.entry(self.1).and_modify(|count| *count -= 1);
     }
 }
 
@@ -113,11 +116,12 @@ mod tests {
     fn other_answers_do_not_hide_a_request_that_waits() {
         let meter = Meter::start().unwrap();
         let stuck = meter.begin(Operation::Write, 1);
-        meter.mark();
+        let after_a_second = || meter.pass(Duration::from_secs(1)).as_secs();
+        assert_eq!([after_a_second(), after_a_second()], [0, 1]);
         meter.begin(Operation::Read, 1)(true);
         let _later = meter.begin(Operation::Write, 1);
-        assert!(meter.has_marked());
+        assert_eq!(after_a_second(), 2);
         stuck(true);
-        assert!(!meter.has_marked());
+        assert_eq!(after_a_second(), 1);
     }
 }
