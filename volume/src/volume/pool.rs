@@ -44,6 +44,7 @@ pub(super) struct MemoryPool {
     /// Bytes read since the last call of `take_read`.
     read: Arc<AtomicU64>,
     put_delay_ms: Arc<AtomicU64>,
+    pub(super) read_delay: Option<Duration>,
 }
 
 pub(super) fn peer(number: u128) -> PeerId {
@@ -55,7 +56,17 @@ impl MemoryPool {
         let peers = (1..=peers).map(|number| (peer(number), Peer::default())).collect();
         let (peers, is_full, read) = (Arc::new(Mutex::new(peers)), Arc::default(), Arc::default());
         let (capacity, put_delay_ms) = (Arc::new(AtomicU64::new(1 << 32)), Arc::default());
-        Self { view: None, peers, replication, block_size, is_full, capacity, read, put_delay_ms }
+        Self {
+            view: None,
+            peers,
+            replication,
+            block_size,
+            is_full,
+            capacity,
+            read,
+            put_delay_ms,
+            read_delay: None,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PeerId, Peer>> {
@@ -354,7 +365,11 @@ impl BlockPool for MemoryPool {
             if let Some(parts) = parts {
                 let length: usize = parts.iter().map(|part| part.len()).sum();
                 self.read.fetch_add(length as u64, Ordering::Relaxed);
-                return answer(Ok((*id, Bytes::from(parts.concat()))));
+                let read = answer(Ok((*id, Bytes::from(parts.concat()))));
+                return match self.read_delay {
+                    Some(delay) => tokio::time::sleep(delay).then(|()| read).boxed(),
+                    None => read,
+                };
             }
         }
         answer(Err(match (silent.is_empty(), damaged.is_empty()) {

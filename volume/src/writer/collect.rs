@@ -34,7 +34,7 @@ const VICTIMS_WHEN_BUSY: usize = 1;
 const VICTIMS_WHEN_IDLE: usize = 4;
 /// Clients count as idle after this long without a request.
 const IDLE: Duration = Duration::from_millis(200);
-/// A victim that takes longer to read shows a slow link or disk. Unless it is needed soon, its copy then waits for this
+/// A victim that takes longer to read shows a slow link or disk. Unless it is needed soon, the next one then waits for this
 /// many times as long. The copies of three peers take more of the link than the read.
 const SLOW_READ: Duration = Duration::from_millis(20);
 const REST_FACTOR: u32 = 10;
@@ -62,6 +62,8 @@ pub(super) struct Collector {
     /// The surveys that must find nothing before the next pause, the last one first.
     surveys: Vec<Survey>,
     pub(super) is_yielding: bool,
+    /// The rests after slow victims that are not over.
+    pub(super) rests: usize,
     /// Whether peers compact the blocks of snapshots. To copy them here would store them twice, and look like a change.
     leaves_pinned: bool,
     /// Otherwise: the newest snapshot that is not rotated, if there is a rotated one.
@@ -139,10 +141,13 @@ impl Writer {
             && to_free == 0
             && self.closing.is_none()
             && self.tasks.flattening.is_empty();
+        if can_wait && self.collector.rests > 0 {
+            return;
+        }
         while self.collector.reading + self.collector.read.len() < most
             && let Some((number, block)) = self.collector.victims.pop_front()
         {
-            self.read_victim(number, block, can_wait);
+            self.read_victim(number, block);
         }
     }
 
@@ -287,7 +292,7 @@ impl Writer {
         self.cluster.window_blocks * u64::from(self.cluster.identity.block_size) / 2
     }
 
-    fn read_victim(&mut self, number: u32, block: BlockRef, can_wait: bool) {
+    fn read_victim(&mut self, number: u32, block: BlockRef) {
         let entry = self.map.table.get(number);
         let entry = entry.filter(|entry| entry.block == block && entry.live > 0);
         let Some(seal) = entry.and_then(|entry| entry.seal) else {
@@ -297,18 +302,22 @@ impl Writer {
             return;
         }
         self.collector.reading += 1;
-        let cluster = self.cluster.clone();
-        let read = async move {
-            let began = Instant::now();
-            let content = read_whole(&cluster, block, seal.length).await;
-            if can_wait && began.elapsed() > SLOW_READ {
-                tokio::time::sleep((REST_FACTOR * began.elapsed()).min(REST_MAX)).await;
-            }
-            content
-        };
+        let (cluster, began) = (self.cluster.clone(), Instant::now());
+        let read = async move { read_whole(&cluster, block, seal.length).await };
         self.start(read, move |content| {
-            Event::VictimRead(Victim { number, block, content, frames: None })
+            Event::VictimRead(Victim { number, block, content, frames: None }, began.elapsed())
         });
+    }
+
+    /// A victim `took` so long to read.
+    pub(super) fn victim_read(&mut self, victim: Victim, took: Duration) {
+        if took > SLOW_READ {
+            self.collector.rests += 1;
+            self.start(tokio::time::sleep((REST_FACTOR * took).min(REST_MAX)), |()| {
+                Event::RestOver
+            });
+        }
+        self.collected(victim);
     }
 
     pub(super) fn collected(&mut self, victim: Victim) {
@@ -368,7 +377,7 @@ impl Writer {
             self.collector.reading += 1;
             let compressed =
                 victim.compress(originals.into_values().collect(), self.status.clone());
-            self.start(compressed, Event::VictimRead);
+            self.start(compressed, Event::VictimCompressed);
             return None;
         }
         let pages = originals.into_values().map(|it| Some((it, it.in_block(headers, bytes)?)));

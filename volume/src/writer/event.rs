@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use torus_blockstore::VolumeId;
 use torus_blockstore::{
@@ -73,7 +75,9 @@ pub(super) enum Event {
     ChunkRead(u64, Vec<Original>, Frames),
     /// Closing has waited long enough for a sweep.
     SweepOverdue,
-    VictimRead(Victim),
+    VictimRead(Victim, Duration),
+    VictimCompressed(Victim),
+    RestOver,
     /// This many blocks were deleted, except on some peers.
     Deleted(u64, Result<Vec<PeerId>, Error>),
     /// The peers have reported the space of this many deleted blocks.
@@ -154,7 +158,9 @@ impl Writer {
             Event::ReadAhead => self.scans.is_reading_ahead = false,
             Event::ChunkRead(chunk, pages, frames) => self.chunk_read(chunk, pages, frames),
             Event::SweepOverdue => self.awaits_sweep = false,
-            Event::VictimRead(victim) => self.collected(victim),
+            Event::VictimRead(victim, took) => self.victim_read(victim, took),
+            Event::VictimCompressed(victim) => self.collected(victim),
+            Event::RestOver => self.collector.rests -= 1,
             Event::Deleted(count, Ok(failed)) => self.deleted(count, &failed),
             Event::SpaceReported(count) => self.reclaimer.reported(count),
             Event::Swept(result) => self.swept(result),

@@ -114,6 +114,29 @@ fn random_overwrites_of_a_large_volume_take_limited_memory() {
 }
 
 #[test]
+fn garbage_collection_leaves_most_of_a_slow_link_free() {
+    const PAGES: u64 = 4000;
+    let mut world = World::new(1, 1);
+    world.create_with_map("large", PAGES, |_| {});
+    world.pool.read_delay = Some(Duration::from_millis(100));
+    world.run(async {
+        let options = Options { map_bytes: 1 << 20, ..World::options() };
+        let volume = open(world.services(), "large", options).await.unwrap();
+        for page in (0..PAGES).chain((0..PAGES).filter(|page| page % 5 < 3)) {
+            volume.write(page * 4096, pattern(1, 8), false).await.unwrap();
+        }
+        let mut blocks = Vec::new();
+        for _ in 0..60 {
+            world.pool.take_read();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            blocks.push(world.pool.take_read() / u64::from(BLOCK_SIZE));
+        }
+        // Without rests, it would be 40 a second.
+        assert!(blocks.iter().all(|it| *it <= 8) && blocks.iter().sum::<u64>() > 40, "{blocks:?}");
+    });
+}
+
+#[test]
 fn overwritten_space_is_reclaimed() {
     let mut world = World::new(3, 2);
     let volume = world.open();
