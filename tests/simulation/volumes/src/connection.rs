@@ -132,12 +132,13 @@ impl Connection {
             drop(state);
             return self.lose_message();
         }
-        let carried = self
-            .network
-            .context
-            .hardware
-            .carry((self.node, self.process.host), content.as_ref().map_or(0, response_bytes));
+        let bytes = content.as_ref().map_or(0, response_bytes);
+        let carried = self.network.context.hardware.carry((self.node, self.process.host), bytes);
         let arrival = (self.network.arrival(self.node) + carried).max(state.last_answer);
+        if bytes > 0 && !carried.is_zero() {
+            let filled = arrival - state.last_answer.max(Instant::now());
+            state.waiting.was_receiving(filled, arrival);
+        }
         state.last_answer = arrival;
         let _ = self.answers.send(Message { id, arrival, content });
     }

@@ -14,6 +14,7 @@ use super::network::Host;
 pub(crate) struct Slowness {
     pub(crate) read: Duration,
     pub(crate) sync: Duration,
+    pub(crate) hangs_until: Option<Instant>,
     /// In each direction.
     pub(crate) distance: Duration,
     pub(crate) per_kibibyte: Duration,
@@ -33,7 +34,8 @@ impl Hardware {
     pub(crate) async fn use_disk(&self, host: Host, is_read: bool) {
         let found = self.0.lock().expect("no panic").get(&host).map(|it| it.0);
         if let Some(it) = found {
-            sleep(if is_read { it.read } else { it.sync }).await;
+            let hang = it.hangs_until.map_or(Duration::ZERO, |end| end - Instant::now());
+            sleep(hang + if is_read { it.read } else { it.sync }).await;
         }
     }
 

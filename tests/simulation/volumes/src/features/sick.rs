@@ -1,6 +1,6 @@
 //! The oracle for time. With one sick disk or link, no request waits more than 2 s, volumes are fast again after 30 s,
-//! and the peer is named after 60 s. With none, nobody is blamed, whatever the load. Each run ends with a power cut,
-//! which must cost no flushed write.
+//! and the peer is named after 60 s. Another client can take over meanwhile. With none, nobody is blamed, whatever the
+//! load. After all disks were slow, I/O goes on within 2 s. Each run ends with a power cut, which must cost no flushed write.
 
 mod guest;
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
 use torus_distributor::{Request, Response, Status};
@@ -32,11 +32,18 @@ pub const SICK: Simulation<SickBug> = Simulation {
     program: "simulate-sick",
     simulate,
     isolation: Isolation::Thread,
-    expected_events: &["a disk was named", "a link was named", "load blamed nobody"],
+    expected_events: &[
+        "a disk was named",
+        "a link was named",
+        "load blamed nobody",
+        "a stall ended",
+    ],
     complete_seeds: 40,
 };
 
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
+/// From the expiry of the lock on. A recovery has several steps, and each may wait for the sick peer.
+const LONGEST_TAKEOVER: Duration = Duration::from_secs(10);
 const HALF_A_MINUTE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +126,8 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<SickBug>) -> Ch
     let usual = mean(&ward.work(ward.chance.millis(10_000..15_000), 1).await?);
     if ward.chance.percent(20) {
         ward.overload().await?;
+    } else if ward.chance.percent(15) {
+        ward.stall().await?;
     } else {
         let sickness =
             *ward.chance.pick(&[Syncs, Syncs, Reads, Distance, Bandwidth, Cut, Flapping]);
@@ -133,12 +142,17 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<SickBug>) -> Ch
 
 impl Ward {
     async fn work(&self, time: Duration, pages: u64) -> Checked<Vec<Duration>> {
-        Ok(try_join_all(self.guests.iter().map(|it| it.work(time, pages))).await?.concat())
+        let requests = try_join_all(self.guests.iter().map(|it| it.work(time, pages))).await?;
+        Ok(requests.iter().flatten().map(|it| it.end - it.start).collect())
     }
 
     async fn endure(&self, sickness: Sickness, size: Duration, usual: Duration) -> Checked {
         let node = self.chance.pick(&self.cluster.nodes);
         let _flapping = self.infect(node, sickness, size);
+        // The end of the log is still on the sick peer then.
+        if self.chance.percent(20) {
+            return self.take_over().await;
+        }
         let (early, late) =
             (self.work(HALF_A_MINUTE, 1).await?, self.work(HALF_A_MINUTE, 1).await?);
         let longest = early.iter().chain(&late).copied().max().unwrap_or_default();
@@ -160,7 +174,46 @@ impl Ward {
             (_, found) => return Err(format!("the diagnosis is {found:?}")),
         };
         self.cluster.context.trace.sometimes(event);
-        require(blamed.is_empty(), format!("others are blamed: {blamed:?}"))
+        require(blamed.is_empty(), format!("others are blamed: {blamed:?}"))?;
+        self.take_over().await
+    }
+
+    /// The next client knows nothing of the sick peer.
+    async fn take_over(&self) -> Checked {
+        self.client.kill();
+        sleep(2 * self.client.options.session_ttl).await;
+        let (next, began) = (self.cluster.client(0), Instant::now());
+        let opened = try_join_all(self.guests.iter().map(|it| next.open(&it.name))).await;
+        next.kill();
+        opened.map_err(line)?;
+        require(
+            began.elapsed() <= LONGEST_TAKEOVER,
+            format!("a takeover took {:?}", began.elapsed()),
+        )
+    }
+
+    /// Disks hang one after the other, so that the client has something against all peers.
+    async fn stall(&self) -> Checked {
+        let Context { hardware, trace, .. } = &*self.cluster.context;
+        let mut well = Instant::now();
+        let stalling = async {
+            for node in &self.cluster.nodes {
+                let end = Instant::now() + self.chance.millis(500..9000);
+                hardware
+                    .set(node.host(), Slowness { hangs_until: Some(end), ..Slowness::default() });
+                well = well.max(end);
+                sleep(self.chance.millis(0..4000)).await;
+            }
+        };
+        let working = self.guests.iter().map(|it| it.work(2 * HALF_A_MINUTE, 1));
+        let ((), requests) = tokio::join!(stalling, try_join_all(working));
+        let requests = requests?.concat();
+        let longest = requests.iter().map(|it| it.end - it.start.max(well)).max();
+        trace.sometimes("a stall ended");
+        require(
+            longest <= Some(LONGEST_WAIT),
+            format!("a request has waited {longest:?} after a stall"),
+        )
     }
 
     fn infect(

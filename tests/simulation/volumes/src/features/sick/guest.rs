@@ -31,8 +31,8 @@ impl Guest {
         Ok(guest)
     }
 
-    /// Reads pages, and commits so many at a time. Returns how long each request has taken.
-    pub(super) async fn work(&self, time: Duration, pages: u64) -> Checked<Vec<Duration>> {
+    /// Reads pages, and commits so many at a time. Returns the start and the end of each request.
+    pub(super) async fn work(&self, time: Duration, pages: u64) -> Checked<Vec<Range<Instant>>> {
         let (end, mut times) = (Instant::now() + time, Vec::new());
         while Instant::now() < end {
             let (began, page) = (Instant::now(), self.chance.within(0..PAGES - pages + 1));
@@ -40,7 +40,7 @@ impl Guest {
                 true => self.commit(page..page + pages).await?,
                 false => self.verify(&self.volume, page).await?,
             }
-            times.push(began.elapsed());
+            times.push(began..Instant::now());
             sleep(self.chance.millis(0..100)).await;
         }
         Ok(times)
