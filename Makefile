@@ -165,7 +165,7 @@ FOR_DOCS = $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv BENCH_DRO
 BENCH_SETUP = bench
 bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
 bench-api bench-notify: BENCH_SETUP = test
-bench-sick: BENCH_SETUP = test root
+bench-sick: BENCH_SETUP = test root $(if $(WITH_CEPH),bench bench-ceph)
 bench-growth: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
@@ -178,7 +178,8 @@ bench-compare: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $(FOR_DOCS)
 bench-aged: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
 bench-codes: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $<
 bench-threads bench-states: BENCH_RUN = $(BESIDE) $<
-bench-peer bench-growth bench-sick: BENCH_RUN = $< $(AGAIN)
+bench-sick: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
+bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
 bench-backup: BENCH_RUN = $< "$(MEBIBYTES)" "$(COPIES)"
 bench-disaster: BENCH_RUN = tests/kernel/run --timeout 600 -- $<
 

@@ -24,6 +24,10 @@ serve_disk() { # MEBIBYTES
   wait_for 60 answers "$listen"
 }
 
+serve_with_qemu() { # HOST:PORT IMAGE
+  start qemu-nbd qemu-nbd -f raw -t -x disk -b "${1%:*}" -p "${1#*:}" --cache=writeback "$2"
+}
+
 fill_disk() { # MEBIBYTES
   fio --name=fill --ioengine=nbd --uri="$uri" --size="${1}m" --rw=write --bs=1m --iodepth=8 --end_fsync=1 >/dev/null
 }

@@ -118,7 +118,7 @@ fn create_host(host: u8) -> (File, File) {
 }
 
 fn carry_from(from: u8, ports: &BTreeMap<u8, Arc<File>>, faults: &Faults) {
-    let (clock, mut random) = (Stopwatch::start(), Random::seeded(from.into()));
+    let (clock, mut random) = (Stopwatch::start(), Random(from.into()));
     let (mut buffer, mut busy_until, mut lines) = ([0; 2000], Duration::ZERO, BTreeMap::new());
     while let Ok(length) = ports[&from].as_ref().read(&mut buffer) {
         // The last byte of the destination (RFC 791).
