@@ -41,7 +41,7 @@ pub struct Diagnosis {
 pub enum Ailment {
     SlowSyncs(SlowDisk),
     SlowReads(SlowDisk),
-    /// Clients avoid it, and the load on its disk explains that.
+    /// Clients avoid it, and its recent syncs explain that, although its disk is sound now.
     Busy,
     /// The clients of these volumes have this complaint, which nothing else explains.
     Shunned(Complaint, BTreeSet<VolumeId>),
@@ -85,7 +85,9 @@ pub fn diagnose(patients: &[Patient<'_>], symptoms: &Symptoms) -> Diagnosis {
             (Some(disk), _) => Some(Ailment::SlowSyncs(*disk)),
             (_, Some(disk)) => Some(Ailment::SlowReads(*disk)),
             _ => match worst_complaint(peer.id, symptoms).filter(|_| !is_explained())? {
-                (Complaint::Slow, _) if recent.contains_key(&peer.id) => Some(Ailment::Busy),
+                (Complaint::Slow | Complaint::OnProbation, _) if recent.contains_key(&peer.id) => {
+                    Some(Ailment::Busy)
+                }
                 (complaint, volumes) => Some(Ailment::Shunned(complaint, volumes)),
             },
         }
@@ -153,4 +155,16 @@ pub fn bad_paths<'a>(
             .for_each(|(_, it)| _ = it.remove(host));
     }
     found
+}
+
+/// The peers that find too few copies of their blocks. Those on a host that reaches no other see only their own. One
+/// that clients do without still has blocks that the others have deleted.
+pub fn miscounting(peers: &[Peer], symptoms: &Symptoms) -> BTreeSet<PeerId> {
+    let is_cut_off = |prober: &&Peer| {
+        let paths = || symptoms.paths.iter().filter(|(from, _)| *from == prober.id);
+        paths().next().is_some() && paths().all(|(_, it)| it.passage == Passage::Down)
+    };
+    let hosts: BTreeSet<_> = peers.iter().filter(is_cut_off).map(Peer::host).collect();
+    let cut_off = peers.iter().filter(|it| hosts.contains(it.host())).map(|it| it.id);
+    cut_off.chain(symptoms.complaints.iter().map(|it| it.peer)).collect()
 }

@@ -23,7 +23,9 @@ mod tally;
 mod worker;
 
 pub use count::Count;
-pub use diagnosis::{Ailment, BadPaths, Diagnosis, Patient, SlowDisk, bad_paths, diagnose};
+pub use diagnosis::{
+    Ailment, BadPaths, Diagnosis, Patient, SlowDisk, bad_paths, diagnose, miscounting,
+};
 pub use error::Error;
 pub use examiner::{Examiner, Family};
 pub use roll::Roll;

@@ -78,7 +78,7 @@ impl Overview {
         }
         let is_old = cluster.is_stale || is_silent;
         let store = read.map(|(metadata, statuses, backups, receivers, credentials, symptoms)| {
-            let peers = Peers::new(&metadata, &group, &statuses);
+            let peers = Peers::with_symptoms(&metadata, &group, &statuses, &symptoms);
             Store { metadata, peers, backups, receivers, credentials, symptoms }
         });
         Ok(Self { group, store, is_old, is_silent })

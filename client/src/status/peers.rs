@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{PeerError, REBALANCE_WORKER, Refusal, Status, reserve_blocks};
-use torus_metadata::{Peer, Presence, Site};
+use torus_health::miscounting;
+use torus_metadata::{Peer, Presence, Site, Symptoms};
 
 use super::classes::{Class, classes};
 use super::group::{Group, Member};
@@ -238,6 +239,15 @@ impl From<&Status> for Work {
 
 impl Peers {
     pub fn new(metadata: &Metadata, group: &Group, statuses: &Statuses) -> Self {
+        Self::with_symptoms(metadata, group, statuses, &Symptoms::default())
+    }
+
+    pub(super) fn with_symptoms(
+        metadata: &Metadata,
+        group: &Group,
+        statuses: &Statuses,
+        symptoms: &Symptoms,
+    ) -> Self {
         let daemons = metadata.daemons().into_iter();
         let peers: Vec<_> =
             daemons.map(|daemon| Row::new(metadata, group, statuses, daemon)).collect();
@@ -253,6 +263,10 @@ impl Peers {
         let mut connected = statuses.clone();
         let isolated = peers.iter().filter(|row| row.state == State::Isolated);
         isolated.filter_map(|row| row.daemon.peer()).for_each(|it| _ = connected.remove(&it));
+        // With a second fault, what such a peer finds may be true.
+        if peers.iter().all(|row| !row.member || row.is_up()) {
+            miscounting(&metadata.peers, symptoms).iter().for_each(|it| _ = connected.remove(it));
+        }
         let mut safety = Safety::of(&connected, &metadata.ring);
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
         safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);

@@ -64,7 +64,7 @@ impl Safety {
             self.redundancy;
         let all = blocks.iter().sum::<u64>() + unreadable;
         let mut line = match incomplete {
-            0 if self.is_partial => "not known while peers are down".to_owned(),
+            0 if self.is_partial => "not known while peers are down or sick".to_owned(),
             0 if self.used_blocks == 0 => "no blocks are stored".to_owned(),
             0 if all == 0 || self.is_counting => "not counted yet".to_owned(),
             // While nothing fails, peers count rarely, so their total lacks the newest blocks.

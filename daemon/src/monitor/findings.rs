@@ -107,10 +107,12 @@ impl Findings<'_> {
     pub(super) fn of_hardware(&mut self, store: &Store, well_since_ms: &mut BTreeMap<String, u64>) {
         let mut sick = BTreeSet::new();
         for problem in of_sickness(store) {
-            for host in problem.hosts.iter().filter(|host| sick.insert((*host).clone())) {
+            // A path has two hosts, and gets one event.
+            if let Some(host) = problem.hosts.iter().find(|host| !sick.contains(*host)) {
                 let kind = problem.code.to_string();
-                self.add(format!("hardware of host {host}"), &kind, problem.message.clone());
+                self.add(format!("hardware of host {host}"), &kind, problem.message);
             }
+            sick.extend(problem.hosts);
         }
         well_since_ms.retain(|host, _| !sick.contains(host));
         let up = store.peers.by_host().into_iter().filter(|rows| rows.iter().all(|it| it.is_up()));

@@ -156,7 +156,7 @@ fn of_absent(
         or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
     let (code, message) = match state {
         State::Up => return None,
-        State::Down => (PeerDown, format!("{name} is down: start it{remove}")),
+        State::Down => (PeerDown, format!("{name} is down: start it or check its network{remove}")),
         State::Unresolved => (
             PeerDown,
             format!(
@@ -168,7 +168,7 @@ fn of_absent(
             StoreFailed,
             format!(
                 "the store of {name} failed, so the peer counts as down: check its disk and its \
-                 log, then restart its daemon{remove}"
+                 log, then restart its daemon unless it recovers{remove}"
             ),
         ),
         State::Unreachable => (

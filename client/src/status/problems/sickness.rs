@@ -39,8 +39,8 @@ fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
         Ailment::SlowSyncs(disk) => slow("flush", *disk),
         Ailment::SlowReads(disk) => slow("read", *disk),
         Ailment::Busy => ProblemCode::DiskBusy.problem(format!(
-            "the disk of peer {daemon} is much busier than others, so clients avoid it: find the \
-             busy volume with 'torusctl top', and limit it"
+            "the disk of peer {daemon} is much busier than others or was slow just now, so clients \
+             avoid it: if this persists, find the busy volume with 'torusctl top', and limit it"
         )),
         Ailment::Shunned(complaint, volumes) => {
             let names = names(store.metadata.volumes.iter().filter(|it| volumes.contains(&it.id)));

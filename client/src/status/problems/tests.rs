@@ -388,7 +388,7 @@ fn a_leader_without_a_majority_does_not_know_who_is_there() {
         peers-lost: writes need 2 hosts, and 1 is up: start peer 2 (b:40002), 3 (c:40003)
         peer-down: peer 2 (b:40002) is down: start it
         peer-down: peer 3 (c:40003) is down: start it"#]].assert_eq(&lines(&find(&group, Some(&store))));
-    assert_eq!(store.peers.safety.line(), "not known while peers are down");
+    assert_eq!(store.peers.safety.line(), "not known while peers are down or sick");
 }
 
 #[test]
