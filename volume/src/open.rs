@@ -5,6 +5,7 @@ mod locking;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::{BoxFuture, join, try_join};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use torus_metadata::{
 };
 
 pub(crate) use self::locking::lock;
-use self::locking::{Locked, lock_as_writer, open_journal, refresh};
+use self::locking::{Locked, confirm_writer, lock_as_writer, open_journal};
 use crate::cluster::{Cluster, Services, WindowPlan};
 use crate::format::{Present, Writing, wanted_format};
 use crate::forwarding::Forwardings;
@@ -24,7 +25,7 @@ use crate::key::VolumeKey;
 use crate::log::{Identity, WindowBlocks};
 use crate::map::Map;
 use crate::record::Header;
-use crate::recovery::{Recovered, Tail, recover};
+use crate::recovery::{Preload, Recovered, Tail, recover};
 use crate::retry::in_time;
 use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
@@ -75,13 +76,13 @@ fn open_found(
         let cipher = cipher(&found, &options).await?;
         let journal = options.journal.as_ref().map(|at| open_journal(at, &found)).transpose()?;
         let lease = Lease::until(Instant::now() + options.session_ttl);
-        // Until the journal was locked, its former process could still change the volume's writer.
-        let (session, now) =
-            join(open_session(&services.meta, &options), refresh(&services, &found)).await;
+        let preload = Preload::start(&services, &found);
+        let now = confirm_writer(&services, &found, journal.as_ref().map(Journal::writer));
+        let (session, now) = join(open_session(&services.meta, &options), now).await;
         let session = session?;
         let started = async {
             let locked = lock_as_writer(&services, now?, session, journal, &options).await?;
-            start(&services, &found, &options, locked, lease, cipher).await
+            start(&services, &found, &options, locked, lease, cipher, preload).await
         };
         let result = started.await;
         if result.is_err() {
@@ -144,6 +145,7 @@ async fn start(
     locked: Locked,
     lease: Lease,
     cipher: Option<VolumeKey>,
+    preload: Preload,
 ) -> Result<Volume, OpenError> {
     let deadline = Instant::now() + options.attach_timeout;
     let Locked { session, epoch, mut journal, whole_since, is_first_writer } = locked;
@@ -160,7 +162,7 @@ async fn start(
     cluster.forwardings = Forwardings::of(&volume, None);
     let budget = (volume.format == VolumeFormat::New).then(|| options.patch_budget());
     let Recovered { map, replayed, mut tail } =
-        recover(&cluster, &volume, budget, options.keeps_writer, deadline).await?;
+        recover(&cluster, &volume, preload, budget, options.keeps_writer, deadline).await?;
     let raised = settle_format(&cluster, options, is_first_writer, &followed, &map, tail.as_mut());
     in_time(deadline, raised).await?;
     let has_writes = journal.as_ref().is_some_and(|journal| !journal.is_empty());
@@ -204,11 +206,11 @@ async fn start(
         // the old log may have some of its writes already.
         volume.checkpoint().await?;
     }
-    if let Some((peers, block)) = rewritten
-        && let Err(error) = pool.delete(peers, vec![block], epoch).await
-    {
-        // A sweep deletes it later.
-        tracing::info!(%block, %error, "cannot delete the old end of the log on all peers");
+    if let Some((peers, block)) = rewritten {
+        // A slow peer must not hold up the client. A sweep deletes what is left.
+        tokio::spawn(pool.delete(peers, vec![block], epoch).inspect_err(move |error| {
+            tracing::info!(%block, %error, "cannot delete the old end of the log on all peers");
+        }));
     }
     Ok(volume)
 }

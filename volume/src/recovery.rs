@@ -21,9 +21,11 @@ mod driver;
 mod given_up;
 mod needs;
 mod pace;
+mod preload;
 
 pub(crate) use driver::{Recovered, Tail, recover};
 pub use needs::{LogNeeds, log_needs};
+pub(crate) use preload::Preload;
 
 /// The previous block that the first record of the next block must name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -41,7 +41,20 @@ impl Locked {
     }
 }
 
-/// `now` must have been read after the journal was opened.
+/// Reads the volume again if it was `found` with another writer than that of the journal. Until the journal was opened, its
+/// former process could still take the lock, and a journal that seems outdated is emptied.
+pub(super) async fn confirm_writer(
+    services: &Services,
+    found: &Metadata,
+    of_journal: Option<WriterId>,
+) -> Result<Metadata, OpenError> {
+    match of_journal {
+        Some(_) if of_journal != found.writer => refresh(services, found).await,
+        _ => Ok(found.clone()),
+    }
+}
+
+/// `now` comes from [`confirm_writer`].
 pub(super) async fn lock_as_writer(
     services: &Services,
     now: Metadata,
@@ -160,7 +173,7 @@ async fn stand_in(
 }
 
 /// The volume's metadata now.
-pub(super) async fn refresh(services: &Services, found: &Metadata) -> Result<Metadata, OpenError> {
+async fn refresh(services: &Services, found: &Metadata) -> Result<Metadata, OpenError> {
     let now = services.meta.volume_by_id(found.id).await?.map(|(_, volume)| volume);
     now.ok_or_else(|| OpenError::NoSuchVolume { name: found.name.clone() })
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -12,6 +11,7 @@ use torus_metadata::{Head, Queries, SlowPeers, Volume};
 
 use super::given_up::{ROUNDS, Registered};
 use super::pace::Pace;
+use super::preload::{Preload, load_map};
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, is_damaged, log_blocks, shows_end};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
@@ -95,6 +95,7 @@ struct Found {
 pub(crate) async fn recover(
     cluster: &Cluster,
     volume: &Volume,
+    preload: Preload,
     budget: Option<Budget>,
     is_maintenance: bool,
     deadline: Instant,
@@ -106,7 +107,10 @@ pub(crate) async fn recover(
     };
     let (fenced, pace) = Default::default();
     let recovery = Recovery { cluster, volume, head, is_maintenance, deadline, fenced, pace };
-    let mut map = recovery.load().await?;
+    let mut map = match preload.map_of(head).await {
+        Some(map) => map,
+        None => recovery.load().await?,
+    };
     budget.inspect(|budget| map.allow_patches(*budget));
     recovery.replay(map).await
 }
@@ -124,31 +128,14 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// The map of the head's checkpoint, with the parts loaded that new blocks need.
     async fn load(&self) -> Result<Map, OpenError> {
-        let inodes = &self.cluster.inodes();
-        let root = loop {
-            match inodes.root(self.head).await {
-                Ok(root) => break root,
+        loop {
+            match load_map(&self.cluster.inodes(), self.volume, self.head).await {
                 // A block that no peer has may be moving between two peers.
                 Err(error @ LoadError::Read { .. }) => self.wait(error.into()).await?,
-                Err(error) => return Err(error.into()),
+                loaded => return Ok(loaded?),
             }
-        };
-        let spec = self.volume.block_spec.clone();
-        let mut map = Map::stored(self.volume.id, spec, self.head.volume, &root);
-        let loads = map.take_loads().into_iter().map(|(name, place)| async move {
-            loop {
-                match inodes.object(place).await {
-                    Ok(bytes) => return Ok::<_, OpenError>((name, place.inode, bytes)),
-                    Err(error) => self.wait(error.into()).await?,
-                }
-            }
-        });
-        for (name, inode, bytes) in try_join_all(loads).await? {
-            map.finish_load(name, &bytes).ok_or(LoadError::Format { inode })?;
         }
-        Ok(map)
     }
 
     async fn replay(&self, mut map: Map) -> Result<Recovered, OpenError> {
@@ -156,11 +143,6 @@ impl Recovery<'_> {
         let mut located = Vec::new();
         for log_block in log_blocks(&self.volume.windows, position.inode, position.block) {
             located.push(self.locate(log_block).await?);
-        }
-        // Speed must not cost the second copy.
-        let must_wait = self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
-        if must_wait || self.cluster.min_replicas() < 2 {
-            self.pace.be_patient();
         }
         self.fence(&located).await?;
         let ahead = (READ_AHEAD / self.cluster.pool.block_size() as usize).clamp(1, 8);
@@ -281,12 +263,16 @@ impl Recovery<'_> {
     /// Fences those of `peers` that are not fenced yet and answer.
     async fn fence_more(&self, peers: &BTreeSet<PeerId>) -> Result<(), OpenError> {
         let epoch = self.cluster.identity.epoch;
-        let unfenced = peers.difference(&self.fenced()).copied().collect();
+        let unfenced: Vec<_> = peers.difference(&self.fenced()).copied().collect();
+        // Blocks are sealed only on fenced peers, and speed must not cost the second copy.
+        let needs_all = self.cluster.min_replicas() < 2
+            || self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
+        let enough = if needs_all { unfenced.len() } else { unfenced.len() / 2 + 1 };
         let fence = |peer| async move {
             let answer = self.cluster.pool.fence(peer, self.volume.id, epoch).await;
             answer.inspect_err(|error| tracing::info!(%peer, %error, "cannot fence the peer")).ok()
         };
-        let newest = self.pace.ask_all(unfenced, fence).await;
+        let newest = self.pace.ask_all(enough, unfenced, fence).await;
         if newest.values().any(|newest| *newest > epoch) {
             return Err(OpenError::TakenOver { name: self.volume.name.clone() });
         }
@@ -315,7 +301,9 @@ impl Recovery<'_> {
             true => self.cluster.pool.all_peers().await.unwrap_or_default(),
             false => self.fenced_of(located),
         };
-        self.pace.ask_all(asked, |peer| self.fetch(peer, located.block)).await
+        self.pace
+            .ask_all(asked.len().div_ceil(2), asked, |peer| self.fetch(peer, located.block))
+            .await
     }
 
     async fn fetch(&self, peer: PeerId, block: BlockRef) -> Option<Answer> {
