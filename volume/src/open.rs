@@ -250,10 +250,7 @@ pub(crate) async fn start_generation(
 ) -> Result<(Head, WindowBlocks), Error> {
     let plan = WindowPlan { first: BlockIndex(0), after: None, avoid: Default::default() };
     let head = first_head(volume, cluster.identity);
-    // Either may come first: a head without a window has an empty log.
-    let moved =
-        async { if is_map_ahead { Ok(()) } else { cluster.commit_head(head.clone()).await } };
-    let (window, ()) = try_join(cluster.clone().open_window(plan), moved).await?;
+    let window = cluster.open_window_beside(plan, (!is_map_ahead).then(|| head.clone())).await?;
     Ok((head, window))
 }
 

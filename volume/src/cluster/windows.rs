@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::{OptionFuture, join};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement};
 use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
 
@@ -41,7 +42,16 @@ impl Cluster {
     }
 
     /// Commits a window on peers that answer.
-    pub(crate) async fn open_window(self, mut plan: WindowPlan) -> Result<WindowBlocks, Error> {
+    pub(crate) async fn open_window(self, plan: WindowPlan) -> Result<WindowBlocks, Error> {
+        self.open_window_beside(plan, None).await
+    }
+
+    /// The same, and commits `head` at the same time. Either may come first: a head without a window has an empty log.
+    pub(crate) async fn open_window_beside(
+        &self,
+        mut plan: WindowPlan,
+        mut head: Option<Head>,
+    ) -> Result<WindowBlocks, Error> {
         let Identity { volume, inode, .. } = self.identity;
         let block = move |index| BlockRef {
             volume,
@@ -56,10 +66,13 @@ impl Cluster {
         loop {
             let placement = self.place(None, &plan.avoid).await;
             let ring = placement.ring;
-            if let Some((peers, protection)) = self.enough_peers_of(&blocks, &placement).await
-                && self.commit_window(&plan, placement).await?
-            {
-                return Ok(WindowBlocks { first: plan.first, ring, peers, protection });
+            if let Some((peers, protection)) = self.enough_peers_of(&blocks, &placement).await {
+                let moved = OptionFuture::from(head.take().map(|head| self.commit_head(head)));
+                let (is_committed, moved) = join(self.commit_window(&plan, placement), moved).await;
+                moved.transpose()?;
+                if is_committed? {
+                    return Ok(WindowBlocks { first: plan.first, ring, peers, protection });
+                }
             }
             plan.avoid.clear();
             tokio::time::sleep(RETRY_DELAY).await;
