@@ -125,9 +125,12 @@ impl Judge {
     pub(crate) fn is_silent(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
         let Some(record) = self.peers.get(&peer) else { return false };
         let worst = self.witnesses(peer, alike, now).map(|it| it.worst(now)).max();
-        worst.is_some_and(|worst| {
-            record.writes.gap_within(PATIENCE, now) >= Some(SILENT_FACTOR * worst)
-        })
+        // Only an equal can show that a trickle of answers is not due to the link of this host.
+        let equal = |peer, other| alike(peer, other).filter(|it| *it == Likeness::Same);
+        let has_equal = self.witnesses(peer, &equal, now).next().is_some();
+        let gap =
+            record.writes.gap_within(PATIENCE, now).filter(|gap| has_equal || *gap >= PATIENCE);
+        worst.is_some_and(|worst| gap >= Some(SILENT_FACTOR * worst))
     }
 
     /// Whether a timeout is not the fault of the peer, because all its witnesses have stalled too.

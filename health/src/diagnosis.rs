@@ -166,5 +166,9 @@ pub fn miscounting(peers: &[Peer], symptoms: &Symptoms) -> BTreeSet<PeerId> {
     };
     let hosts: BTreeSet<_> = peers.iter().filter(is_cut_off).map(Peer::host).collect();
     let cut_off = peers.iter().filter(|it| hosts.contains(it.host())).map(|it| it.id);
-    cut_off.chain(symptoms.complaints.iter().map(|it| it.peer)).collect()
+    let avoided =
+        peers.iter().filter(|peer| symptoms.complaints.iter().any(|it| it.peer == peer.id));
+    // Otherwise the clients are more likely to be sick.
+    let is_one_host = BTreeSet::from_iter(avoided.clone().map(Peer::host)).len() == 1;
+    cut_off.chain(avoided.filter(|_| is_one_host).map(|it| it.id)).collect()
 }

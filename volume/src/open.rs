@@ -76,8 +76,9 @@ fn open_found(
         let cipher = cipher(&found, &options).await?;
         let journal = options.journal.as_ref().map(|at| open_journal(at, &found)).transpose()?;
         let lease = Lease::until(Instant::now() + options.session_ttl);
-        let preload = Preload::start(&services, &found);
-        let now = confirm_writer(&services, &found, journal.as_ref().map(Journal::writer));
+        let writer = journal.as_ref().map(Journal::writer);
+        let preload = Preload::start(&services, &found, writer);
+        let now = confirm_writer(&services, &found, writer);
         let (session, now) = join(open_session(&services.meta, &options), now).await;
         let session = session?;
         let started = async {

@@ -264,10 +264,14 @@ impl Peers {
         let isolated = peers.iter().filter(|row| row.state == State::Isolated);
         isolated.filter_map(|row| row.daemon.peer()).for_each(|it| _ = connected.remove(&it));
         // With a second fault, what such a peer finds may be true.
-        if peers.iter().all(|row| !row.member || row.is_up()) {
-            miscounting(&metadata.peers, symptoms).iter().for_each(|it| _ = connected.remove(it));
-        }
+        let are_all_up = peers.iter().all(|row| !row.member || row.is_up());
+        let lacks_copies =
+            |it: &Status| it.redundancy.incomplete > 0 && it.redundancy.unreadable == 0;
+        let mut doubted = miscounting(&metadata.peers, symptoms);
+        doubted.retain(|it| are_all_up && statuses.get(it).into_iter().flatten().any(lacks_copies));
+        connected.retain(|peer, _| !doubted.contains(peer));
         let mut safety = Safety::of(&connected, &metadata.ring);
+        safety.is_doubtful = !doubted.is_empty();
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
         safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);
         Self {

@@ -20,6 +20,8 @@ pub struct Safety {
     pub on_one_host: u64,
     /// Whether a peer does not answer that the ring puts blocks on. The others may not have counted without it yet.
     is_partial: bool,
+    /// Whether a sick peer finds copies missing. Its count is left out, so it is not known whether any are.
+    pub(super) is_doubtful: bool,
     /// Whether a peer has yet to count after a change, so that the sum mixes old and new counts.
     is_counting: bool,
     /// Whether a peer does not count, so that its last count may overlap with those of the others.
@@ -40,6 +42,11 @@ impl Safety {
                 ..sum
             }
         })
+    }
+
+    /// Whether no peer finds a copy missing.
+    pub fn is_complete(&self) -> bool {
+        self.redundancy.incomplete == 0 && !self.is_doubtful
     }
 
     /// The most hosts that the least safe block can be on.

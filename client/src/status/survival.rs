@@ -117,7 +117,7 @@ impl<'a> Survivals<'a> {
 
 /// Whether all blocks are in place.
 pub fn is_exact(peers: &Peers) -> bool {
-    peers.safety.redundancy.incomplete + peers.safety.on_one_host == 0 && peers.balanced
+    peers.safety.is_complete() && peers.safety.on_one_host == 0 && peers.balanced
 }
 
 /// What the data of a volume survives now, and once it is in place.
@@ -138,7 +138,7 @@ fn survives(
 /// Without a census, the least safe block of the cluster counts, as the peers do not say whose it is.
 fn of_least_safe(peers: &Peers) -> Survival {
     let mut counts = peers.peers.iter().filter_map(|row| row.work.as_ref());
-    if counts.any(|work| work.counted_revision == Some(0)) {
+    if peers.safety.is_doubtful || counts.any(|work| work.counted_revision == Some(0)) {
         return Survival { hosts: 0, disks: 0 };
     }
     let [hosts, disks] = [peers.safety.fewest_hosts(), peers.safety.fewest_copies()]

@@ -136,7 +136,7 @@ impl Findings<'_> {
             peers.peers.iter().all(|it| !it.member || it.is_up() || is_away(it.daemon.peer()));
         if safety.redundancy.incomplete > 0 {
             self.add("copies".to_owned(), "copies-missing", safety.line());
-        } else if all_count && peers.blocks_to_move == 0 {
+        } else if all_count && safety.is_complete() && peers.blocks_to_move == 0 {
             self.add(
                 "copies".to_owned(),
                 "copies-restored",

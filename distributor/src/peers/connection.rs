@@ -231,8 +231,10 @@ impl Connection {
                         self.request_status();
                     }
                     ticks += 1;
-                    if frames.arriving().is_some() {
-                        self.pending.lock().requests.was_receiving(TICK_INTERVAL, now);
+                    if let Some(id) = frames.arriving() {
+                        let requests = &mut self.pending.lock().requests;
+                        requests.was_receiving(TICK_INTERVAL);
+                        requests.advanced(id, last_received);
                     }
                     self.expire(now);
                 }

@@ -11,6 +11,9 @@ use tokio::time::Instant;
 /// How long a connection may make no progress.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How much longer it may take while other replies fill the link. They may come from the cache of a disk that hangs.
+const EXTENSION_MAX: Duration = Duration::from_secs(20);
+
 /// Requests by their IDs, which must grow. It is public for the simulation.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -19,11 +22,13 @@ pub struct OpenRequests<T> {
     requests: BTreeMap<u64, (Instant, T)>,
     /// When the oldest one last advanced, or was answered.
     progress: Option<Instant>,
+    /// For how long replies have filled the link since then.
+    extension: Duration,
 }
 
 impl<T> Default for OpenRequests<T> {
     fn default() -> Self {
-        Self { requests: BTreeMap::new(), progress: None }
+        Self { requests: BTreeMap::new(), progress: None, extension: Duration::ZERO }
     }
 }
 
@@ -36,16 +41,16 @@ impl<T> OpenRequests<T> {
         self.requests.insert(id, (now, request));
     }
 
-    /// More of the request has got through.
+    /// More of the request, or of its reply, has got through.
     pub fn advanced(&mut self, id: u64, now: Instant) {
         if self.requests.keys().next() == Some(&id) {
-            self.progress = Some(now);
+            (self.progress, self.extension) = (Some(now), Duration::ZERO);
         }
     }
 
     /// Some reply has filled the link for this `time`. It does not count, as the reply of the oldest request may be behind.
-    pub fn was_receiving(&mut self, time: Duration, now: Instant) {
-        self.progress = self.timed_since().map(|since| now.min(since + time));
+    pub fn was_receiving(&mut self, time: Duration) {
+        self.extension = EXTENSION_MAX.min(self.extension + time);
     }
 
     /// `None` if the request has timed out.
@@ -56,12 +61,8 @@ impl<T> OpenRequests<T> {
 
     /// When the next request times out, unless it is answered.
     pub fn deadline(&self) -> Option<Instant> {
-        Some(self.timed_since()? + REQUEST_TIMEOUT)
-    }
-
-    fn timed_since(&self) -> Option<Instant> {
         let (sent, _) = self.requests.values().next()?;
-        self.progress.max(Some(*sent))
+        Some(self.progress.map_or(*sent, |it| it.max(*sent)) + REQUEST_TIMEOUT + self.extension)
     }
 
     /// Removes a request that has timed out.
@@ -103,8 +104,10 @@ mod tests {
     fn the_time_in_which_replies_fill_the_link_does_not_count() {
         let (mut open, start) = (OpenRequests::default(), Instant::now());
         open.sent(1, (), start);
-        open.was_receiving(Duration::from_secs(3), start + Duration::from_secs(4));
-        assert_eq!(open.deadline(), Some(start + Duration::from_secs(8)));
+        for (filled, timeout) in [(3, 8), (60, 25)] {
+            open.was_receiving(Duration::from_secs(filled));
+            assert_eq!(open.deadline(), Some(start + Duration::from_secs(timeout)));
+        }
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(super) async fn lock_as_writer(
 ) -> Result<Locked, OpenError> {
     let epoch = match journal {
         Some(journal) => return lock_again(services, now, session, journal, options).await,
-        None if options.keeps_writer => stand_in(services, now.clone(), session).await?,
+        None if options.keeps_writer => stand_in(services, &now, session).await?,
         None => lock(services, &now, session, None).await?,
     };
     Ok(Locked::new(session, epoch, &now))
@@ -100,6 +100,10 @@ async fn lock_again(
             // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
             let had_writes = journal.restart(new_writer(), options.holder);
             warn_of_loss(&now, had_writes);
+        }
+        // If the lock expired now, its epoch would stay, and the crash of its client would go unnoticed.
+        if let Some(Lock { owner, .. }) = now.lock.take_if(|_| !is_former) {
+            return Err(OpenError::InUse { name: now.name, owner });
         }
         // The journal stays handed over while another client has the lock.
         let writer = if takes_turn { new_writer() } else { journal.writer() };
@@ -154,19 +158,18 @@ fn warn_of_loss(now: &Metadata, had_writes: bool) {
 /// and its journal stays valid.
 async fn stand_in(
     services: &Services,
-    mut now: Metadata,
+    found: &Metadata,
     session: SessionId,
 ) -> Result<Epoch, OpenError> {
     loop {
+        let now = refresh(services, found).await?;
         // The metadata would let the same writer take the lock from its own former process.
         if let Some(Lock { owner, .. }) = now.lock {
             return Err(OpenError::InUse { name: now.name, owner });
         }
         match lock(services, &now, session, now.writer).await {
             // Somebody else has opened it since.
-            Err(OpenError::Metadata(MetadataError::Refused(Refusal::StaleEpoch { .. }))) => {
-                now = refresh(services, &now).await?;
-            }
+            Err(OpenError::Metadata(MetadataError::Refused(Refusal::StaleEpoch { .. }))) => {}
             locked => return locked,
         }
     }

@@ -144,6 +144,9 @@ impl Recovery<'_> {
         for log_block in log_blocks(&self.volume.windows, position.inode, position.block) {
             located.push(self.locate(log_block).await?);
         }
+        // Speed must not cost the second copy.
+        let must_wait = self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
+        self.pace.set_patient(must_wait || self.cluster.min_replicas() < 2);
         self.fence(&located).await?;
         let ahead = (READ_AHEAD / self.cluster.pool.block_size() as usize).clamp(1, 8);
         let mut blocks = stream::iter(located)
@@ -263,16 +266,12 @@ impl Recovery<'_> {
     /// Fences those of `peers` that are not fenced yet and answer.
     async fn fence_more(&self, peers: &BTreeSet<PeerId>) -> Result<(), OpenError> {
         let epoch = self.cluster.identity.epoch;
-        let unfenced: Vec<_> = peers.difference(&self.fenced()).copied().collect();
-        // Blocks are sealed only on fenced peers, and speed must not cost the second copy.
-        let needs_all = self.cluster.min_replicas() < 2
-            || self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
-        let enough = if needs_all { unfenced.len() } else { unfenced.len() / 2 + 1 };
+        let unfenced = peers.difference(&self.fenced()).copied().collect();
         let fence = |peer| async move {
             let answer = self.cluster.pool.fence(peer, self.volume.id, epoch).await;
             answer.inspect_err(|error| tracing::info!(%peer, %error, "cannot fence the peer")).ok()
         };
-        let newest = self.pace.ask_all(enough, unfenced, fence).await;
+        let newest = self.pace.ask_all(unfenced, fence).await;
         if newest.values().any(|newest| *newest > epoch) {
             return Err(OpenError::TakenOver { name: self.volume.name.clone() });
         }
@@ -301,9 +300,7 @@ impl Recovery<'_> {
             true => self.cluster.pool.all_peers().await.unwrap_or_default(),
             false => self.fenced_of(located),
         };
-        self.pace
-            .ask_all(asked.len().div_ceil(2), asked, |peer| self.fetch(peer, located.block))
-            .await
+        self.pace.ask_all(asked, |peer| self.fetch(peer, located.block)).await
     }
 
     async fn fetch(&self, peer: PeerId, block: BlockRef) -> Option<Answer> {
@@ -479,21 +476,18 @@ impl Recovery<'_> {
         let data = found.bytes.slice(..seal.length as usize);
         let Found { block, peers, .. } = found;
         let content = BlockContent { block, peers: peers.clone(), seal, data: vec![data] };
-        loop {
-            let failed = self.cluster.seal_on(&content, &peers).await?;
-            if peers.len() - failed.len() >= self.cluster.min_replicas().min(peers.len()) {
-                let sealed: Vec<_> =
-                    peers.iter().copied().filter(|it| !failed.contains(it)).collect();
-                if peers.is_empty() || self.cluster.are_enough(&sealed).await {
-                    return Ok(());
-                }
-                let mut avoid = BTreeSet::new();
-                let stored = self.cluster.store_block(&content, &mut avoid);
-                in_time(self.deadline, stored).await?;
-                return Ok(());
+        let failed = self.cluster.seal_on(&content, &peers).await?;
+        let sealed: Vec<_> = peers.iter().copied().filter(|it| !failed.contains(it)).collect();
+        if peers.is_empty() || self.cluster.are_enough(&sealed).await {
+            return Ok(());
+        }
+        match in_time(self.deadline, self.cluster.store_block(&content, &mut BTreeSet::new())).await
+        {
+            Err(OpenError::TimedOut) if !failed.is_empty() => {
+                Err(Error::Read { block, source: PoolError::Unavailable { block, silent: failed } }
+                    .into())
             }
-            let source = PoolError::Unavailable { block, silent: failed };
-            self.wait(Error::Read { block, source }.into()).await?;
+            stored => stored.map(drop),
         }
     }
 
@@ -503,7 +497,7 @@ impl Recovery<'_> {
             return Err(error);
         }
         tracing::warn!(volume = %self.volume.name, %error, "recovery cannot continue yet; retrying");
-        self.pace.be_patient();
+        self.pace.set_patient(true);
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }

@@ -25,23 +25,22 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Makes [`ask_all`](Self::ask_all) wait for every answer.
-    pub(super) fn be_patient(&self) {
-        self.is_patient.store(true, Ordering::Relaxed);
+    /// Whether [`ask_all`](Self::ask_all) waits for every answer.
+    pub(super) fn set_patient(&self, is_patient: bool) {
+        self.is_patient.store(is_patient, Ordering::Relaxed);
     }
 
-    /// The answers of all peers, except those that come much later than `enough` others. `ask` gives `None` if a peer fails.
+    /// The answers of all peers, except those that come much later than most. `ask` gives `None` if a peer fails.
     pub(super) async fn ask_all<T, F: Future<Output = Option<T>>>(
         &self,
-        enough: usize,
         mut peers: Vec<PeerId>,
         ask: impl Fn(PeerId) -> F,
     ) -> BTreeMap<PeerId, T> {
-        let (began, mut answers) = (Instant::now(), BTreeMap::new());
+        let (began, most, mut answers) = (Instant::now(), peers.len() / 2 + 1, BTreeMap::new());
         let mut asked: FuturesUnordered<_> =
             peers.iter().map(|&peer| self.timed(peer, ask(peer))).collect();
         loop {
-            let next = if answers.len() < enough || self.is_patient.load(Ordering::Relaxed) {
+            let next = if answers.len() < most || self.is_patient.load(Ordering::Relaxed) {
                 asked.next().await
             } else {
                 let were_late = peers.iter().all(|peer| self.time_of(*peer) >= PATIENCE);
@@ -117,7 +116,7 @@ mod tests {
     /// The answers, and the milliseconds until then.
     async fn all(pace: &Pace, tenths: &[u8]) -> (Vec<u8>, u128) {
         let began = Instant::now();
-        let answers = pace.ask_all(2, peers(tenths), ask).await;
+        let answers = pace.ask_all(peers(tenths), ask).await;
         (answers.into_values().collect(), began.elapsed().as_millis())
     }
 
@@ -128,7 +127,7 @@ mod tests {
         assert_eq!(all(&pace, &[0, 1, 40]).await, (vec![0, 1], 400));
         assert_eq!(all(&pace, &[0, 40]).await, (vec![0, 40], 4000));
         assert_eq!(all(&pace, &[0, 20, 40]).await, (vec![0, 20, 40], 4000));
-        pace.be_patient();
+        pace.set_patient(true);
         assert_eq!(all(&pace, &[0, 1, 40]).await, (vec![0, 1, 40], 4000));
     }
 

@@ -3,7 +3,7 @@
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 use tokio::task::JoinSet;
-use torus_metadata::{Followed, Head, Volume};
+use torus_metadata::{Followed, Head, Volume, WriterId};
 
 use crate::checkpoint::{INodeStore, LoadError};
 use crate::cluster::Services;
@@ -15,11 +15,12 @@ pub(crate) struct Preload {
 }
 
 impl Preload {
-    pub(crate) fn start(services: &Services, volume: &Volume) -> Self {
+    pub(crate) fn start(services: &Services, volume: &Volume, writer: Option<WriterId>) -> Self {
         let (Services { pool, view, .. }, volume) = (services.clone(), volume.clone());
         let (head, mut task) = (volume.head.clone(), JoinSet::new());
         task.spawn(async move {
-            let head = volume.head.as_ref()?;
+            let can_lock = volume.lock.is_none() || (writer.is_some() && volume.writer == writer);
+            let head = volume.head.as_ref().filter(|_| can_lock)?;
             // The pool finds only the blocks of volumes in the view.
             let followed = view.follow(volume.id).await.ok()?;
             Some((load_map(&INodeStore { pool }, &volume, head).await.ok()?, followed))

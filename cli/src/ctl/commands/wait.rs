@@ -128,7 +128,7 @@ fn obstacle(overview: &Overview) -> Option<String> {
         return Some(unknown.message);
     }
     let store = overview.store.as_ref()?;
-    let is_complete = store.peers.safety.redundancy.incomplete == 0;
+    let is_complete = store.peers.safety.is_complete();
     if !is_complete {
         return Some(store.peers.safety.line());
     }

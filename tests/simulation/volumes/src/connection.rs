@@ -37,6 +37,8 @@ struct State {
     waiting: OpenRequests<oneshot::Sender<Answer>>,
     last_request: Instant,
     last_answer: Instant,
+    /// Until then, replies fill a slow link.
+    filled_until: Instant,
 }
 
 struct Message<T> {
@@ -69,6 +71,7 @@ impl Connection {
                     waiting: OpenRequests::default(),
                     last_request: now,
                     last_answer: now,
+                    filled_until: now,
                 }),
                 requests,
                 answers,
@@ -136,8 +139,7 @@ impl Connection {
         let carried = self.network.context.hardware.carry((self.node, self.process.host), bytes);
         let arrival = (self.network.arrival(self.node) + carried).max(state.last_answer);
         if bytes > 0 && !carried.is_zero() {
-            let filled = arrival - state.last_answer.max(Instant::now());
-            state.waiting.was_receiving(filled, arrival);
+            state.filled_until = arrival;
         }
         state.last_answer = arrival;
         let _ = self.answers.send(Message { id, arrival, content });
@@ -152,6 +154,8 @@ impl Connection {
     /// Fails the requests that have timed out, and returns the next deadline.
     fn expire(&self) -> Option<Instant> {
         let mut state = self.lock();
+        let filled = state.filled_until - Instant::now();
+        state.waiting.was_receiving(filled);
         while let Some(reply) = state.waiting.pop_expired(Instant::now()) {
             drop(reply.send(Err(PeerError::TooSlow)));
         }

@@ -150,7 +150,7 @@ impl Ward {
         let node = self.chance.pick(&self.cluster.nodes);
         let _flapping = self.infect(node, sickness, size);
         // The end of the log is still on the sick peer then.
-        if self.chance.percent(20) {
+        if self.cluster.context.swarm.replication == 3 && self.chance.percent(20) {
             return self.take_over().await;
         }
         let (early, late) =
@@ -178,8 +178,11 @@ impl Ward {
         self.take_over().await
     }
 
-    /// The next client knows nothing of the sick peer.
+    /// The next client knows nothing of the sick peer. With two copies it must wait for it, to learn where the log ends.
     async fn take_over(&self) -> Checked {
+        if self.cluster.context.swarm.replication < 3 {
+            return Ok(());
+        }
         self.client.kill();
         sleep(2 * self.client.options.session_ttl).await;
         let (next, began) = (self.cluster.client(0), Instant::now());
