@@ -125,9 +125,10 @@ impl Server {
     ) {
         let (mut places, families) = (Places::default(), Families::default());
         let budget = Budget::new(options.max_payload_bytes);
+        let end_connections = CancellationToken::new();
         // A client in its handshake may go on, so that its connection can be parked.
         let end_handshakes =
-            if options.parks() { CancellationToken::new() } else { shutdown.child_token() };
+            if options.parks() { CancellationToken::new() } else { end_connections.child_token() };
         let options = Arc::new(options);
         let mut start = |connection: Connection, state, tasks: &mut JoinSet<()>| {
             let place = match places.take(connection.client(), &options) {
@@ -138,7 +139,7 @@ impl Server {
             };
             let context = ConnectionContext {
                 exports: Arc::clone(&exports),
-                shutdown: shutdown.clone(),
+                shutdown: end_connections.clone(),
                 end_handshake: end_handshakes.clone(),
                 options: Arc::clone(&options),
                 budget: budget.clone(),
@@ -166,8 +167,10 @@ impl Server {
                 },
             }
         }
-        // Stop listening before waiting for existing clients.
+        // In this order, as clients reconnect at once. Linux may forget a connection that is made while the listener
+        // closes, without a reset. Its client would wait for the greeting for ever.
         drop(listener);
+        end_connections.cancel();
         if timeout(options.handshake_timeout, reap_all(&mut connections)).await.is_err() {
             end_handshakes.cancel();
             reap_all(&mut connections).await;
