@@ -1,7 +1,7 @@
 //! Decides which peers a client avoids. Pure.
 //!
-//! A peer is compared only with its *witnesses*: the two peers of its class on other hosts that are well and were used
-//! last. If one of those is slow too, the cause is the load or this client, and nobody is blamed.
+//! A peer is compared only with its *witnesses*: the peers of its class on other hosts that are well and were used
+//! of late. If those are slow too, the cause is the load or this client, and nobody is blamed.
 //!
 //! A verdict is a preference. The [placement](crate::pool) still uses an avoided peer if it needs one. Reads get no
 //! verdict: they go where the expected wait is short, which costs no copy.
@@ -72,6 +72,8 @@ pub(crate) struct Judge {
 struct Record {
     reads: Gauge,
     writes: Gauge,
+    /// The highest usual time of its witnesses in its present period, which is long if it gets few writes.
+    yardstick: Option<Duration>,
     probation: Option<Probation>,
     /// The end and the length of the last probation.
     released: Option<(Instant, Duration)>,
@@ -86,6 +88,13 @@ struct Probation {
     good_probes: u32,
     /// Whether a probe was good since the last failure.
     has_worked: bool,
+}
+
+impl Record {
+    /// The replies to reads fill the link too.
+    fn worst(&self, now: Instant) -> Duration {
+        self.writes.worst(now).max(self.reads.worst(now))
+    }
 }
 
 impl Judge {
@@ -112,13 +121,17 @@ impl Judge {
             return Vec::new();
         }
         self.period_began = Some(now);
-        let ended = self.peers.iter_mut().map(|(peer, it)| Some((*peer, it.writes.end_period()?)));
-        let mut means: Vec<_> = ended.flatten().filter(|(_, mean)| *mean > TOLERATED).collect();
-        means.retain(|&(peer, mean)| {
-            let usual = self.witnesses(peer, alike, now).filter_map(|it| it.usual(now)).max();
-            usual.is_some_and(|usual| mean > SLOW_FACTOR * usual)
+        // Of many witnesses, one is always busy, so only the best two count.
+        let usual = |peer| {
+            self.witnesses(peer, alike, now).take(2).filter_map(|it| it.writes.usual(now)).max()
+        };
+        let usuals: Vec<_> = self.peers.keys().copied().map(usual).collect();
+        let slow = self.peers.iter_mut().zip(usuals).filter_map(|((peer, record), usual)| {
+            record.yardstick = record.yardstick.max(usual);
+            let (mean, usual) = (record.writes.end_period()?, record.yardstick.take()?);
+            (mean > TOLERATED.max(SLOW_FACTOR * usual)).then_some(*peer)
         });
-        means.into_iter().map(|(peer, _)| peer).collect()
+        slow.collect()
     }
 
     /// Whether writes have waited too long for the peer while others answer.
@@ -133,9 +146,10 @@ impl Judge {
         worst.is_some_and(|worst| gap >= Some(SILENT_FACTOR * worst))
     }
 
-    /// Whether a timeout is not the fault of the peer, because all its witnesses have stalled too.
+    /// Whether a timeout is not the fault of the peer, because most of its witnesses have stalled too.
     pub(crate) fn is_excused(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
-        self.witnesses(peer, alike, now).map(|it| it.worst(now)).min() > Some(PATIENCE)
+        let witnesses = || self.witnesses(peer, alike, now);
+        2 * witnesses().filter(|it| it.worst(now) > PATIENCE).count() > witnesses().count()
     }
 
     /// Avoids a peer. Returns whether its probation begins now, so that it must be [probed](Self::probed).
@@ -165,6 +179,7 @@ impl Judge {
             record.released = Some((now, probation.length));
             record.probation = None;
             record.writes.forget_times();
+            record.reads.forget_times();
         }
         is_over
     }
@@ -199,18 +214,19 @@ impl Judge {
         }
     }
 
+    /// The most alike and the last used come first.
     fn witnesses(
         &self,
         peer: PeerId,
         alike: Alike<'_>,
         now: Instant,
-    ) -> impl Iterator<Item = &Gauge> {
+    ) -> impl Iterator<Item = &Record> {
         let well = self.peers.iter().filter(|(_, it)| it.probation.is_none());
         let used = well.filter(|(other, it)| **other != peer && it.writes.idle_for(now) <= MEMORY);
         let mut found: Vec<_> =
-            used.filter_map(|(other, it)| Some((alike(peer, *other)?, &it.writes))).collect();
-        found.sort_by_key(|(likeness, it)| (*likeness, it.idle_for(now)));
-        found.into_iter().take(2).map(|(_, it)| it)
+            used.filter_map(|(other, it)| Some((alike(peer, *other)?, it))).collect();
+        found.sort_by_key(|(likeness, it)| (*likeness, it.writes.idle_for(now)));
+        found.into_iter().map(|(_, it)| it)
     }
 }
 

@@ -48,6 +48,8 @@ pub(super) struct Gauge {
     answers: VecDeque<Instant>,
     /// The mean time, in which older requests count less.
     recent: Duration,
+    /// The ends and lengths of the recent times that no later one has exceeded, oldest first.
+    peaks: VecDeque<(Instant, Duration)>,
     period: Period,
     last_period: Period,
 }
@@ -57,7 +59,6 @@ struct Period {
     count: u32,
     sum: Duration,
     longest: Duration,
-    longest_ended: Option<Instant>,
 }
 
 impl Gauge {
@@ -68,7 +69,7 @@ impl Gauge {
         }
         self.open += 1;
         self.open_bulk += u32::from(work == Work::Bulk);
-        Ticket { work, sent: now, is_queued: self.open_bulk > 0 }
+        Ticket { work, sent: now, is_queued: self.open_bulk > 0 || work == Work::Read }
     }
 
     pub(super) fn answered(&mut self, ticket: Ticket, now: Instant) {
@@ -87,9 +88,9 @@ impl Gauge {
         self.answers.push_back(now);
         let period = &mut self.period;
         (period.count, period.sum) = (period.count.saturating_add(1), period.sum + took);
-        if took >= period.longest {
-            (period.longest, period.longest_ended) = (took, Some(now));
-        }
+        period.longest = period.longest.max(took);
+        self.peaks.retain(|(end, peak)| *peak > took && now < *end + MEMORY);
+        self.peaks.push_back((now, took));
     }
 
     /// A request has ended in a way that says nothing about speed.
@@ -129,9 +130,8 @@ impl Gauge {
 
     /// The longest time of late, including that of an open request.
     pub(super) fn worst(&self, now: Instant) -> Duration {
-        let is_recent = |it: &Period| it.longest_ended.is_some_and(|then| now < then + MEMORY);
-        let periods = [self.period, self.last_period].into_iter().filter(is_recent);
-        periods.map(|it| it.longest).fold(self.latest(now), Duration::max)
+        let peak = self.peaks.iter().find(|(end, _)| now < *end + MEMORY);
+        self.silence(now).max(peak.map_or(Duration::ZERO, |(_, took)| *took))
     }
 
     /// The usual time, or the latest if that is longer: a load may have begun just now. `None` before the first answer.
@@ -146,7 +146,7 @@ impl Gauge {
 
     /// Ends the period if it has enough requests. Returns their mean without the longest, which may be a hiccup.
     pub(super) fn end_period(&mut self) -> Option<Duration> {
-        let Period { count, sum, longest, .. } = self.period;
+        let Period { count, sum, longest } = self.period;
         (count >= SAMPLES_MIN).then(|| {
             self.last_period = std::mem::take(&mut self.period);
             sum.saturating_sub(longest) / (count - 1)
@@ -154,7 +154,7 @@ impl Gauge {
     }
 
     pub(super) fn forget_times(&mut self) {
-        (self.last, self.period, self.last_period) = Default::default();
+        (self.last, self.peaks, self.period, self.last_period) = Default::default();
     }
 
     fn age(&self, now: Instant) -> Duration {

@@ -73,8 +73,9 @@ impl Keeper {
         synced.map_err(|error| self.refuse(error)).inspect_err(|_| self.counters().errors += 1)
     }
 
-    /// Counts a sync that requests have waited for.
-    pub(crate) fn record_sync(&self, took: Duration) {
+    /// Counts a sync that requests have waited for. It is public for the simulation.
+    #[doc(hidden)]
+    pub fn record_sync(&self, took: Duration) {
         self.counters().syncs.record(took);
         self.timers.syncs.lock().record(took);
     }

@@ -565,6 +565,7 @@ impl Node {
         mut queue: mpsc::UnboundedReceiver<(Response, Requester)>,
     ) {
         while let Some(first) = queue.recv().await {
+            let began = tokio::time::Instant::now();
             self.context.hardware.use_disk(self.host(), false).await;
             self.disk_time(0..6).await;
             if !incarnation.is_alive() {
@@ -575,6 +576,7 @@ impl Node {
                 batch.push(more);
             }
             let synced = incarnation.keeper.sync();
+            incarnation.keeper.record_sync(began.elapsed());
             if incarnation.disk.is_off() {
                 return self.stop(End::Power);
             }
