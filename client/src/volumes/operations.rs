@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use futures::future::{BoxFuture, LocalBoxFuture};
+use futures::future::{BoxFuture, LocalBoxFuture, try_join};
 use torus_backup::DayStart;
 use torus_blockstore::VolumeId;
 use torus_metadata::{Ring, Snapshot, SnapshotId, Volume, VolumeSetting};
@@ -66,22 +66,26 @@ pub fn create<'a>(
         let (asked, proposal) = (new.clone(), schedules.proposal(cluster).await?);
         let needs_key =
             matches!(origin, Origin::Empty(Layers { encrypt: true, .. }) | Origin::Encrypted(..));
-        let created = match origin {
-            Origin::Empty(layers) => creation::create(cluster, new, layers).await,
-            Origin::Encrypted(layers, secret) => {
-                creation::create_encrypted(cluster, new, layers, secret).await
-            }
-            Origin::Clone(source) => creation::clone(cluster, new, source, observer).await,
-            Origin::Snapshot(volume, snapshot) => {
-                creation::clone_snapshot(cluster, new, volume, snapshot).await
+        let creating = async {
+            match origin {
+                Origin::Empty(layers) => creation::create(cluster, new, layers).await,
+                Origin::Encrypted(layers, secret) => {
+                    creation::create_encrypted(cluster, new, layers, secret).await
+                }
+                Origin::Clone(source) => creation::clone(cluster, new, source, observer).await,
+                Origin::Snapshot(volume, snapshot) => {
+                    creation::clone_snapshot(cluster, new, volume, snapshot).await
+                }
             }
         };
+        // Most warnings need only the ring. If it cannot be read now, `check_new` tries again.
+        let created = try_join(creating, async { Ok(cluster.ring().await.ok()) }).await;
         // The source of a clone may be gone by now, and the volume itself may use up a quota.
         let excusable = [Code::AlreadyExists, Code::NotFound, Code::QuotaExceeded];
         match created {
-            Ok(volume) => {
+            Ok((volume, ring)) => {
                 schedule(cluster, &volume, &proposal).await?;
-                let warnings = check_new(cluster, &volume, &asked.settings).await;
+                let warnings = check_new(cluster, &volume, &asked.settings, ring).await;
                 Ok(Warned::new(Created { volume, is_new: true, has_changed: true }, warnings))
             }
             Err(failure) if may_exist && excusable.contains(&failure.code()) => {
@@ -102,7 +106,7 @@ pub(crate) async fn warn_of_new(
     settings: &[VolumeSetting],
     observer: &dyn Observer,
 ) {
-    for warning in check_new(cluster, volume, settings).await {
+    for warning in check_new(cluster, volume, settings, None).await {
         observer.warn_of(warning);
     }
 }
@@ -116,7 +120,12 @@ pub(crate) async fn warn_of_named(cluster: &Cluster, name: &str, observer: &dyn 
 }
 
 /// The warnings for a volume that was just created with these settings. It exists, so this does not fail.
-async fn check_new(cluster: &Cluster, volume: &Volume, settings: &[VolumeSetting]) -> Vec<Warning> {
+async fn check_new(
+    cluster: &Cluster,
+    volume: &Volume,
+    settings: &[VolumeSetting],
+    ring: Option<Ring>,
+) -> Vec<Warning> {
     let has = |group| settings.iter().any(|it| row_of(it).group == group);
     let warnings = async {
         let metadata = if volume.parent.is_some() && has(Group::Copies) {
@@ -124,7 +133,8 @@ async fn check_new(cluster: &Cluster, volume: &Volume, settings: &[VolumeSetting
         } else if volume.classes.are_set() || has(Group::Storage) {
             Metadata::without_volumes(cluster).await?
         } else {
-            return Ok(Vec::from_iter(rules::shortage(volume, &cluster.ring().await?)));
+            let ring = if let Some(ring) = ring { ring } else { cluster.ring().await? };
+            return Ok(Vec::from_iter(rules::shortage(volume, &ring)));
         };
         let has_age = settings.iter().any(|it| matches!(it, VolumeSetting::ColdAfterMs(_)));
         Ok(rules::after_creation(volume, has_age, &metadata))
@@ -267,7 +277,7 @@ pub fn undelete<'a>(cluster: &'a Cluster, deleted: &'a Volume, name: &'a str) ->
     Box::pin(async move {
         deletion::undelete(cluster, deleted, name).await?;
         let volume = Volume { name: name.to_owned(), ..deleted.clone() };
-        Ok(Warned::new((), check_new(cluster, &volume, &[]).await))
+        Ok(Warned::new((), check_new(cluster, &volume, &[], None).await))
     })
 }
 
