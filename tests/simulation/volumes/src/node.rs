@@ -566,14 +566,15 @@ impl Node {
     ) {
         while let Some(first) = queue.recv().await {
             let began = tokio::time::Instant::now();
-            self.context.hardware.use_disk(self.host(), false).await;
             self.disk_time(0..6).await;
-            if !incarnation.is_alive() {
-                return;
-            }
             let mut batch = vec![first];
             while let Ok(more) = queue.try_recv() {
                 batch.push(more);
+            }
+            // What arrives during a slow sync must wait for the next one.
+            self.context.hardware.use_disk(self.host(), false).await;
+            if !incarnation.is_alive() {
+                return;
             }
             let synced = incarnation.keeper.sync();
             incarnation.keeper.record_sync(began.elapsed());
