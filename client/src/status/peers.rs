@@ -264,7 +264,7 @@ impl Peers {
         let isolated = peers.iter().filter(|row| row.state == State::Isolated);
         isolated.filter_map(|row| row.daemon.peer()).for_each(|it| _ = connected.remove(&it));
         // With a second fault, what such a peer finds may be true.
-        let are_all_up = peers.iter().all(|row| !row.member || row.is_up());
+        let are_all_up = peers.iter().all(|row| !row.member || row.state.is_running());
         let lacks_copies =
             |it: &Status| it.redundancy.incomplete > 0 && it.redundancy.unreadable == 0;
         let mut doubted = miscounting(&metadata.peers, symptoms);

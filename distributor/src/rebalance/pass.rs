@@ -165,6 +165,8 @@ impl<'a> Pass<'a> {
         self.settle_local(unsettled).await;
         let mut replies = self.ask_targets(&sealed).await;
         self.ask_others(&sealed, &mut replies).await;
+        // A slow peer delays the questions. What a writer has deleted meanwhile lacks no copies.
+        sealed.retain(|it| self.context.keeper.store().state(it.block).is_some());
         let plan = |sealed: SealedBlock| {
             let replies = replies.remove(&sealed.block).unwrap_or_default();
             self.plan(sealed, &replies)
