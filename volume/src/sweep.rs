@@ -11,6 +11,7 @@ mod keepers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tokio::time::timeout;
 use torus_blockstore::{BlockIndex, BlockRef, BlockState, INodeIndex, INodeRef, PeerId, PoolError};
 use torus_metadata::{Forwarding, Head, Volume};
 
@@ -21,6 +22,7 @@ use crate::forwarding::unmarked;
 use crate::moment::{Moment, is_before};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
+use crate::retry::RETRY_DELAY;
 use crate::{Error, Options, Services};
 
 /// Blocks that are deleted together.
@@ -123,7 +125,9 @@ pub(crate) async fn sweep(
         peers.iter().copied().filter(|peer| plan.awaited.contains(peer)).collect();
     let mut is_useful = awaited.is_empty();
     for peer in awaited {
-        is_useful = is_useful || pool.list(peer, volume, None).await.is_ok();
+        // Nothing is deleted while `plan.reader` is held. A peer that is down fails at once.
+        let listed = async { timeout(RETRY_DELAY, pool.list(peer, volume, None)).await };
+        is_useful = is_useful || !matches!(listed.await, Ok(Err(_)));
     }
     if !is_useful {
         return Ok(None);

@@ -35,7 +35,7 @@ pub(super) enum Change {
         needed: usize,
     },
     Put(BlockRef),
-    /// It waits for all peers.
+    /// It waits for avoided peers too, but not for long: the writer needs the space on the others.
     Delete,
 }
 
@@ -72,7 +72,7 @@ impl Shared {
         loop {
             let event = if write.has_failed() && matches!(change, Change::Append(_)) {
                 self.event_of(answers.next().now_or_never().flatten())
-            } else if let Some(peer) = self.dispensable(&write, change) {
+            } else if let Some(peer) = self.dispensable(&write, change, waited) {
                 Event::Failed(peer)
             } else {
                 let began = Instant::now();
@@ -94,14 +94,19 @@ impl Shared {
     }
 
     /// A peer that has not replied, and is not worth waiting for.
-    fn dispensable(&self, write: &ReplicatedWrite, change: Change) -> Option<PeerId> {
+    fn dispensable(
+        &self,
+        write: &ReplicatedWrite,
+        change: Change,
+        waited: Duration,
+    ) -> Option<PeerId> {
+        let mut avoided = write.waiting().filter(|peer| self.judge.lock().is_avoided(*peer));
         let (volume, block) = match change {
-            Change::Delete => return None,
+            Change::Delete => return avoided.next().filter(|_| waited >= PATIENCE),
             Change::Seal { needed, .. } if write.succeeded() < needed => return None,
             Change::Append(volume) => (volume, None),
             Change::Seal { block, .. } | Change::Put(block) => (block.volume, Some(block)),
         };
-        let mut avoided = write.waiting().filter(|peer| self.judge.lock().is_avoided(*peer));
         avoided
             .find(|peer| self.placement(volume, block).is_ok_and(|it| it.excluded.contains(peer)))
     }

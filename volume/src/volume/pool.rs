@@ -44,6 +44,7 @@ pub(super) struct MemoryPool {
     /// Bytes read since the last call of `take_read`.
     read: Arc<AtomicU64>,
     put_delay_ms: Arc<AtomicU64>,
+    pub(super) never_lists: bool,
     pub(super) read_delay: Option<Duration>,
 }
 
@@ -65,6 +66,7 @@ impl MemoryPool {
             capacity,
             read,
             put_delay_ms,
+            never_lists: false,
             read_delay: None,
         }
     }
@@ -462,6 +464,9 @@ impl BlockPool for MemoryPool {
         volume: VolumeId,
         after: Option<BlockRef>,
     ) -> BoxFuture<'static, Result<Vec<(BlockRef, BlockState)>, PoolError>> {
+        if self.never_lists {
+            return futures::future::pending().boxed();
+        }
         let peers = self.lock();
         let found = &peers[&peer];
         if found.down {

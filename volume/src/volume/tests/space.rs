@@ -137,6 +137,23 @@ fn garbage_collection_leaves_most_of_a_slow_link_free() {
 }
 
 #[test]
+fn a_sweep_that_waits_for_a_peer_holds_up_no_deletions() {
+    let mut world = World::new(3, 3);
+    world.open_until_clean("v");
+    world.pool.never_lists = true;
+    let volume = world.open();
+    world.run(async {
+        for round in 0..3000 {
+            world.pool.set_down(3, round == 1);
+            volume.write(0, pattern(1, 8), true).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    let blocks = world.pool.blocks().len();
+    assert!(blocks < 50, "{blocks} blocks");
+}
+
+#[test]
 fn overwritten_space_is_reclaimed() {
     let mut world = World::new(3, 2);
     let volume = world.open();
