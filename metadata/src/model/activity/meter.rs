@@ -64,19 +64,21 @@ impl Meter {
 
     /// Requests wait for the result, so keep it for a moment only.
     pub fn lock(&self) -> MutexGuard<'_, Reading> {
-        self.reading.lock()
+        let queue = self.queue.lock().requests.values().sum();
+        let mut reading = self.reading.lock();
+        reading.queue = queue;
+        reading
     }
 
     /// Begins a request. Call the result with whether it has succeeded.
     pub fn begin(&self, operation: Operation, bytes: u64) -> impl FnOnce(bool) {
-        self.lock().queue += 1;
         let (began, mut queue) = (self.opened.elapsed(), self.queue.lock());
         let queued = Queued(self, queue.clock);
         *queue.requests.entry(queued.1).or_default() += 1;
         move |is_ok| {
             let took = self.opened.elapsed().saturating_sub(began);
             drop(queued);
-            let requests = &mut self.lock().counters[operation];
+            let requests = &mut self.reading.lock().counters[operation];
             requests.latency.record(took);
             match is_ok {
                 true => requests.bytes = requests.bytes.saturating_add(bytes),
@@ -91,7 +93,7 @@ impl Meter {
         queue.requests.retain(|_, count| *count > 0);
         let longest = queue.requests.keys().next().map_or(Duration::ZERO, |it| queue.clock - *it);
         queue.clock += time;
-        self.lock().longest_wait_seconds = longest.as_secs();
+        self.reading.lock().longest_wait_seconds = longest.as_secs();
         longest
     }
 
@@ -103,7 +105,6 @@ impl Meter {
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        self.0.lock().queue -= 1;
         self.0.queue.lock().requests.entry(self.1).and_modify(|count| *count -= 1);
     }
 }
