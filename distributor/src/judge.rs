@@ -52,7 +52,7 @@ pub(crate) enum Probe {
 }
 
 /// How good a witness one peer is for another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Likeness {
     Same,
     /// It is on the client's host, so it does not suffer from a full link.
@@ -121,9 +121,17 @@ impl Judge {
             return Vec::new();
         }
         self.period_began = Some(now);
-        // Of many witnesses, one is always busy, so only the best two count.
+        let mut active = Vec::from_iter(self.active(now));
+        active.sort_by_key(|(_, it)| it.writes.idle_for(now));
+        // Of many witnesses, one is always busy. So only two count: the most alike, and of those the last used.
         let usual = |peer| {
-            self.witnesses(peer, alike, now).take(2).filter_map(|it| it.writes.usual(now)).max()
+            let with = |likeness| {
+                active
+                    .iter()
+                    .filter(move |(it, _)| *it != peer && alike(peer, *it) == Some(likeness))
+            };
+            let best = with(Likeness::Same).chain(with(Likeness::Nearer)).take(2);
+            best.filter_map(|(_, it)| it.writes.usual(now)).max()
         };
         let usuals: Vec<_> = self.peers.keys().copied().map(usual).collect();
         let slow = self.peers.iter_mut().zip(usuals).filter_map(|((peer, record), usual)| {
@@ -214,19 +222,20 @@ impl Judge {
         }
     }
 
-    /// The most alike and the last used come first.
+    /// The peers that are well and were used of late.
+    fn active(&self, now: Instant) -> impl Iterator<Item = (PeerId, &Record)> {
+        let all = self.peers.iter().map(|(peer, it)| (*peer, it));
+        all.filter(move |(_, it)| it.probation.is_none() && it.writes.idle_for(now) <= MEMORY)
+    }
+
     fn witnesses(
         &self,
         peer: PeerId,
         alike: Alike<'_>,
         now: Instant,
     ) -> impl Iterator<Item = &Record> {
-        let well = self.peers.iter().filter(|(_, it)| it.probation.is_none());
-        let used = well.filter(|(other, it)| **other != peer && it.writes.idle_for(now) <= MEMORY);
-        let mut found: Vec<_> =
-            used.filter_map(|(other, it)| Some((alike(peer, *other)?, it))).collect();
-        found.sort_by_key(|(likeness, it)| (*likeness, it.writes.idle_for(now)));
-        found.into_iter().map(|(_, it)| it)
+        let is_witness = move |other| other != peer && alike(peer, other).is_some();
+        self.active(now).filter_map(move |(other, it)| is_witness(other).then_some(it))
     }
 }
 

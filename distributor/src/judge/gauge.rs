@@ -38,8 +38,6 @@ pub(crate) struct Ticket {
 pub(super) struct Gauge {
     open: u32,
     open_bulk: u32,
-    /// The end and the length of the last time that was counted.
-    last: Option<(Instant, Duration)>,
     /// The last answer, or the request that ended an idle time.
     progress: Option<Instant>,
     /// Since when requests have been open without a break.
@@ -77,11 +75,11 @@ impl Gauge {
         (self.recent, self.progress) = ((self.recent * 7 + gap) / 8, Some(now));
         self.abandoned(ticket);
         // The requests that share a sync are answered together, and count once.
-        if self.last.is_some_and(|(ended, took)| ticket.sent < ended && now < ended + took / 8) {
+        let last = self.peaks.back();
+        if last.is_some_and(|&(ended, took)| ticket.sent < ended && now < ended + took / 8) {
             return;
         }
         let took = if ticket.is_queued { gap } else { now - ticket.sent };
-        self.last = Some((now, took));
         if self.answers.len() == ANSWERS_MAX {
             self.answers.pop_front();
         }
@@ -141,7 +139,7 @@ impl Gauge {
     }
 
     fn latest(&self, now: Instant) -> Duration {
-        self.silence(now).max(self.last.map_or(Duration::ZERO, |(_, took)| took))
+        self.silence(now).max(self.peaks.back().map_or(Duration::ZERO, |(_, took)| *took))
     }
 
     /// Ends the period if it has enough requests. Returns their mean without the longest, which may be a hiccup.
@@ -154,7 +152,7 @@ impl Gauge {
     }
 
     pub(super) fn forget_times(&mut self) {
-        (self.last, self.peaks, self.period, self.last_period) = Default::default();
+        (self.peaks, self.period, self.last_period) = Default::default();
     }
 
     fn age(&self, now: Instant) -> Duration {
