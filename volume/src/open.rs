@@ -16,7 +16,7 @@ use torus_metadata::{
 };
 
 pub(crate) use self::locking::lock;
-use self::locking::{Locked, confirm_writer, lock_as_writer, open_journal};
+use self::locking::{Locked, lock_as_writer, open_journal};
 use crate::cluster::{Cluster, Services, WindowPlan};
 use crate::format::{Present, Writing, wanted_format};
 use crate::forwarding::Forwardings;
@@ -78,11 +78,12 @@ fn open_found(
         let lease = Lease::until(Instant::now() + options.session_ttl);
         let writer = journal.as_ref().map(Journal::writer);
         let preload = Preload::start(&services, &found, writer);
-        let now = confirm_writer(&services, &found, writer);
-        let (session, now) = join(open_session(&services.meta, &options), now).await;
+        let (session, preload) = join(open_session(&services.meta, &options), preload).await;
         let session = session?;
         let started = async {
-            let locked = lock_as_writer(&services, now?, session, journal, &options).await?;
+            let preload = preload?;
+            let now = preload.volume.clone();
+            let locked = lock_as_writer(&services, now, session, journal, &options).await?;
             start(&services, &found, &options, locked, lease, cipher, preload).await
         };
         let result = started.await;

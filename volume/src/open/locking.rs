@@ -41,20 +41,8 @@ impl Locked {
     }
 }
 
-/// Reads the volume again if it was `found` with another writer than that of the journal. Until the journal was opened, its
-/// former process could still take the lock, and a journal that seems outdated is emptied.
-pub(super) async fn confirm_writer(
-    services: &Services,
-    found: &Metadata,
-    of_journal: Option<WriterId>,
-) -> Result<Metadata, OpenError> {
-    match of_journal {
-        Some(_) if of_journal != found.writer => refresh(services, found).await,
-        _ => Ok(found.clone()),
-    }
-}
-
-/// `now` comes from [`confirm_writer`].
+/// `now` must have been read after the journal was opened. Until then its former process could still take the lock, and a
+/// journal that seems outdated is emptied.
 pub(super) async fn lock_as_writer(
     services: &Services,
     now: Metadata,

@@ -3,35 +3,47 @@
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 use tokio::task::JoinSet;
-use torus_metadata::{Followed, Head, Volume, WriterId};
+use torus_metadata::{Error, Followed, Head, Refusal, Volume, WriterId};
 
+use crate::OpenError;
 use crate::checkpoint::{INodeStore, LoadError};
 use crate::cluster::Services;
 use crate::map::Map;
 
 pub(crate) struct Preload {
-    head: Option<Head>,
-    task: JoinSet<Option<(Map, Followed)>>,
+    /// As it was at the start.
+    pub(crate) volume: Volume,
+    /// The pool finds only the blocks of volumes in the view.
+    _followed: Followed,
+    task: JoinSet<Result<Map, LoadError>>,
 }
 
 impl Preload {
-    pub(crate) fn start(services: &Services, volume: &Volume, writer: Option<WriterId>) -> Self {
-        let (Services { pool, view, .. }, volume) = (services.clone(), volume.clone());
-        let (head, mut task) = (volume.head.clone(), JoinSet::new());
-        task.spawn(async move {
-            let can_lock = volume.lock.is_none() || (writer.is_some() && volume.writer == writer);
-            let head = volume.head.as_ref().filter(|_| can_lock)?;
-            // The pool finds only the blocks of volumes in the view.
-            let followed = view.follow(volume.id).await.ok()?;
-            Some((load_map(&INodeStore { pool }, &volume, head).await.ok()?, followed))
-        });
-        Self { head, task }
+    /// Reads the volume again, and begins to load its map if `writer` can get the lock.
+    pub(crate) async fn start(
+        services: &Services,
+        found: &Volume,
+        writer: Option<WriterId>,
+    ) -> Result<Self, OpenError> {
+        let followed = services.view.follow(found.id).await.map_err(|error| match error {
+            Error::Refused(Refusal::NoSuchVolumeId { .. }) => {
+                OpenError::NoSuchVolume { name: found.name.clone() }
+            }
+            error => error.into(),
+        })?;
+        let (volume, mut task) = (followed.newest.borrow().1.clone(), JoinSet::new());
+        let can_lock = volume.lock.is_none() || (writer.is_some() && volume.writer == writer);
+        if let Some(head) = volume.head.clone().filter(|_| can_lock) {
+            let (inodes, volume) = (INodeStore { pool: services.pool.clone() }, volume.clone());
+            task.spawn(async move { load_map(&inodes, &volume, &head).await });
+        }
+        Ok(Self { volume, _followed: followed, task })
     }
 
     /// `None` if the head has moved meanwhile, or after an error.
     pub(super) async fn map_of(mut self, head: &Head) -> Option<Map> {
-        self.head.filter(|it| it == head)?;
-        Some(self.task.join_next().await?.ok()??.0)
+        self.volume.head.filter(|it| it == head)?;
+        self.task.join_next().await?.ok()?.ok()
     }
 }
 
