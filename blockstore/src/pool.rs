@@ -271,6 +271,11 @@ pub trait BlockPool: Send + Sync + 'static {
         self.space(block.volume)
     }
 
+    /// Whether requests to the peer fail at once. Cheap.
+    fn is_down(&self, _peer: PeerId) -> bool {
+        false
+    }
+
     /// The peers of a volume that this client avoids or cannot reach.
     fn complaints(&self, _volume: VolumeId) -> Vec<(PeerId, Complaint)> {
         Vec::new()

@@ -33,7 +33,7 @@ use crate::hedge::{Budget, Miss};
 use crate::judge::Judge;
 use crate::protocol::LIST_MAX;
 use crate::rings::Rings;
-use crate::{PeerError, Peers, Refusal, Request, Response};
+use crate::{Health, PeerError, Peers, Refusal, Request, Response};
 
 /// How long operations wait after a start for the first reply of the metadata service, and for the
 /// first connection to each peer.
@@ -301,6 +301,10 @@ impl BlockPool for Distributor {
 
     fn space(&self, volume: VolumeId) -> Space {
         self.shared.space(volume, None)
+    }
+
+    fn is_down(&self, peer: PeerId) -> bool {
+        self.shared.peers.health().borrow().get(&peer) == Some(&Health::Down)
     }
 
     fn space_reported(&self) -> PoolFuture<()> {

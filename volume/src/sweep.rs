@@ -11,7 +11,6 @@ mod keepers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tokio::time::timeout;
 use torus_blockstore::{BlockIndex, BlockRef, BlockState, INodeIndex, INodeRef, PeerId, PoolError};
 use torus_metadata::{Forwarding, Head, Volume};
 
@@ -22,7 +21,6 @@ use crate::forwarding::unmarked;
 use crate::moment::{Moment, is_before};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
-use crate::retry::RETRY_DELAY;
 use crate::{Error, Options, Services};
 
 /// Blocks that are deleted together.
@@ -113,7 +111,7 @@ pub(crate) async fn sweep_now(cluster: &Cluster, volume: &Volume) -> Result<bool
     Ok(is_complete)
 }
 
-/// Finds the blocks that neither `head` nor a snapshot needs. `None` if none of the awaited peers answers.
+/// Finds the blocks that neither `head` nor a snapshot needs. `None` if all awaited peers are down.
 pub(crate) async fn sweep(
     cluster: &Cluster,
     head: &Head,
@@ -123,13 +121,7 @@ pub(crate) async fn sweep(
     let peers = pool.all_peers().await.map_err(|source| Error::Peers { source })?;
     let awaited: Vec<PeerId> =
         peers.iter().copied().filter(|peer| plan.awaited.contains(peer)).collect();
-    let mut is_useful = awaited.is_empty();
-    for peer in awaited {
-        // Nothing is deleted while `plan.reader` is held. A peer that is down fails at once.
-        let listed = async { timeout(RETRY_DELAY, pool.list(peer, volume, None)).await };
-        is_useful = is_useful || !matches!(listed.await, Ok(Err(_)));
-    }
-    if !is_useful {
+    if !awaited.is_empty() && awaited.iter().all(|peer| pool.is_down(*peer)) {
         return Ok(None);
     }
     let (inodes, mut needed, mut read) = (cluster.inodes(), BlockBits::default(), BTreeSet::new());

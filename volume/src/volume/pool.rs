@@ -458,6 +458,10 @@ impl BlockPool for MemoryPool {
         })
     }
 
+    fn is_down(&self, peer: PeerId) -> bool {
+        self.lock()[&peer].down
+    }
+
     fn list(
         &self,
         peer: PeerId,

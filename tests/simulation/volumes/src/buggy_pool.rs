@@ -156,6 +156,10 @@ impl BlockPool for BuggyPool {
         self.inner.delete(peers, blocks, epoch)
     }
 
+    fn is_down(&self, peer: PeerId) -> bool {
+        self.inner.is_down(peer)
+    }
+
     fn list(
         &self,
         peer: PeerId,
