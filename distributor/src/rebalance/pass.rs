@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use torus_base::Run;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
+use torus_metadata::FeatureLevel;
 
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
@@ -22,6 +23,7 @@ use super::tally::{Finding, Outcome, Round, Survey, Tally};
 use super::targets::{Finder, Local, Targets};
 use super::windows::other_placements;
 use crate::Placer;
+use crate::parts::Parts;
 
 /// Number of blocks that are checked together.
 const BATCH: usize = 512;
@@ -164,6 +166,7 @@ impl<'a> Pass<'a> {
         }
         self.settle_local(unsettled).await;
         let mut replies = self.ask_targets(&sealed).await;
+        self.drop_deleted(self.missed_deletions(&replies).await).await;
         self.ask_others(&sealed, &mut replies).await;
         // A slow peer delays the questions. What a writer has deleted meanwhile lacks no copies.
         sealed.retain(|it| self.context.keeper.store().state(it.block).is_some());
@@ -265,6 +268,23 @@ impl<'a> Pass<'a> {
         if dropped.await != Some(Ok(())) {
             self.tally.retry(1);
         }
+    }
+
+    /// The blocks that no other target has, and that one remembers as deleted. A peer that is slow or was down has many. They
+    /// would count as last copies, and be sent before all others.
+    async fn missed_deletions(
+        &self,
+        replies: &BTreeMap<BlockRef, BTreeMap<PeerId, RemoteCopy>>,
+    ) -> Vec<BlockRef> {
+        if self.context.view.read().level < Some(FeatureLevel::CLASSES) {
+            return Vec::new();
+        }
+        let lone =
+            replies.iter().filter(|(_, it)| it.values().all(|it| *it == RemoteCopy::Missing));
+        let asked: BTreeSet<_> = lone.clone().flat_map(|(_, it)| it.keys().copied()).collect();
+        let blocks: Vec<_> = lone.map(|(block, _)| *block).collect();
+        let found = Parts::ask(&*self.context.peers, &Vec::from_iter(asked), &blocks).await;
+        found.into_iter().filter_map(|(block, parts)| parts.is_deleted.then_some(block)).collect()
     }
 
     /// Settles unsealed local copies whose seal another peer knows.

@@ -78,3 +78,12 @@ async fn a_copy_that_another_peer_has_sealed_is_checked() {
     sleep(Duration::from_secs(25)).await;
     assert_eq!(second.store().state(block(1)), None);
 }
+
+#[tokio::test]
+async fn a_last_copy_of_a_deleted_block_is_neither_counted_nor_sent() {
+    let ([first, second, _], _rebalancer) = start().await;
+    second.store().put(block(1), &content(1)).unwrap();
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!([&first, &second].map(|it| it.store().state(block(1))), [None; 2]);
+    assert_eq!(second.progress().redundancy.incomplete, 0);
+}
