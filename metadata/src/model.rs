@@ -39,7 +39,7 @@ pub use self::classes::{Classes, Cooling, Mark};
 pub use self::coding::{Candidates, Coding};
 pub use self::command::Command;
 pub use self::compaction::{Compaction, Forwarding, LastKnown, VolumeFormat};
-pub use self::domains::{Domains, machines, majority, spare_domains};
+pub use self::domains::{Domains, drop_while_enough, machines, majority, spare_domains};
 pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 use torus_blockstore::{
     BlockRef, Layout, PeerId, Placement, PoolError, Protection, Space, VolumeId,
 };
-use torus_metadata::{Domains, RingVersion, SlowPeers, Volume};
+use torus_metadata::{Domains, RingVersion, SlowPeers, Volume, drop_while_enough};
 
 use super::{STARTUP_TIMEOUT, Shared};
 use crate::judge::Verdict;
@@ -70,9 +70,7 @@ impl Shared {
         healthy.retain(|peer| self.peers.is_up(*peer) && !is_unchecked(*peer));
         let avoided = self.judge.lock().avoided();
         let out = avoided.iter().filter(|(_, verdict)| *verdict == Verdict::Out);
-        Domains::drop_while_enough(&mut healthy, out.map(|it| it.0), |rest| {
-            domains.suffice(rest, needed)
-        });
+        drop_while_enough(&mut healthy, out.map(|it| it.0), |rest| domains.suffice(rest, needed));
         let was_full = |peer| self.full.lock().get(&peer).is_some_and(|&until| now < until);
         let usage =
             |peer| if was_full(peer) { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) };
@@ -81,7 +79,7 @@ impl Shared {
         let mut accepted = peers_with_room(domains, needed, &healthy);
         let may_lose_copies = self.view.read().healing.slow_peers != Some(SlowPeers::Wait);
         let spread = domains.spread(&accepted, needed);
-        Domains::drop_while_enough(&mut accepted, avoided.iter().map(|it| it.0), |rest| {
+        drop_while_enough(&mut accepted, avoided.iter().map(|it| it.0), |rest| {
             domains.spread(rest, needed) == spread
                 || (may_lose_copies && domains.are_redundant(rest, needed))
         });

@@ -72,21 +72,7 @@ impl Domains {
         unwanted: impl IntoIterator<Item = PeerId>,
     ) {
         let spread = self.spread(peers, copies);
-        Self::drop_while_enough(peers, unwanted, |rest| self.spread(rest, copies) == spread);
-    }
-
-    /// Removes each of `unwanted` from `peers`, in this order, if the rest `are_enough`.
-    pub fn drop_while_enough(
-        peers: &mut Vec<PeerId>,
-        unwanted: impl IntoIterator<Item = PeerId>,
-        are_enough: impl Fn(&[PeerId]) -> bool,
-    ) {
-        for unwanted in unwanted {
-            let rest: Vec<PeerId> = peers.iter().copied().filter(|it| *it != unwanted).collect();
-            if are_enough(&rest) {
-                *peers = rest;
-            }
-        }
+        drop_while_enough(peers, unwanted, |rest| self.spread(rest, copies) == spread);
     }
 
     /// The least with which a volume of `copies` copies accepts writes: half of them, rounded up, each on another host
@@ -188,6 +174,20 @@ fn take(rooms: &[(&[usize], u64)], is_wide: &[bool], level: usize, bytes: u128) 
         room => (room >= bytes).then_some(room),
     });
     taken.sum()
+}
+
+/// Removes each of `unwanted` from `peers`, in this order, if the rest `are_enough`.
+pub fn drop_while_enough(
+    peers: &mut Vec<PeerId>,
+    unwanted: impl IntoIterator<Item = PeerId>,
+    are_enough: impl Fn(&[PeerId]) -> bool,
+) {
+    for unwanted in unwanted {
+        let rest: Vec<PeerId> = peers.iter().copied().filter(|it| *it != unwanted).collect();
+        if are_enough(&rest) {
+            *peers = rest;
+        }
+    }
 }
 
 #[cfg(test)]
