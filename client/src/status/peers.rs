@@ -218,6 +218,23 @@ fn state(
     }
 }
 
+/// Adds up the counts of the peers that see the others well.
+fn safety(metadata: &Metadata, rows: &[Row], statuses: &Statuses, symptoms: &Symptoms) -> Safety {
+    // With a second fault, what a sick peer finds may be true.
+    let are_all_up = rows.iter().all(|row| !row.member || row.state.is_running());
+    let lacks_copies = |it: &Status| it.redundancy.incomplete > 0 && it.redundancy.unreadable == 0;
+    let mut doubted = miscounting(&metadata.peers, symptoms);
+    doubted.retain(|it| are_all_up && statuses.get(it).into_iter().flatten().any(lacks_copies));
+    let trusted = rows.iter().filter_map(|row| {
+        let peer =
+            row.daemon.peer().filter(|it| row.state != State::Isolated && !doubted.contains(it))?;
+        Some((peer, statuses.get(&peer)?.clone()))
+    });
+    let mut safety = Safety::of(&trusted.collect(), &metadata.ring);
+    safety.is_doubtful = !doubted.is_empty();
+    safety
+}
+
 impl From<&Status> for Work {
     fn from(status: &Status) -> Self {
         Self {
@@ -259,19 +276,7 @@ impl Peers {
         let matters = |row: &&Row| row.stores_blocks() && (row.member || row.work.is_some());
         let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
         let (_, running, majority) = group.votes();
-        // A peer that is cut off from the others counts only its own copies.
-        let mut connected = statuses.clone();
-        let isolated = peers.iter().filter(|row| row.state == State::Isolated);
-        isolated.filter_map(|row| row.daemon.peer()).for_each(|it| _ = connected.remove(&it));
-        // With a second fault, what such a peer finds may be true.
-        let are_all_up = peers.iter().all(|row| !row.member || row.state.is_running());
-        let lacks_copies =
-            |it: &Status| it.redundancy.incomplete > 0 && it.redundancy.unreadable == 0;
-        let mut doubted = miscounting(&metadata.peers, symptoms);
-        doubted.retain(|it| are_all_up && statuses.get(it).into_iter().flatten().any(lacks_copies));
-        connected.retain(|peer, _| !doubted.contains(peer));
-        let mut safety = Safety::of(&connected, &metadata.ring);
-        safety.is_doubtful = !doubted.is_empty();
+        let mut safety = safety(metadata, &peers, statuses, symptoms);
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
         safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);
         Self {

@@ -217,6 +217,19 @@ impl ProblemCode {
         (Self::JobFailing..=Self::MirrorSuperseded).contains(&self)
     }
 
+    /// Whether it names a disk or a link that works, but badly.
+    pub fn is_about_sickness(self) -> bool {
+        matches!(
+            self,
+            Self::DiskBusy
+                | Self::DiskSlow
+                | Self::NetworkSlow
+                | Self::PacketsTooLarge
+                | Self::PathDown
+                | Self::PeerFlapping
+        )
+    }
+
     pub fn is_about_workers(self) -> bool {
         matches!(self, Self::WorkerFailing | Self::WorkerPaused)
     }

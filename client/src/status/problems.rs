@@ -20,7 +20,7 @@ pub use backups::of_backups;
 pub use expiry::{of_certificate, of_credentials};
 pub use group::no_spare_voter;
 pub use hosts::of_placement;
-pub use sickness::{of_paths, of_sickness};
+pub use sickness::of_paths;
 pub use store::of_fill;
 use torus_backup::Row;
 

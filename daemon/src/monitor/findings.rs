@@ -10,7 +10,7 @@ use torus_client::status::causes::extent;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
 use torus_client::status::problems::{
-    ProblemCode, of_certificate, of_credentials, of_fill, of_sickness,
+    Problem, ProblemCode, of_certificate, of_credentials, of_fill,
 };
 use torus_client::status::state::{Role, State};
 use torus_client::status::volumes::summary;
@@ -104,9 +104,14 @@ impl Findings<'_> {
     }
 
     /// `well_since_ms` remembers since when each host has shown no fault.
-    pub(super) fn of_hardware(&mut self, store: &Store, well_since_ms: &mut BTreeMap<String, u64>) {
+    pub(super) fn of_hardware(
+        &mut self,
+        store: &Store,
+        problems: &[Problem],
+        well_since_ms: &mut BTreeMap<String, u64>,
+    ) {
         let mut sick = BTreeSet::new();
-        for problem in of_sickness(store) {
+        for problem in problems.iter().filter(|it| it.code.is_about_sickness()).cloned() {
             // A path has two hosts, and gets one event.
             if let Some(host) = problem.hosts.iter().find(|host| !sick.contains(*host)) {
                 let kind = problem.code.to_string();

@@ -138,7 +138,7 @@ impl Recorder<'_> {
         {
             findings.of_group(&overview.group);
             findings.of_peers(store);
-            findings.of_hardware(store, &mut self.well_since_ms);
+            findings.of_hardware(store, &sample.problems, &mut self.well_since_ms);
             findings.of_data(store);
             findings.of_schedules(store);
             findings.of_certificates(&overview.group);

@@ -10,7 +10,7 @@ use crate::metadata::Daemon;
 use crate::status::overview::Store;
 use crate::text::some_names;
 
-pub fn of_sickness(store: &Store) -> Vec<Problem> {
+pub(super) fn of_sickness(store: &Store) -> Vec<Problem> {
     let patients: Vec<_> = store.metadata.peers.iter().map(|peer| patient(store, peer)).collect();
     let found = diagnose(&patients, &store.symptoms);
     let peers = store.metadata.peers.iter();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use torus_client::status::problems::{ProblemCode, Severity, of_sickness};
+use torus_client::status::problems::{ProblemCode, Severity};
 
 use super::{Metrics, Sample, Value};
 
@@ -79,11 +79,11 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
 }
 
 fn add_sickness(metrics: &mut Metrics, sample: Option<&Sample>) {
-    let problems = sample.and_then(Sample::store).into_iter().flat_map(of_sickness);
     // A disk that hangs shows as one of these.
     let codes = [ProblemCode::StoreFailed, ProblemCode::VoterLate];
     let all = sample.into_iter().flat_map(|it| &it.problems);
-    let problems = problems.chain(all.filter(|it| codes.contains(&it.code)).cloned());
+    let problems =
+        all.filter(|it| it.code.is_about_sickness() || codes.contains(&it.code)).cloned();
     let hosts = problems
         .flat_map(|it| it.hosts.into_iter().map(move |host| ([host, it.code.to_string()], ())));
     metrics.each(["host", "code"], BTreeMap::from_iter(hosts)).add(
