@@ -115,7 +115,11 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<SickBug>) -> Ch
         .execute(Command::SetHealing(Healing { slow_peers, ..Healing::default() }))
         .await
         .map_err(line)?;
-    sleep(Duration::from_secs(3)).await;
+    let is_ready = |node: &Arc<Node>| status_of(node).is_some_and(|it| !it.is_unchecked);
+    persist("the start", async || {
+        require(cluster.nodes.iter().all(is_ready), "a peer is not ready")
+    })
+    .await?;
     for name in (0..context.swarm.volumes).map(volume_name) {
         client.options.meter =
             Meter::start().map(Arc::new).filter(|_| bug != Some(SickBug::NoComplaints));
@@ -184,7 +188,11 @@ impl Ward {
             return Ok(());
         }
         self.client.kill();
-        sleep(2 * self.client.options.session_ttl).await;
+        let are_unlocked = async || {
+            let volumes = self.cluster.metadata.service.volumes().await.map_err(line)?;
+            require(volumes.volumes.values().all(|it| it.lock.is_none()), "a volume is locked")
+        };
+        persist("the expiry", are_unlocked).await?;
         let (next, began) = (self.cluster.client(0), Instant::now());
         let opened = try_join_all(self.guests.iter().map(|it| next.open(&it.name))).await;
         next.kill();
