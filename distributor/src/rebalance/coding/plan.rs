@@ -78,6 +78,9 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
         // Otherwise the holders of the copies count it.
         false => is_steward && (!has_copies || (can_complete && goal.code.is_some())),
     };
+    if !can_complete && goal.code.is_some() {
+        block.add_stand_ins(&mut make, urgency);
+    }
     // Nothing is released then, so a second piece on a peer would stay.
     if !can_complete && copies.live > 1 {
         make.retain(|new| new.is_copy() || block.sources.iter().all(|part| part.peer != new.peer));
@@ -180,6 +183,23 @@ impl<'a> Block<'a> {
             _ if has_code && !self.sites.values().any(|site| site.is_away) => Urgency::Normal,
             _ if is_degraded || is_relief || copies.is_coded => Urgency::CanWait,
             _ => Urgency::Cooling,
+        }
+    }
+
+    /// Gives a piece that no peer has the place of another, if its own place is full or has a piece already. A new ring deals
+    /// the places anew, and the block must not stay degraded until all peers can swap.
+    fn add_stand_ins(&self, make: &mut Vec<Part>, urgency: Urgency) {
+        let is_vacant = |peer| self.sources.iter().all(|it| it.peer != peer);
+        let (missing, movable): (Vec<Part>, Vec<Part>) =
+            self.lacking.iter().partition(|it| !has(&self.sources, it.name));
+        let homeless =
+            missing.iter().filter(|it| !(is_vacant(it.peer) && self.can_store(it, urgency)));
+        let places = movable.iter().filter(|it| is_vacant(it.peer) && self.can_store(it, urgency));
+        let stand_ins =
+            homeless.zip(places).map(|(piece, place)| Part { peer: place.peer, ..*piece });
+        for stand_in in stand_ins.filter(|it| self.can_store(it, urgency)) {
+            make.retain(|it| it.name != stand_in.name && it.peer != stand_in.peer);
+            make.push(stand_in);
         }
     }
 

@@ -37,7 +37,7 @@ fn show(parts: &[Part]) -> String {
         .join(" ")
 }
 
-/// In `found`, a peer with `?` is down, and one with `!` nearly full. Holders that only wait are left out.
+/// In `found`, a peer with `?` is down, one with `!` nearly full, and one with `#` full. Holders that only wait are left out.
 #[track_caller]
 fn check(found: &str, wanted: &str, expected: Expect) {
     let places: Vec<_> = parts(wanted).iter().map(|part| (part.name, part.peer)).collect();
@@ -60,7 +60,10 @@ fn check(found: &str, wanted: &str, expected: Expect) {
                 host: number.to_string(),
                 is_up: word != "?",
                 is_away: false,
-                usage: word.contains('!').then_some(tight),
+                usage: word
+                    .contains('!')
+                    .then_some(tight)
+                    .or(word.contains('#').then_some(Usage::NO_SPACE)),
             },
         )
     };
@@ -186,4 +189,14 @@ fn what_is_left_of_a_lost_block_is_reported_and_kept() {
 #[test]
 fn a_copy_with_other_content_is_never_released() {
     check("0 1 2 3 x", "0 1 2 3", expect!["0@1 counts 3 of 3; c@5 is a copy"]);
+}
+
+#[test]
+fn a_missing_piece_is_made_before_the_others_can_swap_their_places() {
+    check(
+        "0# 1 2 -",
+        "3 1 2 0",
+        expect!["0@1 counts 2 of 3; 0@1 makes [3@4] as Normal, releases []"],
+    );
+    check("0# 1 2 3", "3 1 2 0", expect!["0@1 counts 3 of 3"]);
 }
