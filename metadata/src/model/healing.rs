@@ -7,7 +7,7 @@
 //! copy them there. When the peer returns, the mark is removed: its copies are still valid, and
 //! only blocks that were written in between move.
 //!
-//! Invariants: nothing is deleted because a peer is absent. Peers are marked only if all blocks can
+//! Invariants: nothing is deleted because a peer is absent. A peer is marked only if the blocks of some layout can
 //! have all their copies on the others, each in its own failure domain as before, and if more than
 //! half of the peers are there. Otherwise the cause is probably a network or a power supply, and
 //! copying everything would make it worse. Blocks never heal to another class.
@@ -172,7 +172,8 @@ fn heal_layouts(
     result
 }
 
-/// Why the others cannot replace an absent member, if there are blocks with these layouts.
+/// Why the others cannot replace an absent member, for any of these layouts. Those that cannot heal keep waiting for it
+/// after it was marked.
 pub fn obstacle(
     ring: &Ring,
     presence: impl Fn(PeerId) -> Presence,
@@ -180,15 +181,19 @@ pub fn obstacle(
     member: &RingMember,
 ) -> Option<Obstacle> {
     let is_absent = |peer| presence(peer).absent_ms().is_some();
-    // The most copies come first.
-    for layout in layouts.iter().rev().filter(|layout| member.suits(layout)) {
-        match shortfall(ring, is_absent, layout) {
-            Some((left, needed)) if layout.class.is_some() => {
-                return Some(Obstacle::TooFewInClass { left, needed });
-            }
-            Some((left, needed)) => return Some(Obstacle::TooFewPlaces { left, needed }),
-            None => {}
-        }
+    let of_layout = |layout: &Layout| {
+        let (left, needed) = shortfall(ring, is_absent, layout)?;
+        Some(match layout.class {
+            Some(_) => Obstacle::TooFewInClass { left, needed },
+            None => Obstacle::TooFewPlaces { left, needed },
+        })
+    };
+    // A single copy cannot be rebuilt, so it is no reason for a mark.
+    let suiting = layouts.iter().filter(|it| member.suits(it));
+    let (several, single): (Vec<_>, Vec<_>) = suiting.partition(|it| it.copies > 1);
+    let deciding = if several.is_empty() { single } else { several };
+    if let Some(Some(obstacle)) = deciding.into_iter().map(of_layout).reduce(Option::and) {
+        return Some(obstacle);
     }
     let used = ring.present();
     let (members, absent) = (used.len(), used.into_iter().filter(|it| is_absent(*it)).count());

@@ -253,5 +253,18 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
             if left == 1 { "is" } else { "are" }
         ),
     };
-    Some(format!("; {outlook}"))
+    let obstacle_of = |layouts| obstacle(&metadata.ring, presence, &layouts, member);
+    let mut stuck = metadata.layouts();
+    stuck.retain(|it| obstacle_of([it.clone()].into()).is_some());
+    let waiting = metadata
+        .volumes
+        .iter()
+        .filter(|it| it.layouts(&metadata.ring).any(|it| stuck.contains(&it)));
+    if waiting.clone().next().is_none() || obstacle_of(metadata.layouts()).is_some() {
+        return Some(format!("; {outlook}"));
+    }
+    Some(format!(
+        "; {outlook}, but too few hosts or zones are left for {}",
+        super::classes::names(waiting)
+    ))
 }

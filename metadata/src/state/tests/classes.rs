@@ -228,7 +228,7 @@ fn a_restored_volume_is_cold_from_the_start() {
 }
 
 #[test]
-fn blocks_never_heal_to_another_class() {
+fn a_class_that_cannot_heal_holds_up_no_other_layout() {
     let mut state = state();
     let mut found = |line| {
         state.apply(command(line)).0.unwrap();
@@ -240,10 +240,12 @@ fn blocks_never_heal_to_another_class() {
                 Presence::Unknown
             }
         };
-        obstacle(ring, presence, &layouts(ring, state.volumes.values()), &ring.members[3])
+        let own = state.volumes[&ID].layouts(ring).collect();
+        [own, layouts(ring, state.volumes.values())]
+            .map(|it| obstacle(ring, presence, &it, &ring.members[3]))
     };
-    assert_eq!(found("set class=ssd"), None);
-    assert_eq!(found("set cold=hdd"), Some(Obstacle::TooFewInClass { left: 1, needed: 2 }));
+    assert_eq!(found("set class=ssd"), [None, None]);
+    assert_eq!(found("set cold=hdd"), [Some(Obstacle::TooFewInClass { left: 1, needed: 2 }), None]);
 }
 
 #[test]
