@@ -129,6 +129,8 @@ pub struct Space {
     pub free: u64,
     /// The cluster is nearly full while less than this is free. Then writers collect more garbage.
     pub wanted: u64,
+    /// What the log can still take: the free space, and the reserves except for their part for checkpoints.
+    pub for_log: u64,
 }
 
 /// Why a client does without a peer.

@@ -11,7 +11,8 @@
 //!   and writers reject new data.
 //!
 //! The last quarter of the reserve is for checkpoints and recovery: writers can only add complete
-//! blocks and INode blocks. New data blocks are placed there only if there are too few other hosts.
+//! blocks and INode blocks. New data blocks are placed there only if there are too few other hosts. Pieces that
+//! replace copies may use half of that quarter. So whatever writers have done, coding has room to begin.
 //!
 //! Even peers without any free block are chosen if there are not enough others for half of the copies.
 //! A writer needs peers for its next blocks before it can delete old ones, so otherwise nobody could
@@ -69,7 +70,7 @@ impl Usage {
     }
 
     /// Whether at most twice the reserve is free.
-    pub(crate) fn is_nearly_full(&self) -> bool {
+    pub fn is_nearly_full(&self) -> bool {
         self.room() <= self.reserve()
     }
 
@@ -79,8 +80,13 @@ impl Usage {
     }
 
     /// Whether even pieces that free more space elsewhere are refused.
-    pub(crate) fn is_half_of_reserve_used(&self) -> bool {
-        self.free_blocks() <= reserve_blocks(self.geometry) / 2
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.free_blocks() <= reserve_blocks(self.geometry) / CHECKPOINTS_DIVISOR / 2
+    }
+
+    fn room_for_log(&self) -> u64 {
+        let kept = reserve_blocks(self.geometry) / CHECKPOINTS_DIVISOR;
+        self.free_blocks().saturating_sub(kept).saturating_mul(self.geometry.block_size.into())
     }
 
     /// Whether only the part of the reserve is free that is kept for checkpoints.
@@ -106,6 +112,7 @@ pub(crate) fn space(domains: &Domains, copies: usize, live: &[(PeerId, Option<Us
     Space {
         free: usable(|usage| usage.map_or(u64::MAX, |usage| usage.room())),
         wanted: usable(|usage| usage.map_or(0, |usage| usage.reserve())),
+        for_log: usable(|usage| usage.map_or(u64::MAX, |usage| usage.room_for_log())),
     }
 }
 
@@ -126,7 +133,7 @@ pub(crate) fn peers_with_room(
         .collect();
     scarce.sort_by_key(|&(free, _)| free);
     let mut peers: Vec<PeerId> = healthy.iter().map(|&(peer, _)| peer).collect();
-    let Space { free, wanted } = space(domains, copies, healthy);
+    let Space { free, wanted, .. } = space(domains, copies, healthy);
     let fewer = domains.copies_when_short(&peers, copies);
     if free < wanted && fewer < copies.min(peers.len()) {
         let mut all = healthy.to_vec();

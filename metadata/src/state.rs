@@ -432,6 +432,7 @@ impl State {
             }
             Command::UndeleteVolume { volume, name } => self.undelete_volume(volume, name),
             Command::PurgeVolume(volume) => self.purge_volume(volume),
+            Command::CoolNow(volume) => self.cool_now(volume),
             Command::Cool { elapsed_ms } => self.cool(elapsed_ms),
             Command::AgeTrash { elapsed_ms } => self.age_trash(elapsed_ms),
             Command::ProtectSnapshot { volume, snapshot, is_protected } => {

@@ -1,5 +1,6 @@
 //! The workers with which a peer frees space: in its own store, and in its share of the volumes.
 
+mod cooling;
 mod packing;
 mod trash;
 mod volumes;
@@ -8,17 +9,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, LocalBoxFuture, join, join_all};
+use futures::future::{BoxFuture, LocalBoxFuture, join_all, join3};
 use torus_base::Workers;
 use torus_distributor::{Keeper, StoreWork};
 use torus_metadata::View;
 
+use self::cooling::Cooler;
 use self::packing::Packer;
 use self::trash::Purger;
 use self::volumes::{Chore, ChoreWorker, Shared};
 pub use self::volumes::{VolumeHost, subject};
 
-/// Runs the workers `packing` and `trash` for ever. `view` must have all volumes. `address` and `now_ms` are for the audit trail.
+/// Runs the workers `cooling`, `packing` and `trash` for ever. `view` must have all volumes. `address` is that of this peer.
 pub fn tend_store(
     workers: &Workers,
     keeper: &Arc<Keeper>,
@@ -28,8 +30,10 @@ pub fn tend_store(
     now_ms: fn() -> u64,
 ) -> BoxFuture<'static, ()> {
     let packer = Packer::new(Arc::clone(keeper), work, Arc::clone(view.service()));
+    let cooler =
+        Cooler { keeper: Arc::clone(keeper), view: view.clone(), address: address.clone() };
     let purger = Purger::new(Arc::clone(keeper), view.clone(), address, now_ms);
-    join(workers.drive(packer), workers.drive(purger)).map(drop).boxed()
+    join3(workers.drive(cooler), workers.drive(packer), workers.drive(purger)).map(drop).boxed()
 }
 
 /// Runs the workers `sweep`, `compaction` and `snapshot-space` for ever.

@@ -15,6 +15,8 @@ const LEVEL: FeatureLevel = FeatureLevel(7);
 const INTERVAL: Duration = Duration::from_secs(2);
 /// This many blocks are packed at once, with one sync.
 const BATCH: usize = 128;
+/// Deleted pieces free no space until the others are packed, so a store that is nearly full waits only for this many.
+const BATCH_WHEN_FULL: usize = 4;
 /// Fewer wait for this long: the writer of a busy volume deletes its short blocks soon.
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -43,7 +45,8 @@ impl Worker for Packer {
     async fn wait(&mut self) {
         let began = Instant::now();
         sleep(INTERVAL).await;
-        while self.keeper.store().short_blocks() < BATCH && began.elapsed() < PATIENCE {
+        let enough = || if self.keeper.usage().is_nearly_full() { BATCH_WHEN_FULL } else { BATCH };
+        while self.keeper.store().short_blocks() < enough() && began.elapsed() < PATIENCE {
             sleep(INTERVAL).await;
         }
     }

@@ -108,8 +108,8 @@ impl Compactor {
             space,
             peers,
         };
-        if limits.is_nearly_full() && volume.cooling.cold.is_some() {
-            // Copies of cold blocks would fill the class for new data, and free only the other one.
+        if volume.cooling.cold.is_some() && limits.room() > space.for_log {
+            // The copies are young. They must leave the room that it takes to make them cold again.
             return Err(Error::NoSpace);
         }
         if limits.is_nearly_full() {

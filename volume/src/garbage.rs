@@ -14,7 +14,6 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use torus_blockstore::{BlockIndex, INodeIndex, Space};
-use torus_metadata::Mark;
 
 use crate::moment::Moment;
 use crate::record::PAGE;
@@ -71,7 +70,6 @@ pub(crate) fn has_excess_garbage(live: u64, garbage: u64) -> bool {
 pub(crate) struct Survey {
     block_size: u32,
     pinned: Option<Moment>,
-    cold: Option<Mark>,
     end: (INodeIndex, BlockIndex),
     limit: GarbageLimit,
     next_part: u32,
@@ -94,7 +92,6 @@ impl Survey {
         Self {
             block_size,
             pinned,
-            cold: None,
             end,
             limit,
             next_part: 0,
@@ -104,19 +101,13 @@ impl Survey {
         }
     }
 
-    /// Leaves out the blocks before a mark. Their copies would take space on another class than they free.
-    pub(crate) fn without_cold(self, cold: Option<Mark>) -> Self {
-        Self { cold, ..self }
-    }
-
     /// Returns whether it has seen the whole table.
     pub(crate) fn step(&mut self, table: &BlockTable) -> bool {
         let most = MIN_VICTIMS.max(table.count() as usize / BLOCKS_PER_VICTIM);
         for (number, entry) in (self.next_part..self.next_part + PARTS_PER_STEP)
             .flat_map(|part| table.entries_of(part))
         {
-            let is_pinned = self.pinned.is_some_and(|it| it.follows(entry.block))
-                || self.cold.is_some_and(|mark| mark.covers(&entry.block));
+            let is_pinned = self.pinned.is_some_and(|it| it.follows(entry.block));
             // Dead blocks are deleted after the next checkpoint without copying.
             if !table.is_own(&entry) || is_pinned || entry.seal.is_none() || entry.live == 0 {
                 continue;
@@ -257,7 +248,7 @@ mod tests {
     #[test]
     fn busy_clients_leave_more_garbage_while_there_is_much_room() {
         let allowed = |free| {
-            let spare = spare_garbage(900, Space { free, wanted: 100 });
+            let spare = spare_garbage(900, Space { free, wanted: 100, for_log: free });
             GarbageLimit { least: 0, to_free: 0, spare }.allowed(900, u64::MAX)
         };
         assert_eq!([0, 500, 900, 2900, u64::MAX].map(allowed), [300, 300, 400, 900, 900]);

@@ -34,7 +34,7 @@ impl Keeper {
         data: &[u8],
     ) -> Result<(Response, Due), Refusal> {
         let claim = self.claims.claim(name.whole());
-        let is_full = if may_use_reserve { Usage::is_half_of_reserve_used } else { Usage::is_full };
+        let is_full = if may_use_reserve { Usage::is_exhausted } else { Usage::is_full };
         let before = self.store.state(name);
         match before {
             Some(kept) if self.is_good(name) => {

@@ -40,7 +40,7 @@ impl Urgency {
         !usage.is_some_and(|usage| match self {
             Self::Cooling | Self::CanWait => usage.is_nearly_full(),
             Self::Normal | Self::LastCopy => usage.is_full(),
-            Self::FreesSpace => usage.is_half_of_reserve_used(),
+            Self::FreesSpace => usage.is_exhausted(),
         })
     }
 }

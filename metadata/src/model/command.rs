@@ -484,4 +484,7 @@ pub enum Command {
     /// Says that the recovery with this epoch ends the log at a damaged record.
     #[n(99)]
     ReportCutLog(#[n(0)] VolumeId, #[n(1)] Epoch),
+    /// Makes all data of a volume cold that its head has, whatever its age.
+    #[n(100)]
+    CoolNow(#[n(0)] VolumeId),
 }

@@ -16,7 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`] |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -61,6 +61,8 @@ impl FeatureLevel {
     pub const STATES: Self = Self(10);
     /// From this level on, daemons probe the network, and the leader collects what they and the clients find.
     pub const SYMPTOMS: Self = Self(10);
+    /// From this level on, data becomes cold early when space is short, and the weights of the ring are corrected.
+    pub const ROOM: Self = Self(10);
 
     /// Checks that a cluster of this level can use what came with `needed`.
     ///
@@ -186,6 +188,7 @@ impl Command {
             | Self::ReportStore(..)
             | Self::ReportCutLog(..)
             | Self::ReportStall(..) => FeatureLevel::STATES,
+            Self::CoolNow(_) => FeatureLevel::ROOM,
             Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
         }
     }

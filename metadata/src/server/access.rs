@@ -324,6 +324,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::ResizeVolume { request: None, .. }
         | Command::CreateVolume { .. }
         | Command::ChangeVolume { .. }
+        | Command::CoolNow(_)
         | Command::RenameVolume { .. }
         | Command::CloneVolume { .. }
         | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }

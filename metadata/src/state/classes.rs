@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use torus_blockstore::VolumeId;
+
 use super::{Change, State};
 use crate::model::{Command, Cooling, Event, Refusal, Ring, RingVersion, Volume, VolumeFormat};
 use crate::planted::{InjectedBug, is_planted};
@@ -95,6 +97,14 @@ impl State {
         Change::done(events)
     }
 
+    pub(super) fn cool_now(&mut self, id: VolumeId) -> Result<Change, Refusal> {
+        let Some(volume) = self.volumes.get_mut(&id).filter(|it| it.is_cooling()) else {
+            return Change::nothing();
+        };
+        volume.cooling = Cooling { cold: volume.present_mark(), ..Cooling::default() };
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
+    }
+
     /// The command that counts the time since the last one, if it is due.
     pub(super) fn next_cooling_command(&self, uncounted: &mut Duration) -> Option<Command> {
         let cooling = self.volumes.values().chain(self.trash.values()).filter(|it| it.is_cooling());
@@ -130,7 +140,7 @@ impl Volume {
     }
 
     /// Whether it has data that is to become cold.
-    fn is_cooling(&self) -> bool {
+    pub fn is_cooling(&self) -> bool {
         self.classes.has_cold_data()
             && !self.is_loading()
             && self.present_mark() > self.cooling.cold

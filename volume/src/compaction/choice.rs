@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    const ROOM: Space = Space { free: u64::MAX, wanted: 0 };
+    const ROOM: Space = Space { free: u64::MAX, wanted: 0, for_log: u64::MAX };
 
     /// There are this many blocks with these pages of 127. Returns how many of each are chosen.
     fn chosen(blocks: &[(usize, u32)], map_bytes: u64, space: Space) -> Result<Vec<usize>, Choice> {
@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_nearly_full_cluster_begins_earlier_and_copies_what_fits() {
-        let space = |free: u64, reserve: u64| Space { free: free << 19, wanted: reserve << 19 };
+        let space =
+            |free: u64, reserve: u64| Space { free: free << 19, wanted: reserve << 19, ..ROOM };
         assert_eq!(chosen(&[(1000, 110)], 0, space(200, 300)), Ok(vec![116]));
         assert_eq!(chosen(&[(1000, 110)], 0, space(0, 600)), Ok(vec![116]));
         assert_eq!(chosen(&[(1000, 110)], 0, space(20, 30)), Err(Choice::TooLittleSpace));

@@ -485,7 +485,7 @@ impl BlockPool for MemoryPool {
         let reserve = self.capacity.load(Ordering::Relaxed) / 4;
         let free = self.free_blocks().saturating_sub(reserve) * u64::from(self.block_size);
         let is_full = self.is_full.load(Ordering::Relaxed);
-        Space { free: if is_full { 0 } else { free }, wanted: 1 << 20 }
+        Space { free: if is_full { 0 } else { free }, wanted: 1 << 20, for_log: free }
     }
 
     fn report_corrupt(&self, _peer: PeerId, _block: BlockRef) {}

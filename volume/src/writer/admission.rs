@@ -145,13 +145,15 @@ impl Writer {
     }
 
     /// Whether the peers have space for a write. While they are full, it is pending if garbage
-    /// collection or deletions can free space.
+    /// collection, deletions or cooling can free space.
     fn room(&mut self) -> Poll<Result<(), Error>> {
         if self.space().free > 0 {
             return Poll::Ready(Ok(()));
         }
         let may_wait = self.admission.space.may_wait(Instant::now());
-        if !may_wait || !(self.has_garbage() || self.reclaimer.is_freeing_space()) {
+        let can_free =
+            self.has_garbage() || self.reclaimer.is_freeing_space() || self.cools_early();
+        if !may_wait || !can_free {
             return Poll::Ready(Err(Error::NoSpace));
         }
         if !self.admission.is_space_check_scheduled {

@@ -270,6 +270,9 @@ impl Writer {
             }
         }
         let written = self.log.written();
+        // Young data wastes space like dead blocks, and only a checkpoint lets it become cold.
+        self.checkpoints.is_due |=
+            self.cools_early() && self.checkpoints.uncovered(written) >= self.dead_limit();
         let progress = Progress {
             written,
             changed: self.map.dirty_bytes(),

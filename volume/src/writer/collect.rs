@@ -68,6 +68,8 @@ pub(super) struct Collector {
     leaves_pinned: bool,
     /// Otherwise: the newest snapshot that is not rotated, if there is a rotated one.
     lasting: Option<Option<Moment>>,
+    /// Whether the volume has a cold class or a code.
+    has_cold_data: bool,
 }
 
 impl Collector {
@@ -92,6 +94,7 @@ impl Collector {
 
     pub(super) fn metadata_changed(&mut self, volume: &Volume) {
         self.leaves_pinned = volume.format == VolumeFormat::New;
+        self.has_cold_data = volume.classes.has_cold_data();
         let lasting = volume
             .snapshots
             .iter()
@@ -145,6 +148,7 @@ impl Writer {
             return;
         }
         while self.collector.reading + self.collector.read.len() < most
+            && self.has_room_for_victim()
             && let Some((number, block)) = self.collector.victims.pop_front()
         {
             self.read_victim(number, block);
@@ -165,9 +169,27 @@ impl Writer {
 
     /// Bytes to free until the cluster is no longer nearly full.
     fn missing_space(&self, space: Space) -> u64 {
+        space.wanted.saturating_sub(space.free.saturating_add(self.dead_bytes()))
+    }
+
+    /// Bytes of the dead blocks that the peers still report as used.
+    fn dead_bytes(&self) -> u64 {
         let dead = self.map.table.own_dead() + self.reclaimer.pending_blocks();
-        let pending = dead * u64::from(self.cluster.identity.block_size);
-        space.wanted.saturating_sub(space.free.saturating_add(pending))
+        dead * u64::from(self.cluster.identity.block_size)
+    }
+
+    fn has_room_for_victim(&self) -> bool {
+        let open = (self.collector.reading + self.collector.read.len()) as u64;
+        let taken = self.dead_bytes() + open * u64::from(self.cluster.identity.block_size);
+        !self.cools_early()
+            || self.closing.is_some()
+            || taken < self.admission.space.for_cold_victims(Instant::now())
+    }
+
+    /// Whether the peers are so full that they make the volume's data cold as soon as a checkpoint has it.
+    pub(super) fn cools_early(&self) -> bool {
+        let Space { free, wanted, .. } = self.admission.space.newest;
+        self.collector.has_cold_data && free <= wanted
     }
 
     /// Bytes that the volume's own blocks take, without dead ones, and how many of them the mapped pages take.
@@ -248,11 +270,7 @@ impl Writer {
             Survey::new(block_size, it, end, GarbageLimit { spare: live * 2 / 3, ..limit })
         });
         let of_head = Survey::new(block_size, self.reclaimer.pinned(), end, limit);
-        let cold =
-            self.cluster.view.read().volume(self.cluster.identity.volume, |it| it.cooling.cold);
-        let cold = cold.flatten().filter(|_| space.free < space.wanted);
-        let surveys = of_rotated.into_iter().chain([of_head]);
-        self.collector.surveys.extend(surveys.map(|it| it.without_cold(cold)));
+        self.collector.surveys.extend(of_rotated.into_iter().chain([of_head]));
         self.continue_survey();
     }
 

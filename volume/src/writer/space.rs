@@ -1,4 +1,4 @@
-//! Decides how long writes wait for space while the peers are full.
+//! Decides how long writes wait for space while the peers are full, and how much cold data may be copied.
 
 use std::time::Duration;
 
@@ -7,8 +7,10 @@ use torus_blockstore::Space;
 
 /// How long the free space reported by the pool is cached.
 const MAX_AGE: Duration = Duration::from_millis(20);
-/// How long writes wait for space to be freed on full peers before they are refused.
+/// How long writes wait on full peers that free no space before they are refused.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Peers that have freed nothing for this long have no more young data to code or to move.
+const SETTLED: Duration = Duration::from_secs(2);
 
 /// What the writer knows of the free space on the peers.
 pub(super) struct FreeSpace {
@@ -17,11 +19,14 @@ pub(super) struct FreeSpace {
     reported_at: Option<Instant>,
     /// When the first write found the peers full.
     full_since: Option<Instant>,
+    /// When the peers last reported more space than before.
+    gained_at: Option<Instant>,
 }
 
 impl FreeSpace {
     pub(super) fn new() -> Self {
-        Self { newest: Space { free: u64::MAX, wanted: 0 }, reported_at: None, full_since: None }
+        let newest = Space { free: u64::MAX, wanted: 0, for_log: u64::MAX };
+        Self { newest, reported_at: None, full_since: None, gained_at: None }
     }
 
     /// Whether a new report is needed.
@@ -32,11 +37,24 @@ impl FreeSpace {
     /// Takes a report. Returns whether the peers have become full, or have space again.
     pub(super) fn report(&mut self, space: Space, now: Instant) -> bool {
         let has_changed = (space.free == 0) != (self.newest.free == 0);
+        if space.for_log > self.newest.for_log {
+            (self.gained_at, self.full_since) = (Some(now), None);
+        }
         (self.newest, self.reported_at) = (space, Some(now));
         if space.free > 0 {
             self.full_since = None;
         }
         has_changed
+    }
+
+    /// Bytes of cold blocks that may be on their way through garbage collection. Their copies take more space than they free
+    /// until they are cold again. So they get half of the free space, and the reserve only if nothing else helps.
+    pub(super) fn for_cold_victims(&self, now: Instant) -> u64 {
+        let is_settled = self.gained_at.is_none_or(|at| now - at >= SETTLED);
+        match self.newest {
+            Space { free: 0, for_log, .. } if is_settled => for_log / 2,
+            Space { free, .. } => free / 2,
+        }
     }
 
     /// Whether a write that finds the peers full may still wait for space.
@@ -49,15 +67,16 @@ impl FreeSpace {
 mod tests {
     use super::*;
 
-    /// Runs a script of `fSECONDS` (full), `sSECONDS` (space again) and `wSECONDS` (a write finds the
+    /// Runs a script of `fSECONDS` (full), `gSECONDS` (less full), `sSECONDS` (space again) and `wSECONDS` (a write finds the
     /// peers full). Returns which writes may wait.
     fn waits(script: &str) -> Vec<bool> {
         let (start, mut space) = (Instant::now(), FreeSpace::new());
         let step = |step: &str| {
             let now = start + Duration::from_secs(step[1..].parse().unwrap());
             match &step[..1] {
-                "f" => _ = space.report(Space { free: 0, wanted: 0 }, now),
-                "s" => _ = space.report(Space { free: 1, wanted: 0 }, now),
+                "f" => _ = space.report(Space { free: 0, wanted: 0, for_log: 0 }, now),
+                "g" => _ = space.report(Space { free: 0, wanted: 0, for_log: 1 }, now),
+                "s" => _ = space.report(Space { free: 1, wanted: 0, for_log: 2 }, now),
                 _ => return Some(space.may_wait(now)),
             }
             None
@@ -68,6 +87,11 @@ mod tests {
     #[test]
     fn writes_wait_for_ten_seconds_after_the_first_found_no_space() {
         assert_eq!(waits("f0 w5 w14 f14 w15 w20"), [true, true, false, false]);
+    }
+
+    #[test]
+    fn writes_wait_while_space_is_gained() {
+        assert_eq!(waits("f0 w0 g9 w9 g17 w18 w19"), [true, true, true, false]);
     }
 
     #[test]

@@ -329,6 +329,7 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
         peers().prop_map(Command::GiveUpPeer),
         (n(), n()).prop_map(|(session, stamp)| Command::RecordStamp(SessionId(session), stamp)),
         id().prop_map(Command::MarkUnswept),
+        id().prop_map(Command::CoolNow),
         (peers(), sites()).prop_map(|(peer, site)| Command::DescribePeer { peer, site }),
         (peers(), any::<u32>())
             .prop_map(|(peer, ttl_ms)| Command::OpenPeerSession { peer, ttl_ms }),

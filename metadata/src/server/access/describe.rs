@@ -167,6 +167,7 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
         | Command::AgeTrash { .. }
         | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
+        | Command::CoolNow(_)
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
         | Command::RecordIncident(_)

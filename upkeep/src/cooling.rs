@@ -1,0 +1,85 @@
+//! Makes data cold early while this peer is nearly full, if that frees its space.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use torus_base::{Run, Setback, Worker};
+use torus_blockstore::{DiskClass, VolumeId};
+use torus_distributor::Keeper;
+use torus_metadata::{Command, FeatureLevel, Known, View, Volume};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A new mark makes all peers count their blocks. So a large store waits this long for each block before the next one.
+const REST_MICROS: u64 = 20;
+
+pub(crate) struct Cooler {
+    pub(crate) keeper: Arc<Keeper>,
+    pub(crate) view: View,
+    pub(crate) address: String,
+}
+
+impl Cooler {
+    /// The volumes whose young data this peer would be better off without. `None` if there are none.
+    fn due(&self, known: &Known) -> Option<Vec<VolumeId>> {
+        let ring = known.ring.as_ref().filter(|_| self.keeper.usage().is_nearly_full())?;
+        let class = known.peers.as_ref()?.values().find(|it| it.address == self.address)?.class();
+        let volumes = known.all.as_ref()?.volumes.values();
+        let young = volumes.filter(|it| it.is_cooling() && it.trashed.is_none());
+        let due: Vec<_> =
+            young.filter(|it| relieves(it, it.copies(ring), class)).map(|it| it.id).collect();
+        (!due.is_empty() && known.level >= Some(FeatureLevel::ROOM)).then_some(due)
+    }
+}
+
+/// Whether the data of a volume takes less space on disks of this class once it is cold.
+fn relieves(Volume { classes, .. }: &Volume, copies: u32, class: Option<&DiskClass>) -> bool {
+    let is_here = classes.class.is_none() || classes.class.as_ref() == class;
+    let shrinks = classes.cold_code.is_some_and(|it| it.width() < copies as usize * it.data());
+    is_here && (shrinks || classes.cold().is_some_and(|cold| Some(cold) != class))
+}
+
+impl Worker for Cooler {
+    fn name(&self) -> &'static str {
+        "cooling"
+    }
+
+    async fn wait(&mut self) {
+        let rest = Duration::from_micros(REST_MICROS * self.keeper.store().stored_blocks());
+        sleep(rest.max(INTERVAL)).await;
+        while self.due(&self.view.read()).is_none() {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+        let due = self.due(&self.view.read());
+        for volume in due.into_iter().flatten() {
+            self.view.service().execute(Command::CoolNow(volume)).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::BlockSpec;
+
+    use super::*;
+
+    #[test]
+    fn data_becomes_cold_early_only_for_the_disks_that_gain() {
+        let gains = |class: Option<&str>, cold: Option<&str>, code: &str, copies| {
+            let mut volume =
+                Volume::new(VolumeId::new(1).unwrap(), "v".to_owned(), 4096, BlockSpec::default());
+            volume.classes.class = class.map(|it| it.parse().unwrap());
+            volume.classes.cold_class = cold.map(|it| it.parse().unwrap());
+            volume.classes.cold_code = code.parse().ok();
+            ["ssd", "hdd"].map(|it| relieves(&volume, copies, it.parse().ok().as_ref()))
+        };
+        assert_eq!(gains(None, None, "2+2", 3), [true, true]);
+        assert_eq!(gains(None, None, "2+2", 2), [false, false]);
+        assert_eq!(gains(None, Some("hdd"), "off", 3), [true, false]);
+        assert_eq!(gains(Some("ssd"), Some("hdd"), "2+1", 3), [true, false]);
+    }
+}
