@@ -76,10 +76,11 @@ pub(crate) fn wait_for_problem(cluster: &Cluster, code: &str, text: &str) {
 #[test]
 fn old_data_of_closed_volumes_and_snapshots_moves_to_the_cold_class_and_back() {
     let cluster = cluster(&[("ssd", "256MiB"), ("hdd", "256MiB")]);
-    for setting in ["class ssd", "cold-class hdd", "cold-after 1h"] {
+    for setting in ["class ssd", "cold-after 1h"] {
         cluster.ctl_line(&format!("cluster set {setting}")).success();
     }
     let content = import(&cluster, "db", 8 * MIB);
+    cluster.ctl_line("volume set db --cold-class hdd").success();
     cluster.ctl_line("snapshot create db@first").success();
     cluster.ctl_line("volume clone db@first copy").success();
     assert_eq!([2, 3].map(|it| cluster.used(it)), [0, 0], "young data is not on hard disks");
@@ -240,5 +241,31 @@ fn votes_leave_slow_disks() {
         let peers = cluster.peers();
         let is_right = |peer: &Value| (peer["class"] == "ssd") == (peer["vote"] != "learner");
         if peers.iter().all(is_right) { Ok(()) } else { Err(Value::from(peers)) }
+    });
+}
+
+#[test]
+fn an_import_needs_room_only_in_the_cold_class() {
+    let cluster = cluster(&[("ssd", "32MiB"), ("hdd", "256MiB")]);
+    for setting in ["class ssd", "cold-class hdd"] {
+        cluster.ctl_line(&format!("cluster set {setting}")).success();
+    }
+    let content = import(&cluster, "db", 40 * MIB);
+    assert_eq!(cluster.info("db")["class"], "ssd");
+    assert_eq!([0, 1].map(|it| blocks(&cluster, it, "data")), [0, 0]);
+    assert_has(&cluster, "db", &content);
+}
+
+#[test]
+fn a_class_that_cannot_heal_holds_up_no_other_volume() {
+    let mut cluster = cluster(&[("ssd", "64MiB"), ("hdd", "64MiB")]);
+    import(&cluster, "db", 8 * MIB);
+    cluster.ctl_line("volume create fast 4MiB --class ssd").success();
+    cluster.ctl_line("cluster set heal-after 10s").success();
+    let all = blocks(&cluster, 1, "data") + blocks(&cluster, 3, "data");
+    cluster.stop(1);
+    wait_for_problem(&cluster, "peer-down", "too few hosts or zones are left for fast");
+    wait_until("the hard disk has the blocks of the SSD", BOUND, || {
+        Some(blocks(&cluster, 3, "data")).filter(|it| *it < all).map_or(Ok(()), Err)
     });
 }

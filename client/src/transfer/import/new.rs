@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Queries, Refusal, VolumeSetting};
+use torus_metadata::{Classes, Command, FeatureLevel, Queries, Refusal, VolumeSetting};
 use torus_volume::Volume;
 
 use super::fill::fill;
@@ -34,6 +34,8 @@ pub(super) struct New<'a> {
     name: &'a str,
     temporary: String,
     volume: VolumeId,
+    /// Gives the volume its class back, if it is filled on its cold class. Its content need not fit the other one.
+    own_class: Option<VolumeSetting>,
 }
 
 impl<'a> New<'a> {
@@ -58,13 +60,16 @@ impl<'a> New<'a> {
         let new = creation::NewVolume { name: temporary.clone(), size, settings: settings.clone() };
         let ring = cluster.ring().await?;
         let mut volume = creation::create(cluster, new, layers).await?;
-        let created = Self { cluster, name, temporary, volume: volume.id };
+        let mut created = Self { cluster, name, temporary, volume: volume.id, own_class: None };
         // Only now is the number of copies known: the metadata fills in the defaults.
         if !is_writable(&volume, &ring) {
             let copies = count(volume.copies(&ring), "copy");
             let why = format!("the cluster has too few peers to write a volume with {copies}");
             let hint = "add peers, or choose a lower --replication";
             return Err(created.delete(Failure::new(Code::WrongState, why).with_hint(hint)).await);
+        }
+        if let Err(failure) = created.use_cold_class(&volume.classes).await {
+            return Err(created.delete(failure).await);
         }
         volume.name.clone_from(name);
         warn_of_new(cluster, &volume, &settings, observer).await;
@@ -103,12 +108,38 @@ impl<'a> New<'a> {
         self.end(working.unwrap_or_else(|| Err(interrupted()))).await
     }
 
+    /// A class that is too small for now could not be set again, so such a volume is filled like any other.
+    async fn use_cold_class(&mut self, classes: &Classes) -> Result<(), Failure> {
+        let Some(cold) = classes.cold() else { return Ok(()) };
+        let ring = self.cluster.ring().await?;
+        let copies = self.cluster.volume(&self.temporary).await?.copies(&ring);
+        if ring.check_classes(classes, copies, None).is_ok() {
+            self.change(VolumeSetting::Class(Some(cold.clone()))).await?;
+            self.own_class = Some(VolumeSetting::Class(classes.class.clone()));
+        }
+        Ok(())
+    }
+
+    async fn change(&self, setting: VolumeSetting) -> Result<(), Failure> {
+        let change = Command::ChangeVolume { volume: self.volume, settings: vec![setting] };
+        self.cluster.execute(change).await.map(drop)
+    }
+
+    async fn publish(&self) -> Result<(), Failure> {
+        if let Some(class) = &self.own_class {
+            // The data stays where it is until it is cold.
+            self.change(class.clone()).await?;
+            if self.cluster.query(Queries::level).await? >= FeatureLevel::ROOM {
+                self.cluster.execute(Command::CoolNow(self.volume)).await?;
+            }
+        }
+        let (name, to) = (self.temporary.clone(), self.name.to_owned());
+        self.cluster.execute(Command::RenameVolume { name, to }).await.map(drop)
+    }
+
     async fn end<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
         let renamed = match result {
-            Ok(done) => {
-                let (name, to) = (self.temporary.clone(), self.name.to_owned());
-                self.cluster.execute(Command::RenameVolume { name, to }).await.map(|_| done)
-            }
+            Ok(done) => self.publish().await.map(|()| done),
             Err(failure) => Err(failure),
         };
         match renamed {
