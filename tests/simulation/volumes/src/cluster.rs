@@ -123,6 +123,7 @@ impl Cluster {
         let nodes: Vec<_> = numbers
             .map(|index| {
                 let is_small = small == Some(index.into());
+                let usual = swarm.capacities.get(index as usize).copied().unwrap_or(usual);
                 let capacity = if is_small { chance.within(6..24) } else { usual };
                 Node::new(context, &network, &metadata, index, capacity)
             })
@@ -191,14 +192,14 @@ impl Cluster {
         Ok(())
     }
 
-    fn peer(&self, node: usize) -> Peer {
+    pub(crate) fn peer(&self, node: usize) -> Peer {
         let layout = &self.context.swarm.layout;
         let zone = layout.zone(node).map(|zone| format!("zone-{zone}")).unwrap_or_default();
         Peer::new(
             self.nodes[node].peer(),
             format!("host-{}:{}", layout.host(node), node + 1),
             zone,
-            100,
+            self.context.swarm.capacities.get(node).copied().unwrap_or(100),
         )
     }
 
@@ -207,8 +208,9 @@ impl Cluster {
         let has_hosts = self.context.swarm.layout.nodes().is_some() && !members.is_empty();
         let kind = if has_hosts { RingKind::Ketama } else { kind };
         let peers = members.iter().map(|&node| self.peer(node));
-        let members =
-            peers.map(|peer| RingMember::new(peer.id, 100, peer.failure_domain())).collect();
+        let members = peers
+            .map(|peer| RingMember::new(peer.id, peer.size_blocks, peer.failure_domain()))
+            .collect();
         Ring { version, kind, replication: self.context.swarm.replication, members }
     }
 

@@ -12,6 +12,7 @@ mod calendar;
 mod copies;
 mod history;
 mod outside;
+mod room;
 mod sick;
 mod site;
 mod states;
@@ -30,6 +31,7 @@ use torus_simulation::{Chance, Isolation, Report, Simulation};
 
 pub use self::bugs::FeatureBug;
 use self::outside::Outside;
+pub use self::room::{ROOM, RoomBug};
 pub use self::sick::{SICK, SickBug};
 use self::site::Site;
 pub use self::states::{STATES, StateBug};

@@ -54,7 +54,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub use enumeration::{Enumerated, enumerate_crashes};
-pub use features::{FEATURES, FeatureBug, SICK, STATES, SickBug, StateBug};
+pub use features::{FEATURES, FeatureBug, ROOM, RoomBug, SICK, STATES, SickBug, StateBug};
 pub use mutation::Mutation;
 pub use run::simulate;
 use swarm::Swarm;

@@ -62,6 +62,8 @@ pub(crate) struct Swarm {
     pub(crate) is_crammed: bool,
     /// Blocks of each node, if it has no room to spare.
     pub(crate) capacity: Option<u64>,
+    /// The same by node, if they differ.
+    pub(crate) capacities: Vec<u64>,
     pub(crate) ring_changes: bool,
     pub(crate) snapshots: bool,
     pub(crate) resizes: bool,
@@ -131,6 +133,7 @@ impl Swarm {
             full: off,
             is_crammed: off,
             capacity: None,
+            capacities: Vec::new(),
             ring_changes: off,
             snapshots: off,
             resizes: off,
@@ -227,6 +230,7 @@ impl Swarm {
             full: on(25),
             is_crammed: false,
             capacity: None,
+            capacities: Vec::new(),
             ring_changes: on(35),
             snapshots: on(50),
             resizes: on(30),

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use torus_simulate::{
-    FEATURES, FeatureBug, Mutation, SICK, SIMULATION, STATES, SickBug, StateBug, simulate,
+    FEATURES, FeatureBug, Mutation, ROOM, RoomBug, SICK, SIMULATION, STATES, SickBug, StateBug,
+    simulate,
 };
 use torus_simulation::{Limit, PlantedBug};
 use torus_tests::run;
@@ -116,4 +117,14 @@ fn one_sick_component_holds_nobody_up_and_is_named() {
         let batch = SICK.run_batch(1, Limit::Seeds(100), Some(*bug), |_| {});
         assert!(!batch.failures.is_empty(), "{bug:?}");
     }
+}
+
+#[test]
+fn a_cluster_that_is_full_of_cold_data_takes_writes_again() {
+    let batch = ROOM.run_batch(1, Limit::Seeds(20), None, |_| {});
+    assert_eq!(Vec::from_iter(batch.failures.iter().map(|it| (it.seed, &it.violation))), []);
+    assert!(ROOM.missing_events(&batch).is_empty());
+    assert!(
+        !ROOM.run_batch(1, Limit::Seeds(4), Some(RoomBug::NoUpkeep), |_| {}).failures.is_empty()
+    );
 }

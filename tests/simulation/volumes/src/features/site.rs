@@ -125,7 +125,7 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
             incarnation.keeper(),
             StoreWork::InPlace,
             &view,
-            index.to_string(),
+            cluster.peer(index).address,
             options.wall_clock,
         );
         let keeper = Arc::clone(incarnation.keeper());

@@ -1,0 +1,176 @@
+//! The oracle for space: while the live data fits, a cluster that is left alone returns to taking writes.
+//!
+//! A volume fills unequal stores until it is refused for good. Half of it is trimmed, in ranges smaller than a block. Then it
+//! must take writes again, also after a crash, and overwrites must never get stuck. No data becomes cold by its age.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::LocalSet;
+use tokio::time::{sleep, timeout};
+use torus_blockstore::{BlockStore, ErasureCode};
+use torus_metadata::{Command, VolumeSetting};
+use torus_simulation::{Chance, Isolation, PlantedBug, Report, Simulation};
+use torus_volume::{Aging, Error, Volume};
+
+use super::site::Site;
+use super::{Checked, line, persist, require};
+use crate::Context;
+use crate::cluster::{Client, Cluster, volume_name};
+use crate::hosts::Layout;
+use crate::node::{End, Node};
+use crate::run::simulate_as;
+use crate::swarm::Swarm;
+
+/// This simulation, for batches and the command line.
+pub const ROOM: Simulation<RoomBug> = Simulation {
+    program: "simulate-room",
+    simulate,
+    isolation: Isolation::Thread,
+    expected_events: &["a cluster was full of cold data", "a full cluster lost power"],
+    complete_seeds: 12,
+};
+
+/// Bytes of a write or a trim: about a quarter of a block.
+const CHUNK: u32 = 16 << 10;
+/// Between two writes. Peers report their space twice a second, and the reserves of these stores are tiny.
+const PAUSE: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoomBug {
+    /// R1: peers neither make data cold early, nor pack their pieces.
+    NoUpkeep,
+}
+
+impl PlantedBug for RoomBug {
+    const ALL: &[Self] = &[Self::NoUpkeep];
+
+    fn name(self) -> &'static str {
+        "R1"
+    }
+
+    fn is_available(self) -> bool {
+        true
+    }
+}
+
+fn simulate(seed: u64, bug: Option<RoomBug>, is_verbose: bool) -> Report {
+    let chance = Chance::new(seed, "room");
+    let layout = Layout::draw(&chance, 3);
+    let layout = if chance.percent(40) { layout.with_classes(&chance) } else { layout };
+    let nodes = layout.nodes().unwrap_or_default();
+    let swarm = Swarm {
+        layout,
+        capacities: (0..nodes).map(|_| *chance.pick(&[128, 128, 192, 256])).collect(),
+        pages: 1 << 16,
+        delay_ms: 0..2,
+        ttl_ms: 5000,
+        window_blocks: *chance.pick(&[16, 128]),
+        checkpoint_bytes: *chance.pick(&[1 << 20, 256 << 20]),
+        aging: Aging { compacted_blocks_min: 1, ..Aging::default() },
+        ..Swarm::quiet(nodes, 3)
+    };
+    simulate_as(seed, swarm, None, is_verbose, async |context| {
+        let run = timeout(Duration::from_secs(7200), run(&context, chance, bug));
+        if let Err(what) = LocalSet::new().run_until(run).await.map_err(line).flatten() {
+            context.trace.violation(what);
+        }
+        context.trace.now_ms()
+    })
+}
+
+async fn run(context: &Arc<Context>, chance: Chance, bug: Option<RoomBug>) -> Checked {
+    let site = match bug {
+        Some(RoomBug::NoUpkeep) => None,
+        None => Some(Site::start(context, 0).await?),
+    };
+    let cluster = &match &site {
+        Some(site) => Arc::clone(&site.cluster),
+        None => Cluster::start(context).await.map_err(line)?,
+    };
+    let volume = cluster.volumes().await[&volume_name(0)].id;
+    let set = |setting| cluster.execute(Command::ChangeVolume { volume, settings: vec![setting] });
+    set(VolumeSetting::ColdAfterMs(7 * 24 * 3_600_000)).await.map_err(line)?;
+    // Some codes are too wide for these disks. Such a volume keeps its copies.
+    let has_code =
+        set(VolumeSetting::ColdCode(Some(*chance.pick(&ErasureCode::ALL)))).await.is_ok();
+
+    let mut guest = Guest::open(cluster, BTreeMap::new()).await?;
+    let mut end = 0;
+    while guest.write(end, 1).await? {
+        end += 1;
+    }
+    let is_cold = cluster.volumes().await[&volume_name(0)].cooling.cold.is_some();
+    require(is_cold || !has_code, "writes are refused, and no data is cold")?;
+    if is_cold {
+        context.trace.sometimes("a cluster was full of cold data");
+    }
+    for chunk in (1..end).step_by(2) {
+        guest.volume.write_zeroes(offset(chunk), CHUNK.into(), false).await.map_err(line)?;
+        guest.content.insert(chunk, 0);
+    }
+    let stuck = |what| format!("{what}; the stores have {:?}", fills(cluster));
+    persist("a flush", async || guest.volume.flush().await.map_err(line)).await.map_err(stuck)?;
+    if chance.percent(30) {
+        sleep(chance.millis(0..5000)).await;
+        guest.client.kill();
+        for node in &cluster.nodes {
+            node.stop(End::Power);
+            node.start(&cluster.nodes);
+        }
+        context.trace.sometimes("a full cluster lost power");
+        guest = Guest::open(cluster, guest.content).await.map_err(stuck)?;
+    }
+    for (_, byte) in (0..end).zip((2..u8::MAX).cycle()) {
+        let chunk = chance.within(0..end / 2) * 2;
+        let write = async || require(guest.write(chunk, byte).await?, "there is no space");
+        persist("an overwrite", write).await.map_err(stuck)?;
+    }
+    guest.verify().await
+}
+
+struct Guest {
+    client: Client,
+    volume: Volume,
+    /// The byte that fills each chunk.
+    content: BTreeMap<u64, u8>,
+}
+
+impl Guest {
+    async fn open(cluster: &Cluster, content: BTreeMap<u64, u8>) -> Checked<Self> {
+        let client = cluster.client(0);
+        let open = async || client.open(&volume_name(0)).await.map_err(line);
+        let volume = persist("opening", open).await?;
+        Ok(Self { client, volume, content })
+    }
+
+    /// Returns whether there was space.
+    async fn write(&mut self, chunk: u64, byte: u8) -> Checked<bool> {
+        sleep(PAUSE).await;
+        match self.volume.write(offset(chunk), vec![byte; CHUNK as usize].into(), false).await {
+            Err(Error::NoSpace) => return Ok(false),
+            written => written.map_err(line)?,
+        }
+        self.content.insert(chunk, byte);
+        Ok(true)
+    }
+
+    async fn verify(&self) -> Checked {
+        for (chunk, byte) in &self.content {
+            let found = self.volume.read(offset(*chunk), CHUNK).await.map_err(line)?.concat();
+            require(found == [*byte; CHUNK as usize], format!("chunk {chunk} is wrong"))?;
+        }
+        Ok(())
+    }
+}
+
+fn offset(chunk: u64) -> u64 {
+    chunk * u64::from(CHUNK)
+}
+
+/// The used blocks of each node, and its capacity.
+fn fills(cluster: &Cluster) -> Vec<(u64, u64)> {
+    let used = |node: &Arc<Node>| node.incarnation().map_or(0, |it| it.store().used_blocks());
+    cluster.nodes.iter().map(used).zip(cluster.context.swarm.capacities.clone()).collect()
+}
