@@ -9,7 +9,7 @@ CARGO_FLAGS := --release --locked --workspace
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
 	test-low-memory bench metadata-load many-blocks sick-hardware soak-metadata soak-states simulate simulate-codes simulate-selftest \
-	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick fuzz package image
+	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
 
 build:
 	@tests/setup build
@@ -207,7 +207,7 @@ soak-states: build
 	@for seed in $(or $(SEED),$$(seq $(FROM) $$(($(FROM) + $(or $(RUNS),4) - 1)))); do tests/scripts/states $$seed || exit; done
 
 simulate: MINUTES ?= 1000000
-simulate simulate-metadata simulate-features simulate-states simulate-sick:
+simulate simulate-metadata simulate-features simulate-states simulate-sick simulate-room:
 	@tests/setup build
 	$(call RUN,$@) $(BATCH)
 

@@ -228,9 +228,6 @@ impl Swarm {
             lost_writes: on(25),
             pasts: Chance::new(seed, "pasts").percent(40),
             full: on(25),
-            is_crammed: false,
-            capacity: None,
-            capacities: Vec::new(),
             ring_changes: on(35),
             snapshots: on(50),
             resizes: on(30),
@@ -253,6 +250,7 @@ impl Swarm {
             removals: on(30),
             upkeep: on(40),
             lost_sectors: on(25),
+            ..Self::quiet(nodes, replication)
         };
         swarm.without_impossible()
     }

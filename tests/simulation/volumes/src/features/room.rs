@@ -64,6 +64,7 @@ fn simulate(seed: u64, bug: Option<RoomBug>, is_verbose: bool) -> Report {
         layout,
         capacities: (0..nodes).map(|_| *chance.pick(&[128, 128, 192, 256])).collect(),
         pages: 1 << 16,
+        codes: true,
         delay_ms: 0..2,
         ttl_ms: 5000,
         window_blocks: *chance.pick(&[16, 128]),
