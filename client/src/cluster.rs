@@ -344,6 +344,12 @@ impl Cluster {
         Connection::open_with(self.at(&self.addresses).client, addresses).await
     }
 
+    /// The ring with the weights that [`change_ring`](Self::change_ring) would give it.
+    pub async fn weigh(&self, ring: &Ring) -> Result<Ring, Failure> {
+        self.reach().await?;
+        crate::weights::weigh(&self.client, ring).await.map_err(|error| failed(&error))
+    }
+
     /// Replaces the ring by the result of `change`, and tries again if another change came first. `None`
     /// changes nothing. Returns the ring that is in place then.
     pub async fn change_ring(
@@ -353,6 +359,7 @@ impl Cluster {
         for _ in 0..RACES {
             let current = self.ring().await?;
             let Some(ring) = change(&current) else { return Ok(current) };
+            let ring = self.weigh(&ring).await?;
             match self.attempt(Command::SetRing(ring.clone())).await? {
                 Ok(_) => return Ok(ring),
                 Err(Refusal::RingVersion { .. }) => {}

@@ -41,6 +41,7 @@ pub mod status;
 pub mod transfer;
 pub mod users;
 pub mod volumes;
+pub mod weights;
 
 #[doc(hidden)]
 pub mod fixtures;

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use torus_backup::{Job, Tables, Work};
 use torus_blockstore::{Layout, PeerId, VolumeId};
+use torus_distributor::Balancer;
 use torus_metadata::{
     Answer, Coding, FeatureLevel, Feed, GlobalMetadata, Group, Healing, Maintenance,
     MetadataService, NodeId, Peer, Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults,
@@ -272,6 +273,10 @@ impl Metadata {
             .into_iter()
             .map(|it| Layout { copies: self.ring.replication, ..it })
             .collect()
+    }
+
+    pub fn balancer(&self) -> Balancer<'_> {
+        Balancer { volumes: &self.volumes, block_size: self.global.block_size }
     }
 
     pub fn is_in_ring(&self, peer: PeerId) -> bool {

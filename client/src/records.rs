@@ -42,6 +42,7 @@ record! {
         maintenance: bool = healing.is_in_maintenance,
         rebuild_rate: Option<u64> = healing.rebuild_rate,
         min_rebuild_rate: Option<u64> = healing.rebuild_rate_min,
+        balance: bool = healing.balances(),
         slow_peers: &'static str = healing.slow_peers.unwrap_or_default().name(),
     }
 }
@@ -68,7 +69,8 @@ record! {
 record! {
     pub fn ring_member(member: &RingMember) -> RingMemberRecord {
         uuid: Uuid = member.peer.0,
-        weight: u64 = member.weight,
+        weight: u64 = member.size(),
+        corrected_weight: u64 = member.weight,
         zone: String = member.zone.clone(),
         away: bool = member.is_away,
         class: Option<String> = member.class.as_ref().map(ToString::to_string),

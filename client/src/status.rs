@@ -8,6 +8,7 @@ pub mod events;
 pub mod exposure;
 pub mod group;
 pub mod hosts;
+pub mod layouts;
 pub mod load;
 pub mod overview;
 pub mod peers;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use torus_blockstore::{DiskClass, PeerId};
 use torus_client::Failure;
+use torus_client::weights::weigh;
 use torus_metadata::{
     AdminClient, Command, Error as MetadataError, MetadataService, Peer, Queries, Refusal, Ring,
     RingMember, RingVersion, Site,
@@ -123,8 +124,8 @@ pub(crate) async fn join_ring(
 /// Gives a member its new size, host and zone. A weight that an operator has set stays.
 fn follow(ring: &mut Ring, former: &Peer, now: &Peer) {
     for member in ring.members.iter_mut().filter(|member| member.peer == now.id) {
-        if member.weight == former.size_blocks {
-            member.weight = member.weight.max(now.size_blocks);
+        if member.size() == former.size_blocks {
+            member.resize(former.size_blocks.max(now.size_blocks));
         }
         if (&former.address, &former.zone) != (&now.address, &now.zone) {
             member.zone = now.failure_domain();
@@ -145,6 +146,15 @@ async fn change_ring(
         change(&mut ring);
         if ring.members == current.members {
             return Ok(());
+        }
+        // A new address must move no data.
+        if ring
+            .members
+            .iter()
+            .map(RingMember::size)
+            .ne(current.members.iter().map(RingMember::size))
+        {
+            ring = answered(async || weigh(&**metadata, &ring).await).await?;
         }
         match answered(async || metadata.execute(Command::SetRing(ring.clone())).await).await {
             Ok(_) => {

@@ -60,6 +60,7 @@ pub use protocol::hello::MAGIC;
 pub use protocol::{Redundancy, Request, Response, StateQuery, Status};
 pub use rebalance::{REBALANCE_WORKER, Rebalancer, StoreWork};
 pub use ring::Placer;
+pub use ring::balance::Balancer;
 pub use server::{Identity, PeerServer, ServeError, refuse};
 pub use session::PeerSession;
 pub use space::{Usage, reserve_blocks};

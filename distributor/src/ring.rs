@@ -24,6 +24,7 @@
 //! Invariants: the order contains every member that is there once (except for single rings). It depends only on
 //! the ring and the reference. The golden placements in the tests never change.
 
+pub(crate) mod balance;
 mod ketama;
 #[cfg(test)]
 mod tests;
@@ -32,8 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use torus_blockstore::{BlockRef, Layout, PeerId};
-use torus_metadata::{Candidates, Coding, Domains, Ring, RingKind, RingMember, RingVersion};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, Layout, PeerId, VolumeId};
+use torus_metadata::{
+    BlockForm, Candidates, Coding, Domains, Ring, RingKind, RingMember, RingVersion,
+};
 
 /// Determines the peers of blocks in a ring.
 #[derive(Debug)]
@@ -141,6 +144,19 @@ impl Placer {
         candidates.places(|piece| self.walk(piece.of(*block)))
     }
 
+    /// The places of the parts of a made-up block, for estimates. Pieces are in their order.
+    pub fn sample(&self, number: u64, form: &BlockForm) -> Vec<PeerId> {
+        let Some(volume) = VolumeId::new(number + 1) else { return Vec::new() };
+        let block =
+            BlockRef { volume, kind: BlockKind::Data, inode: INodeIndex(1), index: BlockIndex(0) };
+        match form {
+            BlockForm::Copies(layout) => self.places_in(&block, &BTreeSet::new(), layout),
+            BlockForm::Pieces(coding) => {
+                self.piece_places(&block, coding).into_iter().flatten().collect()
+            }
+        }
+    }
+
     /// The positions of all members, in the order of the table above.
     fn walk(&self, name: BlockRef) -> Box<dyn Iterator<Item = usize> + '_> {
         let members = self.ring.members.len();
@@ -164,7 +180,9 @@ impl Placer {
         let is_used = move |&at: &usize| !members[at].is_away && is_wanted(&members[at]);
         let mut walk = self.walk(*block).filter(is_used);
         let first = match self.ring.kind {
-            RingKind::Ketama => spread(&mut walk, copies, |at| &members[at].zone),
+            RingKind::Ketama => spread(&mut walk, copies, |one, other| {
+                levels_shared(&members[one].zone, &members[other].zone)
+            }),
             RingKind::Empty | RingKind::Single | RingKind::Mod => Vec::new(),
         };
         first.into_iter().chain(walk).map(move |at| members[at].peer)
@@ -180,14 +198,14 @@ fn rotation(block: &BlockRef, members: usize) -> impl Iterator<Item = usize> + u
 
 /// Takes members from `walk` until `copies` of them share as little of their zones as possible: first in
 /// different zones, then in different parts of the same zone. These come first. Preserves the order otherwise.
-fn spread<'a>(
+fn spread(
     walk: &mut impl Iterator<Item = usize>,
     copies: usize,
-    zone: impl Fn(usize) -> &'a str,
+    levels_shared: impl Fn(usize, usize) -> usize,
 ) -> Vec<usize> {
     let (mut chosen, mut rest): (Vec<usize>, Vec<usize>) = Default::default();
     let shared = |chosen: &[usize], at: usize| {
-        chosen.iter().map(|&it| levels_shared(zone(it), zone(at))).max().unwrap_or_default()
+        chosen.iter().map(|&it| levels_shared(it, at)).max().unwrap_or_default()
     };
     while chosen.len() < copies
         && let Some(at) = walk.next()

@@ -60,18 +60,19 @@ pub use member::{
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
 pub use model::{
-    Activity, Answer, Applied, AuditEntry, AuthorityId, Candidates, Classes, Coding, Command,
-    Compaction, ContentVersion, Cooling, Counters, Domains, Event, EventKind, FeatureLevel, Feed,
-    Forwarding, GlobalMetadata, Group, GroupMember, Head, Healing, Incident, IssuedCredentials,
-    LastKnown, LastingComplaint, Latency, Limits, Lock, LogPosition, Maintenance, Mark, Meter,
-    Minute, NodeId, Obstacle, Operation, Outcome, Parent, Passage, Path, Peer, Presence,
-    ProtectedKey, Provision, Query, Reading, Reason, ReasonKind, Record, RecordEdit, Refusal,
-    Report, Requests, Response, Retired, Revision, Ring, RingKind, RingKindError, RingMember,
-    RingVersion, Scrub, Session, SessionId, Site, SlowPeers, Snapshot, SnapshotId, SnapshotOwner,
-    Step, Stopwatch, Symptoms, Table, Task, Tenancy, Token, TokenId, Transaction, Trashed, Volume,
-    VolumeActivity, VolumeDefaults, VolumeEdit, VolumeFormat, VolumeList, VolumeSetting, Window,
-    WriterAnswer, WriterId, WriterRequest, WriterRequestId, drop_while_enough, final_name, heal,
-    host_of, layouts, machines, majority, obstacle, spare_domains, temporary_name,
+    Activity, Answer, Applied, AuditEntry, AuthorityId, BlockForm, Candidates, Classes, Coding,
+    Command, Compaction, ContentVersion, Cooling, Counters, Domains, Event, EventKind,
+    FeatureLevel, Feed, Forwarding, GlobalMetadata, Group, GroupMember, Head, Healing, Incident,
+    IssuedCredentials, LastKnown, LastingComplaint, Latency, Limits, Lock, LogPosition,
+    Maintenance, Mark, Meter, Minute, NodeId, Obstacle, Operation, Outcome, Parent, Passage, Path,
+    Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason, ReasonKind, Record,
+    RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring, RingKind,
+    RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, SlowPeers, Snapshot,
+    SnapshotId, SnapshotOwner, Step, Stopwatch, Symptoms, Table, Task, Tenancy, Token, TokenId,
+    Transaction, Trashed, Volume, VolumeActivity, VolumeDefaults, VolumeEdit, VolumeFormat,
+    VolumeList, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    drop_while_enough, final_name, heal, host_of, layouts, machines, majority, obstacle,
+    spare_domains, temporary_name,
 };
 pub use model::{
     Census, Findings, Gap, Loss, LostLog, LostPart, LostRange, Margin, StoreReport, VolumeState,

@@ -9,6 +9,7 @@ mod domains;
 mod event;
 mod feed;
 mod findings;
+mod form;
 mod head;
 pub(crate) mod healing;
 mod importing;
@@ -43,6 +44,7 @@ pub use self::domains::{Domains, drop_while_enough, machines, majority, spare_do
 pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};
+pub use self::form::BlockForm;
 pub use self::head::{Head, LogPosition};
 pub use self::healing::{Healing, Maintenance, Obstacle, SlowPeers, heal, obstacle};
 pub use self::importing::{final_name, temporary_name};
@@ -402,7 +404,7 @@ impl FromStr for RingKind {
 pub struct RingMember {
     #[n(0)]
     pub peer: PeerId,
-    /// Its share, in blocks: the size of its store, unless an operator has set another.
+    /// Its share of the points of the ring: its [size](Self::size()), corrected so that all members fill evenly.
     #[n(1)]
     pub weight: u64,
     #[n(2)]
@@ -415,12 +417,28 @@ pub struct RingMember {
     /// That of its peer when this version of the ring was made. The state machine sets it.
     #[n(4)]
     pub class: Option<DiskClass>,
+    /// `None` unless its weight was ever corrected.
+    #[n(5)]
+    pub size: Option<u64>,
 }
 
 impl RingMember {
+    /// In blocks: the size of its store, unless an operator has set another.
+    pub fn size(&self) -> u64 {
+        self.size.unwrap_or(self.weight)
+    }
+
+    /// The weight keeps its correction.
+    pub fn resize(&mut self, size: u64) {
+        let weight =
+            (u128::from(self.weight) * u128::from(size)).div_ceil(self.size().max(1).into());
+        (self.weight, self.size) =
+            (weight.try_into().unwrap_or(u64::MAX), self.size.and(Some(size)));
+    }
+
     /// A member that is there.
     pub fn new(peer: PeerId, weight: u64, zone: String) -> Self {
-        Self { peer, weight, zone, is_away: false, class: None }
+        Self { peer, weight, zone, is_away: false, class: None, size: None }
     }
 }
 

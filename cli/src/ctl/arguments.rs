@@ -331,6 +331,12 @@ pub(crate) enum RingCommand {
         #[arg(value_name = "PEER=SIZE", required = true)]
         weights: Vec<Weight>,
     },
+    /// Correct the shares of the peers, so that unequal hosts fill evenly
+    Balance {
+        /// Only show what would move
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Show what would move if peers were added, removed or reweighted; this changes nothing
     Plan {
         /// A peer that would be added

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Domains, Peer, Ring, RingKind, RingMember, RingVersion, layouts};
+use torus_metadata::{
+    Domains, FeatureLevel, Peer, Ring, RingKind, RingMember, RingVersion, layouts,
+};
 
-use crate::Failure;
+use super::probe::Statuses;
 use crate::advice::refused;
 use crate::metadata::Metadata;
 use crate::text::count;
+use crate::{Code, Failure};
 
 /// The ring with the peers `joining` and without those of `leaving`, in one step. `None` if it is like this
 /// already. Peers that stay keep their weight.
@@ -40,9 +43,26 @@ pub fn check_classes(metadata: &Metadata, replication: u32) -> Result<(), Failur
 pub fn with_weights(ring: &Ring, weights: &BTreeMap<PeerId, u64>) -> Option<Ring> {
     let mut new = ring.clone();
     for member in &mut new.members {
-        member.weight = weights.get(&member.peer).copied().unwrap_or(member.weight);
+        member.resize(weights.get(&member.peer).copied().unwrap_or(member.size()));
     }
     next(ring, new)
+}
+
+/// Refuses to correct the weights while that is impossible, or would compete with a rebuild.
+pub fn check_balance(metadata: &Metadata, statuses: &Statuses) -> Result<(), Failure> {
+    if metadata.level < FeatureLevel::ROOM {
+        return Err(Failure::new(Code::WrongState, "some daemons are too old to balance the ring")
+            .with_hint("upgrade all daemons"));
+    }
+    let is_up = |it: &RingMember| !it.is_away && matches!(statuses.get(&it.peer), Some(Ok(_)));
+    if !metadata.ring.members.iter().all(is_up) {
+        return Err(Failure::new(
+            Code::Unavailable,
+            "the ring is not balanced while a peer is down",
+        )
+        .with_hint("see 'torusctl status'"));
+    }
+    Ok(())
 }
 
 fn next(ring: &Ring, new: Ring) -> Option<Ring> {

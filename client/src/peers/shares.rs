@@ -1,15 +1,15 @@
 //! Estimates how a change of the ring would move blocks, by placing made-up ones. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, Layout, PeerId, VolumeId};
+use torus_blockstore::{Layout, PeerId};
 use torus_distributor::Placer;
-use torus_metadata::{Peer, Ring};
+use torus_metadata::{BlockForm, Peer, Ring};
 
 use super::probe::Statuses;
 use crate::metadata::Metadata;
 
-/// Number of made-up blocks that are placed for each class.
+/// Number of made-up blocks that are placed for each form.
 const SAMPLES: u64 = 100_000;
 
 /// What a change of the ring would do.
@@ -24,27 +24,26 @@ pub struct Estimate {
 
 pub fn estimate(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Estimate {
     let rings = [Placer::new(&metadata.ring), Placer::new(after)];
-    let pools = bytes_by_pool(metadata, statuses);
+    let pools = bytes_by_form(metadata, statuses);
     let used: u64 = pools.values().sum();
     // Of u128, as stores can have many terabytes.
     let (mut weights, mut moved) = (BTreeMap::<PeerId, [u128; 2]>::new(), 0);
     for (pool, bytes) in pools {
         // In an empty cluster, all pools count alike.
         let weight = u128::from(if used == 0 { 1 } else { bytes });
-        let (mut total, mut new) = (0, 0);
-        for volume in (1..=SAMPLES).filter_map(VolumeId::new) {
-            let block = BlockRef {
-                volume,
-                kind: BlockKind::Data,
-                inode: INodeIndex(1),
-                index: BlockIndex(0),
+        let (mut total, mut new, parts) = (0, 0, pool.parts(after).0);
+        for number in 0..SAMPLES {
+            let places = rings.each_ref().map(|ring| ring.sample(number, &pool));
+            let is_new = |&(at, peer): &(usize, &PeerId)| match pool {
+                BlockForm::Copies(_) => !places[0].contains(peer),
+                BlockForm::Pieces(_) => places[0].get(at) != Some(peer),
             };
-            let places =
-                rings.each_ref().map(|ring| ring.places_in(&block, &BTreeSet::new(), &pool));
-            new += places[1].iter().filter(|peer| !places[0].contains(peer)).count() as u128;
+            new += places[1].iter().enumerate().filter(is_new).count() as u128;
             total += places[1].len() as u128;
             for (which, places) in places.iter().enumerate() {
-                places.iter().for_each(|peer| weights.entry(*peer).or_default()[which] += weight);
+                places.iter().for_each(|peer| {
+                    weights.entry(*peer).or_default()[which] += weight * 1000 / u128::from(parts)
+                });
             }
         }
         moved += u128::from(bytes) * new / total.max(1);
@@ -55,6 +54,41 @@ pub fn estimate(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Estim
         .into_iter()
         .map(|(peer, own)| (peer, [0, 1].map(|at| narrow(own[at] * 1000 / sums[at]))));
     Estimate { shares: shares.collect(), used, moved: narrow(moved) }
+}
+
+/// The bytes on the peers, by their form. The peers count only the coded blocks, so the data of the volumes divides the rest.
+pub(super) fn bytes_by_form(metadata: &Metadata, statuses: &Statuses) -> BTreeMap<BlockForm, u64> {
+    let Metadata { ring, volumes, global, .. } = metadata;
+    let coded: u64 = statuses.values().flatten().map(|it| it.redundancy.coded).sum();
+    let codings = volumes.iter().filter_map(|it| Some((it.classes.coding()?, metadata.used(it))));
+    let (mut pools, mut found) = (bytes_by_pool(metadata, statuses), BTreeMap::new());
+    for (coding, data) in divide(coded * u64::from(global.block_size), codings) {
+        let pool = pools.entry(Layout { class: coding.class.clone(), copies: ring.replication });
+        let pool = pool.or_default();
+        let bytes = (data * coding.code.width() as u64 / coding.code.data() as u64).min(*pool);
+        *pool -= bytes;
+        found.insert(BlockForm::Pieces(coding), bytes);
+    }
+    for (pool, bytes) in pools {
+        let users = volumes.iter().filter_map(|volume| {
+            let layout = volume.layouts(ring).find(|it| it.class == pool.class)?;
+            Some((
+                BlockForm::Copies(layout),
+                metadata.used(volume) * u64::from(volume.copies(ring)),
+            ))
+        });
+        found.extend(divide(bytes, users.chain([(BlockForm::Copies(pool.clone()), 0)])));
+    }
+    found
+}
+
+/// Divides bytes in proportion to claims, or equally if all are 0.
+fn divide<K: Ord>(bytes: u64, claims: impl Iterator<Item = (K, u64)>) -> BTreeMap<K, u64> {
+    let mut sums = BTreeMap::new();
+    claims.for_each(|(key, claim)| *sums.entry(key).or_insert(1) += u128::from(claim));
+    let total: u128 = sums.values().sum();
+    let part = |claim: u128| u64::try_from(u128::from(bytes) * claim / total).unwrap_or(bytes);
+    sums.into_iter().map(|(key, claim)| (key, part(claim))).collect()
 }
 
 /// The bytes on the peers, by the class that they are kept to. The peers do not say that, so those of volumes without a
@@ -69,7 +103,7 @@ fn bytes_by_pool(metadata: &Metadata, statuses: &Statuses) -> BTreeMap<Layout, u
             * u64::from(global.block_size)
     };
     let weight = |pool: &Layout| {
-        ring.members.iter().filter(|it| it.suits(pool)).map(|it| it.weight).sum::<u64>()
+        ring.members.iter().filter(|it| it.suits(pool)).map(|it| it.size()).sum::<u64>()
     };
     let anywhere = Layout::anywhere(ring.replication);
     let loose = volumes.iter().filter(|volume| volume.layouts(ring).any(|it| it.class.is_none()));

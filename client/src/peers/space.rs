@@ -1,16 +1,19 @@
 //! How much volumes can store, with the copies of each block on different hosts and in different zones.
 
-use torus_blockstore::{Geometry, Layout, PeerId};
+use torus_blockstore::{Geometry, Layout};
 use torus_distributor::Usage;
-use torus_metadata::{Domains, FeatureLevel, Peer, Ring};
+use torus_metadata::{BlockForm, Coding, FeatureLevel, Peer, Ring};
 
 use super::probe::{Statuses, statuses};
 use super::rings::copies;
+use super::shares::bytes_by_form;
 use crate::Failure;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
 use crate::size::Bytes;
 use crate::text::{count, of_class};
+
+const BILLION: u128 = 1_000_000_000;
 
 /// What can still be written.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,7 +65,12 @@ pub fn usable(metadata: &Metadata, ring: &Ring) -> u64 {
 
 /// The same for blocks with this layout. A class with too few hosts has no room for them.
 pub fn usable_in(metadata: &Metadata, ring: &Ring, layout: &Layout) -> u64 {
-    if ring.check_class(layout).is_err() {
+    usable_as(metadata, ring, &BlockForm::Copies(layout.clone()))
+}
+
+/// The same for copies or pieces.
+pub fn usable_as(metadata: &Metadata, ring: &Ring, form: &BlockForm) -> u64 {
+    if matches!(form, BlockForm::Copies(layout) if ring.check_class(layout).is_err()) {
         return 0;
     }
     let empty = |peer: &Peer| {
@@ -70,7 +78,7 @@ pub fn usable_in(metadata: &Metadata, ring: &Ring, layout: &Layout) -> u64 {
         let geometry = Geometry { block_size, capacity_blocks: peer.size_blocks };
         (peer.id, Usage { used_blocks: 0, geometry }.room())
     };
-    fitting(ring, metadata.peers.iter().map(empty).collect(), layout)
+    form.usable(ring, &metadata.peers.iter().map(empty).collect())
 }
 
 /// What to do if the hosts of the ring `after` are too small for what the volumes store in the ring `before`.
@@ -80,28 +88,32 @@ pub fn shortage(
     after: &Ring,
     statuses: &Statuses,
 ) -> Option<String> {
-    // Stores do not say which of their blocks have another number of copies.
-    if metadata.volumes.iter().any(|volume| volume.copies(after) != after.replication) {
-        return None;
+    let mut all = bytes_by_form(&Metadata { ring: before.clone(), ..metadata.clone() }, statuses);
+    if before.replication == after.replication {
+        // In place of what the peers that are down have. It is not known for which form.
+        let missing: u64 = statuses.values().flatten().map(|it| it.redundancy.missing_bytes).sum();
+        *all.entry(BlockForm::Copies(Layout::anywhere(before.replication))).or_default() += missing;
     }
     metadata.pools().into_iter().find_map(|pool| {
-        let is_in_pool = |peer: &&Peer| pool.admits(peer.class());
-        let peers = || {
-            metadata
-                .peers
-                .iter()
-                .filter(is_in_pool)
-                .filter_map(|it| statuses.get(&it.id)?.as_ref().ok())
-        };
-        let used: u64 = peers().map(|status| status.used_blocks).sum();
-        let used = used.saturating_mul(metadata.global.block_size.into());
-        // In place of what the peers that are down have. It is not known for which class.
-        let missing = peers().map(|status| status.redundancy.missing_bytes);
-        let is_comparable = before.replication == after.replication && pool.class.is_none();
-        let stored =
-            used.saturating_add(if is_comparable { missing.sum() } else { 0 }) / copies(before);
-        let room =
-            usable_in(metadata, after, &Layout { copies: after.replication, ..pool.clone() });
+        // Each form takes a part of the room that it would have alone, in billionths.
+        let (mut stored, mut taken) = (0, 0);
+        for (form, bytes) in all.iter().filter(|(it, _)| pool.admits(it.class())) {
+            let ((parts, data), class) = (form.parts(before), pool.class.clone());
+            let then = match form {
+                BlockForm::Copies(it) if it.copies == before.replication => {
+                    BlockForm::Copies(Layout { class, copies: after.replication })
+                }
+                BlockForm::Copies(it) => BlockForm::Copies(Layout { class, copies: it.copies }),
+                // That is a problem of its own.
+                BlockForm::Pieces(it) if after.check_code(it).is_err() => continue,
+                BlockForm::Pieces(it) => BlockForm::Pieces(Coding { class, code: it.code }),
+            };
+            let bytes = bytes * data / parts;
+            stored += bytes;
+            taken +=
+                u128::from(bytes) * BILLION / u128::from(usable_as(metadata, after, &then).max(1));
+        }
+        let room = u64::try_from((u128::from(stored) * BILLION).checked_div(taken)?).ok()?;
         (room < stored).then(|| format!(
             "volumes store {}{}, and the hosts would have room for {}: add a disk to the smallest \
              host",
@@ -128,16 +140,15 @@ pub async fn shortage_warning(cluster: &Cluster, before: &Ring) -> Result<Option
 
 /// Bytes that can be written with this layout to the peers that answer.
 pub fn free(metadata: &Metadata, statuses: &Statuses, layout: &Layout) -> u64 {
+    free_as(metadata, statuses, &BlockForm::Copies(layout.clone()))
+}
+
+/// The same for copies or pieces.
+pub fn free_as(metadata: &Metadata, statuses: &Statuses, form: &BlockForm) -> u64 {
     let room = |(peer, status): (&_, &Result<_, _>)| {
         Some((*peer, Usage::of(status.as_ref().ok()?, metadata.global.block_size).room()))
     };
-    fitting(&metadata.ring, statuses.iter().filter_map(room).collect(), layout)
-}
-
-fn fitting(ring: &Ring, mut rooms: Vec<(PeerId, u64)>, layout: &Layout) -> u64 {
-    let members = ring.present_in(layout);
-    rooms.retain(|(peer, _)| members.contains(peer));
-    if rooms.is_empty() { 0 } else { Domains::of(ring).usable(&rooms, layout.copies as usize) }
+    form.usable(&metadata.ring, &statuses.iter().filter_map(room).collect())
 }
 
 #[cfg(test)]
@@ -157,6 +168,17 @@ mod tests {
         assert_eq!([line(None), line(Some(-5))], ["14.0 GiB"; 2]);
         assert_eq!(line(Some(1 << 30)), "14.0 GiB, enough for 8 days at the recent rate");
         assert_eq!(line(Some(1 << 40)), "14.0 GiB, enough for less than a day at the recent rate");
+    }
+
+    #[test]
+    fn pieces_need_less_room_than_copies() {
+        let room = |peers, code: &str| {
+            let metadata = cluster(3, peers).store.unwrap().metadata;
+            let coding = Coding { code: code.parse().unwrap(), class: None };
+            usable_as(&metadata, &metadata.ring, &BlockForm::Pieces(coding)) / (19 << 30)
+        };
+        assert_eq!([room("a* b* c* c c", "2+1"), room("a* b* c*", "4+2")], [2, 0]);
+        assert_eq!([room("a* a b* b c* c", "4+2"), room("a* a a b* c* d", "2+2")], [4, 2]);
     }
 
     #[test]

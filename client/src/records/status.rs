@@ -12,6 +12,7 @@ use crate::status::backups::{self, BackupStatus, Target};
 use crate::status::classes::Class;
 use crate::status::group::Group;
 use crate::status::hosts::Hosts;
+use crate::status::layouts::LayoutSpace;
 use crate::status::overview::{Overview, Store};
 use crate::status::problems::{Problem, Severity};
 use crate::status::redundancy::Safety;
@@ -49,6 +50,7 @@ record! {
         block_spec: String = store.metadata.global.block_spec.to_string(),
         peers: PeersRecord = peers(store),
         hosts: HostsRecord = hosts(&Hosts::of(&store.metadata), &overview.group, store),
+        layouts: Vec<LayoutSpace> = store.peers.layouts.clone(),
         classes: Vec<Class> = store.peers.classes.clone(),
         protection: Vec<Protected> = protected(store),
         ring: PlacementRecord = placement(store),

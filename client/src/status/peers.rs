@@ -9,6 +9,7 @@ use torus_metadata::{Peer, Presence, Site, Symptoms};
 
 use super::classes::{Class, classes};
 use super::group::{Group, Member};
+use super::layouts::{LayoutSpace, layouts};
 use super::redundancy::Safety;
 use crate::metadata::{Daemon, Metadata};
 use crate::peers::probe::Statuses;
@@ -36,6 +37,8 @@ pub struct Peers {
     #[serde(skip)]
     pub free: Free,
     pub classes: Vec<Class>,
+    #[serde(skip)]
+    pub layouts: Vec<LayoutSpace>,
     #[serde(skip)]
     pub(super) has_majority: bool,
 }
@@ -288,6 +291,7 @@ impl Peers {
             safety,
             has_majority: running >= majority,
             free: Free::of(metadata, statuses),
+            layouts: layouts(metadata, statuses),
             classes: classes(metadata, statuses),
             peers,
         }

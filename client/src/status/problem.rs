@@ -134,6 +134,10 @@ pub enum ProblemCode {
     PeerUnused,
     /// The volumes can grow larger than the peers have space for.
     Overprovisioned,
+    /// Some peers fill up much sooner than others, and other weights would help.
+    RingUnbalanced,
+    /// One small zone limits the usable space.
+    ZoneTooSmall,
     /// There are fast and slow disks, and some volumes use both for new data.
     MixedClasses,
     /// A zone has more pieces of a block than may be lost.

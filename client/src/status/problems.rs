@@ -11,6 +11,7 @@ mod group;
 mod hosts;
 mod logs;
 mod maintenance;
+mod room;
 mod sickness;
 mod store;
 mod volumes;
@@ -50,6 +51,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(store::of_store(group, store, &verdicts));
             problems.extend(hosts::of_hosts(group, store));
             problems.extend(classes::of_classes(store));
+            problems.extend(room::of_room(store));
             problems.extend(codes::of_codes(store));
             problems.extend(forecast::of_forecast(&store.peers.free));
             problems.extend(maintenance::of_maintenance(&store.metadata));

@@ -64,6 +64,22 @@ impl Points {
         Self { weights, sorted }
     }
 
+    /// Calls `visit` for each arc between two points, with its part of the circle and the [walk](Self::walk) of its blocks.
+    pub(super) fn for_each_arc(&self, mut visit: impl FnMut(f64, &[usize])) {
+        let mut walk: Vec<usize> = (0..self.weights.len()).collect();
+        // One step back puts one member first. The first lap only finds the walk at the end of the circle.
+        for is_counted in [false, true] {
+            let points = self.sorted.iter().rev();
+            for (&(end, member), &(start, _)) in points.clone().zip(points.cycle().skip(1)) {
+                let position = walk.iter().position(|it| *it == member as usize);
+                walk[..=position.unwrap_or_default()].rotate_right(1);
+                if is_counted {
+                    visit(end.wrapping_sub(start) as f64 / u64::MAX as f64, &walk);
+                }
+            }
+        }
+    }
+
     /// The indexes of all members, in the order in which their points follow that of the block.
     pub(super) fn walk(
         &self,

@@ -108,6 +108,34 @@ impl Candidates {
         (used.values().sum(), used.into_values().max().unwrap_or(1))
     }
 
+    /// Bytes of blocks whose pieces fit into the `rooms` of the members. Hosts get equally many pieces of a block, or one more.
+    pub(super) fn usable(&self, rooms: &BTreeMap<PeerId, u64>) -> u64 {
+        let mut hosts: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+        for member in self.members.iter().flatten() {
+            hosts.entry((member.zone, member.host)).or_default().extend(rooms.get(&member.peer));
+        }
+        let (most, width) = (self.load().1 as u128, self.code.width() as u128);
+        let most_in_zone = if self.has_spare_zone { self.code.parity() as u128 } else { width };
+        // Whether there is room for so many bytes of each piece.
+        let fit = |bytes: u128| {
+            let mut zones: BTreeMap<usize, u128> = BTreeMap::new();
+            for ((zone, _), disks) in &hosts {
+                let room: u128 = disks.iter().map(|it| bytes.min((*it).into())).sum();
+                if !disks.is_empty() && room < (most - 1) * bytes {
+                    return false;
+                }
+                *zones.entry(*zone).or_default() += room.min(most * bytes);
+            }
+            zones.into_values().map(|it| it.min(most_in_zone * bytes)).sum::<u128>()
+                >= width * bytes
+        };
+        let with_bit = |found: u64, bit: u32| {
+            let more = found | (1_u64 << bit);
+            if fit(more.into()) { more } else { found }
+        };
+        (0..u64::BITS).rev().fold(0, with_bit).saturating_mul(self.code.data() as u64)
+    }
+
     /// The first member in `order` of those that share least with the ones that are taken.
     fn choose(
         &self,

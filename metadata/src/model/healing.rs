@@ -45,6 +45,9 @@ pub struct Healing {
     /// `None` is the default. In a command it keeps the setting, as older programs do not know it.
     #[n(4)]
     pub slow_peers: Option<SlowPeers>,
+    /// Whether changes of the ring correct its weights, as they do by default. `None` as above.
+    #[n(5)]
+    pub balance: Option<bool>,
 }
 
 /// What a writer does if a peer is slow, and no other can take its place.
@@ -72,6 +75,10 @@ impl Healing {
     /// The smallest and the largest [`after_ms`](Self::after_ms): 10 seconds and 30 days.
     pub(crate) const AFTER_MS: std::ops::RangeInclusive<u64> = 10_000..=30 * 24 * 3_600_000;
 
+    pub fn balances(self) -> bool {
+        self.balance != Some(false)
+    }
+
     /// Whether the time of an absent peer is over.
     pub(crate) fn is_overdue(self, presence: Presence) -> bool {
         let absent = presence.absent_ms().zip(self.after_ms);
@@ -89,6 +96,7 @@ impl Healing {
         Self {
             rebuild_rate_min: new.rebuild_rate_min.or(self.rebuild_rate_min).filter(|it| *it > 0),
             slow_peers: new.slow_peers.or(self.slow_peers),
+            balance: new.balance.or(self.balance),
             ..new
         }
     }
@@ -102,6 +110,7 @@ impl Default for Healing {
             rebuild_rate: None,
             rebuild_rate_min: None,
             slow_peers: None,
+            balance: None,
         }
     }
 }

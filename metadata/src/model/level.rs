@@ -90,6 +90,10 @@ impl Command {
     #[expect(clippy::too_many_lines, reason = "a table of the commands")]
     pub fn level(&self) -> FeatureLevel {
         match self {
+            Self::SetRing(ring) if ring.members.iter().any(|it| it.size.is_some()) => {
+                FeatureLevel::ROOM
+            }
+            Self::SetHealing(Healing { balance: Some(_), .. }) => FeatureLevel::ROOM,
             Self::SetHealing(Healing { slow_peers: Some(_), .. }) => FeatureLevel::SYMPTOMS,
             Self::SetHealing(Healing { rebuild_rate_min: Some(_), .. }) => FeatureLevel(9),
             Self::CommitWindow { window, .. } if window.layout.is_some() => FeatureLevel::CLASSES,

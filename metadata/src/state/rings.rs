@@ -14,13 +14,15 @@ impl State {
         }
         validate(&ring)?;
         let old = self.rings.get(&self.ring);
-        for member in &ring.members {
-            let stays = old.is_some_and(|old| old.members.iter().any(|m| m.peer == member.peer));
-            if !stays && !self.peers.contains_key(&member.peer) {
+        // Older programs do not know the sizes and the classes, and would drop them.
+        for member in &mut ring.members {
+            let former = old.and_then(|old| old.members.iter().find(|it| it.peer == member.peer));
+            if former.is_none() && !self.peers.contains_key(&member.peer) {
                 return Err(Refusal::NoSuchPeer);
             }
+            member.size =
+                member.size.or_else(|| former.filter(|it| it.weight == member.weight)?.size);
         }
-        // Older programs do not know the classes, and would drop them.
         ring.take_classes(|peer| self.peers.get(&peer));
         Change::done(vec![self.replace_ring(ring)])
     }

@@ -104,3 +104,29 @@ fn a_disk_is_added_before_the_space_runs_out() {
         add_disk(cluster, 1, &[]);
     });
 }
+
+#[test]
+fn the_weights_of_unequal_hosts_are_corrected() {
+    let cluster = &mut start(&[1], 1);
+    cluster.torusctl("cluster set balance off").success();
+    cluster.set_size("256MiB");
+    (2..=4).for_each(|host| add_disk(cluster, host, &[]));
+    cluster.torusctl("ring set-replication 3").success();
+    cluster.fill("db", 100, "d");
+    cluster.torusctl("cluster set balance on").success();
+    cluster.torusctl("ring balance --dry-run").success();
+    follow_command(cluster, "ring-unbalanced", "ring balance");
+    let small = cluster.ctl_json(&["ring", "get"])["members"][0].take();
+    assert!(small["weight"] == 128 && small["corrected_weight"].as_u64().unwrap() < 100, "{small}");
+}
+
+#[test]
+fn a_mistyped_zone_is_corrected() {
+    let cluster = &mut start(&[1], 1);
+    restart_with(cluster, 0, &["--zone", "eats"]);
+    (2..=4).for_each(|host| add_disk(cluster, host, &["--zone", "east"]));
+    cluster.torusctl("ring set-replication 2").success();
+    follow(cluster, "zone-too-small", "zone eats", |cluster, _| {
+        restart_with(cluster, 0, &["--zone", "east"]);
+    });
+}

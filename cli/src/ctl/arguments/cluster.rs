@@ -55,6 +55,8 @@ pub(crate) enum Setting {
     },
     /// What writes do if a peer is slow, and no other can take its place
     SlowPeers { policy: SlowPolicy },
+    /// Whether changes of the ring correct its weights, so that unequal hosts fill evenly
+    Balance { state: Switch },
     #[command(flatten)]
     OfNewVolumes(NewDefault),
 }

@@ -73,6 +73,9 @@ fn change(metadata: &Metadata, setting: &Setting) -> Command {
             let rebuild_rate_min = rate.or(healing.rebuild_rate_min.and(Some(0)));
             Command::SetHealing(Healing { rebuild_rate_min, ..healing })
         }
+        Setting::Balance { state } => {
+            Command::SetHealing(Healing { balance: Some(*state == Switch::On), ..healing })
+        }
         Setting::SlowPeers { policy } => {
             Command::SetHealing(Healing { slow_peers: Some((*policy).into()), ..healing })
         }
@@ -102,6 +105,7 @@ fn report(Metadata { name, healing, maintenance, defaults, .. }: &Metadata) -> R
         ("rebuild-rate", rate(healing.rebuild_rate)),
         ("min-rebuild-rate", rate(healing.rebuild_rate_min)),
         ("slow-peers", healing.slow_peers.unwrap_or_default().name().to_owned()),
+        ("balance", if healing.balances() { "on" } else { "off" }.to_owned()),
         ("maintenance", in_maintenance),
     ];
     let meaning = match healing {
@@ -141,6 +145,7 @@ mod tests {
             rebuild-rate      auto
             min-rebuild-rate  auto
             slow-peers        skip
+            balance           on
             maintenance       off
             compress          off
             class             any
@@ -157,9 +162,10 @@ mod tests {
             rebuild_rate: Some(50 << 20),
             rebuild_rate_min: None,
             slow_peers: None,
+            balance: None,
         };
         let defaults = VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() };
-        expect![[r#"{"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"slow_peers":"skip"}"#]]
+        expect![[r#"{"balance":true,"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"slow_peers":"skip"}"#]]
             .assert_eq(&report(&Metadata { healing: off, defaults, ..metadata(&[]) }).json.to_string());
     }
 

@@ -46,6 +46,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
         RingCommand::Plan { add, remove, weight } => {
             placement::plan(cluster, add, remove, weight).await
         }
+        RingCommand::Balance { dry_run } => placement::balance(cluster, *dry_run).await,
         RingCommand::Explain { volume, offset } => explain::explain(cluster, volume, *offset).await,
     }
 }
@@ -55,7 +56,7 @@ fn describe(metadata: &Metadata) -> String {
     let row = |member: &RingMember| {
         let peer = metadata.peers.iter().find(|peer| peer.id == member.peer);
         let daemon = peer.map(Daemon::from).unwrap_or_default();
-        let size = member.weight.saturating_mul(metadata.global.block_size.into());
+        let size = member.size().saturating_mul(metadata.global.block_size.into());
         vec![
             cell(daemon.id, "-"),
             cell(daemon.address, "-"),

@@ -62,10 +62,11 @@ fn report(overview: &Overview) -> Report {
         }
         text.extend(store.metadata.name.iter().map(|name| format!("Cluster   {name}\n")));
         text.push_str(&format!(
-            "{}{quorum}Hosts     {}\n\n{}{}{}",
+            "{}{quorum}Hosts     {}\n\n{}{}{}{}",
             capacity(store),
             hosts.line(&overview.group, store),
             protection(store),
+            layouts(store),
             tables::peers::classes(&store.peers),
             tables::peers::list(&store.peers, Columns::Overview)
         ));
@@ -91,6 +92,18 @@ fn protection(store: &Store) -> String {
         ]
     });
     table(&["VOLUMES", ">COPIES", "COLD CODE", "DATA SURVIVES"], rows) + "\n"
+}
+
+/// The space for each layout in use, unless all volumes have the default.
+fn layouts(Store { metadata, peers, .. }: &Store) -> String {
+    if metadata.layouts().len() == 1 && metadata.codings().is_empty() {
+        return String::new();
+    }
+    let rows = peers.layouts.iter().map(|it| {
+        let [usable, free] = [it.usable, it.free].map(|bytes| Bytes(bytes).to_string());
+        vec![it.name.clone(), usable, free, it.volumes.to_string()]
+    });
+    table(&["LAYOUT", ">USABLE", ">FREE", ">VOLUMES"], rows) + "\n"
 }
 
 fn capacity(store: &Store) -> String {

@@ -13,7 +13,7 @@ use crate::metadata::{Daemon, Metadata};
 use crate::peers::rings::too_small;
 use crate::status::causes::{demand, describe, extent};
 use crate::status::overview::Store;
-use crate::text::{count, some_names};
+use crate::text::{count, of_class, some_names};
 
 /// So many damaged volumes are a problem each. All others are one.
 const LOSSES_MAX: usize = 20;
@@ -106,6 +106,9 @@ fn subject(cause: &Cause, volume: &Volume) -> String {
         Cause::TooFewUp { class, found, needed } => {
             demand(class.as_ref(), Spread { hosts: 0, ..*found }, *needed).0
         }
+        Cause::NoSpace => {
+            volume.classes.class.as_ref().map_or("blocks".to_owned(), |it| format!("class {it}"))
+        }
         Cause::FillFails => "restores".to_owned(),
         Cause::Stalled => format!("the client of {}", volume.name),
         Cause::Unsound => "damaged copies".to_owned(),
@@ -119,9 +122,10 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
     let awaited: Vec<_> = awaited.map(|peer| Daemon::from(peer).to_string()).collect();
     let name = &all[0].0.name;
     match cause {
-        Cause::NoSpace => "add disks, start the full peers with a larger --size, or delete \
-             volumes and snapshots"
-            .to_owned(),
+        Cause::NoSpace => format!(
+            "add disks{}, start the full peers with a larger --size, or delete volumes and snapshots",
+            of_class(" of the class ", &all[0].0.layout(&metadata.ring))
+        ),
         Cause::Stalled => {
             let client = all[0].0.user().unwrap_or("the client");
             let peers = shunned_by(store, &[all[0].0]).map(|it| format!("it waits for {it}; "));

@@ -256,7 +256,8 @@ prop_compose! {
         members in proptest::collection::vec((peers(), any::<u64>(), "[a-z]{0,4}", any::<bool>()), 0..4),
     ) -> Ring {
         let members = members.into_iter().map(|(peer, weight, zone, is_away)| {
-            RingMember { peer, weight, zone, is_away, class: classes().class.filter(|_| is_away) }
+            let (class, size) = (classes().class.filter(|_| is_away), weight.checked_mul(2));
+            RingMember { peer, weight, zone, is_away, class, size }
         }).collect();
         Ring { version: RingVersion(version), kind, replication, members }
     }
@@ -298,6 +299,7 @@ fn healing() -> impl Strategy<Value = Healing> {
             is_in_maintenance,
             rebuild_rate,
             rebuild_rate_min: after_ms,
+            balance: after_ms.map(|_| false),
             slow_peers: after_ms.map(|_| crate::SlowPeers::Wait),
         },
     )

@@ -202,10 +202,10 @@ fn ring_changes(state: &State, new: &Ring) -> Option<String> {
     let mut changes = Vec::new();
     for member in &new.members {
         let (peer, weight) =
-            (name(member.peer), Size(member.weight.saturating_mul(block_size.into())));
+            (name(member.peer), Size(member.size().saturating_mul(block_size.into())));
         match old.members.iter().find(|former| former.peer == member.peer) {
             None => changes.push(format!("add peer {peer}")),
-            Some(former) if former.weight != member.weight => {
+            Some(former) if former.weight != member.weight && former.size() != member.size() => {
                 changes.push(format!("set the weight of peer {peer} to {weight}"))
             }
             Some(_) => {}
@@ -214,6 +214,10 @@ fn ring_changes(state: &State, new: &Ring) -> Option<String> {
     let gone =
         old.members.iter().filter(|former| new.members.iter().all(|it| it.peer != former.peer));
     changes.extend(gone.map(|member| format!("drain peer {}", name(member.peer))));
+    let weights = |ring: &Ring| Vec::from_iter(ring.members.iter().map(|it| it.weight));
+    if changes.is_empty() && weights(old) != weights(new) {
+        changes.push("balance the ring".to_owned());
+    }
     if new.replication != old.replication {
         changes.push(format!("set the replication to {}", new.replication));
     }
@@ -231,6 +235,7 @@ fn setting_changes(old: &Healing, new: &Healing) -> Option<String> {
             format!("set heal-after to {}", after.as_deref().unwrap_or("off")),
             format!("set rebuild-rate to {}", rate.as_deref().unwrap_or("auto")),
             format!("set min-rebuild-rate to {}", least.as_deref().unwrap_or("auto")),
+            format!("set balance to {}", if it.balances() { "on" } else { "off" }),
             format!("set slow-peers to {}", it.slow_peers.unwrap_or_default().name()),
         ]
     };

@@ -174,6 +174,7 @@ pub(super) fn parse(line: &str) -> Command {
         "count" => Command::CountAbsence { elapsed_ms: at(1), unknown_too: false },
         // heal MILLISECONDS|off [maintenance]
         "heal" => Command::SetHealing(Healing {
+            balance: None,
             after_ms: (words[1] != "off").then(|| at(1)),
             is_in_maintenance: words.len() > 2,
             rebuild_rate: None,

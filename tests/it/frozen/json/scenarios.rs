@@ -156,6 +156,7 @@ fn peers(answers: &Answers) {
          peer add 2
          ring set-weight 2=100MiB
          ring set-replication 2
+         ring balance
          ring get
          wait --healthy
          scrub
@@ -166,6 +167,7 @@ fn peers(answers: &Answers) {
          cluster set rebuild-rate 100MiB
          cluster set min-rebuild-rate 10MiB
          cluster set slow-peers wait
+         cluster set balance on
          cluster set compress on
          cluster set class any
          cluster set cold-class off

@@ -1,4 +1,4 @@
-//! `torusctl ring plan`: where blocks would be after a change.
+//! `torusctl ring plan` and `balance`: where blocks would be after a change.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::moving;
 use torus_client::peers::probe::statuses;
-use torus_client::peers::rings::{change, with_weights};
+use torus_client::peers::rings::{change, check_balance, with_weights};
 use torus_client::peers::shares::{Estimate, estimate};
 use torus_client::peers::space::usable_in;
 use torus_client::records::peers::{PeerResult, Share};
 use torus_client::size::Bytes;
 use torus_client::{Code, Failure};
-use torus_metadata::{Peer, Ring};
+use torus_metadata::{Command, Peer, Ring};
 
 use crate::ctl::arguments::Weight;
 use crate::report::{Report, cell, table};
@@ -37,8 +37,11 @@ pub(super) async fn plan(
     let mut after =
         change(before, &joining, &moving::ids(&leaving)).unwrap_or_else(|| before.clone());
     after = with_weights(&after, &in_blocks(&metadata, &after, weights)?).unwrap_or(after);
+    if after != *before {
+        after = cluster.weigh(&after).await?;
+    }
     let statuses = statuses(&metadata).await;
-    let report = report(&metadata, &after, &estimate(&metadata, &after, &statuses));
+    let report = report(&metadata, &after, &estimate(&metadata, &after, &statuses), false);
     if leaving.is_empty() {
         return Ok(report);
     }
@@ -46,6 +49,19 @@ pub(super) async fn plan(
     Ok(report.with_warnings_in_text(
         refusal.map(|it| format!("this change would be refused, because {}", it.line())),
     ))
+}
+
+pub(super) async fn balance(cluster: &Cluster, is_dry_run: bool) -> Result<Report, Failure> {
+    let metadata = Metadata::read(cluster).await?;
+    let statuses = statuses(&metadata).await;
+    check_balance(&metadata, &statuses)?;
+    let mut after = cluster.weigh(&metadata.ring).await?;
+    let is_applied = !is_dry_run && after != metadata.ring;
+    if is_applied {
+        after.version.0 += 1;
+        cluster.execute(Command::SetRing(after.clone())).await?;
+    }
+    Ok(report(&metadata, &after, &estimate(&metadata, &after, &statuses), is_applied))
 }
 
 /// The weights of members of a ring, in blocks.
@@ -71,7 +87,7 @@ pub(super) fn in_blocks(
 }
 
 /// How the shares of the peers change, and how much moves.
-fn report(metadata: &Metadata, after: &Ring, estimate: &Estimate) -> Report {
+fn report(metadata: &Metadata, after: &Ring, estimate: &Estimate, is_applied: bool) -> Report {
     let Estimate { shares, used, moved } = estimate;
     let has_classes = metadata.pools().len() > 1;
     let percent = |share: u64| format!("{}.{} %", share / 10, share % 10);
@@ -90,11 +106,13 @@ fn report(metadata: &Metadata, after: &Ring, estimate: &Estimate) -> Report {
             [&metadata.ring, after].map(|ring| Bytes(usable_in(metadata, ring, &pool)));
         text += &format!("The class {class} has room for {now}, and would have room for {then}.\n");
     }
+    let [now, then] = [&metadata.ring, after].map(|it| 100.0 * metadata.balancer().evenness(it));
     text += &format!(
-        "About {} of {} would be copied. Nothing was changed.\n",
-        Bytes(*moved),
-        Bytes(*used)
+        "The first disk is full at {now:.0} % of the usable space before the change, \
+         and at {then:.0} % after it.\n"
     );
+    let end = if is_applied { "will be copied" } else { "would be copied. Nothing was changed" };
+    text += &format!("About {} of {} {end}.\n", Bytes(*moved), Bytes(*used));
     let share = |(peer, [now, then]): (&PeerId, &[u64; 2])| Share {
         uuid: peer.0,
         permille_now: *now,

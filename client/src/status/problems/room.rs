@@ -1,0 +1,66 @@
+//! Space that the disks have, but volumes cannot use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_metadata::{FeatureLevel, RingMember};
+
+use super::{Problem, ProblemCode};
+use crate::metadata::Metadata;
+use crate::peers::space::usable;
+use crate::size::Bytes;
+use crate::status::overview::Store;
+use crate::text::{percent, some_names};
+
+pub(super) fn of_room(store: &Store) -> impl Iterator<Item = Problem> {
+    of_weights(store).into_iter().chain(of_zones(&store.metadata))
+}
+
+/// Weights take a while to compute, so that waits until the stores really differ.
+fn of_weights(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
+    let members = || peers.peers.iter().filter(|row| row.member);
+    let fills = || members().filter_map(|row| Some(percent(row.used?, row.size?)));
+    let differ = fills().reduce(f64::max)? - fills().reduce(f64::min)? >= 5.0;
+    let is_possible = metadata.healing.balances() && metadata.level >= FeatureLevel::ROOM;
+    if !(differ && is_possible && members().all(|row| row.is_up())) {
+        return None;
+    }
+    let (now, then) = prospect(metadata);
+    (then - now >= 5.0).then(|| {
+        ProblemCode::RingUnbalanced.problem(format!(
+            "the first disk is full at {now:.0}% of the usable space, and with other weights at \
+             {then:.0}%: run 'torusctl ring balance'"
+        ))
+    })
+}
+
+/// The evenness in percent, before and after balancing.
+fn prospect(metadata: &Metadata) -> (f64, f64) {
+    let (balancer, ring) = (metadata.balancer(), &metadata.ring);
+    let now = balancer.evenness(ring);
+    let then = if now > 0.95 { now } else { balancer.evenness(&balancer.balance(ring)) };
+    (100.0 * now, 100.0 * then)
+}
+
+/// With no more zones than copies, each zone gets every block. A mistyped zone has a single host.
+fn of_zones(metadata: &Metadata) -> Option<Problem> {
+    let host = |member: &RingMember| member.zone.rsplit('/').next().unwrap_or_default().to_owned();
+    let mut without = metadata.ring.clone();
+    without.members.iter_mut().for_each(|member| member.zone = host(member));
+    let [now, then] = [&metadata.ring, &without].map(|ring| usable(metadata, ring));
+    let mut zones: BTreeMap<&str, Vec<&RingMember>> = BTreeMap::new();
+    for member in metadata.ring.members.iter().filter(|it| !it.is_away) {
+        zones.entry(member.zone.split('/').next()?).or_default().push(member);
+    }
+    let size = |members: &[&RingMember]| members.iter().map(|it| it.size()).sum::<u64>();
+    let (zone, members) = zones.into_iter().min_by_key(|(_, members)| size(members))?;
+    let hosts = BTreeSet::from_iter(members.into_iter().map(host));
+    (now < then / 3 * 2).then(|| {
+        ProblemCode::ZoneTooSmall.problem(format!(
+            "zone {zone} ({}) limits the usable space to {} of {}: correct the --zone of its \
+             daemons, or add disks to it",
+            some_names(hosts.iter().map(String::as_str)),
+            Bytes(now),
+            Bytes(then)
+        ))
+    })
+}

@@ -1,0 +1,251 @@
+//! Corrects the weights of a ring, so that unequal hosts fill evenly. Pure.
+//!
+//! The copies of a block are on different hosts. Once the large hosts have theirs, the small ones get the rest, which is more
+//! than their share. Ceph calls that the multi-pick anomaly (ceph/ceph#10218). Only the weights change, so all versions place
+//! blocks alike.
+
+use std::collections::BTreeMap;
+
+use torus_blockstore::{Geometry, Layout, PeerId};
+use torus_metadata::{BlockForm, Ring, RingKind, RingMember, Volume};
+
+use super::{Placer, levels_shared, spread};
+use crate::Usage;
+
+const ROUNDS: usize = 24;
+/// An evenness that is not worth improving, and the least gain that is worth moving data.
+const GOOD: f64 = 0.98;
+const GAIN_MIN: f64 = 0.02;
+/// No member's correction is more than this many times that of another.
+const CORRECTION_MAX: f64 = 32.0;
+/// The shares of pieces are estimated from so many blocks for each member, and those of copies are exact.
+const SAMPLES: u64 = 1000;
+
+/// Knows what a cluster stores.
+#[derive(Clone, Copy, Debug)]
+pub struct Balancer<'a> {
+    pub volumes: &'a [Volume],
+    pub block_size: u32,
+}
+
+/// A ring, with how full each member would be when all usable space is written. 1 is full.
+struct Trial {
+    ring: Ring,
+    fills: Vec<f64>,
+}
+
+impl Trial {
+    fn evenness(&self) -> f64 {
+        self.fills.iter().copied().fold(1.0, f64::max).recip()
+    }
+
+    /// Gives the fuller members less weight. A higher `power` makes a larger step.
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a part of a sum of sizes"
+    )]
+    fn step(&self, power: f64) -> Ring {
+        let mut ring = self.ring.clone();
+        let correction = |(it, fill): (&RingMember, &f64)| {
+            it.weight as f64 / it.size() as f64 / fill.clamp(0.5, 2.0).powf(power)
+        };
+        let corrections: Vec<f64> = ring.members.iter().zip(&self.fills).map(correction).collect();
+        let most = CORRECTION_MAX * corrections.iter().copied().fold(f64::MAX, f64::min);
+        let sizes = self.ring.members.iter().map(|it| it.size() as f64);
+        let weights = sizes.clone().zip(corrections).map(|(size, it)| size * it.min(most));
+        // So a member that an older program adds gets about the right share.
+        let scale = sizes.sum::<f64>() / weights.clone().sum::<f64>();
+        for (member, weight) in ring.members.iter_mut().zip(weights) {
+            (member.size, member.weight) =
+                (Some(member.size()), (weight * scale).round().max(1.0) as u64);
+        }
+        ring
+    }
+}
+
+impl Balancer<'_> {
+    /// The part of the usable space that is written when the first member is full.
+    pub fn evenness(&self, ring: &Ring) -> f64 {
+        self.trial(ring.clone()).evenness()
+    }
+
+    /// The ring with better weights. They stay if the gain is small, and while a member is away: a rebuild must move only
+    /// its blocks.
+    pub fn balance(&self, ring: &Ring) -> Ring {
+        if ring.kind != RingKind::Ketama
+            || ring.members.iter().any(|it| it.is_away || it.weight == 0)
+        {
+            return ring.clone();
+        }
+        let mut best = self.trial(ring.clone());
+        let (before, mut power) = (best.evenness(), 1.0);
+        for _ in 0..ROUNDS {
+            if best.evenness() >= GOOD || power < 0.2 {
+                break;
+            }
+            match self.trial(best.step(power)) {
+                next if next.evenness() > best.evenness() => (best, power) = (next, power * 1.5),
+                _ => power /= 2.0,
+            }
+        }
+        let plain = (best.evenness() < GOOD).then(|| self.trial(Self::plain(ring)));
+        let best = plain.filter(|it| it.evenness() > best.evenness()).unwrap_or(best);
+        if best.evenness() >= before + GAIN_MIN { best.ring } else { ring.clone() }
+    }
+
+    /// The ring without corrections.
+    pub fn plain(ring: &Ring) -> Ring {
+        let mut ring = ring.clone();
+        ring.members.iter_mut().for_each(|it| it.weight = it.size());
+        ring
+    }
+
+    fn trial(&self, ring: Ring) -> Trial {
+        let room = |it: &RingMember| {
+            let geometry = Geometry { block_size: self.block_size, capacity_blocks: it.size() };
+            (it.peer, Usage { used_blocks: 0, geometry }.room())
+        };
+        let (rooms, placer) = (ring.members.iter().map(room).collect(), Placer::new(&ring));
+        // The bytes that each member gets, and those that it may get without being the first to fill up.
+        let mut bytes = vec![(0.0, f64::MIN_POSITIVE); ring.members.len()];
+        for (form, stored) in self.pools(&ring, &rooms) {
+            let usable = form.usable(&ring, &rooms);
+            let members = ring.members.iter().zip(shares(&placer, &form)).zip(&mut bytes);
+            for ((member, share), (taken, allowed)) in members {
+                if usable > 0 && form.admits(member) {
+                    *taken += stored * share;
+                    *allowed += stored * rooms[&member.peer] as f64 / usable as f64;
+                }
+            }
+        }
+        Trial { ring, fills: bytes.into_iter().map(|(taken, allowed)| taken / allowed).collect() }
+    }
+
+    /// The bytes of the volumes by their form. One set of weights serves them all. The default decides in an empty cluster.
+    fn pools(&self, ring: &Ring, rooms: &BTreeMap<PeerId, u64>) -> BTreeMap<BlockForm, f64> {
+        let default = BlockForm::Copies(Layout::anywhere(ring.replication));
+        let expected = default.usable(ring, rooms) as f64 / 100.0;
+        let mut pools = BTreeMap::from([(default, expected)]);
+        for volume in self.volumes {
+            let Some(head) = volume.head.as_ref().filter(|it| it.volume == volume.id) else {
+                continue;
+            };
+            // The metadata does not say how much is young.
+            let (used, young) = (head.used_bytes as f64, BlockForm::Copies(volume.layout(ring)));
+            *pools.entry(young).or_default() += used * 0.1;
+            *pools.entry(volume.final_form(ring)).or_default() += used * 0.9;
+        }
+        pools
+    }
+}
+
+/// The bytes that each member gets for a byte of blocks.
+fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
+    let members = &placer.ring.members;
+    let BlockForm::Copies(layout) = form else {
+        let (mut counts, samples) = (BTreeMap::new(), SAMPLES * members.len() as u64);
+        let part = ((samples * form.parts(&placer.ring).1) as f64).recip();
+        for peer in (0..samples).flat_map(|number| placer.sample(number, form)) {
+            *counts.entry(peer).or_default() += part;
+        }
+        return members.iter().map(|it| counts.remove(&it.peer).unwrap_or_default()).collect();
+    };
+    let row =
+        |one: &RingMember| members.iter().map(|it| levels_shared(&one.zone, &it.zone)).collect();
+    let shared: Vec<Vec<usize>> = members.iter().map(row).collect();
+    let is_used: Vec<bool> = members.iter().map(|it| !it.is_away && it.suits(layout)).collect();
+    let (mut shares, copies) = (vec![0.0; members.len()], layout.copies as usize);
+    placer.points.for_each_arc(|length, walk| {
+        let mut walk = walk.iter().copied().filter(|at| is_used[*at]);
+        let order = spread(&mut walk, copies, |one, other| shared[one][other]);
+        order.into_iter().take(copies).for_each(|at| shares[at] += length);
+    });
+    shares
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_metadata::RingVersion;
+
+    use super::*;
+    use crate::testing::peer;
+
+    const EMPTY: Balancer<'_> = Balancer { volumes: &[], block_size: 1 << 19 };
+    const BLOCKS: u64 = 50_000;
+    /// The copies, and the sizes of the hosts.
+    const CLUSTERS: [(u32, &[u64]); 7] = [
+        (3, &[1, 1, 1, 1]),
+        (3, &[4, 4, 4, 1]),
+        (3, &[1, 1, 1, 4, 4, 4]),
+        (3, &[1, 1, 2, 2]),
+        (3, &[1, 1, 1, 4, 4]),
+        (2, &[2, 2, 1]),
+        (3, &[1, 2, 3, 4, 1, 2, 3, 4, 2, 3]),
+    ];
+
+    fn member(number: u128, size: u64) -> RingMember {
+        RingMember::new(peer(number), size << 20, number.to_string())
+    }
+
+    fn ring(replication: u32, sizes: &[u64]) -> Ring {
+        let members = (1..).zip(sizes).map(|(number, size)| member(number, *size)).collect();
+        Ring { version: RingVersion(1), kind: RingKind::Ketama, replication, members }
+    }
+
+    fn places(ring: &Ring) -> Vec<Vec<PeerId>> {
+        let (placer, form) =
+            (Placer::new(ring), BlockForm::Copies(Layout::anywhere(ring.replication)));
+        (0..BLOCKS).map(|number| placer.sample(number, &form)).collect()
+    }
+
+    fn count(places: &[Vec<PeerId>], member: &RingMember) -> u64 {
+        places.iter().filter(|it| it.contains(&member.peer)).count() as u64
+    }
+
+    #[test]
+    fn the_first_disk_is_full_at_95_percent_or_later() {
+        let percents = CLUSTERS.map(|(copies, sizes)| {
+            let ring = EMPTY.balance(&ring(copies, sizes));
+            assert_eq!(EMPTY.balance(&ring), ring, "a second call moves nothing");
+            let rooms = ring.members.iter().map(|it| (it.peer, it.size())).collect();
+            let usable = BlockForm::Copies(Layout::anywhere(copies)).usable(&ring, &rooms);
+            let places = places(&ring);
+            let full_at = ring.members.iter().map(|it| it.size() * BLOCKS / count(&places, it));
+            100 * full_at.min().unwrap() / usable
+        });
+        assert!(percents.iter().all(|it| *it >= 95), "{percents:?}");
+        expect_test::expect![""].assert_eq(&format!("{percents:?}"));
+    }
+
+    /// In percent of what the members gain, if a host of size 1, 2 or 4 joins.
+    // FIXME(issue 66): the goal is 135. A small member raises the number of points of all others.
+    #[test]
+    fn the_data_that_a_join_moves() {
+        let percents = CLUSTERS.map(|(copies, sizes)| {
+            let ring = EMPTY.balance(&ring(copies, sizes));
+            let before = places(&ring);
+            [1, 2, 4].map(|size| {
+                let mut ring = ring.clone();
+                ring.members.push(member(99, size));
+                let after = places(&EMPTY.balance(&ring));
+                let gain = |it| count(&after, it).saturating_sub(count(&before, it));
+                let moved = after
+                    .iter()
+                    .zip(&before)
+                    .flat_map(|(new, old)| new.iter().filter(|it| !old.contains(it)));
+                100 * moved.count() as u64 / ring.members.iter().map(gain).sum::<u64>()
+            })
+        });
+        expect_test::expect![""].assert_eq(&format!("{percents:?}"));
+    }
+
+    #[test]
+    fn weights_stay_if_they_cannot_help_or_a_member_is_away() {
+        let mut healing = ring(3, &[4, 4, 4, 1, 1]);
+        healing.members[4].is_away = true;
+        for ring in [ring(3, &[]), ring(3, &[1, 2, 4]), ring(3, &[1; 4]), healing] {
+            assert_eq!(EMPTY.balance(&ring), ring);
+        }
+    }
+}
