@@ -1,6 +1,7 @@
 //! The cluster as the client that has a volume open uses it. Operations are retried until they
 //! succeed or another client has taken over the volume.
 
+mod cold;
 mod forwarded;
 mod past;
 mod windows;

@@ -108,7 +108,8 @@ impl Compactor {
             space,
             peers,
         };
-        if volume.cooling.cold.is_some() && limits.room() > space.for_log {
+        let is_cramped = volume.cooling.cold.is_some() && limits.room() > space.for_log;
+        if is_cramped || cluster.immovable_before().is_some() {
             // The copies are young. They must leave the room that it takes to make them cold again.
             return Err(Error::NoSpace);
         }

@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use torus_blockstore::{BlockIndex, INodeIndex, Space};
+use torus_metadata::Mark;
 
 use crate::moment::Moment;
 use crate::record::PAGE;
@@ -70,6 +71,7 @@ pub(crate) fn has_excess_garbage(live: u64, garbage: u64) -> bool {
 pub(crate) struct Survey {
     block_size: u32,
     pinned: Option<Moment>,
+    cold: Option<Mark>,
     end: (INodeIndex, BlockIndex),
     limit: GarbageLimit,
     next_part: u32,
@@ -92,6 +94,7 @@ impl Survey {
         Self {
             block_size,
             pinned,
+            cold: None,
             end,
             limit,
             next_part: 0,
@@ -101,13 +104,19 @@ impl Survey {
         }
     }
 
+    /// Leaves out the blocks before a mark. Their copies would take space on another class than they free.
+    pub(crate) fn without_cold(self, cold: Option<Mark>) -> Self {
+        Self { cold, ..self }
+    }
+
     /// Returns whether it has seen the whole table.
     pub(crate) fn step(&mut self, table: &BlockTable) -> bool {
         let most = MIN_VICTIMS.max(table.count() as usize / BLOCKS_PER_VICTIM);
         for (number, entry) in (self.next_part..self.next_part + PARTS_PER_STEP)
             .flat_map(|part| table.entries_of(part))
         {
-            let is_pinned = self.pinned.is_some_and(|it| it.follows(entry.block));
+            let is_pinned = self.pinned.is_some_and(|it| it.follows(entry.block))
+                || self.cold.is_some_and(|mark| mark.covers(&entry.block));
             // Dead blocks are deleted after the next checkpoint without copying.
             if !table.is_own(&entry) || is_pinned || entry.seal.is_none() || entry.live == 0 {
                 continue;

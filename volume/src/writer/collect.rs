@@ -270,7 +270,9 @@ impl Writer {
             Survey::new(block_size, it, end, GarbageLimit { spare: live * 2 / 3, ..limit })
         });
         let of_head = Survey::new(block_size, self.reclaimer.pinned(), end, limit);
-        self.collector.surveys.extend(of_rotated.into_iter().chain([of_head]));
+        let cold = self.cluster.immovable_before();
+        let surveys = of_rotated.into_iter().chain([of_head]);
+        self.collector.surveys.extend(surveys.map(|it| it.without_cold(cold)));
         self.continue_survey();
     }
 
@@ -320,6 +322,9 @@ impl Writer {
             return;
         }
         self.collector.reading += 1;
+        if self.cools_early() {
+            self.admission.space.invest();
+        }
         let (cluster, began) = (self.cluster.clone(), Instant::now());
         let read = async move { read_whole(&cluster, block, seal.length).await };
         self.start(read, move |content| {

@@ -19,14 +19,15 @@ pub(super) struct FreeSpace {
     reported_at: Option<Instant>,
     /// When the first write found the peers full.
     full_since: Option<Instant>,
-    /// When the peers last reported more space than before.
+    /// The most room for the log since the peers became full, and when they reached it. Other volumes make it go up and down.
+    best: u64,
     gained_at: Option<Instant>,
 }
 
 impl FreeSpace {
     pub(super) fn new() -> Self {
         let newest = Space { free: u64::MAX, wanted: 0, for_log: u64::MAX };
-        Self { newest, reported_at: None, full_since: None, gained_at: None }
+        Self { newest, reported_at: None, full_since: None, best: u64::MAX, gained_at: None }
     }
 
     /// Whether a new report is needed.
@@ -37,14 +38,19 @@ impl FreeSpace {
     /// Takes a report. Returns whether the peers have become full, or have space again.
     pub(super) fn report(&mut self, space: Space, now: Instant) -> bool {
         let has_changed = (space.free == 0) != (self.newest.free == 0);
-        if space.for_log > self.newest.for_log {
-            (self.gained_at, self.full_since) = (Some(now), None);
+        if self.newest.free > 0 || space.for_log > self.best {
+            (self.best, self.gained_at, self.full_since) = (space.for_log, Some(now), None);
         }
         (self.newest, self.reported_at) = (space, Some(now));
         if space.free > 0 {
             self.full_since = None;
         }
         has_changed
+    }
+
+    /// This writer is copying a block. What comes back of the space that it has taken counts as a gain.
+    pub(super) fn invest(&mut self) {
+        self.best = self.newest.for_log;
     }
 
     /// Bytes of cold blocks that may be on their way through garbage collection. Their copies take more space than they free
@@ -91,7 +97,7 @@ mod tests {
 
     #[test]
     fn writes_wait_while_space_is_gained() {
-        assert_eq!(waits("f0 w0 g9 w9 g17 w18 w19"), [true, true, true, false]);
+        assert_eq!(waits("f0 w0 g9 w9 f16 g17 w18 w19"), [true, true, true, false]);
     }
 
     #[test]
