@@ -36,6 +36,7 @@ use parking_lot::Mutex;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, Layout, PeerId, VolumeId};
 use torus_metadata::{
     BlockForm, Candidates, Coding, Domains, Ring, RingKind, RingMember, RingVersion,
+    drop_while_enough,
 };
 
 /// Determines the peers of blocks in a ring.
@@ -45,6 +46,7 @@ pub struct Placer {
     domains: Domains,
     points: Arc<ketama::Points>,
     candidates: Mutex<BTreeMap<Coding, Arc<Candidates>>>,
+    awaited: Mutex<BTreeMap<Layout, Vec<PeerId>>>,
 }
 
 impl Placer {
@@ -59,6 +61,7 @@ impl Placer {
             domains: Domains::of(ring),
             points,
             candidates: Mutex::default(),
+            awaited: Mutex::default(),
         }
     }
 
@@ -134,6 +137,33 @@ impl Placer {
         let is_wanted =
             |member: &RingMember| member.suits(layout) && !excluded.contains(&member.peer);
         self.order(block, is_wanted, copies).take(copies).collect()
+    }
+
+    /// The peers that should have a sealed block. A member may be away for the sake of other layouts, although this one has no
+    /// substitute for it. Then it comes last. So its copy counts as missing, and no host or zone fills up with second copies.
+    pub fn targets(&self, block: &BlockRef, layout: &Layout) -> Vec<PeerId> {
+        let mut peers = self.places_in(block, &BTreeSet::new(), layout);
+        let mut all = self.awaited.lock();
+        let awaited = all.entry(layout.clone()).or_insert_with_key(|it| self.irreplaceable(it));
+        peers.truncate((layout.copies as usize).saturating_sub(awaited.len()).max(1));
+        peers.extend(&*awaited);
+        peers
+    }
+
+    /// Those of the members that are away without which a layout has fewer peers, hosts or largest zones.
+    fn irreplaceable(&self, layout: &Layout) -> Vec<PeerId> {
+        let members = || self.ring.members.iter().filter(|it| it.suits(layout));
+        let reach = |peers: &[PeerId]| {
+            let spread = self.domains.spread(peers, layout.copies as usize);
+            let zones =
+                members().filter(|it| peers.contains(&it.peer)).map(|it| it.zone.split('/').next());
+            (spread.hosts, spread.copies, BTreeSet::from_iter(zones).len().min(spread.copies))
+        };
+        let mut peers: Vec<_> = members().map(|it| it.peer).collect();
+        let (best, away) = (reach(&peers), members().filter(|it| it.is_away).map(|it| it.peer));
+        drop_while_enough(&mut peers, away, |rest| reach(rest) == best);
+        peers.retain(|peer| self.is_away(*peer));
+        peers
     }
 
     /// The peer of each piece of `block`. `None` for pieces for which the ring has too few peers or hosts.

@@ -1,7 +1,7 @@
 //! Finds out how safe each of some complete blocks is. It asks the peers where the ring places a block, and all others
 //! only if something is missing there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use torus_blockstore::{BlockRef, ErasureCode, PeerId};
 use torus_distributor::Part;
@@ -148,7 +148,7 @@ impl Placed {
     fn new(roll: &Roll, owners: &[Volume], block: BlockRef) -> Self {
         let owner = owners.iter().find(|it| it.id == block.volume).unwrap_or(&owners[0]);
         let layout = owner.layout_of(&block, roll.placer.ring());
-        let mut copies = roll.placer.places_in(&block, &BTreeSet::new(), &layout);
+        let mut copies = roll.placer.targets(&block, &layout);
         copies.sort_unstable();
         let pieces = owner.coding_of(&block).into_iter().flat_map(|coding| {
             let places = roll.placer.piece_places(&block, &coding).into_iter();

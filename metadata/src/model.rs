@@ -46,7 +46,9 @@ pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};
 pub use self::form::BlockForm;
 pub use self::head::{Head, LogPosition};
-pub use self::healing::{Healing, Maintenance, Obstacle, SlowPeers, heal, obstacle};
+pub use self::healing::{
+    Healing, Maintenance, Obstacle, SlowPeers, deciding_layouts, heal, obstacle,
+};
 pub use self::importing::{final_name, temporary_name};
 pub use self::limits::Limits;
 pub use self::loss::{Loss, LostLog, LostPart, LostRange};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
-use torus_metadata::{Volume, drop_while_enough};
+use torus_metadata::Volume;
 
 use crate::{Part, Placer};
 
@@ -104,12 +104,11 @@ pub(super) struct Finder {
     this_peer: PeerId,
     /// Whether the class of a layout has too few peers or hosts.
     is_short: BTreeMap<Layout, bool>,
-    awaited: BTreeMap<Layout, Vec<PeerId>>,
 }
 
 impl Finder {
     pub(super) fn new(this_peer: PeerId) -> Self {
-        Self { this_peer, is_short: BTreeMap::new(), awaited: BTreeMap::new() }
+        Self { this_peer, is_short: BTreeMap::new() }
     }
 
     /// `placer` must be the same in all calls, and `volume` from the time of its version. `has_room` says whether a peer
@@ -143,34 +142,13 @@ impl Finder {
         if volume.trashed.is_some() && cold.is_none() && is_short(&layout) {
             layout.class = None;
         }
-        let mut peers = places(&layout);
-        let awaited =
-            self.awaited.entry(layout.clone()).or_insert_with_key(|it| awaited(placer, it));
-        peers.truncate(layout.copies as usize - awaited.len());
-        peers.extend(&*awaited);
+        let peers = placer.targets(block, &layout);
         let is_cold_place =
             || volume.kept_layout(block, ring).is_some_and(|it| places(&it).contains(&this_peer));
-        let is_short = is_short(&layout) || !awaited.is_empty();
+        let is_short = is_short(&layout) || peers.last().is_some_and(|it| placer.is_away(*it));
         let is_kept = !peers.contains(&this_peer) && (is_short || is_cold_place());
         Targets { peers, is_kept, is_short, cold }
     }
-}
-
-/// The members that are away for the sake of other layouts, although this one has no substitute for them. They stay targets. So
-/// their copies count as missing, and no host fills up with second copies.
-fn awaited(placer: &Placer, layout: &Layout) -> Vec<PeerId> {
-    let away = placer.ring().members.iter().filter(|it| it.is_away && it.suits(layout));
-    let away = away.map(|it| it.peer);
-    let reach = |peers: &[PeerId]| {
-        let spread = placer.domains().spread(peers, layout.copies as usize);
-        (spread.hosts, spread.copies)
-    };
-    let mut peers = placer.ring().present_in(layout);
-    peers.extend(away.clone());
-    let best = reach(&peers);
-    drop_while_enough(&mut peers, away, |rest| reach(rest) == best);
-    peers.retain(|peer| placer.is_away(*peer));
-    peers
 }
 
 #[cfg(test)]
@@ -219,7 +197,7 @@ mod tests {
         let ring =
             Ring { version: RingVersion(1), kind: RingKind::Ketama, replication: 3, members };
         let placer = Placer::new(&ring);
-        assert_eq!(awaited(&placer, &Layout::anywhere(2)), []);
+        assert!(!placer.targets(&block(1), &Layout::anywhere(2)).contains(&peer(4)));
         let disk = Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default());
         let found = Finder::new(peer(9)).find(&placer, &disk, &block(1), |_| true);
         assert_eq!(

@@ -19,7 +19,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{Layout, PeerId};
 
 use crate::model::domains::Domains;
-use crate::model::{Presence, Ring, RingKind, RingMember, RingVersion};
+use crate::model::{FeatureLevel, Presence, Ring, RingKind, RingMember, RingVersion};
 
 /// The hosts that are in maintenance, each with the end of that in milliseconds since 1970.
 pub type Maintenance = BTreeMap<String, u64>;
@@ -207,6 +207,20 @@ pub fn obstacle(
     let used = ring.present();
     let (members, absent) = (used.len(), used.into_iter().filter(|it| is_absent(*it)).count());
     (2 * absent >= members).then_some(Obstacle::ManyAbsent { absent, members })
+}
+
+/// The layouts to pass to [`obstacle`]. Older daemons do not wait for a member that is away, so while there may be any, the
+/// layouts that cannot heal decide.
+pub fn deciding_layouts(
+    ring: &Ring,
+    presence: impl Fn(PeerId) -> Presence,
+    layouts: BTreeSet<Layout>,
+    level: FeatureLevel,
+) -> BTreeSet<Layout> {
+    let is_absent = |peer| presence(peer).absent_ms().is_some();
+    let decides =
+        |it: &Layout| level >= FeatureLevel::ROOM || shortfall(ring, is_absent, it).is_some();
+    layouts.into_iter().filter(decides).collect()
 }
 
 /// How many peers, hosts or zones are left for a layout, and how many it needs, if these are more.

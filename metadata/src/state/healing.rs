@@ -5,7 +5,7 @@ use std::time::Duration;
 use torus_blockstore::PeerId;
 
 use super::{Change, State};
-use crate::model::healing::{Step, counts, next_step};
+use crate::model::healing::{Step, counts, deciding_layouts, next_step};
 use crate::model::{
     Command, Event, FeatureLevel, Healing, Outcome, Peer, Presence, Refusal, SessionId, layouts,
 };
@@ -89,7 +89,8 @@ impl State {
     pub(super) fn next_healing_command(&self, uncounted: &mut Duration) -> Option<Command> {
         let ring = self.rings.get(&self.ring)?;
         let presence = |peer| self.peers.get(&peer).map_or(Presence::Unknown, |it| it.presence);
-        let layouts = layouts(ring, self.volumes.values());
+        let layouts =
+            deciding_layouts(ring, presence, layouts(ring, self.volumes.values()), self.level);
         // Then all peers have sessions.
         let unknown_too = self.level >= FeatureLevel(3);
         let healing = |id| self.peers.get(&id).map_or(self.healing, |peer| self.healing_of(peer));

@@ -1,7 +1,7 @@
 //! Daemons that do not work. If that holds for all of a host or a machine, it is one problem.
 
 use torus_health::{Cause, Verdict};
-use torus_metadata::{Healing, Obstacle, Presence, Volume, obstacle};
+use torus_metadata::{Healing, Obstacle, Presence, Volume, deciding_layouts, obstacle};
 
 use super::group::daemon;
 use super::{Problem, ProblemCode};
@@ -235,7 +235,8 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
         return Some("; its host is in maintenance".to_owned());
     }
     let presence = |peer| metadata.presence(peer);
-    let outlook = match obstacle(&metadata.ring, presence, &metadata.layouts(), member) {
+    let deciding = deciding_layouts(&metadata.ring, presence, metadata.layouts(), metadata.level);
+    let outlook = match obstacle(&metadata.ring, presence, &deciding, member) {
         _ if member.is_away => "its blocks are stored on other peers until it returns".to_owned(),
         None if ms < after_ms => {
             format!("otherwise its blocks are copied to other peers in {}", span(after_ms - ms))
@@ -260,7 +261,7 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
         .volumes
         .iter()
         .filter(|it| it.layouts(&metadata.ring).any(|it| stuck.contains(&it)));
-    if waiting.clone().next().is_none() || obstacle_of(metadata.layouts()).is_some() {
+    if waiting.clone().next().is_none() || obstacle_of(deciding).is_some() {
         return Some(format!("; {outlook}"));
     }
     Some(format!(
