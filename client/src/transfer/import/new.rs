@@ -125,7 +125,7 @@ impl<'a> New<'a> {
         self.cluster.execute(change).await.map(drop)
     }
 
-    async fn publish(&self) -> Result<(), Failure> {
+    async fn restore_class(&self) -> Result<(), Failure> {
         if let Some(class) = &self.own_class {
             // The data stays where it is until it is cold.
             self.change(class.clone()).await?;
@@ -133,19 +133,24 @@ impl<'a> New<'a> {
                 self.cluster.execute(Command::CoolNow(self.volume)).await?;
             }
         }
-        let (name, to) = (self.temporary.clone(), self.name.to_owned());
-        self.cluster.execute(Command::RenameVolume { name, to }).await.map(drop)
+        Ok(())
     }
 
     async fn end<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
-        let renamed = match result {
-            Ok(done) => self.publish().await.map(|()| done),
-            Err(failure) => Err(failure),
+        let done = match result {
+            Ok(done) => done,
+            Err(failure) => return Err(self.delete(failure).await),
         };
-        match renamed {
-            Ok(done) => Ok(done),
-            Err(failure) => Err(self.delete(failure).await),
+        let restored = self.restore_class().await;
+        let (name, to) = (self.temporary.clone(), self.name.to_owned());
+        if let Err(failure) = self.cluster.execute(Command::RenameVolume { name, to }).await {
+            return Err(self.delete(failure).await);
         }
+        let hint = format!(
+            "the import is complete: run 'torusctl volume set {} --class CLASS'",
+            self.name
+        );
+        restored.map(|()| done).map_err(|failure| failure.with_hint(hint))
     }
 
     /// Deletes the volume after a failure; returns the error to report.
