@@ -1,7 +1,10 @@
 //! Gives a new ring its weights. Commands and daemons do that in the change that they make anyway, so data moves once.
 
 use torus_distributor::Balancer;
-use torus_metadata::{Answer, Error, FeatureLevel, MetadataService, Queries, Query, Refusal, Ring};
+use torus_metadata::{
+    Answer, Error, FeatureLevel, MetadataService, Presence, Queries, Query, Refusal, Ring,
+    RingMember,
+};
 
 /// The ring with the weights that the settings and the volumes of the cluster call for.
 pub async fn weigh(meta: &dyn MetadataService, ring: &Ring) -> Result<Ring, Error> {
@@ -10,10 +13,20 @@ pub async fn weigh(meta: &dyn MetadataService, ring: &Ring) -> Result<Ring, Erro
     else {
         return Err(Error::Refused(Refusal::NotInitialised));
     };
-    if level < FeatureLevel::ROOM || !healing.balances() {
+    let (peers, all, current) = tokio::try_join!(meta.peers(), meta.volumes(), meta.ring(None))?;
+    // A rebuild must move only the blocks of the missing member. One that is starting with a new size is not missing.
+    let is_missing = |member: &RingMember| {
+        peers
+            .iter()
+            .any(|it| it.id == member.peer && matches!(it.presence, Presence::Absent { .. }))
+            && ring.members.iter().all(|it| it.peer != member.peer || it.size() == member.size())
+    };
+    if level < FeatureLevel::ROOM || current.iter().flat_map(|it| &it.members).any(is_missing) {
+        return Ok(ring.clone());
+    }
+    if !healing.balances() {
         return Ok(Balancer::plain(ring));
     }
-    let (peers, all) = tokio::try_join!(meta.peers(), meta.volumes())?;
     let mut ring = ring.clone();
     ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
     let volumes: Vec<_> = all.volumes.into_values().filter(|it| it.trashed.is_none()).collect();

@@ -70,6 +70,13 @@ impl Balancer<'_> {
         self.trial(ring.clone()).evenness()
     }
 
+    /// The evenness, if it is below 95 % and even one step would be worth moving data. Much cheaper than balancing.
+    pub fn improvable(&self, ring: &Ring) -> Option<f64> {
+        let now = (ring.kind == RingKind::Ketama).then(|| self.trial(ring.clone()))?;
+        Some(now.evenness())
+            .filter(|it| *it < 0.95 && self.evenness(&now.step(1.0)) >= it + GAIN_MIN)
+    }
+
     /// The ring with better weights. They stay if the gain is small, and while a member is away: a rebuild must move only
     /// its blocks.
     pub fn balance(&self, ring: &Ring) -> Ring {
@@ -206,6 +213,7 @@ mod tests {
     #[test]
     fn the_first_disk_is_full_at_95_percent_or_later() {
         let percents = CLUSTERS.map(|(copies, sizes)| {
+            assert_eq!(EMPTY.improvable(&ring(copies, sizes)).is_some(), sizes != [1; 4]);
             let ring = EMPTY.balance(&ring(copies, sizes));
             assert_eq!(EMPTY.balance(&ring), ring, "a second call moves nothing");
             let rooms = ring.members.iter().map(|it| (it.peer, it.size())).collect();
@@ -215,7 +223,7 @@ mod tests {
             100 * full_at.min().unwrap() / usable
         });
         assert!(percents.iter().all(|it| *it >= 95), "{percents:?}");
-        expect_test::expect![""].assert_eq(&format!("{percents:?}"));
+        expect_test::expect!["[98, 99, 99, 98, 97, 99, 97]"].assert_eq(&format!("{percents:?}"));
     }
 
     /// In percent of what the members gain, if a host of size 1, 2 or 4 joins.
@@ -237,7 +245,18 @@ mod tests {
                 100 * moved.count() as u64 / ring.members.iter().map(gain).sum::<u64>()
             })
         });
-        expect_test::expect![""].assert_eq(&format!("{percents:?}"));
+        assert_eq!(
+            percents,
+            [
+                [100, 115, 135],
+                [141, 116, 104],
+                [178, 124, 108],
+                [167, 133, 115],
+                [170, 161, 136],
+                [122, 104, 106],
+                [203, 120, 115]
+            ]
+        );
     }
 
     #[test]

@@ -97,7 +97,7 @@ mod tests {
              -  -                00000000-0000-0000-0000-000000000002  20.0 GiB
         "#]]
         .assert_eq(&describe(&metadata));
-        expect![[r#"{"kind":"ketama","members":[{"away":false,"class":null,"uuid":"00000000-0000-0000-0000-000000000001","weight":40960,"zone":""},{"away":false,"class":null,"uuid":"00000000-0000-0000-0000-000000000002","weight":40960,"zone":""}],"replication":2,"version":2}"#]]
+        expect![[r#"{"kind":"ketama","members":[{"away":false,"class":null,"corrected_weight":40960,"uuid":"00000000-0000-0000-0000-000000000001","weight":40960,"zone":""},{"away":false,"class":null,"corrected_weight":40960,"uuid":"00000000-0000-0000-0000-000000000002","weight":40960,"zone":""}],"replication":2,"version":2}"#]]
         .assert_eq(&records::to_json(records::ring(&metadata.ring)).to_string());
     }
 }

@@ -18,27 +18,16 @@ pub(super) fn of_room(store: &Store) -> impl Iterator<Item = Problem> {
 /// Weights take a while to compute, so that waits until the stores really differ.
 fn of_weights(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
     let members = || peers.peers.iter().filter(|row| row.member);
-    let fills = || members().filter_map(|row| Some(percent(row.used?, row.size?)));
-    let differ = fills().reduce(f64::max)? - fills().reduce(f64::min)? >= 5.0;
+    let fills = || members().filter_map(|row| Some((&row.class, percent(row.used?, row.size?))));
+    let differ = fills().any(|(class, fill)| fills().any(|it| it.0 == class && it.1 >= fill + 5.0));
     let is_possible = metadata.healing.balances() && metadata.level >= FeatureLevel::ROOM;
     if !(differ && is_possible && members().all(|row| row.is_up())) {
         return None;
     }
-    let (now, then) = prospect(metadata);
-    (then - now >= 5.0).then(|| {
-        ProblemCode::RingUnbalanced.problem(format!(
-            "the first disk is full at {now:.0}% of the usable space, and with other weights at \
-             {then:.0}%: run 'torusctl ring balance'"
-        ))
-    })
-}
-
-/// The evenness in percent, before and after balancing.
-fn prospect(metadata: &Metadata) -> (f64, f64) {
-    let (balancer, ring) = (metadata.balancer(), &metadata.ring);
-    let now = balancer.evenness(ring);
-    let then = if now > 0.95 { now } else { balancer.evenness(&balancer.balance(ring)) };
-    (100.0 * now, 100.0 * then)
+    let now = 100.0 * metadata.balancer().improvable(&metadata.ring)?;
+    Some(ProblemCode::RingUnbalanced.problem(format!(
+        "the first disk is full at {now:.0}% of the usable space: run 'torusctl ring balance'"
+    )))
 }
 
 /// With no more zones than copies, each zone gets every block. A mistyped zone has a single host.
