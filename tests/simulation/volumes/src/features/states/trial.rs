@@ -21,6 +21,8 @@ pub(super) const PAGES: u64 = 48;
 pub(super) const SIZE: u64 = PAGES * PAGE as u64;
 /// Longer than reads look for a block that no peer has.
 const PATIENCE: Duration = Duration::from_secs(14);
+/// A write is refused ten seconds after the peers have last gained space, which early cooling can take a few steps to do.
+const WRITE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The number that fills each page.
 type Content = BTreeMap<u64, u64>;
@@ -251,7 +253,7 @@ impl Court {
         }
         let open = in_time(client.open(&subject.name)).await?;
         self.read(subject, volume, None, &open).await?;
-        let written = timeout(PATIENCE, subject.rewrite(&open, self.some_pages(2))).await;
+        let written = timeout(WRITE_PATIENCE, subject.rewrite(&open, self.some_pages(2))).await;
         in_time(open.close()).await?;
         match written.map_err(|_| "a write waits")? {
             Err(Error::NoSpace) => Ok(Outcome::NoSpace),
