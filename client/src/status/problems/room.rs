@@ -19,7 +19,10 @@ pub(super) fn of_room(store: &Store) -> impl Iterator<Item = Problem> {
 fn of_weights(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
     let members = || peers.peers.iter().filter(|row| row.member);
     let fills = || members().filter_map(|row| Some((&row.class, percent(row.used?, row.size?))));
-    let differ = fills().any(|(class, fill)| fills().any(|it| it.0 == class && it.1 >= fill + 5.0));
+    let spans_classes = metadata.volumes.iter().any(|it| it.classes.class.is_none());
+    let differ = fills().any(|(class, fill)| {
+        fills().any(|other| (spans_classes || other.0 == class) && other.1 >= fill + 5.0)
+    });
     let is_possible = metadata.healing.balances() && metadata.level >= FeatureLevel::ROOM;
     if !(differ && is_possible && members().all(|row| row.is_up())) {
         return None;
