@@ -227,7 +227,7 @@ mod tests {
     }
 
     /// In percent of what the members gain, if a host of size 1, 2 or 4 joins.
-    // FIXME(issue 66): the goal is 135. A small member raises the number of points of all others.
+    // FIXME(#66): the goal is 135. A small member raises the number of points of all others.
     #[test]
     fn the_data_that_a_join_moves() {
         let percents = CLUSTERS.map(|(copies, sizes)| {
