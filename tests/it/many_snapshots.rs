@@ -67,6 +67,9 @@ fn hundreds_of_snapshots_take_space_in_proportion_to_their_changes() {
 #[test]
 fn a_cluster_that_is_full_of_snapshots_can_be_opened_and_freed() {
     let mut cluster = cluster("64MiB");
+    // Either could free the short blocks of the snapshots as fast as they are taken.
+    cluster.pause_worker("packing");
+    cluster.pause_worker("compaction");
     let mut server = cluster.serve("disk");
     let mut client = server.connect().unwrap();
     let mut taken = 0;
