@@ -110,6 +110,9 @@ impl Description {
             cooling: _,
             original_spec: _,
             findings: _,
+            // Hosts belong to one cluster.
+            home: _,
+            writer_site: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
         Self { name, size, block_spec, key, limits, labels, is_compressed, classes }

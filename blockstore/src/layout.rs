@@ -61,12 +61,47 @@ pub struct Layout {
     pub class: Option<DiskClass>,
     #[n(1)]
     pub copies: u32,
+    /// The host that gets the first copy.
+    #[n(2)]
+    pub home: Option<String>,
+    /// `None`: each zone gets a copy, and any of them the rest.
+    #[n(3)]
+    pub split: Option<Split>,
+}
+
+/// How the copies of a block are divided among fewer zones than there are copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Split {
+    #[n(0)]
+    Even,
 }
 
 impl Layout {
     /// Copies on peers of any class.
     pub fn anywhere(copies: u32) -> Self {
-        Self { class: None, copies }
+        Self::on(None, copies)
+    }
+
+    /// Copies on peers of this class.
+    pub fn on(class: Option<DiskClass>, copies: u32) -> Self {
+        Self { class, copies, home: None, split: None }
+    }
+
+    /// The host that the block must not leave. A single copy elsewhere would make its volume fail with two hosts.
+    pub fn only_host(&self) -> Option<&str> {
+        self.home.as_deref().filter(|_| self.copies == 1)
+    }
+
+    /// Only what decides which peers may have copies, without the preferences among them.
+    #[must_use]
+    pub fn unordered(self) -> Self {
+        Self { home: self.only_host().map(str::to_owned), split: None, ..self }
+    }
+
+    /// Whether clients from before level 10 would look for the block on other peers.
+    pub fn needs_new_client(&self) -> bool {
+        self.home.is_some() || self.split.is_some()
     }
 
     /// Whether a peer of this class may have a copy.

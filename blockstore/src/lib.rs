@@ -39,7 +39,7 @@ pub use ids::{
     BlockIndex, BlockKind, BlockRef, DecodeError, Epoch, INodeIndex, INodeRef, PeerId, VolumeId,
 };
 pub use layer::{BlockSet, LiveBlock};
-pub use layout::{ClassError, DiskClass, Layout};
+pub use layout::{ClassError, DiskClass, Layout, Split};
 pub use mfile::{Mfile, MfileOptions};
 pub use payload::{Payload, joined_crc};
 pub use pool::{

@@ -278,6 +278,11 @@ pub trait BlockPool: Send + Sync + 'static {
         false
     }
 
+    /// The host of this process, if a member of the ring runs on it.
+    fn own_host(&self) -> PoolFuture<Option<String>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// The peers of a volume that this client avoids or cannot reach.
     fn complaints(&self, _volume: VolumeId) -> Vec<(PeerId, Complaint)> {
         Vec::new()

@@ -19,6 +19,9 @@ pub fn refused(refusal: &Refusal) -> Failure {
              'torusd --class'"
         }
         Refusal::CodeTooWide { .. } => "add disks or hosts, or choose another --cold-code or class",
+        Refusal::HomeLacksDisk { .. } => {
+            "name a host as in the addresses of 'torusctl peer list', without the port"
+        }
         Refusal::OldClient { .. } => {
             "upgrade and restart it; if it has ended, open and close the volume once"
         }

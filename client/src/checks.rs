@@ -80,7 +80,7 @@ fn initialised(block_size: u32, replication: u32) -> Result<State, Refusal> {
     let (cluster, block_spec) = (Uuid::nil(), BlockSpec::default());
     let global = GlobalMetadata { cluster, block_size, block_spec };
     let (version, kind) = (RingVersion(1), RingKind::Ketama);
-    let ring = Ring { version, kind, replication, members: Vec::new() };
+    let ring = Ring { version, kind, replication, members: Vec::new(), split: None };
     let mut state = State::default();
     state.apply(Command::Init { global, ring }).0?;
     Ok(state)

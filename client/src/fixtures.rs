@@ -90,7 +90,7 @@ pub fn ring(numbers: &[u16]) -> Ring {
         RingMember::new(id, size_blocks, zone)
     };
     let members = numbers.iter().map(member).collect();
-    Ring { version: RingVersion(2), kind: RingKind::Ketama, replication: 2, members }
+    Ring { version: RingVersion(2), kind: RingKind::Ketama, replication: 2, members, split: None }
 }
 
 /// Peers 1 to 3 are registered and vote; those with these numbers are in the ring.

@@ -263,16 +263,13 @@ impl Metadata {
 
     /// The layouts that new data gets.
     pub fn write_layouts(&self) -> BTreeSet<Layout> {
-        let own = self.volumes.iter().map(|volume| volume.layout(&self.ring));
+        let own = self.volumes.iter().map(|volume| volume.layout(&self.ring).unordered());
         own.chain([Layout::anywhere(self.ring.replication)]).collect()
     }
 
     /// All members of the ring, then those of each class that a volume uses, with the ring's number of copies.
     pub fn pools(&self) -> BTreeSet<Layout> {
-        self.layouts()
-            .into_iter()
-            .map(|it| Layout { copies: self.ring.replication, ..it })
-            .collect()
+        self.layouts().into_iter().map(|it| Layout::on(it.class, self.ring.replication)).collect()
     }
 
     pub fn balancer(&self) -> Balancer<'_> {

@@ -1,5 +1,6 @@
-//! Gives a new ring its weights. Commands and daemons do that in the change that they make anyway, so data moves once.
+//! Gives a new ring its weights and its split. Commands and daemons do that in the change that they make anyway, so data moves once.
 
+use torus_blockstore::Split;
 use torus_distributor::Balancer;
 use torus_metadata::{
     Answer, Error, FeatureLevel, MetadataService, Presence, Queries, Query, Refusal, Ring,
@@ -24,10 +25,10 @@ pub async fn weigh(meta: &dyn MetadataService, ring: &Ring) -> Result<Ring, Erro
     if level < FeatureLevel::ROOM || current.iter().flat_map(|it| &it.members).any(is_missing) {
         return Ok(ring.clone());
     }
+    let mut ring = Ring { split: Some(Split::Even), ..ring.clone() };
     if !healing.balances() {
-        return Ok(Balancer::plain(ring));
+        return Ok(Balancer::plain(&ring));
     }
-    let mut ring = ring.clone();
     ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
     let volumes: Vec<_> = all.volumes.into_values().filter(|it| it.trashed.is_none()).collect();
     let balancing = tokio::task::spawn_blocking(move || {

@@ -106,7 +106,7 @@ async fn init_cluster(metadata: &dyn MetadataService) -> Result<GlobalMetadata, 
     let (cluster, block_spec) = (Uuid::new_v4(), BlockSpec::default());
     let global = GlobalMetadata { cluster, block_size: BLOCK_SIZE, block_spec };
     let (version, kind) = (RingVersion(1), RingKind::Ketama);
-    let ring = Ring { version, kind, replication: 1, members: Vec::new() };
+    let ring = Ring { version, kind, replication: 1, members: Vec::new(), split: None };
     metadata.execute(Command::Init { global: global.clone(), ring }).await?;
     let volume =
         Command::CreateVolume { name: VOLUME.to_owned(), size: VOLUME_SIZE, spec: None, key: None };

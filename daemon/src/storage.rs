@@ -161,7 +161,8 @@ impl Storage {
         let (keeper, address) = (Arc::clone(server.keeper()), peer_options.address.clone());
         let upkeep =
             torus_upkeep::tend_store(workers, &keeper, StoreWork::OnThreads, view, address, now_ms);
-        let upkeep = tokio::spawn(upkeep);
+        let layouts = torus_upkeep::tend_layouts(workers, peer, &keeper, Arc::clone(&peers), view);
+        let upkeep = tokio::spawn(async { _ = tokio::join!(upkeep, layouts) });
         drop(entered);
         let open = Open {
             server,

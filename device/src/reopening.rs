@@ -53,6 +53,7 @@ impl Opener {
         name: &str,
     ) -> Result<(ReopeningVolume, Arc<Volume>), OpenError> {
         let mut opener = self.clone();
+        opener.options.attracts_home = true;
         opener.options.meter = Meter::start().map(Arc::new);
         opener.options.is_shared &= matches!(name.parse(), Ok(Source::Volume(_)));
         let (volume, shared) = match opener.options.is_shared {

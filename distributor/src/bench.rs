@@ -45,8 +45,13 @@ pub fn ring(criterion: &mut Criterion) {
         let member =
             |id: u128| RingMember::new(PeerId(Uuid::from_u128(id)), 1, format!("host-{id}"));
         let members = (0..peers).map(member).collect();
-        let ring =
-            Ring { version: RingVersion(1), kind: RingKind::Ketama, replication: 3, members };
+        let ring = Ring {
+            version: RingVersion(1),
+            kind: RingKind::Ketama,
+            replication: 3,
+            members,
+            split: None,
+        };
         group.bench_function(format!("prepare/{peers}"), |bencher| {
             bencher.iter(|| Placer::new(&ring))
         });

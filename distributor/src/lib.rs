@@ -22,6 +22,7 @@ pub mod bench;
 mod error;
 mod protocol;
 
+mod homes;
 mod space;
 
 mod condition;
@@ -51,6 +52,7 @@ mod testing;
 pub use condition::{Attempt, Stall};
 pub use counters::{Count, StoreCounters, Traffic};
 pub use error::{FrameError, PeerError, Refusal};
+pub use homes::HomePlanner;
 pub use keeper::{Due, Keeper};
 pub use parts::{Part, Parts};
 pub use paths::PathProber;

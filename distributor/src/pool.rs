@@ -307,6 +307,11 @@ impl BlockPool for Distributor {
         self.shared.peers.health().borrow().get(&peer) == Some(&Health::Down)
     }
 
+    fn own_host(&self) -> PoolFuture<Option<String>> {
+        let shared = Arc::clone(&self.shared);
+        async move { shared.own_host().await }.boxed()
+    }
+
     fn space_reported(&self) -> PoolFuture<()> {
         let shared = Arc::clone(&self.shared);
         async move { shared.space_reported().await }.boxed()

@@ -17,7 +17,7 @@
 //!
 //! A ketama ring puts the copies of a block into different zones, as far as there are enough, and then into
 //! different parts of them: a zone is a path like `room-1/rack-7/10.0.0.1`. A member without a zone counts as
-//! one of its own. The other kinds ignore zones.
+//! one of its own. The other kinds ignore zones. If the block has a home, the first member on that host comes before all others.
 //!
 //! Each piece of a coded block has the order of its own name, and [`Candidates`] keeps the pieces apart.
 //!
@@ -36,7 +36,6 @@ use parking_lot::Mutex;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, Layout, PeerId, VolumeId};
 use torus_metadata::{
     BlockForm, Candidates, Coding, Domains, Ring, RingKind, RingMember, RingVersion,
-    drop_while_enough,
 };
 
 /// Determines the peers of blocks in a ring.
@@ -112,7 +111,7 @@ impl Placer {
 
     /// All members that are there, in order of preference for `block`.
     pub fn permutation(&self, block: &BlockRef) -> Vec<PeerId> {
-        self.order(block, |_| true, self.replication()).collect()
+        self.order(block, |_| true, &Layout::anywhere(self.ring.replication)).collect()
     }
 
     /// The peers that store `block`: the first in order of preference that are not in `excluded`.
@@ -136,7 +135,7 @@ impl Placer {
         let copies = self.copies(Some(layout.copies));
         let is_wanted =
             |member: &RingMember| member.suits(layout) && !excluded.contains(&member.peer);
-        self.order(block, is_wanted, copies).take(copies).collect()
+        self.order(block, is_wanted, layout).take(copies).collect()
     }
 
     /// The peers that should have a sealed block. A member may be away for the sake of other layouts, although this one has no
@@ -144,25 +143,10 @@ impl Placer {
     pub fn targets(&self, block: &BlockRef, layout: &Layout) -> Vec<PeerId> {
         let mut peers = self.places_in(block, &BTreeSet::new(), layout);
         let mut all = self.awaited.lock();
-        let awaited = all.entry(layout.clone()).or_insert_with_key(|it| self.irreplaceable(it));
+        let awaited =
+            all.entry(layout.clone()).or_insert_with_key(|it| self.ring.irreplaceable(it));
         peers.truncate((layout.copies as usize).saturating_sub(awaited.len()).max(1));
         peers.extend(&*awaited);
-        peers
-    }
-
-    /// Those of the members that are away without which a layout has fewer peers, hosts or largest zones.
-    fn irreplaceable(&self, layout: &Layout) -> Vec<PeerId> {
-        let members = || self.ring.members.iter().filter(|it| it.suits(layout));
-        let reach = |peers: &[PeerId]| {
-            let spread = self.domains.spread(peers, layout.copies as usize);
-            let zones =
-                members().filter(|it| peers.contains(&it.peer)).map(|it| it.zone.split('/').next());
-            (spread.hosts, spread.copies, BTreeSet::from_iter(zones).len().min(spread.copies))
-        };
-        let mut peers: Vec<_> = members().map(|it| it.peer).collect();
-        let (best, away) = (reach(&peers), members().filter(|it| it.is_away).map(|it| it.peer));
-        drop_while_enough(&mut peers, away, |rest| reach(rest) == best);
-        peers.retain(|peer| self.is_away(*peer));
         peers
     }
 
@@ -180,7 +164,9 @@ impl Placer {
         let block =
             BlockRef { volume, kind: BlockKind::Data, inode: INodeIndex(1), index: BlockIndex(0) };
         match form {
-            BlockForm::Copies(layout) => self.places_in(&block, &BTreeSet::new(), layout),
+            BlockForm::Copies(layout) => {
+                self.places_in(&block, &BTreeSet::new(), &self.ring.with_split(layout.clone()))
+            }
             BlockForm::Pieces(coding) => {
                 self.piece_places(&block, coding).into_iter().flatten().collect()
             }
@@ -204,13 +190,17 @@ impl Placer {
         &'a self,
         block: &'a BlockRef,
         is_wanted: impl Fn(&RingMember) -> bool + 'a,
-        copies: usize,
+        layout: &'a Layout,
     ) -> impl Iterator<Item = PeerId> + 'a {
         let members = &self.ring.members;
         let is_used = move |&at: &usize| !members[at].is_away && is_wanted(&members[at]);
-        let mut walk = self.walk(*block).filter(is_used);
+        let at_home = layout.home.as_deref().and_then(|home| {
+            self.walk(*block).find(|at| is_used(at) && members[*at].host() == home)
+        });
+        let others = self.walk(*block).filter(move |at| is_used(at) && Some(*at) != at_home);
+        let mut walk = at_home.into_iter().chain(others);
         let first = match self.ring.kind {
-            RingKind::Ketama => spread(&mut walk, copies, |one, other| {
+            RingKind::Ketama => spread(&mut walk, layout, |one, other| {
                 levels_shared(&members[one].zone, &members[other].zone)
             }),
             RingKind::Empty | RingKind::Single | RingKind::Mod => Vec::new(),
@@ -226,24 +216,30 @@ fn rotation(block: &BlockRef, members: usize) -> impl Iterator<Item = usize> + u
     (start..members).chain(0..start)
 }
 
-/// Takes members from `walk` until `copies` of them share as little of their zones as possible: first in
+/// Takes members from `walk` until those for the copies share as little of their zones as possible: first in
 /// different zones, then in different parts of the same zone. These come first. Preserves the order otherwise.
 fn spread(
     walk: &mut impl Iterator<Item = usize>,
-    copies: usize,
+    layout: &Layout,
     levels_shared: impl Fn(usize, usize) -> usize,
 ) -> Vec<usize> {
     let (mut chosen, mut rest): (Vec<usize>, Vec<usize>) = Default::default();
     let shared = |chosen: &[usize], at: usize| {
         chosen.iter().map(|&it| levels_shared(it, at)).max().unwrap_or_default()
     };
+    // With an even split, the member wins that shares its zones with the fewest.
+    let rank = |chosen: &[usize], at: usize| {
+        let crowding = |_| chosen.iter().map(|&it| levels_shared(it, at)).sum::<usize>();
+        (shared(chosen, at), layout.split.map(crowding))
+    };
+    let copies = layout.copies as usize;
     while chosen.len() < copies
         && let Some(at) = walk.next()
     {
         if shared(&chosen, at) == 0 { chosen.push(at) } else { rest.push(at) }
     }
     while chosen.len() < copies
-        && let Some(next) = (0..rest.len()).min_by_key(|&index| shared(&chosen, rest[index]))
+        && let Some(next) = (0..rest.len()).min_by_key(|&index| rank(&chosen, rest[index]))
     {
         chosen.push(rest.remove(next));
     }

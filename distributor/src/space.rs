@@ -198,8 +198,13 @@ mod tests {
             };
             live.push((peer, usage));
         }
-        let ring =
-            Ring { version: RingVersion(1), kind: RingKind::Ketama, replication: 1, members };
+        let ring = Ring {
+            version: RingVersion(1),
+            kind: RingKind::Ketama,
+            replication: 1,
+            members,
+            split: None,
+        };
         let domains = Domains::of(&ring);
         let used = peers_with_room(&domains, copies, &live);
         let full = live.iter().filter(|(peer, _)| !used.contains(peer));

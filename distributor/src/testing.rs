@@ -257,8 +257,13 @@ pub(crate) async fn initialised(replication: u32) -> TempService {
         block_size: BLOCK_SIZE,
         block_spec: BlockSpec::default(),
     };
-    let ring =
-        Ring { version: RingVersion(1), kind: RingKind::Empty, replication, members: Vec::new() };
+    let ring = Ring {
+        version: RingVersion(1),
+        kind: RingKind::Empty,
+        replication,
+        members: Vec::new(),
+        split: None,
+    };
     metadata.execute(Command::Init { global, ring }).await.unwrap();
     metadata
 }
@@ -350,6 +355,7 @@ pub(crate) async fn set_ring(
         kind: RingKind::Ketama,
         replication,
         members: members.into_iter().map(member).collect(),
+        split: None,
     };
     metadata.execute(Command::SetRing(ring)).await.unwrap();
 }

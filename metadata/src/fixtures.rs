@@ -35,6 +35,7 @@ pub(crate) fn ring(version: u64, peers: &[u128]) -> Ring {
         kind: RingKind::Ketama,
         replication: 2,
         members: peers.iter().map(|number| member(*number)).collect(),
+        split: None,
     }
 }
 

@@ -75,7 +75,8 @@ pub use model::{
     obstacle, spare_domains, temporary_name,
 };
 pub use model::{
-    Census, Findings, Gap, Loss, LostLog, LostPart, LostRange, Margin, StoreReport, VolumeState,
+    Census, Findings, Gap, Home, HomePolicy, Loss, LostLog, LostPart, LostRange, Margin,
+    StoreReport, VolumeState, WriterSite,
 };
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant, unplant};

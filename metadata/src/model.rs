@@ -12,6 +12,7 @@ mod findings;
 mod form;
 mod head;
 pub(crate) mod healing;
+mod home;
 mod importing;
 mod level;
 mod limits;
@@ -29,7 +30,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{BlockSpec, DiskClass, PeerId};
+use torus_blockstore::{BlockSpec, DiskClass, PeerId, Split};
 use torus_dial::User;
 
 pub use self::activity::{
@@ -49,6 +50,7 @@ pub use self::head::{Head, LogPosition};
 pub use self::healing::{
     Healing, Maintenance, Obstacle, SlowPeers, deciding_layouts, heal, obstacle,
 };
+pub use self::home::{Home, HomePolicy, WriterSite};
 pub use self::importing::{final_name, temporary_name};
 pub use self::limits::Limits;
 pub use self::loss::{Loss, LostLog, LostPart, LostRange};
@@ -456,6 +458,9 @@ pub struct Ring {
     pub replication: u32,
     #[n(3)]
     pub members: Vec<RingMember>,
+    /// Set by the first change from level 10 on, so that an upgrade moves nothing.
+    #[n(4)]
+    pub split: Option<Split>,
 }
 
 impl Ring {

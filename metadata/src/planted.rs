@@ -32,6 +32,10 @@ pub enum InjectedBug {
     PiecesIgnoreHosts = 11,
     /// The pieces of a block that looks young are turned into copies.
     YoungPiecesDropped = 12,
+    /// A volume follows its client without a new version of the ring.
+    HomeWithoutRing = 13,
+    /// A window does not record the home.
+    WindowWithoutHome = 14,
     /// Only a member that knows that it leads checks the feature level of a command.
     LevelUnchecked = 20,
     /// A leader does not compare its log with those of its followers.

@@ -21,6 +21,7 @@ mod format;
 mod generation;
 mod group;
 mod healing;
+mod homes;
 mod incidents;
 mod locks;
 mod maintenance;
@@ -53,6 +54,7 @@ use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
     Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query, Refusal, Response,
     Revision, Ring, RingVersion, Session, SessionId, Table, Token, TokenId, Volume, VolumeDefaults,
+    WriterSite,
 };
 
 /// The volumes in one page of a list.
@@ -353,10 +355,17 @@ impl State {
             Command::ExpireSessions(sessions) => self.expire_sessions(&sessions),
             Command::LockVolume { volume, session, writer, former }
             | Command::LockFedVolume { volume, session, writer, former } => self
-                .for_old_client(volume, |state| state.lock_volume(volume, session, writer, former)),
+                .for_old_client(volume, |state| {
+                    state.lock_volume(volume, session, writer, former, None)
+                }),
             Command::LockAnyVolume { volume, session, writer, former } => {
-                self.lock_volume(volume, session, writer, former)
+                self.lock_volume(volume, session, writer, former, None)
             }
+            Command::LockPlacedVolume { volume, session, writer, former } => {
+                self.lock_volume(volume, session, writer, former, Some(WriterSite::default()))
+            }
+            Command::ReportSite(volume, epoch, site) => self.report_site(volume, epoch, site),
+            Command::MoveHomes(ring, moves) => self.move_homes(ring, moves),
             Command::PinAnySnapshot { volume, snapshot, session } => {
                 self.pin_snapshot(volume, snapshot, session, true)
             }

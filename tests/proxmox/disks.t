@@ -45,10 +45,11 @@ subtest disks => sub {
     {
         my @warnings;
         local $SIG{__WARN__} = sub($warning) { push @warnings, $warning };
-        plugin->alloc_image('pve.2', { 'torus-replication' => 2, 'torus-class' => 'ssd' }, 100, 'raw', undef, 4);
+        my %options = ('torus-replication' => 2, 'torus-class' => 'ssd', 'torus-home' => 'follow');
+        plugin->alloc_image('pve.2', \%options, 100, 'raw', undef, 4);
         like("@warnings", qr/only 1 host for its 2 copies/);
     }
-    is_deeply([torusctl(qw(volume info pve.2.vm-100-disk-0))->@{qw(replication class)}], [2, 'ssd']);
+    is_deeply([torusctl(qw(volume info pve.2.vm-100-disk-0))->@{qw(replication class home)}], [2, 'ssd', 'follow']);
     is_deeply(listed(100), [qw(pve:vm-100-disk-0 pve:vm-100-disk-1)]);
     is_deeply(listed(undef, ['pve:vm-100-disk-1']), ['pve:vm-100-disk-1']);
     is(scalar listed()->@*, 3);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_base::{Run, Setback, Worker};
-use torus_blockstore::{DiskClass, VolumeId};
+use torus_blockstore::{DiskClass, PeerId, VolumeId};
 use torus_distributor::Keeper;
-use torus_metadata::{Command, FeatureLevel, Known, View, Volume};
+use torus_metadata::{Command, FeatureLevel, Known, Queries, View, Volume};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A new mark makes all peers count their blocks. So a large store waits this long for each block before the next one.
@@ -16,27 +16,26 @@ const REST_MICROS: u64 = 20;
 pub(crate) struct Cooler {
     pub(crate) keeper: Arc<Keeper>,
     pub(crate) view: View,
-    pub(crate) address: String,
+    pub(crate) this_peer: PeerId,
 }
 
 impl Cooler {
     /// The volumes whose young data this peer would be better off without. `None` if there are none.
     fn due(&self, known: &Known) -> Option<Vec<VolumeId>> {
         let ring = known.ring.as_ref().filter(|_| self.keeper.usage().is_nearly_full())?;
-        let class = known.peers.as_ref()?.values().find(|it| it.address == self.address)?.class();
+        let class = known.peers.as_ref()?.get(&self.this_peer)?.class();
         let volumes = known.all.as_ref()?.volumes.values();
         let young = volumes.filter(|it| it.is_cooling() && it.trashed.is_none());
         let due: Vec<_> =
             young.filter(|it| relieves(it, it.copies(ring), class)).map(|it| it.id).collect();
-        (!due.is_empty() && known.level >= Some(FeatureLevel::ROOM)).then_some(due)
+        (!due.is_empty()).then_some(due)
     }
 }
 
 /// Whether the data of a volume takes less space on disks of this class once it is cold.
 fn relieves(Volume { classes, .. }: &Volume, copies: u32, class: Option<&DiskClass>) -> bool {
     let is_here = classes.class.is_none() || classes.class.as_ref() == class;
-    let shrinks = classes.cold_code.is_some_and(|it| it.width() < copies as usize * it.data());
-    is_here && (shrinks || classes.cold().is_some_and(|cold| Some(cold) != class))
+    is_here && classes.cooling_frees(copies, class)
 }
 
 impl Worker for Cooler {
@@ -53,8 +52,11 @@ impl Worker for Cooler {
     }
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
-        let due = self.due(&self.view.read());
-        for volume in due.into_iter().flatten() {
+        let Some(due) = self.due(&self.view.read()) else { return Ok(()) };
+        if self.view.service().level().await? < FeatureLevel::ROOM {
+            return Err(Setback::until_upgraded());
+        }
+        for volume in due {
             self.view.service().execute(Command::CoolNow(volume)).await?;
         }
         Ok(())

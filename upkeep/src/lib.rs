@@ -1,6 +1,7 @@
 //! The workers with which a peer frees space: in its own store, and in its share of the volumes.
 
 mod cooling;
+mod homes;
 mod packing;
 mod trash;
 mod volumes;
@@ -9,18 +10,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, LocalBoxFuture, join_all, join3};
+use futures::future::{BoxFuture, LocalBoxFuture, join, join_all};
 use torus_base::Workers;
-use torus_distributor::{Keeper, StoreWork};
+use torus_blockstore::PeerId;
+use torus_distributor::{Keeper, Peers, StoreWork};
 use torus_metadata::View;
 
 use self::cooling::Cooler;
+use self::homes::Mover;
 use self::packing::Packer;
 use self::trash::Purger;
 use self::volumes::{Chore, ChoreWorker, Shared};
 pub use self::volumes::{VolumeHost, subject};
 
-/// Runs the workers `cooling`, `packing` and `trash` for ever. `view` must have all volumes. `address` is that of this peer.
+/// Runs the workers `packing` and `trash` for ever. `view` must have all volumes. `address` is that of this peer.
 pub fn tend_store(
     workers: &Workers,
     keeper: &Arc<Keeper>,
@@ -30,10 +33,21 @@ pub fn tend_store(
     now_ms: fn() -> u64,
 ) -> BoxFuture<'static, ()> {
     let packer = Packer::new(Arc::clone(keeper), work, Arc::clone(view.service()));
-    let cooler =
-        Cooler { keeper: Arc::clone(keeper), view: view.clone(), address: address.clone() };
     let purger = Purger::new(Arc::clone(keeper), view.clone(), address, now_ms);
-    join3(workers.drive(cooler), workers.drive(packer), workers.drive(purger)).map(drop).boxed()
+    join(workers.drive(packer), workers.drive(purger)).map(drop).boxed()
+}
+
+/// Runs the workers `cooling` and `homes` for ever, which change where blocks belong. `view` must have all volumes.
+pub fn tend_layouts(
+    workers: &Workers,
+    this_peer: PeerId,
+    keeper: &Arc<Keeper>,
+    peers: Arc<dyn Peers>,
+    view: &View,
+) -> BoxFuture<'static, ()> {
+    let cooler = Cooler { this_peer, keeper: Arc::clone(keeper), view: view.clone() };
+    let mover = Mover::new(this_peer, peers, view.clone());
+    join(workers.drive(cooler), workers.drive(mover)).map(drop).boxed()
 }
 
 /// Runs the workers `sweep`, `compaction` and `snapshot-space` for ever.

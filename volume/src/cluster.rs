@@ -4,6 +4,7 @@
 mod cold;
 mod forwarded;
 mod past;
+mod site;
 mod windows;
 
 use std::collections::BTreeSet;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use futures::future::{BoxFuture, join, try_join};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, INodeIndex};
 use torus_metadata::{
@@ -26,6 +27,7 @@ use crate::log::{Identity, WindowBlocks};
 use crate::map::Map;
 use crate::record::Header;
 use crate::recovery::{Preload, Recovered, Tail, recover};
+use crate::request::Request;
 use crate::retry::in_time;
 use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
@@ -154,9 +156,12 @@ async fn start(
     let held = Held::Lock { volume: found.id, epoch };
     let lost = keep(&services.meta, options, session, held, lease.clone());
     let mut cluster = Cluster::new(services, found, epoch, options, cipher);
+    if options.attracts_home && found.awaits_first_home() {
+        in_time(deadline, cluster.report_host()).await?;
+    }
     // Read under the lock: from now on the former writer can commit neither windows nor heads.
     let read = try_join(cluster.follow(), cluster.clone().reserve_inodes(INODES));
-    let (mut followed, mut inodes) = in_time(deadline, read).await?;
+    let (followed, mut inodes) = in_time(deadline, read).await?;
     let volume = followed.newest.borrow().1.clone();
     if volume.head.is_none() && cluster.pool.space(volume.id).free == 0 {
         return Err(OpenError::NoSpace { name: volume.name });
@@ -191,13 +196,7 @@ async fn start(
         metadata: volume,
         groups: services.groups.clone(),
     };
-    let (sender, requests) = mpsc::channel(QUEUE);
-    let mut writer = Writer::new(cluster, options, start, lost);
-    tokio::spawn(async move {
-        let closer = writer.run(requests, &mut followed).await;
-        // The caller may be gone; the volume is closed all the same.
-        let _ = closer.send(writer.release().await);
-    });
+    let sender = spawn_writer(cluster, options, start, lost, followed);
     let mut volume = Volume::new(found, sender, status, None);
     (volume.epoch, volume.has_lost_writes) = (epoch, has_lost_writes);
     volume.whole_since = whole_since;
@@ -215,6 +214,28 @@ async fn start(
         }));
     }
     Ok(volume)
+}
+
+fn spawn_writer(
+    cluster: Cluster,
+    options: &Options,
+    start: Start,
+    lost: impl Future<Output = Error> + Send + 'static,
+    mut followed: Followed,
+) -> mpsc::Sender<Request> {
+    let (sender, requests) = mpsc::channel(QUEUE);
+    let mut reports = JoinSet::new();
+    if options.attracts_home {
+        reports.spawn(cluster.clone().keep_site_known(followed.newest.clone()));
+    }
+    let mut writer = Writer::new(cluster, options, start, lost);
+    tokio::spawn(async move {
+        let closer = writer.run(requests, &mut followed).await;
+        drop(reports);
+        // The caller may be gone; the volume is closed all the same.
+        let _ = closer.send(writer.release().await);
+    });
+    sender
 }
 
 /// Asks for the format that the volume needs. If older clients are in the way, the end of the log loses its frames, so that it

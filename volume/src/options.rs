@@ -78,6 +78,8 @@ pub struct Options {
     /// Open the volume only to maintain it, without a journal: its users see no change. So its last writer can
     /// continue afterwards with the writes in its journal, and take the volume back at any time.
     pub keeps_writer: bool,
+    /// Whether the home of a following volume moves to this host. Tools that open it for a short time leave it alone.
+    pub attracts_home: bool,
     /// Is reported with each renewal of the session.
     pub meter: Option<Arc<Meter>>,
 }
@@ -146,6 +148,7 @@ impl Options {
             is_shared: false,
             handed_over: None,
             keeps_writer: false,
+            attracts_home: false,
             meter: None,
         }
     }

@@ -47,9 +47,11 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
         AlreadyInitialised | VolumeExists { .. } | SnapshotExists { .. } => Code::AlreadyExists,
         InUse { .. } | SnapshotInUse { .. } | OldClient { .. } => Code::InUse,
         HasClones { .. } | HasSnapshots { .. } => Code::HasDependents,
-        PeerInRing | PeerInWindow | ClassTooSmall { .. } | Refusal::CodeTooWide { .. } => {
-            Code::Unsafe
-        }
+        PeerInRing
+        | PeerInWindow
+        | ClassTooSmall { .. }
+        | Refusal::CodeTooWide { .. }
+        | Refusal::HomeLacksDisk { .. } => Code::Unsafe,
         NoWriter { .. } | SeveralWriters | NoCheckpoint | NotFilled { .. } | Standby { .. } => {
             Code::WrongState
         }

@@ -19,7 +19,7 @@ use crate::peers::rings::change;
 use crate::peers::space::{shortage, usable_in};
 use crate::size::Bytes;
 use crate::status::problems::workers::await_worker;
-use crate::text::{count, of_class};
+use crate::text::{count, of_class, some_names};
 use crate::volumes::opening::recover_left;
 use crate::{Code, Failure};
 
@@ -69,11 +69,32 @@ pub fn check(
         }));
     }
     let Some(after) = change(&metadata.ring, joining, &ids(leaving)) else { return Ok(()) };
+    check_homes(metadata, &after)?;
     check_places(metadata, &after, &ids(leaving))?;
     for pool in metadata.pools() {
         check_room(metadata, &after, &pool, statuses)?;
     }
     check_hosts(metadata, &after, statuses)
+}
+
+/// Refuses a ring in which single copies do not fit their home. Only the operator knows which volumes must stay apart.
+fn check_homes(metadata: &Metadata, after: &Ring) -> Result<(), Failure> {
+    let Metadata { ring, volumes, .. } = metadata;
+    for layout in metadata.layouts() {
+        let Some(host) = layout.only_host() else { continue };
+        let bound = || volumes.iter().filter(|it| it.layouts(ring).any(|it| it == layout));
+        let room = usable_in(metadata, after, &layout);
+        if room < usable_in(metadata, ring, &layout)
+            && room <= bound().map(|it| metadata.used(it)).sum()
+        {
+            let names = some_names(bound().map(|it| &*it.name));
+            let why = format!("host {host} would have no room for the only copy of {names}");
+            return Err(Failure::new(Code::Unsafe, why).with_hint(
+                "choose another home first, with 'torusctl volume set VOLUME --home HOST'",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a ring that lacks places for the copies or pieces of a volume because these peers leave.

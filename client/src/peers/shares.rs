@@ -9,8 +9,8 @@ use torus_metadata::{BlockForm, Peer, Ring};
 use super::probe::Statuses;
 use crate::metadata::Metadata;
 
-/// Number of made-up blocks that are placed for each form.
-const SAMPLES: u64 = 100_000;
+/// Number of made-up blocks that are placed for all forms together.
+const SAMPLES: u64 = 200_000;
 
 /// What a change of the ring would do.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,13 +26,14 @@ pub fn estimate(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Estim
     let rings = [Placer::new(&metadata.ring), Placer::new(after)];
     let pools = bytes_by_form(metadata, statuses);
     let used: u64 = pools.values().sum();
+    let samples = SAMPLES / pools.len().max(2) as u64;
     // Of u128, as stores can have many terabytes.
     let (mut weights, mut moved) = (BTreeMap::<PeerId, [u128; 2]>::new(), 0);
     for (pool, bytes) in pools {
         // In an empty cluster, all pools count alike.
         let weight = u128::from(if used == 0 { 1 } else { bytes });
         let (mut total, mut new, parts) = (0, 0, pool.parts(after).0);
-        for number in 0..SAMPLES {
+        for number in 0..samples {
             let places = rings.each_ref().map(|ring| ring.sample(number, &pool));
             let is_new = |&(at, peer): &(usize, &PeerId)| match pool {
                 BlockForm::Copies(_) => !places[0].contains(peer),
@@ -63,7 +64,7 @@ pub(super) fn bytes_by_form(metadata: &Metadata, statuses: &Statuses) -> BTreeMa
     let codings = volumes.iter().filter_map(|it| Some((it.classes.coding()?, metadata.used(it))));
     let (mut pools, mut found) = (bytes_by_pool(metadata, statuses), BTreeMap::new());
     for (coding, data) in divide(coded * u64::from(global.block_size), codings) {
-        let pool = pools.entry(Layout { class: coding.class.clone(), copies: ring.replication });
+        let pool = pools.entry(Layout::on(coding.class.clone(), ring.replication));
         let pool = pool.or_default();
         let bytes = (data * coding.code.width() as u64 / coding.code.data() as u64).min(*pool);
         *pool -= bytes;
@@ -73,7 +74,7 @@ pub(super) fn bytes_by_form(metadata: &Metadata, statuses: &Statuses) -> BTreeMa
         let users = volumes.iter().filter_map(|volume| {
             let layout = volume.layouts(ring).find(|it| it.class == pool.class)?;
             Some((
-                BlockForm::Copies(layout),
+                BlockForm::Copies(volume.layout_on(layout.class, ring)),
                 metadata.used(volume) * u64::from(volume.copies(ring)),
             ))
         });

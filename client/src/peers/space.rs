@@ -101,9 +101,9 @@ pub fn shortage(
             let ((parts, data), class) = (form.parts(before), pool.class.clone());
             let then = match form {
                 BlockForm::Copies(it) if it.copies == before.replication => {
-                    BlockForm::Copies(Layout { class, copies: after.replication })
+                    BlockForm::Copies(Layout::on(class, after.replication))
                 }
-                BlockForm::Copies(it) => BlockForm::Copies(Layout { class, copies: it.copies }),
+                BlockForm::Copies(it) => BlockForm::Copies(Layout::on(class, it.copies)),
                 // That is a problem of its own.
                 BlockForm::Pieces(it) if after.check_code(it).is_err() => continue,
                 BlockForm::Pieces(it) => BlockForm::Pieces(Coding { class, code: it.code }),

@@ -35,7 +35,7 @@ pub(super) fn classes(metadata: &Metadata, statuses: &Statuses) -> Vec<Class> {
         of_members.chain(metadata.layouts().into_iter().map(|it| it.class)).flatten().collect();
     let bytes = |blocks: u64| blocks.saturating_mul(metadata.global.block_size.into());
     let class = |name: DiskClass| {
-        let layout = Layout { class: Some(name.clone()), copies: ring.replication };
+        let layout = Layout::on(Some(name.clone()), ring.replication);
         let members: Vec<PeerId> =
             ring.members.iter().filter(|it| it.suits(&layout)).map(|it| it.peer).collect();
         let answers = || members.iter().filter_map(|peer| statuses.get(peer)?.as_ref().ok());

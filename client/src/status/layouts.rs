@@ -24,9 +24,7 @@ pub struct LayoutSpace {
 pub(super) fn layouts(metadata: &Metadata, statuses: &Statuses) -> Vec<LayoutSpace> {
     let (ring, mut users) = (&metadata.ring, BTreeMap::new());
     for volume in &metadata.volumes {
-        for form in
-            BTreeSet::from([BlockForm::Copies(volume.layout(ring)), volume.final_form(ring)])
-        {
+        for form in BTreeSet::from([volume.first_form(ring), volume.final_form(ring)]) {
             *users.entry(form).or_default() += 1;
         }
     }
@@ -41,7 +39,10 @@ pub(super) fn layouts(metadata: &Metadata, statuses: &Statuses) -> Vec<LayoutSpa
 fn name(form: &BlockForm) -> String {
     let class = form.class().map(|class| format!(" on {class}")).unwrap_or_default();
     match form {
-        BlockForm::Copies(layout) => crate::text::count(layout.copies, "copy") + &class,
+        BlockForm::Copies(layout) => {
+            let host = layout.only_host().map(|host| format!(" at {host}")).unwrap_or_default();
+            crate::text::count(layout.copies, "copy") + &class + &host
+        }
         BlockForm::Pieces(coding) => format!("code {}{class}", coding.code),
     }
 }

@@ -46,6 +46,8 @@ pub enum ProblemCode {
     TooFewPeers,
     /// A class has too few peers or hosts for the copies of its volumes.
     ClassTooSmall,
+    /// The home of a volume has no disk for it.
+    HomeMissing,
     /// There are too few peers or hosts for the pieces of a code.
     CodeTooWide,
     /// A volume lacks copies or pieces, and not because a peer is down.
@@ -138,6 +140,8 @@ pub enum ProblemCode {
     RingUnbalanced,
     /// One small zone limits the usable space.
     ZoneTooSmall,
+    /// A volume cannot follow its client, whose host is too full.
+    HomeLacksRoom,
     /// There are fast and slow disks, and some volumes use both for new data.
     MixedClasses,
     /// A zone has more pieces of a block than may be lost.

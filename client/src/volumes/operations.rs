@@ -134,7 +134,9 @@ async fn check_new(
             Metadata::without_volumes(cluster).await?
         } else {
             let ring = if let Some(ring) = ring { ring } else { cluster.ring().await? };
-            return Ok(Vec::from_iter(rules::shortage(volume, &ring)));
+            return Ok(Vec::from_iter(
+                rules::shortage(volume, &ring).or(rules::homeless(volume, &ring)),
+            ));
         };
         let has_age = settings.iter().any(|it| matches!(it, VolumeSetting::ColdAfterMs(_)));
         Ok(rules::after_creation(volume, has_age, &metadata))

@@ -52,6 +52,20 @@ pub(super) fn shortage(volume: &Volume, ring: &Ring) -> Option<Warning> {
     ))
 }
 
+/// Whether a single copy is spread over several hosts. A new volume that follows its client never will be.
+pub(super) fn homeless(volume: &Volume, ring: &Ring) -> Option<Warning> {
+    let layout = volume.layout(ring);
+    let hosts = Domains::of(ring).hosts(&ring.present_in(&layout));
+    let home = if volume.follows_client() { "HOST" } else { "follow" };
+    (layout.copies == 1 && hosts > 1 && !volume.awaits_first_home()).then(|| {
+        Warning::with_hint(
+            Code::SingleCopyWithoutHome,
+            format!("its only copy is spread over {hosts} hosts, so it fails with any of them;"),
+            format!("keep it on one with 'torusctl volume set {} --home {home}'", volume.name),
+        )
+    })
+}
+
 /// For a new volume that was given classes, a code or copies. `has_age`: it was also told when its data is cold.
 pub(super) fn after_creation(volume: &Volume, has_age: bool, metadata: &Metadata) -> Vec<Warning> {
     let layouts: Vec<_> = volume.layouts(&metadata.ring).collect();
@@ -59,6 +73,7 @@ pub(super) fn after_creation(volume: &Volume, has_age: bool, metadata: &Metadata
     warnings.extend(fewer_shared_copies(volume, metadata));
     warnings.extend(weaknesses_of_code(volume, &metadata.ring));
     warnings.extend(crowding(&layouts, metadata));
+    warnings.extend(homeless(volume, &metadata.ring));
     with_shortage(warnings, volume, &metadata.ring)
 }
 
@@ -71,6 +86,7 @@ pub(super) fn after_change(
 ) -> Vec<Warning> {
     let mut warnings = of_placement(before, after, metadata, statuses);
     warnings.extend(compression_delay(after, &metadata.volumes));
+    warnings.extend(homeless(after, &metadata.ring));
     match before.copies(&metadata.ring) == after.copies(&metadata.ring) {
         true => warnings,
         false => with_shortage(warnings, after, &metadata.ring),
@@ -80,7 +96,10 @@ pub(super) fn after_change(
 /// For a volume that is shown: why its settings do not have their full effect.
 pub fn standing(volume: &Volume, metadata: &Metadata) -> Vec<Warning> {
     let delay = compression_delay(volume, &metadata.volumes);
-    delay.into_iter().chain(fewer_shared_copies(volume, metadata)).collect()
+    [delay, fewer_shared_copies(volume, metadata), homeless(volume, &metadata.ring)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The shortage comes first, and replaces a vaguer warning of its kind.
@@ -145,7 +164,7 @@ pub(super) fn of_placement(
     if is_recoded {
         warnings.extend(of_code(after, metadata, statuses));
     }
-    if new.is_empty() && !is_recoded {
+    if new.is_empty() && !is_recoded && before.home_host() == after.home_host() {
         return warnings;
     }
     let used = metadata.used(after);
@@ -170,6 +189,12 @@ pub(super) fn of_placement(
             let lead = format!("the peers{class} may have no room for its {}:", Bytes(used));
             warnings.push(Warning::with_hint(Code::MayLackRoom, lead, "add disks, or undo this"));
         }
+    }
+    if let Some(host) = after.home_host().filter(|it| before.home_host() != Some(it))
+        && free(metadata, statuses, &Layout { copies: 1, ..after.layout(ring) }) < used
+    {
+        let lead = format!("host {host} may have no room for its {}:", Bytes(used));
+        warnings.push(Warning::with_hint(Code::MayLackRoom, lead, "add disks, or undo this"));
     }
     warnings.extend(crowding(&new, metadata));
     if let Some(Volume { name, .. }) =

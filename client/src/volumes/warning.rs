@@ -18,6 +18,8 @@ pub enum WarningCode {
     TooFewPeers,
     /// Some copies are on the same host or machine.
     CopiesShareHost,
+    /// The volume has one copy and no home, so it fails with any host.
+    SingleCopyWithoutHome,
     /// The class of the volume is in fewer zones than the cluster.
     TooFewZones,
     /// The peers may have no room for the data with its new settings.
@@ -66,6 +68,7 @@ impl WarningCode {
         match self {
             Self::TooFewPeers
             | Self::CopiesShareHost
+            | Self::SingleCopyWithoutHome
             | Self::TooFewZones
             | Self::MayLackRoom
             | Self::SharedDataHasFewerCopies

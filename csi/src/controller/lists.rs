@@ -99,8 +99,7 @@ impl Controller {
         let stores = self.stores().await?;
         let Metadata { global, ring, .. } = &stores.metadata;
         let copies = replication.or(global.block_spec.copies()).unwrap_or(ring.replication);
-        let free =
-            free(&stores.metadata, &stores.statuses, &Layout { class: classes.class, copies });
+        let free = free(&stores.metadata, &stores.statuses, &Layout::on(classes.class, copies));
         let largest = if free == 0 { 0 } else { SIZE_MAX };
         Ok(wire::Capacity {
             free: signed(free),
@@ -114,7 +113,7 @@ impl Controller {
         volumes: &[Volume],
     ) -> Result<BTreeSet<VolumeId>, Status> {
         let Stores { metadata, statuses } = self.stores().await?;
-        let layout = |volume: &Volume| volume.layout(&metadata.ring);
+        let layout = |volume: &Volume| volume.layout(&metadata.ring).unordered();
         let mut full: BTreeSet<Layout> = volumes.iter().map(layout).collect();
         // Peers that do not answer count as full.
         let answers = |peer| matches!(statuses.get(&peer), Some(Ok(_)));

@@ -13,7 +13,7 @@ use torus_client::volumes::layers::Layers;
 use torus_client::volumes::operations::{self, Created, Creation, Origin};
 use torus_client::volumes::rules::too_few_hosts;
 use torus_client::volumes::warning::{Warned, Warning};
-use torus_metadata::{Command, Queries, Snapshot, Volume, VolumeSetting};
+use torus_metadata::{Command, FeatureLevel, HomePolicy, Queries, Snapshot, Volume, VolumeSetting};
 
 use super::parameters::Parameters;
 use super::{Controller, deleted};
@@ -89,10 +89,16 @@ impl Controller {
         parameters: Parameters,
         source: Option<&Kind>,
     ) -> Result<Volume, Status> {
-        let (name, settings) = (
+        let (name, mut settings) = (
             names::of_volume(&request.name),
             [&parameters.limits[..], &parameters.labels].concat(),
         );
+        // Otherwise it would fail with any host. The parameter of the class comes later, and wins.
+        if parameters.replication == Some(1)
+            && self.cluster.query(Queries::level).await? >= FeatureLevel::ROOM
+        {
+            settings.insert(0, VolumeSetting::Home(HomePolicy::Follow));
+        }
         let layers = Layers { replication: parameters.replication, ..Layers::default() };
         let (size, origin) = match source {
             Some(source) => {

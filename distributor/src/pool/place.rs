@@ -88,6 +88,7 @@ impl Shared {
         }
         let mut excluded = members(&ring, &layout);
         excluded.retain(|peer| !accepted.contains(peer));
+        let is_own = is_own || layout.needs_new_client();
         Ok(Placement { ring: ring.version().0, excluded, layout: is_own.then_some(layout) })
     }
 
@@ -107,6 +108,15 @@ impl Shared {
         // A connection notes the usage in each status. A peer that does not answer goes down.
         join_all(peers.into_iter().map(|peer| self.peers.request(peer, Request::Status))).await;
         Ok(())
+    }
+
+    /// The host of the nearest member, if that is on this machine.
+    pub(super) async fn own_host(&self) -> Result<Option<String>, PoolError> {
+        self.registered().await?;
+        let Some(ring) = self.rings.current() else { return Ok(None) };
+        self.wait_for_health(&ring.ring().present()).await;
+        let near = ring.ring().members.iter().filter(|it| self.peers.is_on_this_host(it.peer));
+        Ok(near.min_by_key(|it| self.distance(it.peer)).map(|it| it.host().to_owned()))
     }
 
     /// How safe the blocks of a volume are under a placement.

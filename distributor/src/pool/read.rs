@@ -239,10 +239,17 @@ impl Shared {
         u8::from(self.peers.local() != Some(peer)) + u8::from(!self.peers.is_on_this_host(peer))
     }
 
-    /// All peers that may have the block, in the order in which to try them: healthy ones first, and among those the
-    /// members of the ring.
+    /// All peers that may have the block, in the order in which to try them: healthy ones first, and among those its
+    /// places under the former home, then the members of the ring.
     pub(super) fn candidates(&self, block: &BlockRef) -> Vec<PeerId> {
-        let members = self.rings.current().map_or_else(Vec::new, |ring| ring.permutation(block));
+        let members = self.rings.current().map_or_else(Vec::new, |ring| {
+            let former = self.rings.volume(block.volume, |it| {
+                let home = it.home.as_ref()?.former.clone();
+                let layout = Layout { home, ..it.layout_of(block, ring.ring()) };
+                Some(ring.places_in(block, &BTreeSet::new(), &layout))
+            });
+            [former.ok().flatten().unwrap_or_default(), ring.permutation(block)].concat()
+        });
         let others = self.view.read().peers.clone().unwrap_or_default();
         let (mut seen, rank) = (BTreeSet::new(), self.ranking());
         let mut candidates: Vec<PeerId> = members

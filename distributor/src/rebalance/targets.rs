@@ -114,8 +114,9 @@ impl Finder {
     /// `placer` must be the same in all calls, and `volume` from the time of its version. `has_room` says whether a peer
     /// takes cold data.
     ///
-    /// A copy is kept in two cases. A class that has lost peers cannot take over all copies. And if this peer has the
-    /// block's cold place, others may know a later mark, and drop their copies because of this one.
+    /// A copy is kept in three cases. A class that has lost peers cannot take over all copies. The volume may have got its
+    /// first home since. And if this peer has the block's cold place, others may know a later mark, and drop
+    /// their copies because of this one.
     pub(super) fn find(
         &mut self,
         placer: &Placer,
@@ -138,15 +139,16 @@ impl Finder {
                 || (!is_short(cold) && places(cold).into_iter().all(&has_room))
         });
         let mut layout = cold.clone().unwrap_or_else(|| volume.young_layout(block, ring));
-        // No operator can give a deleted volume another class, and it must not hold up a drain.
+        // No operator can give a deleted volume another class or home, and it must not hold up a drain.
         if volume.trashed.is_some() && cold.is_none() && is_short(&layout) {
-            layout.class = None;
+            (layout.class, layout.home) = (None, None);
         }
         let peers = placer.targets(block, &layout);
         let is_cold_place =
             || volume.kept_layout(block, ring).is_some_and(|it| places(&it).contains(&this_peer));
         let is_short = is_short(&layout) || peers.last().is_some_and(|it| placer.is_away(*it));
-        let is_kept = !peers.contains(&this_peer) && (is_short || is_cold_place());
+        let is_kept = !peers.contains(&this_peer)
+            && (is_short || is_cold_place() || volume.awaits_first_home());
         Targets { peers, is_kept, is_short, cold }
     }
 }
@@ -172,6 +174,7 @@ mod tests {
             kind: RingKind::Ketama,
             replication: 2,
             members,
+            split: None,
         });
         let mut disk = Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default());
         (disk.classes.class, disk.classes.cold_class) = ("ssd".parse().ok(), "hdd".parse().ok());
@@ -194,8 +197,13 @@ mod tests {
             ..RingMember::new(peer(number), 1, host.to_owned())
         };
         let members = (1..).zip(["a", "a", "b", "c"]).map(member).collect();
-        let ring =
-            Ring { version: RingVersion(1), kind: RingKind::Ketama, replication: 3, members };
+        let ring = Ring {
+            version: RingVersion(1),
+            kind: RingKind::Ketama,
+            replication: 3,
+            members,
+            split: None,
+        };
         let placer = Placer::new(&ring);
         assert!(!placer.targets(&block(1), &Layout::anywhere(2)).contains(&peer(4)));
         let disk = Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default());

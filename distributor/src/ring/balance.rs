@@ -134,12 +134,13 @@ impl Balancer<'_> {
         let default = BlockForm::Copies(Layout::anywhere(ring.replication));
         let expected = default.usable(ring, rooms) as f64 / 100.0;
         let mut pools = BTreeMap::from([(default, expected)]);
-        for volume in self.volumes {
+        // No weight changes where a single copy with a home is.
+        for volume in self.volumes.iter().filter(|it| it.layout(ring).only_host().is_none()) {
             let Some(head) = volume.head.as_ref().filter(|it| it.volume == volume.id) else {
                 continue;
             };
             // The metadata does not say how much is young.
-            let (used, young) = (head.used_bytes as f64, BlockForm::Copies(volume.layout(ring)));
+            let (used, young) = (head.used_bytes as f64, volume.first_form(ring));
             *pools.entry(young).or_default() += used * 0.1;
             *pools.entry(volume.final_form(ring)).or_default() += used * 0.9;
         }
@@ -150,7 +151,7 @@ impl Balancer<'_> {
 /// The bytes that each member gets for a byte of blocks.
 fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
     let members = &placer.ring.members;
-    let BlockForm::Copies(layout) = form else {
+    let (BlockForm::Copies(layout), RingKind::Ketama) = (form, placer.ring.kind) else {
         let (mut counts, samples) = (BTreeMap::new(), SAMPLES * members.len() as u64);
         let part = ((samples * form.parts(&placer.ring).1) as f64).recip();
         for peer in (0..samples).flat_map(|number| placer.sample(number, form)) {
@@ -158,6 +159,7 @@ fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
         }
         return members.iter().map(|it| counts.remove(&it.peer).unwrap_or_default()).collect();
     };
+    let layout = &placer.ring.with_split(layout.clone());
     let row =
         |one: &RingMember| members.iter().map(|it| levels_shared(&one.zone, &it.zone)).collect();
     let shared: Vec<Vec<usize>> = members.iter().map(row).collect();
@@ -165,7 +167,7 @@ fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
     let (mut shares, copies) = (vec![0.0; members.len()], layout.copies as usize);
     placer.points.for_each_arc(|length, walk| {
         let mut walk = walk.iter().copied().filter(|at| is_used[*at]);
-        let order = spread(&mut walk, copies, |one, other| shared[one][other]);
+        let order = spread(&mut walk, layout, |one, other| shared[one][other]);
         order.into_iter().take(copies).for_each(|at| shares[at] += length);
     });
     shares
@@ -197,7 +199,7 @@ mod tests {
 
     fn ring(replication: u32, sizes: &[u64]) -> Ring {
         let members = (1..).zip(sizes).map(|(number, size)| member(number, *size)).collect();
-        Ring { version: RingVersion(1), kind: RingKind::Ketama, replication, members }
+        Ring { version: RingVersion(1), kind: RingKind::Ketama, replication, members, split: None }
     }
 
     fn places(ring: &Ring) -> Vec<Vec<PeerId>> {

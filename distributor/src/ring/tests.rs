@@ -30,7 +30,7 @@ fn ring(kind: RingKind, replication: u32, members: &[(u64, &str)]) -> Ring {
     let members = (1..)
         .zip(members)
         .map(|(number, &(weight, zone))| RingMember::new(peer(number), weight, zone.to_owned()));
-    Ring { version: RingVersion(1), kind, replication, members: members.collect() }
+    Ring { version: RingVersion(1), kind, replication, members: members.collect(), split: None }
 }
 
 /// Prints the members for each block: those that store it, a bar, and the others.

@@ -26,7 +26,13 @@ fn situation(copies: u32, peers: &str) -> Situation {
     let peers: Vec<_> = peers.split(' ').zip(0..).map(peer).collect();
     let members = peers.iter().map(|it| RingMember::new(it.id, 100, it.failure_domain())).collect();
     Situation::new(
-        Ring { version: RingVersion(0), kind: RingKind::Ketama, replication: copies, members },
+        Ring {
+            version: RingVersion(0),
+            kind: RingKind::Ketama,
+            replication: copies,
+            members,
+            split: None,
+        },
         peers,
     )
 }

@@ -215,6 +215,7 @@ fn first_ring(options: &InitOptions) -> Ring {
         kind: options.ring,
         replication: options.replication,
         members: Vec::new(),
+        split: None,
     }
 }
 

@@ -44,6 +44,12 @@ impl Classes {
         self.cold().is_some() || self.cold_code.is_some()
     }
 
+    /// Whether data with so many copies takes less space on disks of this class once it is cold.
+    pub fn cooling_frees(&self, copies: u32, class: Option<&DiskClass>) -> bool {
+        self.cold_code.is_some_and(|code| code.width() < copies as usize * code.data())
+            || self.cold().is_some_and(|cold| Some(cold) != class)
+    }
+
     /// How old data is coded, if it is.
     pub fn coding(&self) -> Option<Coding> {
         Some(Coding { code: self.cold_code?, class: self.cold().or(self.class.as_ref()).cloned() })
@@ -62,7 +68,7 @@ impl Classes {
     /// The layouts of new data and, if it moves, of old data.
     pub fn layouts(&self, copies: u32) -> impl Iterator<Item = Layout> {
         let classes = [self.class.clone()].into_iter().chain(self.cold().cloned().map(Some));
-        classes.map(move |class| Layout { class, copies })
+        classes.map(move |class| Layout::on(class, copies))
     }
 }
 
@@ -112,7 +118,7 @@ impl Peer {
 impl RingMember {
     /// Whether it may have a copy of a block with this layout, when it is there.
     pub fn suits(&self, layout: &Layout) -> bool {
-        layout.admits(self.class.as_ref())
+        layout.admits(self.class.as_ref()) && layout.only_host().is_none_or(|it| it == self.host())
     }
 }
 
@@ -169,7 +175,7 @@ impl Ring {
         level: FeatureLevel,
     ) -> Result<(), Refusal> {
         let check = |ring: &Self| ring.check_classes(classes, copies, None);
-        let writable = self.present_in(&Layout { class: classes.class.clone(), copies });
+        let writable = self.present_in(&Layout::on(classes.class.clone(), copies));
         // Below that level, the log must give the results that older members have got.
         if level < FeatureLevel(10) || !Domains::of(self).suffice(&writable, copies as usize) {
             return check(self);
@@ -177,7 +183,7 @@ impl Ring {
         check(self).or_else(|_| check(&self.with_all_present()))
     }
 
-    fn with_all_present(&self) -> Self {
+    pub(super) fn with_all_present(&self) -> Self {
         let mut whole = self.clone();
         whole.members.iter_mut().for_each(|member| member.is_away = false);
         whole
@@ -186,8 +192,11 @@ impl Ring {
     /// Checks that the class of a layout has as many peers and hosts for its copies as the whole ring has.
     ///
     /// # Errors
-    /// [`Refusal::ClassTooSmall`].
+    /// [`Refusal::ClassTooSmall`], or [`Refusal::HomeLacksDisk`] for a single copy.
     pub fn check_class(&self, layout: &Layout) -> Result<(), Refusal> {
+        if let Some(host) = layout.only_host() {
+            return self.check_host(host, layout);
+        }
         let Some(class) = layout.class.clone() else { return Ok(()) };
         let (domains, copies) = (Domains::of(self), layout.copies);
         let [own, all] = [self.present_in(layout), self.present()]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use torus_blockstore::{DiskClass, ErasureCode, PeerId, Piece};
 
+use super::domains::largest_fitting;
 use super::{Refusal, Ring, RingMember};
 use crate::planted::{InjectedBug, is_planted};
 
@@ -129,11 +130,7 @@ impl Candidates {
             zones.into_values().map(|it| it.min(most_in_zone * bytes)).sum::<u128>()
                 >= width * bytes
         };
-        let with_bit = |found: u64, bit: u32| {
-            let more = found | (1_u64 << bit);
-            if fit(more.into()) { more } else { found }
-        };
-        (0..u64::BITS).rev().fold(0, with_bit).saturating_mul(self.code.data() as u64)
+        largest_fitting(u64::MAX, fit).saturating_mul(self.code.data() as u64)
     }
 
     /// The first member in `order` of those that share least with the ones that are taken.

@@ -1,18 +1,18 @@
 //! Commands change the state through the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
-use super::Tenancy;
 use super::{
     AuditEntry, AuthorityId, ContentVersion, Findings, Forwarding, GlobalMetadata, Head, Healing,
     Incident, IssuedCredentials, Peer, ProtectedKey, Provision, Ring, SessionId, Site, SnapshotId,
     Step, StoreReport, Task, Token, TokenId, Transaction, VolumeDefaults, VolumeFormat,
     VolumeSetting, Window, WriterId, WriterRequestId,
 };
+use super::{RingVersion, Tenancy, WriterSite};
 
 /// A change of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -487,4 +487,18 @@ pub enum Command {
     /// Makes all data of a volume cold that its head has, whatever its age.
     #[n(100)]
     CoolNow(#[n(0)] VolumeId),
+    /// As `LockAnyVolume`, by a client that knows homes and the even split of zones.
+    #[n(101)]
+    LockPlacedVolume {
+        #[n(0)] volume: VolumeId,
+        #[n(1)] session: SessionId,
+        #[n(2)] writer: Option<WriterId>,
+        #[n(3)] former: Option<Epoch>,
+    },
+    /// The writer says where it runs. A following volume without blocks gets that home at once.
+    #[n(102)]
+    ReportSite(#[n(0)] VolumeId, #[n(1)] Epoch, #[n(2)] WriterSite),
+    /// Changes the homes of following volumes, with one new version of the ring. The ring must still have this one.
+    #[n(103)]
+    MoveHomes(#[n(0)] RingVersion, #[n(1)] BTreeMap<VolumeId, Option<String>>),
 }

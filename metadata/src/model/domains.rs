@@ -21,6 +21,7 @@ pub struct Domains {
     host_level: usize,
     /// The number of the host of each member. It is one host also if its members are in different zones.
     hosts: BTreeMap<PeerId, usize>,
+    splits_evenly: bool,
 }
 
 impl Domains {
@@ -46,7 +47,12 @@ impl Domains {
         let hosts = ring.members.iter().zip(&zones).enumerate().map(|(index, (member, zone))| {
             (member.peer, zone.last().map_or(index, |host| *names.entry(host).or_insert(index)))
         });
-        Self { paths: paths.collect(), host_level, hosts: hosts.collect() }
+        Self {
+            paths: paths.collect(),
+            host_level,
+            hosts: hosts.collect(),
+            splits_evenly: ring.split.is_some(),
+        }
     }
 
     /// The number of hosts of these peers. Those that are not members do not count.
@@ -116,19 +122,17 @@ impl Domains {
         let mut rooms: Vec<(&[usize], u64)> = rooms.collect();
         rooms.sort_unstable();
         let width = |level| rooms.chunk_by(|one, other| one.0[level] == other.0[level]).count();
-        let is_wide: Vec<bool> = (0..=self.host_level + 1).map(|it| width(it) >= copies).collect();
+        let level = |level| match width(level) {
+            width if width >= copies => Level::Wide,
+            width if self.splits_evenly => Level::Narrow { share: copies / width.max(1) },
+            _ => Level::Narrow { share: 1 },
+        };
+        let levels: Vec<Level> = (0..=self.host_level + 1).map(level).collect();
         let total: u128 = rooms.iter().map(|(_, room)| u128::from(*room)).sum();
         let most = total.checked_div(copies as u128).and_then(|most| most.try_into().ok());
-        let (mut fitting, mut most) = (0, most.unwrap_or(u64::MAX));
-        while fitting < most {
-            let bytes = most - (most - fitting) / 2;
-            let taken = take(&rooms, &is_wide, 0, bytes.into());
-            match taken.is_some_and(|taken| taken >= u128::from(bytes) * copies as u128) {
-                true => fitting = bytes,
-                false => most = bytes - 1,
-            }
-        }
-        fitting
+        largest_fitting(most.unwrap_or(u64::MAX), |bytes| {
+            take(&rooms, &levels, 0, bytes).is_some_and(|taken| taken >= bytes * copies as u128)
+        })
     }
 
     fn all_hosts(&self) -> usize {
@@ -162,16 +166,38 @@ pub fn spare_domains(mut votes: Vec<usize>, majority: usize) -> usize {
     (1..=votes.len()).take_while(|&lost| votes[lost..].iter().sum::<usize>() >= majority).count()
 }
 
-/// How much the domains of a level can take of the copies of `bytes` of blocks. A level is *wide* if it has a domain for each
-/// copy: then none takes a block twice. Otherwise each must take all blocks once; `None` if one cannot.
-fn take(rooms: &[(&[usize], u64)], is_wide: &[bool], level: usize, bytes: u128) -> Option<u128> {
-    let Some(&has_enough) = is_wide.get(level) else {
+/// The most bytes that fit, up to `most`.
+pub(super) fn largest_fitting(mut most: u64, fit: impl Fn(u128) -> bool) -> u64 {
+    let mut fitting = 0;
+    while fitting < most {
+        let bytes = most - (most - fitting) / 2;
+        match fit(bytes.into()) {
+            true => fitting = bytes,
+            false => most = bytes - 1,
+        }
+    }
+    fitting
+}
+
+/// The domains at one position of the paths.
+#[derive(Clone, Copy)]
+enum Level {
+    /// There is one for each copy, so none takes a block twice.
+    Wide,
+    /// Each must take so many copies of all blocks, if it has as many parts.
+    Narrow { share: usize },
+}
+
+/// How much the domains of a level can take of the copies of `bytes` of blocks. `None` if one cannot take its share.
+fn take(rooms: &[(&[usize], u64)], levels: &[Level], at: usize, bytes: u128) -> Option<u128> {
+    let Some(level) = levels.get(at) else {
         return Some(rooms.iter().map(|(_, room)| u128::from(*room)).sum());
     };
-    let domains = rooms.chunk_by(|one, other| one.0[level] == other.0[level]);
-    let taken = domains.map(|domain| match take(domain, is_wide, level + 1, bytes)? {
-        room if has_enough => Some(room.min(bytes)),
-        room => (room >= bytes).then_some(room),
+    let taken = rooms.chunk_by(|one, other| one.0[at] == other.0[at]).map(|domain| {
+        let room = take(domain, levels, at + 1, bytes)?;
+        let Level::Narrow { share } = *level else { return Some(room.min(bytes)) };
+        let parts = domain.chunk_by(|one, other| one.0.get(at + 1) == other.0.get(at + 1));
+        (room >= bytes * parts.take(share).count() as u128).then_some(room)
     });
     taken.sum()
 }

@@ -24,7 +24,10 @@ impl BlockForm {
     }
 
     pub fn admits(&self, member: &RingMember) -> bool {
-        self.class().is_none() || self.class() == member.class.as_ref()
+        match self {
+            Self::Copies(layout) => member.suits(layout),
+            Self::Pieces(coding) => coding.admits(member),
+        }
     }
 
     /// The number of parts of a block, and how many of them are as large as the block.
@@ -51,10 +54,15 @@ impl BlockForm {
 }
 
 impl Volume {
+    /// How its new data is stored.
+    pub fn first_form(&self, ring: &Ring) -> BlockForm {
+        BlockForm::Copies(self.layout(ring).unordered())
+    }
+
     /// How its data is stored in the end, when it is cold.
     pub fn final_form(&self, ring: &Ring) -> BlockForm {
         let class = self.classes.cold().or(self.classes.class.as_ref()).cloned();
-        let copies = BlockForm::Copies(Layout { class, copies: self.copies(ring) });
+        let copies = BlockForm::Copies(self.layout_on(class, ring).unordered());
         self.classes.coding().map_or(copies, BlockForm::Pieces)
     }
 }

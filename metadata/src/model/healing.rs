@@ -223,6 +223,21 @@ pub fn deciding_layouts(
     layouts.into_iter().filter(decides).collect()
 }
 
+impl Ring {
+    /// Those of the members that are away for which a layout has no substitute.
+    pub fn irreplaceable(&self, layout: &Layout) -> Vec<PeerId> {
+        let (whole, mut replaced) = (self.with_all_present(), Vec::new());
+        let away = self.members.iter().filter(|it| it.is_away && it.suits(layout));
+        let is_needed = |peer: &PeerId| {
+            let is_gone = |it| it == *peer || replaced.contains(&it);
+            let is_needed = shortfall(&whole, is_gone, layout).is_some();
+            replaced.extend((!is_needed).then_some(*peer));
+            is_needed
+        };
+        away.map(|member| member.peer).filter(is_needed).collect()
+    }
+}
+
 /// How many peers, hosts or zones are left for a layout, and how many it needs, if these are more.
 fn shortfall(
     ring: &Ring,

@@ -16,7 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -90,9 +90,17 @@ impl Command {
     #[expect(clippy::too_many_lines, reason = "a table of the commands")]
     pub fn level(&self) -> FeatureLevel {
         match self {
-            Self::SetRing(ring) if ring.members.iter().any(|it| it.size.is_some()) => {
+            Self::SetRing(ring)
+                if ring.split.is_some() || ring.members.iter().any(|it| it.size.is_some()) =>
+            {
                 FeatureLevel::ROOM
             }
+            Self::CommitWindow { window, .. }
+                if window.layout.iter().any(|it| it.needs_new_client()) =>
+            {
+                FeatureLevel::ROOM
+            }
+            Self::SetVolumeDefaults(defaults) if defaults.home.is_some() => FeatureLevel::ROOM,
             Self::SetHealing(Healing { balance: Some(_), .. }) => FeatureLevel::ROOM,
             Self::SetHealing(Healing { slow_peers: Some(_), .. }) => FeatureLevel::SYMPTOMS,
             Self::SetHealing(Healing { rebuild_rate_min: Some(_), .. }) => FeatureLevel(9),
@@ -192,7 +200,10 @@ impl Command {
             | Self::ReportStore(..)
             | Self::ReportCutLog(..)
             | Self::ReportStall(..) => FeatureLevel::STATES,
-            Self::CoolNow(_) => FeatureLevel::ROOM,
+            Self::CoolNow(_)
+            | Self::LockPlacedVolume { .. }
+            | Self::ReportSite(..)
+            | Self::MoveHomes(..) => FeatureLevel::ROOM,
             Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
         }
     }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, ErasureCode, Layout};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, DiskClass, ErasureCode, Layout};
 
 use super::{Coding, Feed, Mark, Ring, RingVersion, Volume, Window};
 use crate::planted::{InjectedBug, is_planted};
@@ -14,7 +14,13 @@ use crate::planted::{InjectedBug, is_planted};
 impl Volume {
     /// The layout of new data.
     pub fn layout(&self, ring: &Ring) -> Layout {
-        Layout { class: self.classes.class.clone(), copies: self.copies(ring) }
+        self.layout_on(self.classes.class.clone(), ring)
+    }
+
+    /// The layout of its data on a class.
+    pub fn layout_on(&self, class: Option<DiskClass>, ring: &Ring) -> Layout {
+        let home = self.home_host().map(str::to_owned);
+        ring.with_split(Layout { home, ..Layout::on(class, self.copies(ring)) })
     }
 
     /// Whether its windows must record their layout. Clients from before level 9 would misplace its blocks.
@@ -43,7 +49,7 @@ impl Volume {
     pub fn young_layout(&self, block: &BlockRef, ring: &Ring) -> Layout {
         match &self.cooling.staying {
             Some((mark, class)) if block.kind == BlockKind::Data && mark.covers(block) => {
-                Layout { class: class.clone(), copies: self.copies(ring) }
+                self.layout_on(class.clone(), ring)
             }
             _ => self.layout(ring),
         }
@@ -52,7 +58,7 @@ impl Volume {
     /// The layout that a block has once it is cold, if it ever is.
     fn cold_layout(&self, block: &BlockRef, ring: &Ring) -> Option<Layout> {
         let class = self.classes.cold().filter(|_| block.kind == BlockKind::Data)?;
-        Some(Layout { class: Some(class.clone()), copies: self.copies(ring) })
+        Some(self.layout_on(Some(class.clone()), ring))
     }
 
     /// The layout whose peers keep a block, beside those of its present one.
@@ -85,11 +91,11 @@ impl Volume {
             && (self.is_loading() || self.cooling.cold.is_some_and(|mark| mark.covers(block)))
     }
 
-    /// All layouts that its blocks should have.
+    /// All layouts that its blocks should have, [unordered](Layout::unordered).
     pub fn layouts(&self, ring: &Ring) -> impl Iterator<Item = Layout> {
-        let copies = self.copies(ring);
-        let staying = self.cooling.staying.clone().map(|(_, class)| Layout { class, copies });
-        self.classes.layouts(copies).chain(staying)
+        let staying = self.cooling.staying.clone().map(|(_, class)| class);
+        let classes = self.classes.layouts(self.copies(ring)).map(|it| it.class).chain(staying);
+        classes.map(|class| self.layout_on(class, ring).unordered())
     }
 
     /// Whether peers are storing its first content. That is cold from the start, as it may not fit the other class.
@@ -116,6 +122,11 @@ pub fn layouts<'a>(ring: &Ring, volumes: impl IntoIterator<Item = &'a Volume>) -
 }
 
 impl Ring {
+    /// The layout with this ring's rule for zones. Up to three copies have only one way to be split.
+    pub fn with_split(&self, layout: Layout) -> Layout {
+        Layout { split: self.split.filter(|_| layout.copies > 3), ..layout }
+    }
+
     /// The other versions that place the logs of these volumes.
     pub fn former_versions<'a>(
         &self,

@@ -252,6 +252,17 @@ pub enum Refusal {
         #[n(4)]
         possible: Vec<ErasureCode>,
     },
+    #[error(
+        "no peer{} stores blocks on the home host {host:?}",
+        class.as_ref().map(|it| format!(" of the class {it}")).unwrap_or_default()
+    )]
+    #[n(37)]
+    HomeLacksDisk {
+        #[n(0)]
+        host: String,
+        #[n(1)]
+        class: Option<DiskClass>,
+    },
 }
 
 fn too_wide(

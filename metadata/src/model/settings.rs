@@ -6,7 +6,9 @@ use std::time::Duration;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, DiskClass, ErasureCode, Size, VolumeId};
 
-use super::{Classes, FeatureLevel, Limits, ProtectedKey, Refusal, SnapshotId, Tenancy, Volume};
+use super::{
+    Classes, FeatureLevel, HomePolicy, Limits, ProtectedKey, Refusal, SnapshotId, Tenancy, Volume,
+};
 
 const LABELS_MAX: usize = 32;
 /// With less, one large request would hold up a volume for hours.
@@ -23,6 +25,9 @@ pub struct VolumeDefaults {
     #[n(1)]
     #[cbor(default)]
     pub classes: Classes,
+    /// Also for restored volumes. In a command, `None` keeps the setting, as older programs do not know it.
+    #[n(2)]
+    pub home: Option<HomePolicy>,
 }
 
 /// One change of a volume.
@@ -50,6 +55,8 @@ pub enum VolumeSetting {
     Copies(#[n(0)] Option<u32>),
     #[n(9)]
     ColdCode(#[n(0)] Option<ErasureCode>),
+    #[n(10)]
+    Home(#[n(0)] HomePolicy),
 }
 
 /// A volume that is created together with its settings.
@@ -89,6 +96,7 @@ impl VolumeSetting {
             | Self::ColdAfterMs(_)
             | Self::ColdCode(_)
             | Self::Copies(_) => FeatureLevel::CLASSES,
+            Self::Home(_) => FeatureLevel::ROOM,
         }
     }
 }
@@ -123,6 +131,7 @@ impl Volume {
                 VolumeSetting::ColdClass(class) => self.classes.cold_class = class,
                 VolumeSetting::ColdCode(code) => self.classes.cold_code = code,
                 VolumeSetting::ColdAfterMs(ms) => self.classes.cold_after_ms = Some(ms),
+                VolumeSetting::Home(policy) => self.set_home_policy(policy),
                 VolumeSetting::Copies(copies) if copies == self.block_spec.copies() => {}
                 VolumeSetting::Copies(copies) => {
                     let spec = self.block_spec.with_copies(copies).or(Err(Refusal::REPLICATION))?;
@@ -147,6 +156,8 @@ impl VolumeDefaults {
             VolumeSetting::ColdClass(class) => self.classes.cold_class = class,
             VolumeSetting::ColdCode(code) => self.classes.cold_code = code,
             VolumeSetting::ColdAfterMs(ms) => self.classes.cold_after_ms = Some(ms),
+            VolumeSetting::Home(HomePolicy::None) if self.home.is_none() => {}
+            VolumeSetting::Home(policy) => self.home = Some(policy),
             VolumeSetting::Iops(_)
             | VolumeSetting::BytesPerSecond(_)
             | VolumeSetting::BurstMs(_)
@@ -155,14 +166,19 @@ impl VolumeDefaults {
         }
     }
 
+    pub fn home_policy(&self) -> HomePolicy {
+        self.home.clone().unwrap_or_default()
+    }
+
     /// The settings that give a volume these.
-    pub(crate) fn settings(&self) -> [VolumeSetting; 5] {
+    pub(crate) fn settings(&self) -> [VolumeSetting; 6] {
         [
             VolumeSetting::Compress(self.is_compressed),
             VolumeSetting::Class(self.classes.class.clone()),
             VolumeSetting::ColdClass(self.classes.cold_class.clone()),
             VolumeSetting::ColdAfterMs(self.classes.period_ms()),
             VolumeSetting::ColdCode(self.classes.cold_code),
+            VolumeSetting::Home(self.home_policy()),
         ]
     }
 }
@@ -196,6 +212,7 @@ impl fmt::Display for VolumeSetting {
             Self::ColdAfterMs(ms) => write!(f, "cold after {:?}", Duration::from_millis(*ms)),
             Self::ColdCode(None) => write!(f, "no cold code"),
             Self::ColdCode(Some(code)) => write!(f, "cold code {code}"),
+            Self::Home(policy) => write!(f, "home {policy}"),
             Self::Copies(None) => write!(f, "the cluster's replication"),
             Self::Copies(Some(copies)) => write!(f, "replication {copies}"),
         }

@@ -8,9 +8,9 @@ use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Census, Classes, Compaction, Cooling, Feed, Findings, Head, Limits, LogPosition, Loss,
+    Census, Classes, Compaction, Cooling, Feed, Findings, Head, Home, Limits, LogPosition, Loss,
     Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner, VolumeFormat, WriterId,
-    WriterRequestId,
+    WriterRequestId, WriterSite,
 };
 
 /// A block volume.
@@ -138,6 +138,11 @@ pub struct Volume {
     /// `None` until the first census.
     #[n(39)]
     pub findings: Option<Box<Findings>>,
+    #[n(40)]
+    pub home: Option<Box<Home>>,
+    /// That of its last writer. `None` if that may be from before level 10.
+    #[n(41)]
+    pub writer_site: Option<WriterSite>,
 }
 
 /// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
@@ -238,6 +243,8 @@ impl Volume {
             cooling: Cooling::default(),
             original_spec: None,
             findings: None,
+            home: None,
+            writer_site: None,
         }
     }
 

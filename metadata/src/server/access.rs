@@ -285,6 +285,8 @@ fn sender(command: &Command) -> Sender<'_> {
         Command::LockVolume { volume, .. }
         | Command::LockFedVolume { volume, .. }
         | Command::LockAnyVolume { volume, .. }
+        | Command::LockPlacedVolume { volume, .. }
+        | Command::ReportSite(volume, ..)
         | Command::RaiseFormat { volume, .. }
         | Command::RelockVolume { volume, .. }
         | Command::UnlockVolume { volume, .. }
@@ -364,6 +366,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::AgeTrash { .. }
         | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
+        | Command::MoveHomes(..)
         | Command::ExpireSessions(_)
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }

@@ -25,7 +25,7 @@ impl State {
             ring.check_new_classes(&volume.classes, volume.copies(&ring), self.level)?;
             (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
         }
-        Ok(())
+        self.check_home(volume, &self.ring_with_classes()?)
     }
 
     /// For a restored volume. A class that has lost a host must not prevent the restore, so then it gets none.
@@ -37,7 +37,7 @@ impl State {
         }
     }
 
-    /// Stores a volume whose classes or copies have changed. The ring gets a new version, so that the writer moves its
+    /// Stores a volume whose classes, copies or home have changed. The ring gets a new version, so that the writer moves its
     /// log, and no peer drops a copy on the word of one that knows other settings.
     pub(super) fn relocate(&mut self, mut volume: Volume) -> Result<Vec<Event>, Refusal> {
         let (id, ring) = (volume.id, self.ring_with_classes()?);
@@ -58,6 +58,7 @@ impl State {
                 .filter(|it| Some(*it) > before.cooling.cold)
                 .map(|it| (it, before.classes.class.clone()));
         }
+        self.check_home(&volume, &ring)?;
         self.volumes.insert(id, volume.clone());
         let mut events = vec![Event::VolumeChanged(volume)];
         events.extend(self.force_upgrade(id));
@@ -83,7 +84,7 @@ impl State {
         Ok(ring)
     }
 
-    fn renew_ring(&mut self, ring: Ring) -> Event {
+    pub(super) fn renew_ring(&mut self, ring: Ring) -> Event {
         self.replace_ring(Ring { version: RingVersion(ring.version.0 + 1), ..ring })
     }
 
@@ -127,6 +128,7 @@ impl Volume {
                 it.classes.class.clone(),
                 it.classes.cold_class.clone(),
                 it.classes.cold_code,
+                it.home.clone(),
             )
         };
         places(self) != places(before)

@@ -19,6 +19,7 @@ impl State {
         let (Command::LockVolume { volume, .. }
         | Command::LockFedVolume { volume, .. }
         | Command::LockAnyVolume { volume, .. }
+        | Command::LockPlacedVolume { volume, .. }
         | Command::RelockVolume { volume, .. }
         | Command::SnapshotClosed { volume, .. }
         | Command::ResizeVolume { volume, .. }
@@ -110,6 +111,7 @@ impl State {
                 if !volume.classes.are_set() {
                     self.give_default_classes(&mut volume);
                 }
+                volume.set_home_policy(self.defaults.home_policy());
                 self.place_new(&mut volume)?;
                 volume
             } else {

@@ -15,13 +15,7 @@ impl State {
             return Ok(());
         };
         match self.volumes.get(volume) {
-            // Older clients can print this refusal.
-            Some(Volume { name, format: VolumeFormat::New, .. }) => Err(Refusal::InUse {
-                name: name.clone(),
-                owner:
-                    "a newer version of Torus, whose format this program cannot read; upgrade it"
-                        .to_owned(),
-            }),
+            Some(volume) if volume.format == VolumeFormat::New => Err(too_new(volume)),
             _ => Ok(()),
         }
     }
@@ -125,6 +119,12 @@ impl State {
         }
         family
     }
+}
+
+/// Older clients can print this refusal.
+pub(super) fn too_new(volume: &Volume) -> Refusal {
+    let owner = "a newer version of Torus, whose format this program cannot read; upgrade it";
+    Refusal::InUse { name: volume.name.clone(), owner: owner.to_owned() }
 }
 
 impl Volume {

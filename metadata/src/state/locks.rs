@@ -4,8 +4,11 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::checks::in_use;
 use super::floor::lift;
+use super::format::too_new;
 use super::{Change, State, requests};
-use crate::model::{Event, FeatureLevel, Feed, Lock, Outcome, Refusal, SessionId, WriterId};
+use crate::model::{
+    Event, FeatureLevel, Feed, Lock, Outcome, Refusal, SessionId, WriterId, WriterSite,
+};
 
 impl State {
     pub(super) fn lock_volume(
@@ -14,10 +17,14 @@ impl State {
         session: SessionId,
         writer: Option<WriterId>,
         former: Option<Epoch>,
+        site: Option<WriterSite>,
     ) -> Result<Change, Refusal> {
         let owner = self.owner_of(session)?;
         let Self { level, floor, .. } = *self;
         let volume = self.volume_mut(volume)?;
+        if site.is_none() && volume.needs_new_writer() {
+            return Err(too_new(volume));
+        }
         if writer.is_some() && former != Some(volume.epoch) {
             let (found, current) = (former.unwrap_or(Epoch(0)), volume.epoch);
             return Err(Refusal::StaleEpoch { found, current });
@@ -31,7 +38,7 @@ impl State {
         if volume.writer.is_none() && writer.is_some() && level >= FeatureLevel::OWNERS {
             volume.continuous_since = Some(volume.epoch);
         }
-        volume.writer = writer;
+        (volume.writer, volume.writer_site) = (writer, site);
         volume.lock =
             Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false, is_stalled: None });
         requests::fail_all(volume);

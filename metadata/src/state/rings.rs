@@ -14,7 +14,8 @@ impl State {
         }
         validate(&ring)?;
         let old = self.rings.get(&self.ring);
-        // Older programs do not know the sizes and the classes, and would drop them.
+        // Older programs do not know the split, the sizes and the classes, and would drop them.
+        ring.split = ring.split.or_else(|| old?.split);
         for member in &mut ring.members {
             let former = old.and_then(|old| old.members.iter().find(|it| it.peer == member.peer));
             if former.is_none() && !self.peers.contains_key(&member.peer) {
@@ -24,7 +25,9 @@ impl State {
                 member.size.or_else(|| former.filter(|it| it.weight == member.weight)?.size);
         }
         ring.take_classes(|peer| self.peers.get(&peer));
-        Change::done(vec![self.replace_ring(ring)])
+        let mut events = self.rename_homes(&ring);
+        events.push(self.replace_ring(ring));
+        Change::done(events)
     }
 
     pub(super) fn replace_ring(&mut self, ring: Ring) -> Event {

@@ -5,7 +5,9 @@ use uuid::Uuid;
 
 use super::checks::name_error;
 use super::{Change, State};
-use crate::model::{Event, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting};
+use crate::model::{
+    Event, HomePolicy, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting,
+};
 
 const CREATED_MAX: usize = 1000;
 
@@ -41,7 +43,14 @@ impl State {
         Change::with(Outcome::Volume(self.volume(id)?.clone()), events)
     }
 
-    pub(super) fn set_volume_defaults(&mut self, new: VolumeDefaults) -> Result<Change, Refusal> {
+    pub(super) fn set_volume_defaults(
+        &mut self,
+        mut new: VolumeDefaults,
+    ) -> Result<Change, Refusal> {
+        new.home = new.home.or_else(|| self.defaults.home.clone());
+        if let Some(HomePolicy::Host(_)) = new.home {
+            return Err(Refusal::HOME_DEFAULT);
+        }
         if new == self.defaults {
             return Change::nothing();
         }

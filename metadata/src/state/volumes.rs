@@ -101,7 +101,7 @@ impl State {
         let block_spec = block_spec.unwrap_or_else(|| global.block_spec.clone());
         let source = parent.and_then(|it| self.volumes.get(&it.volume));
         let by_default = self.defaults.is_compressed && key.is_none();
-        Ok(Volume {
+        let mut volume = Volume {
             is_compressed: source.map_or(by_default, |it| it.is_compressed),
             classes: source.map_or(&self.defaults.classes, |it| &it.classes).clone(),
             head,
@@ -112,7 +112,9 @@ impl State {
             lineage: source.map_or(0, |it| it.lineage.min(1)),
             is_incomplete: source.is_some_and(|it| it.is_incomplete),
             ..Volume::new(id, name, size, block_spec)
-        })
+        };
+        volume.set_home_policy(source.map_or(self.defaults.home_policy(), Volume::home_policy));
+        Ok(volume)
     }
 
     pub(super) fn delete_volume(&mut self, id: VolumeId, force: bool) -> Result<Change, Refusal> {

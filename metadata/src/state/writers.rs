@@ -6,6 +6,7 @@ use torus_blockstore::{Epoch, INodeIndex, VolumeId};
 
 use super::{Change, State};
 use crate::model::{Event, Head, LogPosition, Outcome, Refusal, Ring, Volume, Window};
+use crate::planted::{InjectedBug, is_planted};
 
 /// Maximum number of blocks in a window.
 const WINDOW_BLOCKS_MAX: u64 = 1 << 16;
@@ -36,15 +37,15 @@ impl State {
     pub(super) fn commit_window(
         &mut self,
         volume: VolumeId,
-        window: Window,
+        mut window: Window,
     ) -> Result<Change, Refusal> {
         // A view can have a new ring a moment before the layout that came with it. The writer would never notice that.
+        // Older writers know no split. The peers move their blocks later.
         let is_outdated = |ring: &Ring| {
             ring.version == self.ring
-                && self
-                    .volumes
-                    .get(&volume)
-                    .is_some_and(|it| it.window_layout(&window, ring) != it.layout(ring))
+                && self.volumes.get(&volume).is_some_and(|it| {
+                    ring.with_split(it.window_layout(&window, ring)) != it.layout(ring)
+                })
         };
         let ring_is_kept = self.rings.get(&window.ring).is_some_and(|ring| !is_outdated(ring));
         let volume = self.volume_locked_by(volume, window.epoch)?;
@@ -64,6 +65,9 @@ impl State {
         }
         if volume.windows.len() >= WINDOWS_MAX {
             return Err(Refusal::WINDOW_LIMIT);
+        }
+        if is_planted(InjectedBug::WindowWithoutHome) {
+            window.layout.iter_mut().for_each(|layout| layout.home = None);
         }
         volume.windows.push(window);
         volume.mark_unclean();

@@ -208,7 +208,13 @@ impl Worker {
 /// A ring with one member, whose weight is the value.
 pub(super) fn ring(peer: PeerId, version: u64, weight: u64) -> Ring {
     let members = vec![RingMember::new(peer, weight, String::new())];
-    Ring { version: RingVersion(version), kind: RingKind::Mod, replication: 1, members }
+    Ring {
+        version: RingVersion(version),
+        kind: RingKind::Mod,
+        replication: 1,
+        members,
+        split: None,
+    }
 }
 
 /// Executes a command and records it; `None` if it was not answered.

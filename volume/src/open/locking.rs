@@ -3,7 +3,7 @@
 use torus_blockstore::Epoch;
 use torus_metadata::{
     Command, Error as MetadataError, FeatureLevel, Lock, Outcome, Queries, Refusal, SessionId,
-    Volume as Metadata, VolumeFormat, WriterId,
+    Volume as Metadata, WriterId,
 };
 
 use crate::cluster::Services;
@@ -177,11 +177,15 @@ pub(crate) async fn lock(
 ) -> Result<Epoch, OpenError> {
     let former = writer.map(|_| volume.epoch);
     // The format may have changed since `volume` was read. The level never falls, so the view can save a query.
-    let may_be_new = volume.format > VolumeFormat::Old
-        || services.view.read().level >= Some(FeatureLevel::COMPACTION)
-        || services.meta.level().await? >= FeatureLevel::COMPACTION;
+    let known = services.view.read().level.filter(|level| *level >= FeatureLevel::ROOM);
+    let level = if let Some(level) = known { level } else { services.meta.level().await? };
     let command = match volume.needs_new_client() {
-        _ if may_be_new => Command::LockAnyVolume { volume: volume.id, session, writer, former },
+        _ if level >= FeatureLevel::ROOM => {
+            Command::LockPlacedVolume { volume: volume.id, session, writer, former }
+        }
+        _ if level >= FeatureLevel::COMPACTION => {
+            Command::LockAnyVolume { volume: volume.id, session, writer, former }
+        }
         true => Command::LockFedVolume { volume: volume.id, session, writer, former },
         false => Command::LockVolume { volume: volume.id, session, writer, former },
     };

@@ -68,6 +68,7 @@ impl World {
             kind: RingKind::Mod,
             replication: replication as u32,
             members,
+            split: None,
         };
         let global = GlobalMetadata {
             cluster: Default::default(),

@@ -14,7 +14,8 @@ use crate::text::{count, some_names};
 
 pub(super) fn of_classes(store: &Store) -> Vec<Problem> {
     let metadata @ Metadata { volumes, .. } = &store.metadata;
-    let layouts = metadata.layouts().into_iter().filter(|layout| layout.class.is_some());
+    let layouts =
+        metadata.layouts().into_iter().filter(|it| it.class.is_some() && it.home.is_none());
     let small = layouts.filter_map(|layout| of_size(metadata, &layout));
     let cold: BTreeSet<&DiskClass> = volumes.iter().filter_map(|it| it.classes.cold()).collect();
     let full = cold.into_iter().filter_map(|class| of_cold_class(store, class));
@@ -65,8 +66,7 @@ fn of_mixture(Metadata { ring, volumes, .. }: &Metadata) -> Option<Problem> {
     let classes = || ring.members.iter().filter_map(|member| member.class.as_ref());
     let slow = classes().find(|class| class.is_slow())?;
     let has_all_copies = |class: &&DiskClass| {
-        ring.check_class(&Layout { class: Some((*class).clone()), copies: ring.replication })
-            .is_ok()
+        ring.check_class(&Layout::on(Some((*class).clone()), ring.replication)).is_ok()
     };
     let fast = classes().filter(|class| !class.is_slow()).find(has_all_copies)?;
     let slowed: Vec<_> = volumes.iter().filter(|it| it.classes.class.is_none()).collect();

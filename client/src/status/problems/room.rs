@@ -35,7 +35,7 @@ fn of_weights(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
 
 /// With no more zones than copies, each zone gets every block. A mistyped zone has a single host.
 fn of_zones(metadata: &Metadata) -> Option<Problem> {
-    let host = |member: &RingMember| member.zone.rsplit('/').next().unwrap_or_default().to_owned();
+    let host = |member: &RingMember| member.host().to_owned();
     let mut without = metadata.ring.clone();
     without.members.iter_mut().for_each(|member| member.zone = host(member));
     let [now, then] = [&metadata.ring, &without].map(|ring| usable(metadata, ring));

@@ -25,7 +25,7 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
     for judged @ (volume, verdict) in verdicts {
         for (code, cause) in reported(store, verdict) {
             groups
-                .entry((code, subject(cause, volume)))
+                .entry((code, subject(cause, volume) + &at_home(store, volume)))
                 .or_insert((cause, Vec::new()))
                 .1
                 .push(judged);
@@ -39,8 +39,11 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
             VolumeState::Unknown => "in an unknown state",
             state => state.name(),
         };
-        let (names, why, task) =
-            (names(all.iter().map(|it| it.0)), describe(cause), advice(store, cause, &all));
+        let (names, why, task) = (
+            names(all.iter().map(|it| it.0)),
+            why(store, cause, all[0].0),
+            advice(store, cause, &all),
+        );
         let problem = code.problem(format!("{volumes} {names} {verb} {state}, as {why}: {task}"));
         problem.about(subject).with_extent(all.len() as u64)
     });
@@ -116,14 +119,27 @@ fn subject(cause: &Cause, volume: &Volume) -> String {
     }
 }
 
+fn why(store: &Store, cause: &Cause, volume: &Volume) -> String {
+    match cause {
+        Cause::TooFewUp { .. } => describe(cause) + &at_home(store, volume),
+        _ => describe(cause),
+    }
+}
+
+/// ` on host 10.0.0.4`, if the volume's only copy must be there.
+fn at_home(store: &Store, volume: &Volume) -> String {
+    let layout = volume.layout(&store.metadata.ring);
+    layout.only_host().map(|host| format!(" on host {host}")).unwrap_or_default()
+}
+
 fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<'_>]) -> String {
     let awaited: BTreeSet<_> = all.iter().flat_map(|(_, verdict)| &verdict.awaited).collect();
     let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id));
     let awaited: Vec<_> = awaited.map(|peer| Daemon::from(peer).to_string()).collect();
-    let name = &all[0].0.name;
+    let (name, home) = (&all[0].0.name, at_home(store, all[0].0));
     match cause {
         Cause::NoSpace => format!(
-            "add disks{}, start the full peers with a larger --size, or delete volumes and snapshots",
+            "add disks{}{home}, start the full peers with a larger --size, or delete volumes and snapshots",
             of_class(" of the class ", &all[0].0.layout(&metadata.ring))
         ),
         Cause::Stalled => {
@@ -144,6 +160,7 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
         _ if !awaited.is_empty() && cause.stops_work() => {
             format!("start peer {}", some_names(awaited.iter().map(String::as_str)))
         }
+        Cause::TooFewUp { .. } if !home.is_empty() => format!("start or add a peer{home}"),
         Cause::TooFewUp { class: Some(_), .. } => {
             format!(
                 "add a disk of that class, or choose another with 'torusctl volume \

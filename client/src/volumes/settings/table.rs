@@ -5,14 +5,14 @@ use std::fmt::Display;
 use std::num::NonZero;
 
 use torus_metadata::VolumeSetting::{
-    self, BurstMs, BytesPerSecond, Class, ColdAfterMs, ColdClass, ColdCode, Compress, Copies, Iops,
-    Label,
+    self, BurstMs, BytesPerSecond, Class, ColdAfterMs, ColdClass, ColdCode, Compress, Copies, Home,
+    Iops, Label,
 };
-use torus_metadata::{Classes, Limits, Volume, VolumeDefaults};
+use torus_metadata::{Classes, HomePolicy, Limits, Volume, VolumeDefaults};
 
 use super::row::{ClusterDefault, Field, Form, Group, Json, Setting};
 use super::values::{
-    boolean, bytes_per_second, copies, label, milliseconds, number, optional, or_off, or_word,
+    boolean, bytes_per_second, copies, home, label, milliseconds, number, optional, or_off, or_word,
 };
 use crate::clock::span;
 use crate::declare::record;
@@ -204,6 +204,23 @@ table! {
         columns: &[],
         off: None,
     };
+    Home(policy) => policy.to_string(), Setting {
+        name: "home",
+        group: Group::Storage,
+        form: Form::Value("HOST"),
+        help: "Keep one copy of every block on this host; 'follow' is the host of its client, or 'none'",
+        parse: |text| home(text).map(Home),
+        parameter: Some("home"),
+        field: Field { name: "home", json: Json::Text, help: Some("A host, `follow` or `none`.") },
+        default: Some(ClusterDefault {
+            help: "Whether new volumes keep a copy on the host of their client. Existing ones do not change",
+            value_help: Some("'follow' or 'none'"),
+            show: |it| it.home_policy().to_string(),
+        }),
+        line: Some(("Home", home_line)),
+        columns: &[("HOME", |it| shown(&it.home_host()))],
+        off: Some(Home(HomePolicy::None)),
+    };
     Copies(copies) => or_word(copies.as_ref(), "default"), Setting {
         name: "replication",
         group: Group::Copies,
@@ -229,6 +246,15 @@ fn shown(value: &Option<impl Display>) -> Option<String> {
     value.as_ref().map(ToString::to_string)
 }
 
+fn home_line(volume: &Volume) -> Option<String> {
+    if !volume.follows_client() {
+        return shown(&volume.home_host());
+    }
+    let client = volume.wanted_home().map(|host| format!(", which is on {host}"));
+    let host = volume.home_host().unwrap_or("none yet");
+    Some(format!("{host}; follows its client{}", client.unwrap_or_default()))
+}
+
 fn with_age(value: &Option<impl Display>, volume: &Volume) -> Option<String> {
     Some(format!("{}, after {}", value.as_ref()?, span(volume.classes.period_ms())))
 }
@@ -238,6 +264,8 @@ record! {
         limits: LimitsRecord = limits(volume.limits),
         labels: BTreeMap<String, String> = volume.labels.clone(),
         compress: bool = volume.is_compressed,
+        home: String = volume.home_policy().to_string(),
+        home_host: Option<String> = shown(&volume.home_host()),
         #[serde(flatten)]
         classes: ClassesRecord = classes(&volume.classes),
     }
@@ -246,6 +274,7 @@ record! {
 record! {
     pub fn defaults(defaults: &VolumeDefaults) -> DefaultsRecord {
         compress: bool = defaults.is_compressed,
+        home: String = defaults.home_policy().to_string(),
         #[serde(flatten)]
         classes: ClassesRecord = classes(&defaults.classes),
     }
@@ -278,7 +307,7 @@ mod tests {
 
     /// For each row, a value that a new volume does not have.
     const EXAMPLES: [&str; TABLE.len()] =
-        ["2000", "100MiB", "10s", "team=web", "true", "ssd", "hdd", "4+2", "30d", "3"];
+        ["2000", "100MiB", "10s", "team=web", "true", "ssd", "hdd", "4+2", "30d", "follow", "3"];
 
     const INTRODUCTION: &str = "\
 # Settings of a volume

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use torus_blockstore::DiskClass;
-use torus_metadata::VolumeSetting;
+use torus_metadata::{HomePolicy, VolumeSetting};
 
 use crate::clock::duration;
 use crate::size::Bytes;
@@ -58,4 +58,13 @@ pub(super) fn boolean(text: &str) -> Result<bool, String> {
 pub(super) fn label(text: &str) -> Result<VolumeSetting, String> {
     let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, like team=web")?;
     Ok(VolumeSetting::Label(key.trim().to_owned(), value.trim().to_owned()))
+}
+
+pub(super) fn home(text: &str) -> Result<HomePolicy, String> {
+    match optional::<String>(text.trim())? {
+        None => Ok(HomePolicy::None),
+        Some(word) if word.eq_ignore_ascii_case("follow") => Ok(HomePolicy::Follow),
+        Some(host) if (1..=255).contains(&host.len()) => Ok(HomePolicy::Host(host)),
+        Some(_) => Err("write a host like 10.0.0.4, 'follow' or 'none'".into()),
+    }
 }

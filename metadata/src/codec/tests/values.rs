@@ -3,6 +3,7 @@
 mod findings;
 
 use self::findings::{STORE, findings};
+use crate::model::{Home, HomePolicy, WriterSite};
 
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
@@ -127,7 +128,11 @@ fn parents() -> impl Strategy<Value = Parent> {
 }
 
 pub(super) fn defaults() -> crate::model::VolumeDefaults {
-    crate::model::VolumeDefaults { is_compressed: true, classes: classes() }
+    crate::model::VolumeDefaults {
+        is_compressed: true,
+        classes: classes(),
+        home: Some(HomePolicy::Follow),
+    }
 }
 
 pub(super) fn classes() -> Classes {
@@ -159,7 +164,7 @@ prop_compose! {
             first: BlockIndex(first),
             count,
             after,
-            layout: count.is_multiple_of(2).then(|| Layout { class: classes().class, copies: 3 }),
+            layout: count.is_multiple_of(2).then(|| Layout::on(classes().class, 3)),
         }
     }
 }
@@ -212,6 +217,8 @@ prop_compose! {
             compaction: crate::model::Compaction { running: Some(INodeIndex(size)), ..Default::default() },
             unswept: [last_snapshot_id].into(),
             findings: Some(Box::new(findings(size))),
+home: Some(Box::new(Home { follows: true, host: Some("a".to_owned()), former: None })),
+writer_site: Some(WriterSite::default()),
             snapshot_bytes: Some(size),
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {
@@ -259,7 +266,7 @@ prop_compose! {
             let (class, size) = (classes().class.filter(|_| is_away), weight.checked_mul(2));
             RingMember { peer, weight, zone, is_away, class, size }
         }).collect();
-        Ring { version: RingVersion(version), kind, replication, members }
+        Ring { version: RingVersion(version), kind, replication, members, split: None }
     }
 }
 
@@ -434,6 +441,9 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::EndCompaction { volume, id, forwarding: Some(forwarding) },
             Command::RecoverForwardings { volume, found: vec![forwarding], is_complete: true },
             Command::MarkSwept { volume, version },
+            Command::LockPlacedVolume { volume, session, writer: None, former: Some(epoch) },
+            Command::ReportSite(volume, epoch, WriterSite { host: Some("a".to_owned()) }),
+            Command::MoveHomes(RingVersion(size), [(volume, None)].into()),
             Command::RecordFindings(vec![(volume, findings(size))]),
             Command::AcknowledgeLoss(volume),
             Command::ReportStore(PeerId(uuid::Uuid::nil()), STORE),

@@ -168,6 +168,9 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
         | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
         | Command::CoolNow(_)
+        | Command::LockPlacedVolume { .. }
+        | Command::ReportSite(..)
+        | Command::MoveHomes(..)
         | Command::UseToken { .. }
         | Command::RenewCredentials { .. }
         | Command::RecordIncident(_)

@@ -113,6 +113,7 @@ async fn a_client_gets_the_changes_of_its_volume_only() {
         kind: RingKind::Empty,
         replication: 1,
         members: Vec::new(),
+        split: None,
     };
     service.execute(Command::Init { global, ring }).await.unwrap();
     for name in ["other", "own"].map(String::from) {

@@ -240,6 +240,7 @@ impl Caller {
             kind: RingKind::Ketama,
             replication: u32::try_from(weight).unwrap_or(1),
             members: Vec::new(),
+            split: None,
         };
         let output = match self.client.execute(Command::SetRing(ring)).await {
             Ok(_) => Output::Done,

@@ -12,12 +12,13 @@ use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{
-    BlockPool, BlockRef, BlockSpec, BlockStore, DiskClass, Epoch, SimDisk, VolumeId,
+    BlockPool, BlockRef, BlockSpec, BlockStore, DiskClass, Epoch, SimDisk, Split, VolumeId,
 };
 use torus_distributor::Distributor;
 use torus_metadata::{
-    Answer, Classes, Command, Error, GlobalMetadata, Healing, MetadataService, Outcome, Peer,
-    ProtectedKey, Query, Ring, RingKind, RingMember, RingVersion, Scope, View, VolumeDefaults,
+    Answer, Classes, Command, Error, GlobalMetadata, Healing, HomePolicy, MetadataService, Outcome,
+    Peer, ProtectedKey, Query, Ring, RingKind, RingMember, RingVersion, Scope, View,
+    VolumeDefaults,
 };
 use torus_simulation::Chance;
 use torus_volume::{
@@ -170,6 +171,7 @@ impl Cluster {
         classes::describe_all(self).await;
         let mut defaults = VolumeDefaults {
             is_compressed: self.context.swarm.compressed,
+            home: self.context.swarm.homes.then_some(HomePolicy::Follow),
             ..VolumeDefaults::default()
         };
         if self.context.swarm.layout.has_classes() {
@@ -211,7 +213,8 @@ impl Cluster {
         let members = peers
             .map(|peer| RingMember::new(peer.id, peer.size_blocks, peer.failure_domain()))
             .collect();
-        Ring { version, kind, replication: self.context.swarm.replication, members }
+        let split = (self.context.swarm.homes && has_hosts).then_some(Split::Even);
+        Ring { version, kind, replication: self.context.swarm.replication, members, split }
     }
 
     /// Whether these nodes have a host for each copy.
@@ -349,6 +352,7 @@ impl Cluster {
     /// Starts a client on this host.
     pub(crate) fn client(&self, host: u32) -> Client {
         let mut client = self.client_without_journal(host);
+        client.options.attracts_home = self.context.swarm.homes;
         let has_journal = self.context.swarm.journals;
         client.options.journal = has_journal.then(|| self.journal(host, &client.process));
         client

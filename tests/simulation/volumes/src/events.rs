@@ -5,6 +5,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "a checkpoint was stored",
     "short blocks were packed",
     "compressed pages were counted",
+    "the home of a volume was changed",
     "the layout of a volume was changed",
     "data became cold",
     "a volume was closed",

@@ -32,6 +32,7 @@ mod features;
 mod full;
 mod groups;
 mod hardware;
+mod homes;
 mod hosts;
 mod idle;
 mod lost_metadata;
@@ -141,7 +142,9 @@ fn command_number(command: &Command) -> u64 {
     match command {
         Command::OpenSession { .. } => 1,
         Command::CloseSession(_) => 2,
-        Command::LockVolume { .. } | Command::LockAnyVolume { .. } => 3,
+        Command::LockVolume { .. }
+        | Command::LockAnyVolume { .. }
+        | Command::LockPlacedVolume { .. } => 3,
         Command::RelockVolume { .. } => 4,
         Command::UnlockVolume { .. } => 5,
         Command::ReserveINodes { .. } => 6,

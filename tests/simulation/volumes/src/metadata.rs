@@ -195,7 +195,8 @@ impl Endpoint {
             result => result,
         };
         if let Command::LockVolume { volume, writer, .. }
-        | Command::LockAnyVolume { volume, writer, .. } = command
+        | Command::LockAnyVolume { volume, writer, .. }
+        | Command::LockPlacedVolume { volume, writer, .. } = command
             && let Ok(Applied { outcome: Outcome::Epoch(epoch), .. }) = result
         {
             let (process, has_writer) = (self.process.number, writer.is_some());

@@ -102,6 +102,10 @@ pub enum Mutation {
     ReleaseInAnyRing,
     /// M60: recovery lets a peer that has gone back in time say where the log ends.
     PastTrusted,
+    /// M61: a volume follows its client under the same version of the ring.
+    HomeWithoutRing,
+    /// M62: a window does not record the home.
+    WindowWithoutHome,
 }
 
 impl Mutation {
@@ -111,6 +115,8 @@ impl Mutation {
         match self {
             Self::YoungPiecesDropped => Some(torus_metadata::InjectedBug::YoungPiecesDropped),
             Self::PiecesIgnoreHosts => Some(torus_metadata::InjectedBug::PiecesIgnoreHosts),
+            Self::HomeWithoutRing => Some(torus_metadata::InjectedBug::HomeWithoutRing),
+            Self::WindowWithoutHome => Some(torus_metadata::InjectedBug::WindowWithoutHome),
             Self::MarkAhead => Some(torus_metadata::InjectedBug::MarkAhead),
             Self::ColdPlaceDrops => Some(torus_metadata::InjectedBug::ColdPlaceDrops),
             Self::LayoutWithoutRing => Some(torus_metadata::InjectedBug::LayoutWithoutRing),
@@ -184,6 +190,8 @@ impl PlantedBug for Mutation {
         Self::PiecesUndeleted,
         Self::ReleaseInAnyRing,
         Self::PastTrusted,
+        Self::HomeWithoutRing,
+        Self::WindowWithoutHome,
     ];
 
     fn name(self) -> &'static str {
@@ -227,6 +235,8 @@ impl PlantedBug for Mutation {
             Self::PiecesUndeleted => "M45",
             Self::ReleaseInAnyRing => "M46",
             Self::PastTrusted => "M60",
+            Self::HomeWithoutRing => "M61",
+            Self::WindowWithoutHome => "M62",
         }
     }
 
@@ -254,6 +264,8 @@ impl PlantedBug for Mutation {
                 | Self::YoungPiecesDropped
                 | Self::PiecesIgnoreHosts
                 | Self::PastTrusted
+                | Self::HomeWithoutRing
+                | Self::WindowWithoutHome
         );
         !is_in_product || cfg!(feature = "planted")
     }
@@ -276,6 +288,7 @@ impl PlantedBug for Mutation {
             | Self::PiecesUndeleted
             | Self::ReleaseInAnyRing => swarm.codes,
             Self::PastTrusted => swarm.pasts,
+            Self::HomeWithoutRing | Self::WindowWithoutHome => swarm.homes,
             _ => true,
         }
     }

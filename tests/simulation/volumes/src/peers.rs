@@ -149,6 +149,13 @@ impl Peers for SimPeers {
         .boxed()
     }
 
+    /// Only for the choice of homes and of near copies. The client still has its own links, and fails by itself.
+    fn is_on_this_host(&self, peer: PeerId) -> bool {
+        let Shared { context, process, links, .. } = &*self.0;
+        let beside = || links.keys().nth(process.host.0 as usize % links.len()).copied();
+        self.local().or_else(|| beside().filter(|_| context.swarm.homes)) == Some(peer)
+    }
+
     fn local(&self) -> Option<PeerId> {
         self.0.local.as_ref().map(|(peer, ..)| *peer)
     }

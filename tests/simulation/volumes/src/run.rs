@@ -114,6 +114,10 @@ async fn run(context: Arc<Context>) -> u64 {
     if swarm.layout.has_classes() {
         tasks.push(AbortOnDropHandle::new(tokio::spawn(classes::change(Arc::clone(&cluster)))));
     }
+    if swarm.homes {
+        tasks
+            .push(AbortOnDropHandle::new(tokio::spawn(super::homes::change(Arc::clone(&cluster)))));
+    }
     if swarm.codes {
         tasks.push(AbortOnDropHandle::new(tokio::spawn(codes::change(Arc::clone(&cluster)))));
     }
@@ -144,6 +148,7 @@ async fn run(context: Arc<Context>) -> u64 {
 
 /// The second phase: there are no faults any more, and everything must recover.
 async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
+    super::homes::settle(cluster).await?;
     classes::settle(cluster).await?;
     deletions::wait_for_deletions(cluster).await?;
     for volume in cluster.tracked() {

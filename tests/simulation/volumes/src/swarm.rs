@@ -89,6 +89,8 @@ pub(crate) struct Swarm {
     pub(crate) compressed: bool,
     /// An operator gives volumes erasure codes.
     pub(crate) codes: bool,
+    /// Volumes have homes, clients run on the hosts of nodes, and zones are split evenly.
+    pub(crate) homes: bool,
     /// Nodes are drained and removed for good.
     pub(crate) removals: bool,
     /// A second program maintains the volumes.
@@ -153,6 +155,7 @@ impl Swarm {
             encrypted: off,
             compressed: off,
             codes: off,
+            homes: off,
             removals: off,
             upkeep: off,
         }
@@ -171,6 +174,7 @@ impl Swarm {
         {
             swarm.layout = Layout::draw(&chance, swarm.replication).with_classes(&chance);
             swarm.codes = swarm.replication > 1 && (chance.percent(70) || seed >= CODED_SEEDS);
+            swarm.homes = seed < CODED_SEEDS && chance.percent(50);
         }
         swarm.nodes = swarm.layout.nodes().unwrap_or(swarm.nodes);
         swarm

@@ -114,6 +114,7 @@ fn a_peer_that_was_given_up_does_not_keep_the_volume_closed() {
         kind: RingKind::Mod,
         replication: 2,
         members: vec![RingMember::new(peer(2), 1, String::new())],
+        split: None,
     };
     pair.world.execute(Command::SetRing(ring));
     assert!(pair.world.try_open().is_err(), "it may come back");

@@ -1,7 +1,5 @@
 //! `torusctl peer blocks`: the blocks that a peer has, according to itself.
 
-use std::collections::BTreeSet;
-
 use serde::Serialize;
 use torus_base::chain;
 use torus_blockstore::{BlockKind, BlockRef, BlockState, Layout, PeerId};
@@ -111,7 +109,7 @@ fn report(
         }
         let layout =
             volume.map_or(Layout::anywhere(ring.replication), |it| it.layout_of(block, ring));
-        placer.places_in(block, &BTreeSet::new(), &layout).iter().map(|peer| peer.0).collect()
+        placer.targets(block, &layout).iter().map(|peer| peer.0).collect()
     };
     let row = |(block, state): &(BlockRef, BlockState)| {
         let (state, length) = match state {

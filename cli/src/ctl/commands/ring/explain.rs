@@ -1,7 +1,5 @@
 //! `torusctl ring explain`: where the block with some data of a volume is, and why.
 
-use std::collections::BTreeSet;
-
 use torus_blockstore::{BlockRef, PeerId};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
@@ -79,7 +77,7 @@ fn report(
         owner.coding_at_length(&piece.unwrap_or(block), length, metadata.global.block_size);
     let places: Vec<Option<PeerId>> = match &coding {
         Some(coding) => ring.piece_places(&block, coding),
-        None => ring.places_in(&block, &BTreeSet::new(), &layout).into_iter().map(Some).collect(),
+        None => ring.targets(&block, &layout).into_iter().map(Some).collect(),
     };
     let code = coding.map(|coding| coding.code);
     let mut rows = Vec::new();

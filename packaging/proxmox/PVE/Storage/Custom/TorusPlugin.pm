@@ -75,6 +75,7 @@ sub plugindata(@) {
 sub properties(@) {
     return {
         'torus-class' => { type => 'string', description => 'The class of the peers that store new disks, like ssd.' },
+        'torus-home' => { type => 'string', description => 'The host that has a copy of new disks, follow or none.' },
         'torus-replication' => { type => 'integer', minimum => 1, description => 'The number of copies of new disks.' },
     };
 }
@@ -142,7 +143,7 @@ sub alloc_image($class, $storage, $config, $vmid, $format, $name, $kibibytes, @)
     die "Torus stores only raw disks, not $format\n" if $format ne 'raw';
     $name ||= $class->find_free_diskname($storage, $config, $vmid);
     die "the name '$name' must begin with vm-$vmid-\n" if index($name, "vm-$vmid-") != 0;
-    my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class replication);
+    my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class home replication);
     change(qw(volume create), volume($storage, $name), checked("${kibibytes}KiB"), @settings);
     return $name;
 }

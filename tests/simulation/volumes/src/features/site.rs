@@ -18,7 +18,7 @@ use torus_blockstore::PeerId;
 use torus_distributor::{Keeper, StoreWork};
 use torus_metadata::{Command, Outcome, Queries, Scope, Task, View, Volume};
 use torus_simulation::Chance;
-use torus_upkeep::tend_store;
+use torus_upkeep::{tend_layouts, tend_store};
 use torus_volume::Services;
 
 use super::{Checked, line, persist, require};
@@ -129,6 +129,8 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
             options.wall_clock,
         );
         let keeper = Arc::clone(incarnation.keeper());
+        let peers = Arc::new(client.peers.clone());
+        let layouts = tend_layouts(&Workers::default(), node.peer(), &keeper, peers, &view);
         let daemon = Daemon { client, view, peer: node.peer(), keeper };
         let agent = Agent::new(Box::new(daemon), Arc::clone(&metadata), global.clone(), options);
         site.upgrade().map(|site| site.agents.borrow_mut().insert(index, Rc::clone(&agent)));
@@ -142,6 +144,7 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
             () = ended => process.kill(),
             () = agent.work(Tables(metadata)) => {}
             () = store => {}
+            () = layouts => {}
         }
         site.upgrade().map(|site| site.agents.borrow_mut().remove(&index));
     }
