@@ -62,6 +62,11 @@ impl ErasureCode {
     pub fn applies_to(length: u32, block_size: u32) -> bool {
         length > block_size / 8
     }
+
+    /// Whether its pieces take less space than so many copies.
+    pub fn is_smaller_than(self, copies: usize) -> bool {
+        self.width() < copies * self.data()
+    }
 }
 
 impl FromStr for ErasureCode {

@@ -40,7 +40,7 @@ pub enum Error {
     #[error("every copy of {block} fails its checksum")]
     Damaged { block: BlockRef },
     /// The peers are full. Accepted writes are kept. Trims and deletions free space.
-    #[error("the cluster is full; delete data or add peers")]
+    #[error("the cluster is full; delete data or add peers where 'torusctl status' shows no room")]
     NoSpace,
     /// The peers have not taken a block of a volume that is being fed.
     #[error("too few peers accept {block}; see 'torusctl status'")]

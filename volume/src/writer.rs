@@ -326,7 +326,7 @@ impl Writer {
             it.loss().is_some_and(|loss| !loss.is_acknowledged)
         });
         self.checkpoints.tick(self.map.table.has_dead() || has_loss == Some(true));
-        self.checkpoints.is_due |= self.cools_early() && self.admission.is_waiting();
+        self.checkpoints.is_due |= self.admission.space.cools_early && self.admission.is_waiting();
         self.check_window();
         if let Some(metering) = &self.metering {
             metering.note_complaints(self.cluster.pool.complaints(self.cluster.identity.volume));

@@ -210,7 +210,8 @@ impl<'a> Pass<'a> {
     /// listed again: then its volumes may have settings that do not belong to the ring of this pass.
     fn with_targets(&mut self, blocks: Vec<(BlockRef, BlockState)>) -> Option<Vec<Local>> {
         let mut full = self.ring.ring().present();
-        full.retain(|peer| self.context.peers.usage(*peer).is_some_and(|it| it.is_nearly_full()));
+        let cooling = self.cooling();
+        full.retain(|peer| !cooling.fits(self.context.peers.usage(*peer)));
         let known = self.context.view.read();
         let ring = known.revision().and(known.ring.as_ref())?;
         let all = known.all.as_ref().filter(|_| ring.version == self.ring.version())?;
@@ -389,10 +390,19 @@ impl<'a> Pass<'a> {
         self.tally.show_progress();
     }
 
+    /// A peer that is nearly full itself may fill the cold class.
+    fn cooling(&self) -> Urgency {
+        if self.context.keeper.usage().is_nearly_full() {
+            Urgency::Normal
+        } else {
+            Urgency::Cooling
+        }
+    }
+
     /// Pushes and settles copies on other peers, several at a time.
     async fn copy(&mut self, planned: Vec<Planned>, most: usize) {
         let is_healing = self.ring.has_absentees();
-        let is_tight = self.context.keeper.usage().is_nearly_full();
+        let cooling = self.cooling();
         let cooling_ends = self.tally.cooling_ends();
         let mut moves = Vec::new();
         let mut blocks = Vec::new();
@@ -404,8 +414,7 @@ impl<'a> Pass<'a> {
             } else {
                 for step in plan.steps {
                     let urgency = match copies.margin() {
-                        _ if is_cooling && is_tight => Urgency::CanWait,
-                        _ if is_cooling => Urgency::Cooling,
+                        _ if is_cooling => cooling,
                         2.. if is_healing => Urgency::CanWait,
                         ..2 if copies.wanted > 1 => Urgency::LastCopy,
                         _ => Urgency::Normal,

@@ -34,6 +34,8 @@ pub(super) struct Goal {
     pub(super) replaces_copies: bool,
     /// Whether the pieces take less space than the copies, on the same disks.
     pub(super) frees_space: bool,
+    /// Whether they are on other disks than the copies.
+    pub(super) changes_class: bool,
 }
 
 /// A copy or a piece on this peer.
@@ -72,7 +74,8 @@ impl Local {
                 places,
                 copies,
                 replaces_copies: volume.is_cold(&block),
-                frees_space: has_same_disks && coding.code.width() < copies * coding.code.data(),
+                frees_space: has_same_disks && coding.code.is_smaller_than(copies),
+                changes_class: !has_same_disks,
             }
         });
         let in_copies = || Goal {
@@ -82,6 +85,7 @@ impl Local {
             copies,
             replaces_copies: false,
             frees_space: false,
+            changes_class: false,
         };
         // No operator can give a deleted volume another code, and it must not hold up a drain. No peer releases copies for a
         // goal that is not whole, so it does not matter that some may not know of the deletion.

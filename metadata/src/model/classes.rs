@@ -46,7 +46,7 @@ impl Classes {
 
     /// Whether data with so many copies takes less space on disks of this class once it is cold.
     pub fn cooling_frees(&self, copies: u32, class: Option<&DiskClass>) -> bool {
-        self.cold_code.is_some_and(|code| code.width() < copies as usize * code.data())
+        self.cold_code.is_some_and(|code| code.is_smaller_than(copies as usize))
             || self.cold().is_some_and(|cold| Some(cold) != class)
     }
 

@@ -25,7 +25,7 @@ pub enum VolumeState {
     /// It works, but survives fewer failures than it should.
     #[n(2)]
     Degraded,
-    /// It can be read, but writes are refused for lack of space.
+    /// It can be read, but writes wait or are refused for lack of space.
     #[n(3)]
     Full,
     /// It cannot be opened, or some of it cannot be read, until something returns.

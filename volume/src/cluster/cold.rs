@@ -1,20 +1,38 @@
-//! Whether the garbage of cold blocks can be collected.
+//! Whether the garbage of cold blocks can be collected on peers that are nearly full.
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex};
-use torus_metadata::Mark;
+use torus_metadata::{FeatureLevel, Mark, Volume};
 
 use super::Cluster;
 
 impl Cluster {
-    /// The mark of the cold blocks, if their copies would be stuck on a class that is nearly full. That takes a cold class which other
-    /// data has filled beyond the point at which cooling stops.
+    /// Whether such peers gain space by making the volume's data cold early, and are new enough to do so.
+    pub(crate) fn can_cool_early(&self) -> bool {
+        let (has_new_peers, known) = (self.has_new_peers(), self.view.read());
+        let frees = |it: &Volume| {
+            let copies = it.copies(known.ring.as_ref()?);
+            Some(it.classes.cooling_frees(copies, it.classes.class.as_ref()))
+        };
+        has_new_peers && known.volume(self.identity.volume, frees) == Some(Some(true))
+    }
+
+    /// The mark of the cold blocks, if their copies would stay young and use up the last room. That is so during an upgrade,
+    /// and while the cold class is far into its reserve.
     pub(crate) fn immovable_before(&self) -> Option<Mark> {
         let volume = self.identity.volume;
-        let mark =
-            self.view.read().volume(volume, |it| it.classes.cold().and(it.cooling.cold))??;
+        let read = |it: &Volume| Some((it.cooling.cold?, it.classes.cold().is_some()));
+        let (mark, has_cold_class) = self.view.read().volume(volume, read)??;
         let oldest =
             BlockRef { volume, kind: BlockKind::Data, inode: INodeIndex(0), index: BlockIndex(0) };
         let (young, cold) = (self.pool.space(volume), self.pool.space_for(oldest));
-        (young.free < young.wanted && cold.free < cold.wanted / 4).then_some(mark)
+        let is_stuck = !self.has_new_peers() || (has_cold_class && cold.for_log < cold.wanted / 4);
+        (young.free < young.wanted && is_stuck).then_some(mark)
+    }
+
+    /// The level of the view can be outdated, but a writer has a site only from that level on.
+    fn has_new_peers(&self) -> bool {
+        let known = self.view.read();
+        known.level >= Some(FeatureLevel::ROOM)
+            || known.volume(self.identity.volume, |it| it.writer_site.is_some()) == Some(true)
     }
 }

@@ -107,7 +107,7 @@ impl Writer {
                 let partial = partial_pages(offset, data.bytes.len());
                 // Checks all of them, so that their parts of the map are loaded concurrently.
                 let missing = partial.iter().filter(|page| !self.map.ready(**page, 1)).count();
-                match self.room() {
+                match self.room(data.bytes.len() as u64) {
                     Poll::Ready(Err(error)) => _ = reply.send(Err(error)),
                     Poll::Ready(Ok(())) if partial.is_empty() => {
                         self.accept_pages(page, data, fua, reply);
@@ -146,15 +146,17 @@ impl Writer {
 
     /// Whether the peers have space for a write. While they are full, it is pending if garbage
     /// collection, deletions or cooling can free space.
-    fn room(&mut self) -> Poll<Result<(), Error>> {
-        if self.space().free > 0 {
+    fn room(&mut self, bytes: u64) -> Poll<Result<(), Error>> {
+        if self.space().free == 0 {
+            let can_free = self.has_garbage()
+                || self.reclaimer.is_freeing_space()
+                || self.admission.space.cools_early;
+            if !self.admission.space.may_wait(Instant::now()) || !can_free {
+                return Poll::Ready(Err(Error::NoSpace));
+            }
+        } else if !self.collector.has_victims() || self.admission.space.spend(bytes, Instant::now())
+        {
             return Poll::Ready(Ok(()));
-        }
-        let may_wait = self.admission.space.may_wait(Instant::now());
-        let can_free =
-            self.has_garbage() || self.reclaimer.is_freeing_space() || self.cools_early();
-        if !may_wait || !can_free {
-            return Poll::Ready(Err(Error::NoSpace));
         }
         if !self.admission.is_space_check_scheduled {
             self.admission.is_space_check_scheduled = true;
@@ -167,7 +169,12 @@ impl Writer {
     pub(super) fn space(&mut self) -> Space {
         let (now, space) = (Instant::now(), &mut self.admission.space);
         let volume = self.cluster.identity.volume;
-        if space.is_outdated(now) && space.report(self.cluster.pool.space(volume), now) {
+        if !space.is_outdated(now) {
+            return space.newest;
+        }
+        let found = self.cluster.pool.space(volume);
+        space.cools_early = found.free <= found.wanted && self.cluster.can_cool_early();
+        if space.report(found, now) {
             tracing::debug!(%volume, free = space.newest.free, "free space on the peers changed");
             self.collector.map_changed();
         }

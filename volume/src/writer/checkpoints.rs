@@ -102,6 +102,8 @@ struct Progress {
     dead: u64,
     /// Dead blocks that justify a checkpoint.
     dead_limit: u64,
+    /// Then young data wastes space like dead blocks, and only a checkpoint lets it become cold.
+    cools_early: bool,
     /// Whether the volume is being closed and has data that no checkpoint has.
     must_close: bool,
 }
@@ -217,7 +219,8 @@ impl Checkpoints {
         let interval = (4 * now.changed).clamp(self.interval, 4 * self.interval);
         let is_late = self.is_due && (behind > 0 || self.is_map_ahead || now.has_changes);
         let is_wanted = is_late || now.must_close || self.next.is_needed();
-        !self.is_running() && (is_wanted || behind >= interval || now.dead >= now.dead_limit)
+        let wasted = if now.cools_early { now.dead.max(behind) } else { now.dead };
+        !self.is_running() && (is_wanted || behind >= interval || wasted >= now.dead_limit)
     }
 
     pub(super) fn tick(&mut self, is_urgent: bool) {
@@ -270,15 +273,13 @@ impl Writer {
             }
         }
         let written = self.log.written();
-        // Young data wastes space like dead blocks, and only a checkpoint lets it become cold.
-        self.checkpoints.is_due |=
-            self.cools_early() && self.checkpoints.uncovered(written) >= self.dead_limit();
         let progress = Progress {
             written,
             changed: self.map.dirty_bytes(),
             has_changes: self.has_map_changed(),
             dead: self.map.table.own_dead() * u64::from(self.cluster.identity.block_size),
             dead_limit: self.dead_limit(),
+            cools_early: self.admission.space.cools_early,
             must_close: self.closing.is_some()
                 && !self.collector.is_merging()
                 && !(self.checkpoints.are_complete(written) && self.buffer.writes.is_empty()),

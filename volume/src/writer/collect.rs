@@ -68,8 +68,6 @@ pub(super) struct Collector {
     leaves_pinned: bool,
     /// Otherwise: the newest snapshot that is not rotated, if there is a rotated one.
     lasting: Option<Option<Moment>>,
-    /// Whether the volume has a cold class or a code.
-    has_cold_data: bool,
 }
 
 impl Collector {
@@ -79,8 +77,11 @@ impl Collector {
 
     /// Whether short blocks are being merged before the volume is closed.
     pub(super) fn is_merging(&self) -> bool {
-        let is_over = self.reading == 0 && self.victims.is_empty() && self.read.is_empty();
-        self.is_last && !is_over
+        self.is_last && self.has_victims()
+    }
+
+    pub(super) fn has_victims(&self) -> bool {
+        self.reading > 0 || !self.victims.is_empty() || !self.read.is_empty()
     }
 
     pub(super) fn note_requests(&mut self) {
@@ -94,7 +95,6 @@ impl Collector {
 
     pub(super) fn metadata_changed(&mut self, volume: &Volume) {
         self.leaves_pinned = volume.format == VolumeFormat::New;
-        self.has_cold_data = volume.classes.has_cold_data();
         let lasting = volume
             .snapshots
             .iter()
@@ -180,16 +180,10 @@ impl Writer {
 
     fn has_room_for_victim(&self) -> bool {
         let open = (self.collector.reading + self.collector.read.len()) as u64;
-        let taken = self.dead_bytes() + open * u64::from(self.cluster.identity.block_size);
-        !self.cools_early()
+        let taken = || self.dead_bytes() + open * u64::from(self.cluster.identity.block_size);
+        !self.admission.space.cools_early
             || self.closing.is_some()
-            || taken < self.admission.space.for_cold_victims(Instant::now())
-    }
-
-    /// Whether the peers are so full that they make the volume's data cold as soon as a checkpoint has it.
-    pub(super) fn cools_early(&self) -> bool {
-        let Space { free, wanted, .. } = self.admission.space.newest;
-        self.collector.has_cold_data && free <= wanted
+            || taken() < self.admission.space.for_cold_victims(Instant::now())
     }
 
     /// Bytes that the volume's own blocks take, without dead ones, and how many of them the mapped pages take.
@@ -322,7 +316,7 @@ impl Writer {
             return;
         }
         self.collector.reading += 1;
-        if self.cools_early() {
+        if self.admission.space.cools_early {
             self.admission.space.invest();
         }
         let (cluster, began) = (self.cluster.clone(), Instant::now());
@@ -374,7 +368,7 @@ impl Writer {
             // The block died, or a snapshot was taken, while it was read.
             return None;
         }
-        let mut is_ready = true;
+        let (live_bytes, mut is_ready) = (entry?.live_bytes(), true);
         for extent in headers.iter().flat_map(|header| &header.extents) {
             if self.paging.error(extent.page, extent.count).is_some() {
                 self.collector.skipped.insert(victim.block);
@@ -411,6 +405,10 @@ impl Writer {
         };
         let is_copied = self.append_copies(&pages, victim.frames.take().unwrap_or_default());
         let left = self.map.table.get(victim.number).map_or(0, |entry| entry.live);
+        if is_copied {
+            let gain = u64::from(self.cluster.identity.block_size).saturating_sub(live_bytes);
+            self.admission.space.earn(gain, Instant::now());
+        }
         if is_copied && self.map.has_patches() {
             self.map.table.retire(victim.number);
         } else if is_copied && left > 0 {

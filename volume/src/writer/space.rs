@@ -11,6 +11,7 @@ const MAX_AGE: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Peers that have freed nothing for this long have no more young data to code or to move.
 const SETTLED: Duration = Duration::from_secs(2);
+const CREDIT_MAX: i64 = 4 << 20;
 
 /// What the writer knows of the free space on the peers.
 pub(super) struct FreeSpace {
@@ -22,12 +23,26 @@ pub(super) struct FreeSpace {
     /// The most room for the log since the peers became full, and when they reached it. Other volumes make it go up and down.
     best: u64,
     gained_at: Option<Instant>,
+    /// Whether the peers are so full that they make the volume's data cold as soon as a checkpoint has it.
+    pub(super) cools_early: bool,
+    /// Bytes that clients may write meanwhile, and when garbage collection last added to them.
+    credit: i64,
+    earned_at: Option<Instant>,
 }
 
 impl FreeSpace {
     pub(super) fn new() -> Self {
         let newest = Space { free: u64::MAX, wanted: 0, for_log: u64::MAX };
-        Self { newest, reported_at: None, full_since: None, best: u64::MAX, gained_at: None }
+        Self {
+            newest,
+            reported_at: None,
+            full_since: None,
+            best: u64::MAX,
+            gained_at: None,
+            cools_early: false,
+            credit: 0,
+            earned_at: None,
+        }
     }
 
     /// Whether a new report is needed.
@@ -38,13 +53,10 @@ impl FreeSpace {
     /// Takes a report. Returns whether the peers have become full, or have space again.
     pub(super) fn report(&mut self, space: Space, now: Instant) -> bool {
         let has_changed = (space.free == 0) != (self.newest.free == 0);
-        if self.newest.free > 0 || space.for_log > self.best {
+        if self.newest.free > 0 || space.free > 0 || space.for_log > self.best {
             (self.best, self.gained_at, self.full_since) = (space.for_log, Some(now), None);
         }
         (self.newest, self.reported_at) = (space, Some(now));
-        if space.free > 0 {
-            self.full_since = None;
-        }
         has_changed
     }
 
@@ -61,6 +73,25 @@ impl FreeSpace {
             Space { free: 0, for_log, .. } if is_settled => for_log / 2,
             Space { free, .. } => free / 2,
         }
+    }
+
+    /// Garbage collection has freed so many bytes. Clients get most of them, and the rest wins back its room.
+    pub(super) fn earn(&mut self, bytes: u64, now: Instant) {
+        self.credit = self.credit.saturating_add_unsigned(bytes - bytes / 8).min(CREDIT_MAX);
+        self.earned_at = Some(now);
+    }
+
+    /// Whether a write may go ahead while garbage is being collected. Cold garbage is collected only as fast as there is room for
+    /// young copies, so writes that took that room would slow themselves down for good.
+    pub(super) fn spend(&mut self, bytes: u64, now: Instant) -> bool {
+        if !self.cools_early || self.earned_at.is_none_or(|at| now - at >= TIMEOUT / 2) {
+            return true;
+        }
+        let has_credit = self.credit > 0;
+        if has_credit {
+            self.credit = self.credit.saturating_sub_unsigned(bytes);
+        }
+        has_credit
     }
 
     /// Whether a write that finds the peers full may still wait for space.
@@ -93,6 +124,15 @@ mod tests {
     #[test]
     fn writes_wait_for_ten_seconds_after_the_first_found_no_space() {
         assert_eq!(waits("f0 w5 w14 f14 w15 w20"), [true, true, false, false]);
+    }
+
+    #[test]
+    fn writes_keep_pace_with_the_collection_of_cold_garbage_while_it_lasts() {
+        let (now, mut space) =
+            (Instant::now(), FreeSpace { cools_early: true, ..FreeSpace::new() });
+        space.earn(800, now);
+        assert_eq!([600, 600, 1].map(|bytes| space.spend(bytes, now)), [true, true, false]);
+        assert!(space.spend(1, now + TIMEOUT));
     }
 
     #[test]

@@ -181,6 +181,7 @@ impl<'a> Block<'a> {
             }
             ..2 if is_degraded => Urgency::LastCopy,
             _ if has_code && !self.sites.values().any(|site| site.is_away) => Urgency::Normal,
+            _ if is_relief && self.goal.changes_class => Urgency::Normal,
             _ if is_degraded || is_relief || copies.is_coded => Urgency::CanWait,
             _ => Urgency::Cooling,
         }

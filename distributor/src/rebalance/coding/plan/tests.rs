@@ -49,6 +49,7 @@ fn check(found: &str, wanted: &str, expected: Expect) {
         is_whole,
         copies: 3,
         replaces_copies: code.is_some(),
+        changes_class: false,
         frees_space: code.is_some(),
     };
     let tight =
