@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use torus_blockstore::PeerId;
 use torus_metadata::{
-    Domains, FeatureLevel, Peer, Ring, RingKind, RingMember, RingVersion, layouts,
+    Command, Domains, FeatureLevel, Peer, Ring, RingKind, RingMember, RingVersion, layouts,
 };
 
 use super::probe::Statuses;
 use crate::advice::refused;
+use crate::cluster::Cluster;
 use crate::metadata::Metadata;
 use crate::text::count;
 use crate::{Code, Failure};
@@ -48,12 +49,14 @@ pub fn with_weights(ring: &Ring, weights: &BTreeMap<PeerId, u64>) -> Option<Ring
     next(ring, new)
 }
 
-/// Refuses to correct the weights while that is impossible, or would compete with a rebuild.
-pub fn check_balance(metadata: &Metadata, statuses: &Statuses) -> Result<(), Failure> {
-    if metadata.level < FeatureLevel::ROOM {
-        return Err(Failure::new(Code::WrongState, "some daemons are too old to balance the ring")
-            .with_hint("upgrade all daemons"));
-    }
+/// Corrects the weights and the split of the ring, unless that would compete with a rebuild. Returns the new ring.
+pub async fn balance(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    statuses: &Statuses,
+    is_dry_run: bool,
+) -> Result<Ring, Failure> {
+    cluster.require(FeatureLevel::ROOM).await?;
     let is_up = |it: &RingMember| !it.is_away && matches!(statuses.get(&it.peer), Some(Ok(_)));
     if !metadata.ring.members.iter().all(is_up) {
         return Err(Failure::new(
@@ -62,7 +65,12 @@ pub fn check_balance(metadata: &Metadata, statuses: &Statuses) -> Result<(), Fai
         )
         .with_hint("see 'torusctl status'"));
     }
-    Ok(())
+    let mut after = cluster.weigh(&metadata.ring).await?;
+    if !is_dry_run && after != metadata.ring {
+        after.version.0 += 1;
+        cluster.execute(Command::SetRing(after.clone())).await?;
+    }
+    Ok(after)
 }
 
 fn next(ring: &Ring, new: Ring) -> Option<Ring> {

@@ -24,7 +24,7 @@ pub struct Estimate {
 
 pub fn estimate(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Estimate {
     let rings = [Placer::new(&metadata.ring), Placer::new(after)];
-    let pools = bytes_by_form(metadata, statuses);
+    let pools = bytes_by_form(metadata, &metadata.ring, statuses);
     let used: u64 = pools.values().sum();
     let samples = SAMPLES / pools.len().max(2) as u64;
     // Of u128, as stores can have many terabytes.
@@ -58,11 +58,15 @@ pub fn estimate(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Estim
 }
 
 /// The bytes on the peers, by their form. The peers count only the coded blocks, so the data of the volumes divides the rest.
-pub(super) fn bytes_by_form(metadata: &Metadata, statuses: &Statuses) -> BTreeMap<BlockForm, u64> {
-    let Metadata { ring, volumes, global, .. } = metadata;
+pub(super) fn bytes_by_form(
+    metadata: &Metadata,
+    ring: &Ring,
+    statuses: &Statuses,
+) -> BTreeMap<BlockForm, u64> {
+    let Metadata { volumes, global, .. } = metadata;
     let coded: u64 = statuses.values().flatten().map(|it| it.redundancy.coded).sum();
     let codings = volumes.iter().filter_map(|it| Some((it.classes.coding()?, metadata.used(it))));
-    let (mut pools, mut found) = (bytes_by_pool(metadata, statuses), BTreeMap::new());
+    let (mut pools, mut found) = (bytes_by_pool(metadata, ring, statuses), BTreeMap::new());
     for (coding, data) in divide(coded * u64::from(global.block_size), codings) {
         let pool = pools.entry(Layout::on(coding.class.clone(), ring.replication));
         let pool = pool.or_default();
@@ -94,8 +98,8 @@ fn divide<K: Ord>(bytes: u64, claims: impl Iterator<Item = (K, u64)>) -> BTreeMa
 
 /// The bytes on the peers, by the class that they are kept to. The peers do not say that, so those of volumes without a
 /// class are taken to be spread evenly.
-fn bytes_by_pool(metadata: &Metadata, statuses: &Statuses) -> BTreeMap<Layout, u64> {
-    let Metadata { ring, peers, volumes, global, .. } = metadata;
+fn bytes_by_pool(metadata: &Metadata, ring: &Ring, statuses: &Statuses) -> BTreeMap<Layout, u64> {
+    let Metadata { peers, volumes, global, .. } = metadata;
     let used = |pool: &Layout| {
         let status = |peer: &Peer| {
             statuses.get(&peer.id).filter(|_| pool.admits(peer.class()))?.as_ref().ok()
@@ -112,7 +116,7 @@ fn bytes_by_pool(metadata: &Metadata, statuses: &Statuses) -> BTreeMap<Layout, u
     let kept = |pool: Layout| {
         let bytes = used(&pool)
             .saturating_sub(loose / 1000 * (weight(&pool) * 1000 / weight(&anywhere).max(1)));
-        (pool, bytes)
+        (Layout::on(pool.class, ring.replication), bytes)
     };
     let mut pools: BTreeMap<_, _> =
         metadata.pools().into_iter().filter(|it| it.class.is_some()).map(kept).collect();

@@ -1,5 +1,7 @@
 //! How much volumes can store, with the copies of each block on different hosts and in different zones.
 
+use std::collections::BTreeMap;
+
 use torus_blockstore::{Geometry, Layout};
 use torus_distributor::Usage;
 use torus_metadata::{BlockForm, Coding, FeatureLevel, Peer, Ring};
@@ -12,8 +14,6 @@ use crate::cluster::Cluster;
 use crate::metadata::Metadata;
 use crate::size::Bytes;
 use crate::text::{count, of_class};
-
-const BILLION: u128 = 1_000_000_000;
 
 /// What can still be written.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,39 +88,56 @@ pub fn shortage(
     after: &Ring,
     statuses: &Statuses,
 ) -> Option<String> {
-    let mut all = bytes_by_form(&Metadata { ring: before.clone(), ..metadata.clone() }, statuses);
+    let mut all = bytes_by_form(metadata, before, statuses);
     if before.replication == after.replication {
         // In place of what the peers that are down have. It is not known for which form.
         let missing: u64 = statuses.values().flatten().map(|it| it.redundancy.missing_bytes).sum();
         *all.entry(BlockForm::Copies(Layout::anywhere(before.replication))).or_default() += missing;
     }
+    let then = all.into_iter().map(|(mut form, bytes)| {
+        let (parts, data) = form.parts(before);
+        if let BlockForm::Copies(layout) = &mut form
+            && layout.copies == before.replication
+        {
+            layout.copies = after.replication;
+        }
+        (form, bytes * data / parts)
+    });
+    let (pool, stored, room) = overflow(metadata, after, then)?;
+    Some(format!(
+        "volumes store {}{}, and the hosts would have room for {}: add a disk to the smallest host",
+        Bytes(stored),
+        of_class(" on the class ", &pool),
+        Bytes(room)
+    ))
+}
+
+/// The first pool of a ring that is too small for so many bytes of volumes in each form: with its bytes, and those that fit.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a size")]
+pub(crate) fn overflow(
+    metadata: &Metadata,
+    ring: &Ring,
+    data: impl Iterator<Item = (BlockForm, u64)>,
+) -> Option<(Layout, u64, u64)> {
+    let mut all: BTreeMap<BlockForm, f64> = BTreeMap::new();
+    data.for_each(|(form, bytes)| *all.entry(form).or_default() += bytes as f64);
     metadata.pools().into_iter().find_map(|pool| {
-        // Each form takes a part of the room that it would have alone, in billionths.
-        let (mut stored, mut taken) = (0, 0);
-        for (form, bytes) in all.iter().filter(|(it, _)| pool.admits(it.class())) {
-            let ((parts, data), class) = (form.parts(before), pool.class.clone());
-            let then = match form {
-                BlockForm::Copies(it) if it.copies == before.replication => {
-                    BlockForm::Copies(Layout::on(class, after.replication))
-                }
+        // Each form takes a part of the room that it would have alone.
+        let (mut total, mut taken) = (0.0, 0.0);
+        for (form, bytes) in
+            all.iter().filter(|(it, bytes)| pool.admits(it.class()) && **bytes > 0.0)
+        {
+            let class = pool.class.clone();
+            let form = match form {
                 BlockForm::Copies(it) => BlockForm::Copies(Layout::on(class, it.copies)),
                 // That is a problem of its own.
-                BlockForm::Pieces(it) if after.check_code(it).is_err() => continue,
+                BlockForm::Pieces(it) if ring.check_code(it).is_err() => continue,
                 BlockForm::Pieces(it) => BlockForm::Pieces(Coding { class, code: it.code }),
             };
-            let bytes = bytes * data / parts;
-            stored += bytes;
-            taken +=
-                u128::from(bytes) * BILLION / u128::from(usable_as(metadata, after, &then).max(1));
+            total += bytes;
+            taken += bytes / usable_as(metadata, ring, &form) as f64;
         }
-        let room = u64::try_from((u128::from(stored) * BILLION).checked_div(taken)?).ok()?;
-        (room < stored).then(|| format!(
-            "volumes store {}{}, and the hosts would have room for {}: add a disk to the smallest \
-             host",
-            Bytes(stored),
-            of_class(" on the class ", &pool),
-            Bytes(room)
-        ))
+        (taken > 1.0).then(|| (pool, total as u64, (total / taken).round() as u64))
     })
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Stalled => "a request of the client has waited for 30 s",
         Cause::FillFails => "a restore or an import cannot get the rest of the data",
         Cause::Stale => "no majority has confirmed the metadata",
-        Cause::NoSpace => "writes are refused for lack of space",
+        Cause::NoSpace => "writes wait or are refused for lack of space",
         Cause::Exposed => "the last writes have fewer copies than the peers could store",
         Cause::Preparing => "a restore or an import is still preparing the data",
         Cause::Uncounted => "the peers have not counted the blocks since the last change",

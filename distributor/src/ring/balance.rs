@@ -28,6 +28,25 @@ pub struct Balancer<'a> {
     pub block_size: u32,
 }
 
+/// What the members of a ring must store, whatever their weights.
+struct Demand {
+    pools: BTreeMap<BlockForm, f64>,
+    /// The bytes that each member may get without being the first to fill up.
+    allowed: Vec<f64>,
+}
+
+impl Demand {
+    fn trial(&self, ring: Ring) -> Trial {
+        let (placer, mut fills) = (Placer::new(&ring), vec![0.0; ring.members.len()]);
+        for (form, stored) in &self.pools {
+            for (at, share) in shares(&placer, form).into_iter().enumerate() {
+                fills[at] += stored * share / self.allowed[at];
+            }
+        }
+        Trial { ring, fills }
+    }
+}
+
 /// A ring, with how full each member would be when all usable space is written. 1 is full.
 struct Trial {
     ring: Ring,
@@ -67,12 +86,12 @@ impl Trial {
 impl Balancer<'_> {
     /// The part of the usable space that is written when the first member is full.
     pub fn evenness(&self, ring: &Ring) -> f64 {
-        self.trial(ring.clone()).evenness()
+        self.demand(ring).trial(ring.clone()).evenness()
     }
 
     /// The evenness, if it is below 95 % and even one step would be worth moving data. Much cheaper than balancing.
     pub fn improvable(&self, ring: &Ring) -> Option<f64> {
-        let now = (ring.kind == RingKind::Ketama).then(|| self.trial(ring.clone()))?;
+        let now = (ring.kind == RingKind::Ketama).then(|| self.demand(ring).trial(ring.clone()))?;
         Some(now.evenness())
             .filter(|it| *it < 0.95 && self.evenness(&now.step(1.0)) >= it + GAIN_MIN)
     }
@@ -85,18 +104,19 @@ impl Balancer<'_> {
         {
             return ring.clone();
         }
-        let mut best = self.trial(ring.clone());
+        let demand = self.demand(ring);
+        let mut best = demand.trial(ring.clone());
         let (before, mut power) = (best.evenness(), 1.0);
         for _ in 0..ROUNDS {
             if best.evenness() >= GOOD || power < 0.2 {
                 break;
             }
-            match self.trial(best.step(power)) {
+            match demand.trial(best.step(power)) {
                 next if next.evenness() > best.evenness() => (best, power) = (next, power * 1.5),
                 _ => power /= 2.0,
             }
         }
-        let plain = (best.evenness() < GOOD).then(|| self.trial(Self::plain(ring)));
+        let plain = (best.evenness() < GOOD).then(|| demand.trial(Self::plain(ring)));
         let best = plain.filter(|it| it.evenness() > best.evenness()).unwrap_or(best);
         if best.evenness() >= before + GAIN_MIN { best.ring } else { ring.clone() }
     }
@@ -108,25 +128,24 @@ impl Balancer<'_> {
         ring
     }
 
-    fn trial(&self, ring: Ring) -> Trial {
+    fn demand(&self, ring: &Ring) -> Demand {
         let room = |it: &RingMember| {
             let geometry = Geometry { block_size: self.block_size, capacity_blocks: it.size() };
             (it.peer, Usage { used_blocks: 0, geometry }.room())
         };
-        let (rooms, placer) = (ring.members.iter().map(room).collect(), Placer::new(&ring));
-        // The bytes that each member gets, and those that it may get without being the first to fill up.
-        let mut bytes = vec![(0.0, f64::MIN_POSITIVE); ring.members.len()];
-        for (form, stored) in self.pools(&ring, &rooms) {
-            let usable = form.usable(&ring, &rooms);
-            let members = ring.members.iter().zip(shares(&placer, &form)).zip(&mut bytes);
-            for ((member, share), (taken, allowed)) in members {
+        let rooms = ring.members.iter().map(room).collect();
+        let (mut pools, mut allowed) =
+            (self.pools(ring, &rooms), vec![f64::MIN_POSITIVE; ring.members.len()]);
+        pools.retain(|form, stored| {
+            let usable = form.usable(ring, &rooms);
+            for (member, allowed) in ring.members.iter().zip(&mut allowed) {
                 if usable > 0 && form.admits(member) {
-                    *taken += stored * share;
-                    *allowed += stored * rooms[&member.peer] as f64 / usable as f64;
+                    *allowed += *stored * rooms[&member.peer] as f64 / usable as f64;
                 }
             }
-        }
-        Trial { ring, fills: bytes.into_iter().map(|(taken, allowed)| taken / allowed).collect() }
+            usable > 0
+        });
+        Demand { pools, allowed }
     }
 
     /// The bytes of the volumes by their form. One set of weights serves them all. The default decides in an empty cluster.
@@ -228,37 +247,57 @@ mod tests {
         expect_test::expect!["[98, 99, 99, 98, 97, 99, 97]"].assert_eq(&format!("{percents:?}"));
     }
 
-    /// In percent of what the members gain, if a host of size 1, 2 or 4 joins.
-    // FIXME(#66): the goal is 135. A small member raises the number of points of all others.
+    /// The copies that a change makes, in percent of what the members gain.
+    fn moved(before: &[Vec<PeerId>], ring: &Ring) -> u64 {
+        let after = places(ring);
+        let gain = |it| count(&after, it).saturating_sub(count(before, it));
+        let pairs = after.iter().zip(before);
+        let made = pairs.flat_map(|(new, old)| new.iter().filter(|it| !old.contains(it)));
+        100 * made.count() as u64 / ring.members.iter().map(gain).sum::<u64>()
+    }
+
+    /// A host of size 1, 2 or 4 joins, or the first or the last one leaves: with corrected weights, then with plain ones. A ring
+    /// has 2,048 points for each member, so one that is not average changes the points of all others.
     #[test]
-    fn the_data_that_a_join_moves() {
-        let percents = CLUSTERS.map(|(copies, sizes)| {
-            let ring = EMPTY.balance(&ring(copies, sizes));
-            let before = places(&ring);
-            [1, 2, 4].map(|size| {
-                let mut ring = ring.clone();
-                ring.members.push(member(99, size));
-                let after = places(&EMPTY.balance(&ring));
-                let gain = |it| count(&after, it).saturating_sub(count(&before, it));
-                let moved = after
-                    .iter()
-                    .zip(&before)
-                    .flat_map(|(new, old)| new.iter().filter(|it| !old.contains(it)));
-                100 * moved.count() as u64 / ring.members.iter().map(gain).sum::<u64>()
-            })
+    fn the_data_that_a_change_moves() {
+        let percents = |ring: &Ring, weigh: fn(&Ring) -> Ring| {
+            let ring = weigh(ring);
+            let (before, all) = (places(&ring), &ring.members);
+            let joins = [1, 2, 4].map(|size| [&all[..], &[member(99, size)]].concat());
+            let changes =
+                joins.into_iter().chain([all[1..].to_vec(), all[..all.len() - 1].to_vec()]);
+            Vec::from_iter(
+                changes.map(|members| moved(&before, &weigh(&Ring { members, ..ring.clone() }))),
+            )
+        };
+        let lines = CLUSTERS.map(|(copies, sizes)| {
+            let ring = ring(copies, sizes);
+            format!(
+                "{:?} {:?}\n",
+                percents(&ring, |it| EMPTY.balance(it)),
+                percents(&ring, Balancer::plain)
+            )
         });
-        assert_eq!(
-            percents,
-            [
-                [100, 115, 135],
-                [141, 116, 104],
-                [178, 124, 108],
-                [167, 133, 115],
-                [170, 161, 136],
-                [122, 104, 106],
-                [203, 120, 115]
-            ]
-        );
+        expect_test::expect![[r#"
+            [100, 115, 135, 100, 100] [100, 104, 109, 100, 100]
+            [141, 116, 104, 100, 100] [126, 107, 101, 100, 100]
+            [178, 124, 108, 160, 143] [144, 108, 106, 140, 104]
+            [167, 133, 115, 100, 100] [110, 101, 104, 100, 100]
+            [170, 161, 136, 122, 102] [126, 102, 104, 115, 102]
+            [122, 104, 106, 100, 100] [116, 101, 105, 100, 100]
+            [203, 120, 115, 214, 106] [195, 116, 114, 193, 107]
+        "#]]
+        .assert_eq(&lines.concat());
+    }
+
+    #[test]
+    fn a_hundred_peers_fill_evenly() {
+        let mut ring = ring(3, &[1, 2, 4, 4].repeat(25));
+        ring.members
+            .iter_mut()
+            .zip((0..4).cycle())
+            .for_each(|(it, host)| it.zone = format!("{host}"));
+        assert!(EMPTY.evenness(&ring) < 0.8 && EMPTY.evenness(&EMPTY.balance(&ring)) > 0.9);
     }
 
     #[test]

@@ -235,8 +235,11 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
         return Some("; its host is in maintenance".to_owned());
     }
     let presence = |peer| metadata.presence(peer);
-    let deciding = deciding_layouts(&metadata.ring, presence, metadata.layouts(), metadata.level);
-    let outlook = match obstacle(&metadata.ring, presence, &deciding, member) {
+    let obstacle_of = |layouts| obstacle(&metadata.ring, presence, &layouts, member);
+    let mut stuck = metadata.layouts();
+    let of_all =
+        obstacle_of(deciding_layouts(&metadata.ring, presence, stuck.clone(), metadata.level));
+    let outlook = match of_all {
         _ if member.is_away => "its blocks are stored on other peers until it returns".to_owned(),
         None if ms < after_ms => {
             format!("otherwise its blocks are copied to other peers in {}", span(after_ms - ms))
@@ -254,14 +257,12 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
             if left == 1 { "is" } else { "are" }
         ),
     };
-    let obstacle_of = |layouts| obstacle(&metadata.ring, presence, &layouts, member);
-    let mut stuck = metadata.layouts();
     stuck.retain(|it| obstacle_of([it.clone()].into()).is_some());
     let waiting = metadata
         .volumes
         .iter()
         .filter(|it| it.layouts(&metadata.ring).any(|it| stuck.contains(&it)));
-    if waiting.clone().next().is_none() || obstacle_of(deciding).is_some() {
+    if waiting.clone().next().is_none() || of_all.is_some() {
         return Some(format!("; {outlook}"));
     }
     Some(format!(

@@ -6,10 +6,10 @@ use torus_metadata::{FeatureLevel, RingMember};
 
 use super::{Problem, ProblemCode};
 use crate::metadata::Metadata;
-use crate::peers::space::usable;
+use crate::peers::space::{overflow, usable};
 use crate::size::Bytes;
 use crate::status::overview::Store;
-use crate::text::{percent, some_names};
+use crate::text::{of_class, percent, some_names};
 
 pub(super) fn of_room(store: &Store) -> impl Iterator<Item = Problem> {
     of_weights(store).into_iter().chain(of_zones(&store.metadata))
@@ -55,4 +55,16 @@ fn of_zones(metadata: &Metadata) -> Option<Problem> {
             Bytes(then)
         ))
     })
+}
+
+/// Whether the volumes would fit if they were written completely, and their data were cold.
+pub(super) fn of_sizes(metadata: &Metadata) -> Option<Problem> {
+    let sizes = metadata.volumes.iter().map(|it| (it.final_form(&metadata.ring), it.size));
+    let (pool, size, room) = overflow(metadata, &metadata.ring, sizes).filter(|it| it.2 > 0)?;
+    Some(ProblemCode::Overprovisioned.problem(format!(
+        "the volumes can grow to {}, and the peers{} have room for {}: add disks before they are full",
+        Bytes(size),
+        of_class(" of the class ", &pool),
+        Bytes(room)
+    )))
 }

@@ -4,6 +4,7 @@ use torus_health::Verdict;
 use torus_metadata::Volume;
 
 use super::logs::of_logs;
+use super::room::of_sizes;
 use super::{Problem, ProblemCode, absent, sickness};
 use crate::peers::rings::too_small;
 use crate::size::Bytes;
@@ -39,15 +40,7 @@ pub(super) fn of_store(
     };
     problems.retain(|it| it.code != ProblemCode::PeerDown || !is_running(&it.hosts));
     problems.extend(sick);
-    let (usable, provisioned) = (store.usable(), store.provisioned());
-    if 0 < usable && usable < provisioned {
-        problems.push(ProblemCode::Overprovisioned.problem(format!(
-            "the volumes can grow to {}, and the peers have room for {}: add disks before they \
-             are full",
-            Bytes(provisioned),
-            Bytes(usable)
-        )));
-    }
+    problems.extend(of_sizes(&store.metadata));
     let leftovers = store.metadata.volumes.iter().filter(|volume| is_leftover(volume));
     problems.extend(leftovers.map(|volume| {
         let name = &volume.name;
@@ -127,7 +120,7 @@ pub fn of_fill(row: &Row, name: &str) -> Option<Problem> {
         )))
     } else if row.is_nearly_full() {
         Some(ProblemCode::PeerNearlyFull.problem(format!(
-            "the store of {name} is nearly full ({share:.0}%), and writes will soon be refused: {more}"
+            "the store of {name} is nearly full ({share:.0}%), and will soon take no new data: {more}"
         )))
     } else {
         None

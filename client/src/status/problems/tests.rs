@@ -120,7 +120,7 @@ fn stores_that_fill_up_are_told() {
         ---
 
         ---
-        peer-nearly-full: the store of peer 1 (127.0.0.1:40001) is nearly full (91%), and writes will soon be refused: add a disk to its host, start it with a larger --size, or delete volumes and snapshots
+        peer-nearly-full: the store of peer 1 (127.0.0.1:40001) is nearly full (91%), and will soon take no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots
         ---
         peer-full: the store of peer 1 (127.0.0.1:40001) is full (96%), so it takes no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots"#]].assert_eq(&shares.join("\n---\n"));
     store.peers.peers[0].used = Some(0);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Classes, Command, FeatureLevel, Queries, Refusal, VolumeSetting};
+use torus_metadata::{Command, FeatureLevel, Queries, Refusal, VolumeSetting};
 use torus_volume::Volume;
 
 use super::fill::fill;
@@ -68,7 +68,7 @@ impl<'a> New<'a> {
             let hint = "add peers, or choose a lower --replication";
             return Err(created.delete(Failure::new(Code::WrongState, why).with_hint(hint)).await);
         }
-        if let Err(failure) = created.use_cold_class(&volume.classes).await {
+        if let Err(failure) = created.use_cold_class(&volume).await {
             return Err(created.delete(failure).await);
         }
         volume.name.clone_from(name);
@@ -109,11 +109,11 @@ impl<'a> New<'a> {
     }
 
     /// A class that is too small for now could not be set again, so such a volume is filled like any other.
-    async fn use_cold_class(&mut self, classes: &Classes) -> Result<(), Failure> {
+    async fn use_cold_class(&mut self, volume: &torus_metadata::Volume) -> Result<(), Failure> {
+        let classes = &volume.classes;
         let Some(cold) = classes.cold() else { return Ok(()) };
         let ring = self.cluster.ring().await?;
-        let copies = self.cluster.volume(&self.temporary).await?.copies(&ring);
-        if ring.check_classes(classes, copies, None).is_ok() {
+        if ring.check_classes(classes, volume.copies(&ring), None).is_ok() {
             self.change(VolumeSetting::Class(Some(cold.clone()))).await?;
             self.own_class = Some(VolumeSetting::Class(classes.class.clone()));
         }

@@ -119,8 +119,10 @@ fn report(
         }
         (None, _) => "It is placed by a hash of its name.",
     };
+    let home = layout.home.as_ref().filter(|_| code.is_none());
+    let home = home.map(|host| format!(" Its home, {host}, comes first.")).unwrap_or_default();
     let text = format!(
-        "{subject} is in block {block}, which {}should have {}{}.\n{rule}\n\n{}",
+        "{subject} is in block {block}, which {}should have {}{}.\n{rule}{home}\n\n{}",
         if owner.is_cold(&block) { "is cold and " } else { "" },
         code.map_or_else(|| count(places.len(), "copy"), |code| format!("{code} pieces")),
         of_class(" on the class ", &layout),

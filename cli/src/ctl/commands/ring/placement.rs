@@ -8,13 +8,13 @@ use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::moving;
 use torus_client::peers::probe::statuses;
-use torus_client::peers::rings::{change, check_balance, with_weights};
+use torus_client::peers::rings::{self, change, with_weights};
 use torus_client::peers::shares::{Estimate, estimate};
 use torus_client::peers::space::usable_in;
 use torus_client::records::peers::{PeerResult, Share};
 use torus_client::size::Bytes;
 use torus_client::{Code, Failure};
-use torus_metadata::{Command, Peer, Ring};
+use torus_metadata::{Peer, Ring};
 
 use crate::ctl::arguments::Weight;
 use crate::report::{Report, cell, table};
@@ -54,13 +54,8 @@ pub(super) async fn plan(
 pub(super) async fn balance(cluster: &Cluster, is_dry_run: bool) -> Result<Report, Failure> {
     let metadata = Metadata::read(cluster).await?;
     let statuses = statuses(&metadata).await;
-    check_balance(&metadata, &statuses)?;
-    let mut after = cluster.weigh(&metadata.ring).await?;
-    let is_applied = !is_dry_run && after != metadata.ring;
-    if is_applied {
-        after.version.0 += 1;
-        cluster.execute(Command::SetRing(after.clone())).await?;
-    }
+    let after = rings::balance(cluster, &metadata, &statuses, is_dry_run).await?;
+    let is_applied = after.version != metadata.ring.version;
     Ok(report(&metadata, &after, &estimate(&metadata, &after, &statuses), is_applied))
 }
 
