@@ -86,3 +86,64 @@ fn stored(volume: &Volume) -> u64 {
     let head = volume.head.as_ref().filter(|head| head.volume == volume.id);
     head.map_or(0, |head| head.used_bytes / 3 * 4) + volume.snapshot_bytes.unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::{BlockSpec, Epoch, Geometry, Layout};
+    use torus_metadata::{BlockForm, Home, Lock, RingKind, RingVersion, SessionId, WriterSite};
+
+    use super::*;
+    use crate::Placer;
+    use crate::testing::{peer, volume};
+
+    /// Hosts 1 to 4, with one disk each.
+    fn ring(replication: u32) -> Ring {
+        let members = (1..=4).map(|it| RingMember::new(peer(it), 1, it.to_string())).collect();
+        Ring { version: RingVersion(1), kind: RingKind::Ketama, replication, members, split: None }
+    }
+
+    /// Volumes 1 to 3 take 20, 30 and 5 % of a host. Their home is host 1, and their clients are on host 2. Returns those that
+    /// are attracted, and those that are released.
+    fn plan(copies: u32, percents: [u64; 4]) -> [Vec<u64>; 2] {
+        let geometry = Geometry { block_size: 1 << 20, capacity_blocks: 2000 };
+        let usages =
+            (1..).map(peer).zip(percents.map(|it| Usage { used_blocks: 19 * it, geometry }));
+        let lock = Lock {
+            session: SessionId(1),
+            epoch: Epoch(1),
+            owner: String::new(),
+            is_wanted: false,
+            is_stalled: None,
+        };
+        let volumes = [(1, 20), (2, 30), (3, 5)].map(|(id, percent)| Volume {
+            home: Some(Box::new(Home { follows: true, host: Some("1".to_owned()), former: None })),
+            writer_site: Some(WriterSite { host: Some("2".to_owned()) }),
+            lock: Some(lock.clone()),
+            snapshot_bytes: Some((19 * percent) << 20),
+            ..Volume::new(volume(id), String::new(), 1, BlockSpec::default())
+        });
+        let planner = HomePlanner { ring: &ring(copies), usages: usages.collect() };
+        [planner.attract(volumes.iter()).into_keys().collect(), planner.release(volumes.iter())]
+            .map(|ids| ids.into_iter().map(VolumeId::get).collect())
+    }
+
+    #[test]
+    fn a_host_attracts_what_fits_and_releases_its_largest_volume() {
+        assert_eq!(plan(2, [60, 10, 10, 10]), [vec![1, 2, 3], vec![]]);
+        assert_eq!(plan(2, [90, 40, 10, 10]), [vec![1, 3], vec![2]]);
+        assert_eq!(plan(1, [90, 60, 10, 10]), [vec![3], vec![]], "a single copy stays");
+        assert_eq!(plan(4, [90, 80, 80, 80]), [vec![1, 2, 3], vec![]], "nothing has to move");
+        assert!(plan(2, [90; 4]).concat().is_empty(), "the others are as full");
+    }
+
+    #[test]
+    fn a_first_home_is_the_only_host_that_gets_copies() {
+        let placer = Placer::new(&ring(2));
+        for number in 0..1000 {
+            let [before, after] = [None, Some("1".to_owned())].map(|home| {
+                placer.sample(number, &BlockForm::Copies(Layout { home, ..Layout::anywhere(2) }))
+            });
+            assert!(after[0] == peer(1) && before.contains(&after[1]), "{before:?} {after:?}");
+        }
+    }
+}

@@ -30,11 +30,15 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("level-10", Part::Receivers),
     ("0.2.0", Part::Job),
     ("states", Part::States),
+    ("homes", Part::Homes),
 ];
 
 /// Each archive in `tests/golden/coded`.
-const CODED_ARCHIVES: &[(&str, Access)] =
-    &[("level-9", Access::Insecure), ("0.2.0", Access::Credentials)];
+const CODED_ARCHIVES: &[(&str, Access)] = &[
+    ("level-9", Access::Insecure),
+    ("0.2.0", Access::Credentials),
+    ("balanced", Access::Credentials),
+];
 
 /// What `tests/golden/make` puts into an archive, in the order in which it has learnt to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +58,7 @@ enum Part {
     Users,
     Job,
     States,
+    Homes,
 }
 
 type Check = fn(&Archive);
@@ -75,6 +80,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::Users, check_users),
     (Part::Job, check_job),
     (Part::States, check_states),
+    (Part::Homes, check_homes),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -259,6 +265,12 @@ fn check_states(archive: &Archive) {
     archive.says("status", "Cluster   golden");
     archive.says("--json notify list", "ntfy");
     archive.says("--json volume info rotten", "\"acknowledged\": true");
+}
+
+fn check_homes(archive: &Archive) {
+    archive.says("cluster get", "follow");
+    archive.says("volume info local", "127.0.0.77; follows its client");
+    archive.holds("local", &lines("first", WHOLE));
 }
 
 fn golden() -> PathBuf {

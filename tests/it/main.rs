@@ -41,6 +41,7 @@ mod guests;
 mod handover;
 mod harness;
 mod healing;
+mod homes;
 mod hosts;
 mod incremental;
 mod joining;

@@ -130,3 +130,29 @@ fn a_mistyped_zone_is_corrected() {
         restart_with(cluster, 0, &["--zone", "east"]);
     });
 }
+
+#[test]
+fn a_volume_whose_home_has_left_gets_another() {
+    let cluster = &mut start(&[1, 2, 3], 2);
+    cluster.torusctl("volume create db 1MiB --home 127.0.0.3").success();
+    cluster.torusctl("peer drain 127.0.0.3:all").success();
+    follow(cluster, "home-missing", "host 127.0.0.3 is the home of db", |cluster, message| {
+        cluster.torusctl(&command(message, "volume set").replace("HOST", "127.0.0.1")).success();
+    });
+}
+
+#[test]
+fn a_host_that_fills_up_gives_up_a_following_volume() {
+    let cluster = &mut start(&[1], 1);
+    cluster.set_size("256MiB");
+    (2..=3).for_each(|host| add_disk(cluster, host, &[]));
+    cluster.torusctl("ring set-replication 2").success();
+    cluster.torusctl("volume create db 42MiB --home follow").success();
+    let server = cluster.serve("db");
+    assert_eq!(cluster.info("db")["home_host"], "127.0.0.1");
+    for offset in [0, 21 << 20] {
+        server.connect().unwrap().write_through(offset, &vec![7; 21 << 20]).unwrap();
+    }
+    cluster.snapshot(&["db@counted"]);
+    follow_command(cluster, "home-lacks-room", "volume set db --home none");
+}

@@ -116,11 +116,7 @@ impl Cluster {
         let swarm = &context.swarm;
         let numbers = 0..u32::try_from(swarm.nodes).unwrap_or(0);
         let small = if swarm.full { Some(chance.within(0..swarm.nodes)) } else { None };
-        let usual = if swarm.is_crammed {
-            chance.within(100..400)
-        } else {
-            swarm.capacity.unwrap_or(LARGE_CAPACITY)
-        };
+        let usual = if swarm.is_crammed { chance.within(100..400) } else { LARGE_CAPACITY };
         let nodes: Vec<_> = numbers
             .map(|index| {
                 let is_small = small == Some(index.into());

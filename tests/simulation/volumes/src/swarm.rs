@@ -61,8 +61,6 @@ pub(crate) struct Swarm {
     /// All nodes are small, and the run only [fills](super::full) them.
     pub(crate) is_crammed: bool,
     /// Blocks of each node, if it has no room to spare.
-    pub(crate) capacity: Option<u64>,
-    /// The same by node, if they differ.
     pub(crate) capacities: Vec<u64>,
     pub(crate) ring_changes: bool,
     pub(crate) snapshots: bool,
@@ -134,7 +132,6 @@ impl Swarm {
             pasts: off,
             full: off,
             is_crammed: off,
-            capacity: None,
             capacities: Vec::new(),
             ring_changes: off,
             snapshots: off,

@@ -1,6 +1,7 @@
 //! The oracle for space: while the live data fits, a cluster that is left alone returns to taking writes.
 //!
-//! A volume fills unequal stores until it is refused for good. Half of it is trimmed, in ranges smaller than a block. Then it
+//! A volume fills unequal stores until it is refused for good, and a second one may take what is left of the cold class. Half
+//! of the first is trimmed, in ranges smaller than a block, and its snapshot is deleted. Then it
 //! must take writes again, also after a crash, and overwrites must never get stuck. No data becomes cold by its age.
 
 use std::collections::BTreeMap;
@@ -9,13 +10,15 @@ use std::time::Duration;
 
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
-use torus_blockstore::{BlockStore, ErasureCode};
-use torus_metadata::{Command, VolumeSetting};
+use torus_blockstore::{BlockStore, ErasureCode, VolumeId};
+use torus_distributor::Balancer;
+use torus_metadata::{Command, Queries, VolumeSetting};
 use torus_simulation::{Chance, Isolation, PlantedBug, Report, Simulation};
 use torus_volume::{Aging, Error, Volume};
 
 use super::site::Site;
 use super::{Checked, line, persist, require};
+use crate::BLOCK_SIZE;
 use crate::Context;
 use crate::cluster::{Client, Cluster, volume_name};
 use crate::hosts::Layout;
@@ -65,6 +68,8 @@ fn simulate(seed: u64, bug: Option<RoomBug>, is_verbose: bool) -> Report {
         capacities: (0..nodes).map(|_| *chance.pick(&[128, 128, 192, 256])).collect(),
         pages: 1 << 16,
         codes: true,
+        volumes: 2,
+        homes: chance.percent(30),
         delay_ms: 0..2,
         ttl_ms: 5000,
         window_blocks: *chance.pick(&[16, 128]),
@@ -90,18 +95,13 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<RoomBug>) -> Ch
         Some(site) => Arc::clone(&site.cluster),
         None => Cluster::start(context).await.map_err(line)?,
     };
-    let volume = cluster.volumes().await[&volume_name(0)].id;
-    let set = |setting| cluster.execute(Command::ChangeVolume { volume, settings: vec![setting] });
-    set(VolumeSetting::ColdAfterMs(7 * 24 * 3_600_000)).await.map_err(line)?;
-    // Some codes are too wide for these disks. Such a volume keeps its copies.
-    let has_code =
-        set(VolumeSetting::ColdCode(Some(*chance.pick(&ErasureCode::ALL)))).await.is_ok();
-
-    let mut guest = Guest::open(cluster, BTreeMap::new()).await?;
-    let mut end = 0;
-    while guest.write(end, 1).await? {
-        end += 1;
-    }
+    let (volume, has_code) = prepare(cluster, &chance).await?;
+    let mut guest = Guest::open(cluster, 0, BTreeMap::new()).await?;
+    let mut neighbour = Guest::open(cluster, 1, BTreeMap::new()).await?;
+    guest.fill(chance.within(1..200)).await?;
+    let snapshot = guest.volume.snapshot("early", 1).await.ok();
+    let end = guest.fill(u64::MAX).await?;
+    neighbour.fill(*chance.pick(&[0, u64::MAX])).await?;
     let is_cold = cluster.volumes().await[&volume_name(0)].cooling.cold.is_some();
     require(is_cold || !has_code, "writes are refused, and no data is cold")?;
     if is_cold {
@@ -110,6 +110,12 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<RoomBug>) -> Ch
     for chunk in (1..end).step_by(2) {
         guest.volume.write_zeroes(offset(chunk), CHUNK.into(), false).await.map_err(line)?;
         guest.content.insert(chunk, 0);
+    }
+    if let Some(snapshot) = snapshot {
+        cluster
+            .execute(Command::DeleteSnapshot { volume, snapshot, force: false })
+            .await
+            .map_err(line)?;
     }
     let stuck = |what| format!("{what}; the stores have {:?}", fills(cluster));
     persist("a flush", async || guest.volume.flush().await.map_err(line)).await.map_err(stuck)?;
@@ -121,14 +127,36 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<RoomBug>) -> Ch
             node.start(&cluster.nodes);
         }
         context.trace.sometimes("a full cluster lost power");
-        guest = Guest::open(cluster, guest.content).await.map_err(stuck)?;
+        guest = Guest::open(cluster, 0, guest.content).await.map_err(stuck)?;
     }
     for (_, byte) in (0..end).zip((2..u8::MAX).cycle()) {
         let chunk = chance.within(0..end / 2) * 2;
         let write = async || require(guest.write(chunk, byte).await?, "there is no space");
         persist("an overwrite", write).await.map_err(stuck)?;
     }
-    guest.verify().await
+    guest.verify().await?;
+    neighbour.verify().await
+}
+
+/// Chooses the settings of the volumes and the weights. Returns the first volume, and whether it has a code.
+async fn prepare(cluster: &Cluster, chance: &Chance) -> Checked<(VolumeId, bool)> {
+    let volumes = cluster.volumes().await;
+    let [first, second] = [0, 1].map(|it| &volumes[&volume_name(it)]);
+    let set = |volume, setting| {
+        cluster.execute(Command::ChangeVolume { volume, settings: vec![setting] })
+    };
+    set(second.id, VolumeSetting::Class(second.classes.cold_class.clone())).await.map_err(line)?;
+    set(first.id, VolumeSetting::ColdAfterMs(7 * 24 * 3_600_000)).await.map_err(line)?;
+    // Some codes are too wide for these disks. Such a volume keeps its copies.
+    let code = VolumeSetting::ColdCode(Some(*chance.pick(&ErasureCode::ALL)));
+    let has_code = set(first.id, code).await.is_ok();
+    if chance.percent(50) {
+        let ring = cluster.metadata.service.ring(None).await.map_err(line)?.ok_or("no ring")?;
+        let mut ring = Balancer { volumes: &[], block_size: BLOCK_SIZE }.balance(&ring);
+        ring.version.0 += 1;
+        cluster.execute(Command::SetRing(ring)).await.map_err(line)?;
+    }
+    Ok((first.id, has_code))
 }
 
 struct Guest {
@@ -139,11 +167,20 @@ struct Guest {
 }
 
 impl Guest {
-    async fn open(cluster: &Cluster, content: BTreeMap<u64, u8>) -> Checked<Self> {
-        let client = cluster.client(0);
-        let open = async || client.open(&volume_name(0)).await.map_err(line);
+    async fn open(cluster: &Cluster, number: u32, content: BTreeMap<u64, u8>) -> Checked<Self> {
+        let client = cluster.client(number);
+        let open = async || client.open(&volume_name(number.into())).await.map_err(line);
         let volume = persist("opening", open).await?;
         Ok(Self { client, volume, content })
+    }
+
+    /// Appends chunks until it has `most`, or is refused. Returns how many it has.
+    async fn fill(&mut self, most: u64) -> Checked<u64> {
+        let mut end = self.content.len() as u64;
+        while end < most && self.write(end, 1).await? {
+            end += 1;
+        }
+        Ok(end)
     }
 
     /// Returns whether there was space.

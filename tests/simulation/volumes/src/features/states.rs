@@ -81,7 +81,7 @@ fn simulate(seed: u64, bug: Option<StateBug>, is_verbose: bool) -> Report {
     let swarm = Swarm {
         volumes: 0,
         delay_ms: 0..3,
-        capacity: Some(400),
+        capacities: (0..layout.nodes().unwrap_or_default()).map(|_| 400).collect(),
         ttl_ms: 3000,
         window_blocks: *chance.pick(&[2, 8]),
         aging: draw_aging(seed),
