@@ -300,7 +300,9 @@ impl Writer {
             return limit;
         }
         // A checkpoint has a cost too: it can wait while there is room for as much again.
-        limit.min(space.free.max(MIN_DEAD_BLOCKS * block_size))
+        // The collection of cold garbage stops at that room, and should not have to wait.
+        let room = if self.admission.space.cools_early { space.free / 4 } else { space.free };
+        limit.min(room.max(MIN_DEAD_BLOCKS * block_size))
     }
 
     fn has_map_changed(&self) -> bool {

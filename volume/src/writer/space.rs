@@ -66,12 +66,12 @@ impl FreeSpace {
     }
 
     /// Bytes of cold blocks that may be on their way through garbage collection. Their copies take more space than they free
-    /// until they are cold again. So they get half of the free space, and the reserve only if nothing else helps.
+    /// until they are cold again. So they get only the free space, and the reserve only if nothing else helps.
     pub(super) fn for_cold_victims(&self, now: Instant) -> u64 {
         let is_settled = self.gained_at.is_none_or(|at| now - at >= SETTLED);
         match self.newest {
             Space { free: 0, for_log, .. } if is_settled => for_log / 2,
-            Space { free, .. } => free / 2,
+            Space { free, .. } => free,
         }
     }
 
