@@ -25,7 +25,7 @@ impl Volume {
 
     /// Whether its windows must record their layout. Clients from before level 9 would misplace its blocks.
     pub fn has_own_layout(&self) -> bool {
-        self.classes.are_set() || self.original_spec.is_some()
+        self.classes.are_set() || self.original_spec.is_some() || self.home.is_some()
     }
 
     /// The layout of windows that record none.
