@@ -458,7 +458,7 @@ pub struct Ring {
     pub replication: u32,
     #[n(3)]
     pub members: Vec<RingMember>,
-    /// Set by the first change from level 10 on, so that an upgrade moves nothing.
+    /// Set by the first change from level 10 on that needs it, so that an upgrade moves nothing.
     #[n(4)]
     pub split: Option<Split>,
 }

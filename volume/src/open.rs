@@ -162,6 +162,10 @@ async fn start(
     // Read under the lock: from now on the former writer can commit neither windows nor heads.
     let read = try_join(cluster.follow(), cluster.clone().reserve_inodes(INODES));
     let (followed, mut inodes) = in_time(deadline, read).await?;
+    if found.awaits_first_home() {
+        // It may have got one with the reservation.
+        in_time(deadline, cluster.follow()).await?;
+    }
     let volume = followed.newest.borrow().1.clone();
     if volume.head.is_none() && cluster.pool.space(volume.id).free == 0 {
         return Err(OpenError::NoSpace { name: volume.name });

@@ -135,6 +135,13 @@ impl Domains {
         })
     }
 
+    /// Whether so many copies could be split unevenly over the zones or hosts: two more in one than in another.
+    pub fn can_be_uneven(&self, copies: usize) -> bool {
+        let all: Vec<PeerId> = self.paths.keys().copied().collect();
+        let most = copies.min(all.len()).saturating_sub(2);
+        (0..=self.host_level).any(|level| (2..=most).contains(&self.width(level, &all)))
+    }
+
     fn all_hosts(&self) -> usize {
         self.hosts(&self.paths.keys().copied().collect::<Vec<_>>())
     }
@@ -184,7 +191,7 @@ pub(super) fn largest_fitting(mut most: u64, fit: impl Fn(u128) -> bool) -> u64 
 enum Level {
     /// There is one for each copy, so none takes a block twice.
     Wide,
-    /// Each must take so many copies of all blocks, if it has as many parts.
+    /// Each must take so many copies of all blocks, if as many of its parts have room. Writers avoid the others.
     Narrow { share: usize },
 }
 
@@ -197,7 +204,8 @@ fn take(rooms: &[(&[usize], u64)], levels: &[Level], at: usize, bytes: u128) -> 
         let room = take(domain, levels, at + 1, bytes)?;
         let Level::Narrow { share } = *level else { return Some(room.min(bytes)) };
         let parts = domain.chunk_by(|one, other| one.0.get(at + 1) == other.0.get(at + 1));
-        (room >= bytes * parts.take(share).count() as u128).then_some(room)
+        let with_room = parts.filter(|part| part.iter().any(|(_, room)| *room > 0));
+        (room >= bytes * with_room.take(share).count().max(1) as u128).then_some(room)
     });
     taken.sum()
 }

@@ -23,9 +23,10 @@ impl State {
         if volume.has_own_layout() {
             let ring = self.ring_with_classes()?;
             ring.check_new_classes(&volume.classes, volume.copies(&ring), self.level)?;
+            self.check_move(volume, &ring)?;
             (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
         }
-        self.check_home(volume, &self.ring_with_classes()?)
+        Ok(())
     }
 
     /// For a restored volume. A class that has lost a host must not prevent the restore, so then it gets none.
@@ -58,7 +59,7 @@ impl State {
                 .filter(|it| Some(*it) > before.cooling.cold)
                 .map(|it| (it, before.classes.class.clone()));
         }
-        self.check_home(&volume, &ring)?;
+        self.check_move(&volume, &ring)?;
         self.volumes.insert(id, volume.clone());
         let mut events = vec![Event::VolumeChanged(volume)];
         events.extend(self.force_upgrade(id));
@@ -128,6 +129,7 @@ impl Volume {
                 it.classes.class.clone(),
                 it.classes.cold_class.clone(),
                 it.classes.cold_code,
+                // Also if it only begins to follow: all peers must know that before its first home.
                 it.home.clone(),
             )
         };

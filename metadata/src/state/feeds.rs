@@ -113,6 +113,7 @@ impl State {
                 }
                 volume.set_home_policy(self.defaults.home_policy());
                 self.place_new(&mut volume)?;
+                self.shelter(&mut volume);
                 volume
             } else {
                 let mut volume = edited.remove(&id).map_or_else(|| self.volume(id).cloned(), Ok)?;

@@ -1,11 +1,13 @@
 //! Moves the homes of volumes, and keeps older clients away from logs that they would look for on the wrong peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Epoch, Layout, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, Refusal, Ring, RingMember, RingVersion, Volume, WriterSite};
+use crate::model::{
+    Event, Home, HomePolicy, Refusal, Ring, RingMember, RingVersion, Volume, WriterSite,
+};
 use crate::planted::{InjectedBug, is_planted};
 
 impl State {
@@ -21,15 +23,61 @@ impl State {
             ring.check_host(host, &Layout::anywhere(1))?;
         }
         volume.writer_site = Some(site.clone());
-        if volume.awaits_first_home() {
-            let mut settled = volume.clone();
-            settled.move_home(site.host);
-            if self.check_home(&settled, &ring).is_ok() {
-                volume = settled;
-            }
-        }
+        self.give_first_home(&mut volume, &ring, site.host.as_deref());
         self.volumes.insert(id, volume.clone());
         Change::done(vec![Event::VolumeChanged(volume)])
+    }
+
+    /// A single copy that follows its client needs some home before its first block, also if its client has no usable host.
+    /// That is the host with the fewest homes.
+    pub(super) fn shelter(&self, volume: &mut Volume) {
+        let Some(ring) = self.rings.get(&self.ring) else { return };
+        if !volume.awaits_first_home() || volume.home_host().is_some() || volume.copies(ring) > 1 {
+            return;
+        }
+        let hosts: BTreeSet<_> = ring.members.iter().map(RingMember::host).collect();
+        let mut hosts = Vec::from_iter(hosts);
+        hosts.sort_by_cached_key(|host| {
+            self.volumes.values().filter(|it| it.home_host() == Some(host)).count()
+        });
+        self.give_first_home(volume, ring, hosts);
+    }
+
+    /// Chooses the first of these hosts that can take the volume, unless that has had blocks.
+    fn give_first_home<'a>(
+        &self,
+        volume: &mut Volume,
+        ring: &Ring,
+        hosts: impl IntoIterator<Item = &'a str>,
+    ) {
+        let is_fit = |host: &&str| {
+            volume.awaits_first_home()
+                && !volume.may_have_old_writer()
+                && volume.check_home(ring, host).is_ok()
+                && self.takes_writes(ring, host, volume)
+        };
+        if let Some(host) = hosts.into_iter().find(is_fit) {
+            volume.move_home(Some(host.to_owned()));
+        }
+    }
+
+    fn takes_writes(&self, ring: &Ring, host: &str, volume: &Volume) -> bool {
+        let layout = volume.layout(ring);
+        let mut peers = ring.members_on(host, &layout).filter_map(|it| self.peers.get(&it.peer));
+        peers.any(|it| it.presence.absent_ms().is_none() && it.store.is_none_or(|it| !it.is_full))
+    }
+
+    /// Takes a home away that has no disk for the volume any more. A single copy then follows its client. Returns whether it did.
+    pub(super) fn drop_lost_home(&self, volume: &mut Volume) -> bool {
+        let Some(ring) = self.rings.get(&self.ring) else { return false };
+        let is_lost = volume.home_host().is_some_and(|it| volume.check_home(ring, it).is_err());
+        if is_lost {
+            volume.move_home(None);
+            if volume.copies(ring) == 1 {
+                volume.set_home_policy(HomePolicy::Follow);
+            }
+        }
+        is_lost
     }
 
     /// Leaves out the moves that have become impossible since they were planned.
@@ -45,7 +93,7 @@ impl State {
         for (id, host) in moves {
             let Some(mut volume) = self.volumes.get(&id).cloned() else { continue };
             volume.move_home(host);
-            if volume.follows_client() && self.check_home(&volume, &ring).is_ok() {
+            if volume.follows_client() && self.check_move(&volume, &ring).is_ok() {
                 self.volumes.insert(id, volume.clone());
                 events.push(Event::VolumeChanged(volume));
             }
@@ -60,51 +108,62 @@ impl State {
     }
 
     /// Checks that a volume can be written with a new home, or with new settings on its old one.
-    pub(super) fn check_home(&self, volume: &Volume, ring: &Ring) -> Result<(), Refusal> {
+    pub(super) fn check_move(&self, volume: &Volume, ring: &Ring) -> Result<(), Refusal> {
         let Some(host) = volume.home_host() else { return Ok(()) };
         let (layout, before) = (volume.layout(ring), self.volumes.get(&volume.id));
         if layout.only_host().is_none() && before.is_some_and(|it| it.home_host() == Some(host)) {
             return Ok(());
         }
-        // A writer that is cut off has no lock, but windows.
-        if volume.writer_site.is_none() && (volume.lock.is_some() || !volume.windows.is_empty()) {
+        if before.is_some_and(Volume::may_have_old_writer) {
             return Err(Refusal::HOME_OLD_CLIENT);
         }
         volume.check_home(ring, host)?;
-        let takes_writes = |member: &RingMember| {
-            self.peers.get(&member.peer).is_some_and(|peer| {
-                peer.presence.absent_ms().is_none() && peer.store.is_none_or(|it| !it.is_full)
-            })
-        };
         let is_newly_bound = layout.only_host().is_some()
             && before.is_none_or(|it| it.layout(ring).only_host().is_none_or(|it| it != host));
-        if is_newly_bound && !ring.members_on(host, &layout).any(takes_writes) {
+        if is_newly_bound && !self.takes_writes(ring, host, volume) {
             return Err(Refusal::HOME_UNUSABLE);
         }
         Ok(())
     }
 
-    /// A host has a new name once its last member has that.
+    /// A host has a new name once a member has taken that, and no other runs under the old one. A name under which members are
+    /// absent may be that of another machine, whose volumes must stay apart.
     pub(super) fn rename_homes(&mut self, new: &Ring) -> Vec<Event> {
-        let members = self.rings.get(&self.ring).into_iter().flat_map(|ring| &ring.members);
-        let names: BTreeMap<_, _> = members
-            .filter(|old| new.members.iter().all(|it| it.host() != old.host()))
-            .filter_map(|old| {
-                Some((old.host(), new.members.iter().find(|it| it.peer == old.peer)?.host()))
-            })
-            .collect();
+        let is_absent = |it: &RingMember| {
+            self.peers.get(&it.peer).is_some_and(|it| it.presence.absent_ms().is_some())
+        };
+        let members = self.rings.get(&self.ring).map_or(&[][..], |ring| &ring.members);
+        let new_name = |old: &RingMember| {
+            let name = new.members.iter().find(|it| it.peer == old.peer)?.host();
+            let is_renamed = name != old.host()
+                && new.members.iter().filter(|it| it.host() == old.host()).all(is_absent)
+                && !members.iter().filter(|it| it.host() == name).any(is_absent);
+            is_renamed.then(|| (old.host().to_owned(), name.to_owned()))
+        };
+        let names: BTreeMap<_, _> = members.iter().filter_map(new_name).collect();
         let rename = |volume: &mut Volume| {
-            let name = *names.get(volume.home_host()?)?;
-            volume.home.as_mut()?.host = Some(name.to_owned());
-            // Its writer then reports its host again.
-            volume.writer_site.iter_mut().for_each(|site| site.host = None);
-            Some(Event::VolumeChanged(volume.clone()))
+            let Home { host, former, .. } = &mut **volume.home.as_mut()?;
+            let of_writer = volume.writer_site.as_mut().map(|site| &mut site.host);
+            let mut is_changed = false;
+            for host in [host, former].into_iter().chain(of_writer).flatten() {
+                if let Some(name) = names.get(host) {
+                    (*host, is_changed) = (name.clone(), true);
+                }
+            }
+            is_changed.then(|| Event::VolumeChanged(volume.clone()))
         };
         self.volumes.values_mut().chain(self.trash.values_mut()).filter_map(rename).collect()
     }
 }
 
 impl Volume {
+    /// One that is cut off has no lock, but windows. Of those that take turns, only the last is known.
+    fn may_have_old_writer(&self) -> bool {
+        let is_used = self.lock.is_some() || !self.windows.is_empty() || !self.sharers.is_empty();
+        self.home_host().is_none()
+            && ((is_used && self.writer_site.is_none()) || self.sharers.len() > 1)
+    }
+
     /// Whether a writer from before level 10 would misplace its blocks, or miss its log. Readers ask all peers, so they need
     /// no upgrade.
     pub(super) fn needs_new_writer(&self) -> bool {

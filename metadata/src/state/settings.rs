@@ -32,6 +32,9 @@ impl State {
         settings: Vec<VolumeSetting>,
     ) -> Result<Change, Refusal> {
         let mut volume = self.volume(id)?.clone();
+        if settings.contains(&VolumeSetting::Home(HomePolicy::Follow)) {
+            self.drop_lost_home(&mut volume);
+        }
         volume.apply(settings)?;
         let mut events = if volume.has_moved_from(self.volume(id)?) {
             self.relocate(volume)?

@@ -46,13 +46,18 @@ impl State {
             return Err(Refusal::PARENT_DELETED);
         }
         self.check_new_name(&name)?;
-        let volume = Volume { name: name.clone(), trashed: None, retired: None, ..volume.clone() };
+        let mut volume =
+            Volume { name: name.clone(), trashed: None, retired: None, ..volume.clone() };
+        let ring =
+            self.drop_lost_home(&mut volume).then(|| self.ring_with_classes()).transpose()?;
         self.trash.remove(&id);
         if let Some(retired) = self.volumes.insert(id, volume.clone()) {
             self.names.remove(&retired.name);
         }
         self.names.insert(name, id);
-        Change::with(Outcome::Volume(volume.clone()), vec![Event::VolumeChanged(volume)])
+        let mut events = vec![Event::VolumeChanged(volume.clone())];
+        events.extend(ring.map(|ring| self.renew_ring(ring)));
+        Change::with(Outcome::Volume(volume), events)
     }
 
     pub(super) fn purge_volume(&mut self, id: VolumeId) -> Result<Change, Refusal> {

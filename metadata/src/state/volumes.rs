@@ -114,6 +114,7 @@ impl State {
             ..Volume::new(id, name, size, block_spec)
         };
         volume.set_home_policy(source.map_or(self.defaults.home_policy(), Volume::home_policy));
+        self.drop_lost_home(&mut volume);
         Ok(volume)
     }
 

@@ -28,10 +28,11 @@ impl State {
         if !(1..=RESERVATION_MAX).contains(&count) {
             return Err(Refusal::INODE_COUNT);
         }
-        let floor = self.floor;
-        let volume = self.volume_of_epoch(volume, epoch)?;
-        let first = volume.assign_inodes(count, floor);
-        Change::with(Outcome::INode(first), vec![Event::VolumeChanged(volume.clone())])
+        let mut volume = self.volume_of_epoch(volume, epoch)?.clone();
+        self.shelter(&mut volume);
+        let first = volume.assign_inodes(count, self.floor);
+        self.volumes.insert(volume.id, volume.clone());
+        Change::with(Outcome::INode(first), vec![Event::VolumeChanged(volume)])
     }
 
     pub(super) fn commit_window(

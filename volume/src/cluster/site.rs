@@ -25,8 +25,7 @@ impl Cluster {
         let is_due = |(_, it): &(Revision, Volume)| {
             it.writer_site.as_ref().is_none_or(|site| it.follows_client() && site.host.is_none())
         };
-        loop {
-            let is_new = volume.wait_for(is_due).await.is_ok_and(|it| it.1.writer_site.is_none());
+        while let Ok(is_new) = volume.wait_for(is_due).await.map(|it| it.1.writer_site.is_none()) {
             let reported = if is_new { self.introduce().await } else { self.report_host().await };
             if let Err(error) = reported {
                 tracing::info!(%error, "cannot report the host of the writer");

@@ -153,8 +153,8 @@ reasons! {
     50 COPIES "the replication" "the cluster has fewer peers that store blocks"
     51 CLUSTER_NAME "the name of the cluster" "it may have up to 63 of A-Z, a-z, 0-9, '.', '_' \
                                                and '-', and must not begin with '.' or '-'"
-    52 HOME_OLD_CLIENT "the home" "the volume's client is too old for homes; upgrade and restart \
-                                   it, or if it has ended, open and close the volume once"
+    52 HOME_OLD_CLIENT "the home" "a client may be too old for homes; let one upgraded client open \
+                                   the volume, and stop the others"
     53 HOME_UNUSABLE "the home" "the host is down or full, and the volume has only one copy"
     54 HOME_DEFAULT "the default home" "it must be 'follow' or 'none'"
     60 VOTERS_MAX "the number of voters" "it must be 1, 3, 5, 7 or 9"

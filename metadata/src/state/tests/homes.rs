@@ -6,7 +6,7 @@ use torus_blockstore::{Epoch, Split, VolumeId};
 use super::{State, parse, prepared};
 use crate::fixtures;
 use crate::model::{
-    Command, FeatureLevel, HomePolicy, SessionId, VolumeFormat, VolumeSetting, WriterSite,
+    Command, FeatureLevel, HomePolicy, Presence, SessionId, VolumeFormat, VolumeSetting, WriterSite,
 };
 
 const ID: VolumeId = VolumeId::new(1).unwrap();
@@ -41,16 +41,21 @@ fn command(state: &State, line: &str) -> Command {
     }
 }
 
-/// Peers 1 and 2 are on host a. Shows the version of the ring and the home after each step.
+/// Peers 1 and 2 are on host a, and peer 4 is down. Shows the version of the ring and the home after each step.
 #[track_caller]
 fn check(script: &str, expected: Expect) {
     let start = "create v 4096\nopen alice 1000\nregister 1\nregister 2\nregister 3\nregister 4";
     let mut state = State { level: FeatureLevel::ROOM, ..prepared(start) };
     state.volumes.get_mut(&ID).unwrap().format = VolumeFormat::Upgradable;
     state.apply(command(&state, "hosts aabc")).0.unwrap();
+    state.peers.get_mut(&fixtures::peer_id(4)).unwrap().presence = Presence::Absent { ms: 0 };
     let step = |line| match state.apply(command(&state, line)).0 {
         Ok(_) => {
-            format!("{line}: {} {}\n", state.ring, state.volumes[&ID].home_host().unwrap_or("-"))
+            format!(
+                "{line}: {} {}\n",
+                state.ring,
+                state.volumes.get(&ID).and_then(|it| it.home_host()).unwrap_or("-")
+            )
         }
         Err(refusal) => format!("{line}: {refusal}\n"),
     };
@@ -94,7 +99,7 @@ fn an_old_writer_and_a_home_exclude_each_other() {
         "old-lock, home a, follow, unlock 1 1, home a, old-lock, new-lock",
         expect![[r#"
             old-lock: 2 -
-            home a: the home is not valid: the volume's client is too old for homes; upgrade and restart it, or if it has ended, open and close the volume once
+            home a: the home is not valid: a client may be too old for homes; let one upgraded client open the volume, and stop the others
             follow: 3 -
             unlock 1 1: 3 -
             home a: 4 a
@@ -117,6 +122,47 @@ fn an_old_writer_uses_an_even_ring_unless_it_must_recover_an_even_window() {
             new-lock: 3 -
             new-window 4: 3 -
             old-lock: volume "v" is in use by a newer version of Torus, whose format this program cannot read; upgrade it
+        "#]],
+    );
+}
+
+#[test]
+fn a_dead_disk_holds_up_no_new_name_and_keeps_its_own() {
+    check(
+        "hosts abcc, home c, hosts abxc, hosts abcc",
+        expect![[r#"
+            hosts abcc: 3 -
+            home c: 4 c
+            hosts abxc: 5 x
+            hosts abcc: 6 x
+        "#]],
+    );
+}
+
+#[test]
+fn a_single_copy_gets_another_first_home_if_its_host_is_down() {
+    check(
+        "copies 1, follow, new-lock, runs-on c, reserve 1 1 9",
+        expect![[r#"
+            copies 1: 3 -
+            follow: 4 -
+            new-lock: 4 -
+            runs-on c: 4 -
+            reserve 1 1 9: 4 a
+        "#]],
+    );
+}
+
+#[test]
+fn a_home_that_has_left_does_not_return_from_the_trash() {
+    check(
+        "copies 1, home b, trash 1, ring 5 1 2, undelete 1 v",
+        expect![[r#"
+            copies 1: 3 -
+            home b: 4 b
+            trash 1: 4 -
+            ring 5 1 2: 5 -
+            undelete 1 v: 6 -
         "#]],
     );
 }
