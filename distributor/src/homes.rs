@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{PeerId, VolumeId};
-use torus_metadata::{Domains, Ring, RingMember, Volume};
+use torus_blockstore::{Layout, PeerId, VolumeId};
+use torus_metadata::{BlockForm, Ring, RingMember, Volume};
 
 use crate::Usage;
 
@@ -25,10 +25,21 @@ pub struct HomePlanner<'a> {
 impl HomePlanner<'_> {
     /// Whether a host can become the home of a volume, after it has taken `promised` bytes of others.
     pub fn has_room(&self, host: &str, volume: &Volume, promised: u64) -> bool {
-        let layout = volume.layout(self.ring);
-        let fill = self.fill(self.ring.members_on(host, &layout), promised + stored(volume));
-        volume.check_home(self.ring, host).is_ok()
-            && fill.is_some_and(|it| it <= ATTRACTING_MAX || self.is_everywhere(volume))
+        let fill = |layout: &Layout, bytes| {
+            self.fill(self.ring.members_on(host, layout), promised + bytes)
+        };
+        let (lacking, has_cold_data) = (self.lacking(volume), volume.classes.has_cold_data());
+        // The metadata does not say how much is young.
+        let young =
+            fill(&volume.layout(self.ring), if has_cold_data { lacking / 10 } else { lacking });
+        let cold = match volume.final_form(self.ring) {
+            BlockForm::Copies(layout) => fill(&layout, lacking),
+            BlockForm::Pieces(_) => None,
+        };
+        let fits = [young, cold].into_iter().flatten().all(|it| it <= ATTRACTING_MAX);
+        young.is_some()
+            && volume.check_home(self.ring, host).is_ok()
+            && (fits || self.is_everywhere(volume))
     }
 
     /// The new homes of those of the volumes whose clients are on a host with room.
@@ -40,7 +51,7 @@ impl HomePlanner<'_> {
         for (volume, host) in volumes.filter_map(|it| Some((it, it.wanted_home()?))) {
             let promised = promised.entry(host).or_default();
             if self.has_room(host, volume, *promised) {
-                *promised += stored(volume);
+                *promised += self.lacking(volume);
                 moves.insert(volume.id, Some(host.to_owned()));
             }
         }
@@ -63,11 +74,22 @@ impl HomePlanner<'_> {
         largest.into_values().collect()
     }
 
+    /// Bytes of a volume that a new home does not have yet.
+    fn lacking(&self, volume: &Volume) -> u64 {
+        let (hosts, copies) = (self.hosts(volume).max(1), volume.copies(self.ring).into());
+        stored(volume) / hosts * (hosts + 1).saturating_sub(copies)
+    }
+
     /// Whether every host has a copy anyway.
     fn is_everywhere(&self, volume: &Volume) -> bool {
+        self.hosts(volume) <= volume.copies(self.ring).into()
+    }
+
+    fn hosts(&self, volume: &Volume) -> u64 {
+        let members = self.ring.members.iter().filter(|it| !it.is_away);
         let layout = volume.layout(self.ring);
-        let hosts = Domains::of(self.ring).hosts(&self.ring.present_in(&layout));
-        layout.copies > 1 && hosts <= layout.copies as usize
+        let suiting = members.filter(|it| layout.admits(it.class.as_ref()));
+        BTreeSet::from_iter(suiting.map(RingMember::host)).len() as u64
     }
 
     /// The part of their usable space that members would have filled with `more` bytes. `None` if none of them answers.
@@ -89,8 +111,8 @@ fn stored(volume: &Volume) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use torus_blockstore::{BlockSpec, Epoch, Geometry, Layout};
-    use torus_metadata::{BlockForm, Home, Lock, RingKind, RingVersion, SessionId, WriterSite};
+    use torus_blockstore::{BlockSpec, Epoch, Geometry};
+    use torus_metadata::{Home, Lock, RingKind, RingVersion, SessionId, WriterSite};
 
     use super::*;
     use crate::Placer;

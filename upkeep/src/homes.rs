@@ -14,6 +14,8 @@ use torus_metadata::{Answer, Command, Query, Ring, View, Volume};
 const INTERVAL: Duration = Duration::from_secs(30);
 /// A short migration, or a restart on another host, moves no data. It is also the time between two moves.
 const SETTLING: Duration = Duration::from_secs(600);
+/// Blocks that still have to move this long after a change of homes hold up no other.
+const PATIENCE: Duration = Duration::from_secs(3 * 3600);
 
 pub(crate) struct Mover {
     this_peer: PeerId,
@@ -93,8 +95,11 @@ impl Worker for Mover {
         let usages = statuses.iter().map(|(peer, it)| (*peer, Usage::of(it, global.block_size)));
         let planner = HomePlanner { ring: &ring, usages: usages.collect() };
 
-        // Blocks that are on their way make the figures wrong. But those for a full home would never arrive.
-        let is_sending = |it: &Status| it.ring < ring.version.0 || it.unchecked_blocks > 0;
+        // Until the last move has ended, the figures are wrong. Only its own count for a full home, which takes no blocks.
+        let is_recent = self.moved_at.is_some_and(|at| at.elapsed() < PATIENCE);
+        let is_sending = |it: &Status| {
+            is_recent && (it.ring < ring.version.0 || it.unchecked_blocks + it.blocks_to_move > 0)
+        };
         let has_sent = |volume: &&Volume| {
             let home = ring.members.iter().filter(|it| Some(it.host()) == volume.home_host());
             !home.filter_map(|it| statuses.get(&it.peer)).any(is_sending)
@@ -108,8 +113,11 @@ impl Worker for Mover {
         } else if statuses.len() < ring.present().len() {
             Some("no home moves while a peer is down")
         } else {
-            let is_busy = !run.is_requested() && statuses.values().any(|it| it.blocks_to_move > 0);
-            is_busy.then_some("no home moves while other blocks do")
+            let is_busy = |it: &Status| is_sending(it) || it.redundancy.missing_bytes > 0;
+            let is_busy = !run.is_requested() && statuses.values().any(is_busy);
+            is_busy.then_some(
+                "no home moves while copies are missing, or until the last move has ended",
+            )
         };
         let obstacle = obstacle.filter(|_| !attracted.is_empty());
         moves.extend(attracted.into_iter().filter(|_| obstacle.is_none()));
