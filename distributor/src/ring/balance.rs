@@ -4,7 +4,7 @@
 //! than their share. Ceph calls that the multi-pick anomaly (ceph/ceph#10218). Only the weights change, so all versions place
 //! blocks alike.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Geometry, Layout, PeerId};
 use torus_metadata::{BlockForm, Ring, RingKind, RingMember, Volume};
@@ -37,7 +37,10 @@ struct Demand {
 
 impl Demand {
     fn trial(&self, ring: Ring) -> Trial {
-        let (placer, mut fills) = (Placer::new(&ring), vec![0.0; ring.members.len()]);
+        let placer = Placer::new(&ring);
+        // A member that nothing uses keeps its weight.
+        let mut fills: Vec<_> =
+            self.allowed.iter().map(|it| f64::from(*it <= f64::MIN_POSITIVE)).collect();
         for (form, stored) in &self.pools {
             for (at, share) in shares(&placer, form).into_iter().enumerate() {
                 fills[at] += stored * share / self.allowed[at];
@@ -150,9 +153,16 @@ impl Balancer<'_> {
 
     /// The bytes of the volumes by their form. One set of weights serves them all. The default decides in an empty cluster.
     fn pools(&self, ring: &Ring, rooms: &BTreeMap<PeerId, u64>) -> BTreeMap<BlockForm, f64> {
-        let default = BlockForm::Copies(Layout::anywhere(ring.replication));
-        let expected = default.usable(ring, rooms) as f64 / 100.0;
-        let mut pools = BTreeMap::from([(default, expected)]);
+        // Weights for blocks on any disk would make equal disks of one class fill unequally.
+        let layouts = ring.members.iter().map(|it| Layout::on(it.class.clone(), ring.replication));
+        let mut defaults: BTreeSet<_> = layouts.collect();
+        defaults.retain(|it| ring.check_class(it).is_ok());
+        if defaults.is_empty() {
+            defaults.insert(Layout::anywhere(ring.replication));
+        }
+        let expected = |form: BlockForm| (form.clone(), form.usable(ring, rooms) as f64 / 100.0);
+        let mut pools: BTreeMap<_, _> =
+            defaults.into_iter().map(BlockForm::Copies).map(expected).collect();
         // No weight changes where a single copy with a home is.
         for volume in self.volumes.iter().filter(|it| it.layout(ring).only_host().is_none()) {
             let Some(head) = volume.head.as_ref().filter(|it| it.volume == volume.id) else {
@@ -288,6 +298,28 @@ mod tests {
             [203, 120, 115, 214, 106] [195, 116, 114, 193, 107]
         "#]]
         .assert_eq(&lines.concat());
+    }
+
+    #[test]
+    fn a_single_hard_disk_does_not_make_equal_ssds_unequal() {
+        let mut ring = ring(3, &[1; 5]);
+        ring.members.iter_mut().for_each(|it| it.class = "ssd".parse().ok());
+        (ring.members[4].class, ring.members[4].zone) = ("hdd".parse().ok(), "1".to_owned());
+        assert_eq!(EMPTY.balance(&ring), ring);
+    }
+
+    #[test]
+    fn a_full_host_leaves_room_for_four_copies_in_two_zones() {
+        let mut ring = Ring { split: Some(torus_blockstore::Split::Even), ..ring(4, &[1; 5]) };
+        ring.members
+            .iter_mut()
+            .zip("aabbb".chars())
+            .for_each(|(it, zone)| it.zone = format!("{zone}/{}", it.zone));
+        let usable = |first| {
+            let rooms = (1..).map(peer).zip([first, 90, 90, 90, 90]).collect();
+            BlockForm::Copies(Layout::anywhere(4)).usable(&ring, &rooms)
+        };
+        assert_eq!([90, 0].map(usable), [90, 90]);
     }
 
     #[test]
