@@ -20,7 +20,7 @@ pub fn refused(refusal: &Refusal) -> Failure {
         }
         Refusal::CodeTooWide { .. } => "add disks or hosts, or choose another --cold-code or class",
         Refusal::HomeLacksDisk { .. } => {
-            "name a host as in the addresses of 'torusctl peer list', without the port"
+            "choose another --home; 'torusctl peer list' shows the hosts, before the ports"
         }
         Refusal::OldClient { .. } => {
             "upgrade and restart it; if it has ended, open and close the volume once"

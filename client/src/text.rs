@@ -32,6 +32,11 @@ pub fn of_class(words: &str, layout: &torus_blockstore::Layout) -> String {
     layout.class.as_ref().map(|class| format!("{words}{class}")).unwrap_or_default()
 }
 
+/// ` on host 10.0.0.4`, if the only copy must be there.
+pub(crate) fn on_host(layout: &torus_blockstore::Layout) -> String {
+    layout.only_host().map(|host| format!(" on host {host}")).unwrap_or_default()
+}
+
 /// `db, web and 7 more`
 pub fn some_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
     const NAMES_MAX: usize = 5;

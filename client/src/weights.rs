@@ -3,7 +3,7 @@
 use torus_blockstore::Split;
 use torus_distributor::Balancer;
 use torus_metadata::{
-    Answer, Error, FeatureLevel, MetadataService, Presence, Queries, Query, Refusal, Ring,
+    Answer, Domains, Error, FeatureLevel, MetadataService, Presence, Queries, Query, Refusal, Ring,
     RingMember,
 };
 
@@ -25,12 +25,15 @@ pub async fn weigh(meta: &dyn MetadataService, ring: &Ring) -> Result<Ring, Erro
     if level < FeatureLevel::ROOM || current.iter().flat_map(|it| &it.members).any(is_missing) {
         return Ok(ring.clone());
     }
-    let mut ring = Ring { split: Some(Split::Even), ..ring.clone() };
+    let volumes: Vec<_> = all.volumes.into_values().filter(|it| it.trashed.is_none()).collect();
+    // Older clients cannot recover a log that is split evenly, so only rings get that which gain from it.
+    let copies = volumes.iter().map(|it| it.copies(ring)).fold(ring.replication.max(4), u32::max);
+    let split = Domains::of(ring).can_be_uneven(copies as usize).then_some(Split::Even);
+    let mut ring = Ring { split: ring.split.or(split), ..ring.clone() };
     if !healing.balances() {
         return Ok(Balancer::plain(&ring));
     }
     ring.take_classes(|id| peers.iter().find(|peer| peer.id == id));
-    let volumes: Vec<_> = all.volumes.into_values().filter(|it| it.trashed.is_none()).collect();
     let balancing = tokio::task::spawn_blocking(move || {
         Balancer { volumes: &volumes, block_size: global.block_size }.balance(&ring)
     });

@@ -33,7 +33,11 @@ fn volumes_with_one_copy_fail_only_with_their_own_host() {
     let servers = ["db1", "db2", "db3"].map(|name| cluster.serve(name));
     servers.iter().for_each(|it| it.connect().unwrap().write_through(0, &data).unwrap());
     cluster.wait_until_healthy(BOUND);
-    for line in ["peer drain 127.0.0.3:all", "peer ok-to-stop 127.0.0.3:all"] {
+    for line in [
+        "peer drain 127.0.0.3:all",
+        "peer remove 127.0.0.3:all --force",
+        "peer ok-to-stop 127.0.0.3:all",
+    ] {
         let refused = cluster.ctl_line(line);
         let said = refused.to_string();
         assert!(refused.code != 0 && said.contains("db3") && !said.contains("db2"), "{said}");
@@ -45,6 +49,8 @@ fn volumes_with_one_copy_fail_only_with_their_own_host() {
     second.kill9();
     cluster.use_other_host();
     wait_for_problem(&cluster, "peers-lost", "volume db3 is unavailable");
+    let said = cluster.ctl_line("peer ok-to-stop 127.0.0.1:all").to_string();
+    assert!(said.contains("db1") && !said.contains("db3"), "{said}");
     for server in [first, cluster.serve("db2")] {
         server.connect().unwrap().write_through(8 << 20, &data).unwrap();
         server.stop();
@@ -66,6 +72,24 @@ fn a_single_copy_moves_to_its_new_home() {
         cluster.wait_until_healthy(BOUND);
         assert!((0..3).all(|index| (cluster.used(index) > 0) == (index == home)));
     }
+}
+
+#[test]
+fn imports_with_one_copy_get_different_homes_and_never_spill() {
+    let cluster = cluster(&["a", "b"], 1);
+    cluster.ctl_line("cluster set home follow").success();
+    for name in ["first", "second"] {
+        cluster.fill(name, 1, "d");
+    }
+    assert_eq!(
+        ["first", "second"].map(|it| cluster.info(it)["home_host"].take()),
+        ["127.0.0.1", "127.0.0.2"]
+    );
+    let image = cluster.folder().join("image");
+    fs::write(&image, vec![7; 300 << 20]).unwrap();
+    let refused =
+        cluster.ctl_within(BOUND, &["volume", "import", image.to_str().unwrap(), "large"]);
+    assert!(refused.stderr.contains("the peers on host 127.0.0.1 are full"), "{refused}");
 }
 
 #[test]

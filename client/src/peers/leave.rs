@@ -147,6 +147,10 @@ async fn exchange(
         Force::LoseCopies if !down.is_empty() => check_copies(&others, metadata, &down).await?,
         Force::LoseCopies | Force::LoseData => {}
     }
+    // Even with force, a running peer is emptied first. It never would be of a copy that has no other place.
+    if let Some(after) = change(&metadata.ring, joining, &ids(&leaving)) {
+        super::moving::check_homes(metadata, &after, &statuses)?;
+    }
     let ring = others.change_ring(|ring| change(ring, joining, &ids(&leaving))).await?;
     let answers =
         |it: &&Daemon| it.peer().is_some_and(|id| matches!(statuses.get(&id), Some(Ok(_))));

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use torus_blockstore::{DiskClass, Layout, PeerId};
 use torus_distributor::{REBALANCE_WORKER, Usage};
 use torus_health::{Cause, Shortage, judge};
-use torus_metadata::{Domains, Peer, Queries, Refusal, Ring, RingMember, RingVersion};
+use torus_metadata::{Domains, Peer, Queries, Refusal, Ring, RingMember, RingVersion, Volume};
 
 use crate::cluster::{Cluster, now};
 use crate::metadata::names;
@@ -69,7 +69,7 @@ pub fn check(
         }));
     }
     let Some(after) = change(&metadata.ring, joining, &ids(leaving)) else { return Ok(()) };
-    check_homes(metadata, &after)?;
+    check_homes(metadata, &after, statuses)?;
     check_places(metadata, &after, &ids(leaving))?;
     for pool in metadata.pools() {
         check_room(metadata, &after, &pool, statuses)?;
@@ -78,15 +78,23 @@ pub fn check(
 }
 
 /// Refuses a ring in which single copies do not fit their home. Only the operator knows which volumes must stay apart.
-fn check_homes(metadata: &Metadata, after: &Ring) -> Result<(), Failure> {
+pub(super) fn check_homes(
+    metadata: &Metadata,
+    after: &Ring,
+    statuses: &Statuses,
+) -> Result<(), Failure> {
     let Metadata { ring, volumes, .. } = metadata;
     for layout in metadata.layouts() {
         let Some(host) = layout.only_host() else { continue };
         let bound = || volumes.iter().filter(|it| it.layouts(ring).any(|it| it == layout));
-        let room = usable_in(metadata, after, &layout);
-        if room < usable_in(metadata, ring, &layout)
-            && room <= bound().map(|it| metadata.used(it)).sum()
-        {
+        let Some((moving, room)) = moving_and_room(metadata, after, &layout, statuses) else {
+            continue;
+        };
+        // Other volumes can go to other hosts. The metadata does not know the size of snapshots.
+        let size =
+            |it: &Volume| if it.snapshots.is_empty() { metadata.used(it) / 3 * 4 } else { moving };
+        let moving = bound().map(size).fold(0, u64::saturating_add).min(moving);
+        if moving > room || after.check_class(&layout).is_err() {
             let names = some_names(bound().map(|it| &*it.name));
             let why = format!("host {host} would have no room for the only copy of {names}");
             return Err(Failure::new(Code::Unsafe, why).with_hint(
@@ -157,13 +165,13 @@ fn check_places(metadata: &Metadata, after: &Ring, leaving: &[PeerId]) -> Result
     Ok(())
 }
 
-/// Refuses a ring whose members in `pool` have no room for the blocks of those that leave.
-fn check_room(
+/// The bytes on the members in `pool` that leave, and the room of those that stay. `None` if none leaves that answers.
+fn moving_and_room(
     metadata: &Metadata,
     after: &Ring,
     pool: &Layout,
     statuses: &Statuses,
-) -> Result<(), Failure> {
+) -> Option<(u64, u64)> {
     let block_size = metadata.global.block_size;
     let usage = |member: &RingMember| {
         let status = statuses.get(&member.peer).filter(|_| member.suits(pool))?;
@@ -171,9 +179,23 @@ fn check_room(
     };
     let leaves = |member: &&RingMember| after.members.iter().all(|it| it.peer != member.peer);
     let moving = metadata.ring.members.iter().filter(leaves).filter_map(usage);
-    let moving = moving.map(|it| it.used_blocks).sum::<u64>().saturating_mul(block_size.into());
+    let moving = moving
+        .map(|it| it.used_blocks)
+        .reduce(u64::saturating_add)?
+        .saturating_mul(block_size.into());
     let room = after.members.iter().filter_map(usage);
     let room = room.fold(0_u64, |sum, usage| sum.saturating_add(usage.room()));
+    Some((moving, room))
+}
+
+/// Refuses a ring whose members in `pool` have no room for the blocks of those that leave.
+fn check_room(
+    metadata: &Metadata,
+    after: &Ring,
+    pool: &Layout,
+    statuses: &Statuses,
+) -> Result<(), Failure> {
+    let (moving, room) = moving_and_room(metadata, after, pool, statuses).unwrap_or_default();
     if moving <= room {
         return Ok(());
     }

@@ -32,11 +32,13 @@ pub fn with_replication(ring: &Ring, replication: u32) -> Option<Ring> {
     next(ring, Ring { replication, ..ring.clone() })
 }
 
-/// Refuses more copies than a class can carry whose volumes follow the ring's number.
+/// Refuses more copies than a class can carry whose volumes follow the ring's number, and one copy on a home without disks.
 pub fn check_classes(metadata: &Metadata, replication: u32) -> Result<(), Failure> {
     let after = Ring { replication, ..metadata.ring.clone() };
     let (known, wanted) = (metadata.layouts(), layouts(&after, &metadata.volumes));
-    let mut new = wanted.difference(&known).filter(|_| replication > metadata.ring.replication);
+    let mut new = wanted
+        .difference(&known)
+        .filter(|it| it.only_host().is_some() || replication > metadata.ring.replication);
     new.try_for_each(|layout| after.check_class(layout)).map_err(|refusal| refused(&refusal))
 }
 

@@ -1,6 +1,7 @@
 //! Whether volumes and the metadata would go on without some peers.
 
 use torus_health::{Cause, judge};
+use torus_metadata::Volume;
 
 use crate::cluster::Cluster;
 use crate::metadata::{Daemon, Metadata};
@@ -31,7 +32,17 @@ pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Fai
     };
     let stopping = store.metadata.find_all(peers)?;
     let mut reasons = too_few(&group, &store, &stopping);
-    let found = only_on(cluster, &store.metadata, &ids(&stopping)).await?;
+    // A single copy whose home is down cannot be looked at, and is unavailable in any case.
+    let situation = store.situation();
+    let has_no_home_up = |it: &Volume| {
+        let layout = it.layout(&situation.ring);
+        layout.only_host().is_some()
+            && !situation.ring.present_in(&layout).iter().any(|it| situation.up.contains(it))
+    };
+    let mut found = only_on(cluster, &store.metadata, &ids(&stopping)).await?;
+    found.retain(|name, _| {
+        !store.metadata.volumes.iter().any(|it| it.name == *name && has_no_home_up(it))
+    });
     if !found.is_empty() {
         let pieces = if store.metadata.codings().is_empty() { "" } else { " or a needed piece" };
         reasons.push(format!(
@@ -62,10 +73,15 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
     let volumes = || store.metadata.volumes.iter().chain([&new]);
     let (before, stopping) = (judge(&situation, volumes()), ids(stopping));
     situation.up.retain(|peer| !stopping.contains(peer) && !situation.doubtful.contains(peer));
-    for (before, after) in before.iter().zip(judge(&situation, volumes())) {
+    for ((volume, before), after) in volumes().zip(before).zip(judge(&situation, volumes())) {
+        let is_bound = volume.layout(&situation.ring).only_host().is_some();
         // Peers of other classes may stop, however this one is.
         let is_affected = stopping.iter().any(|peer| after.awaited.contains(peer));
         let reason = after.causes.iter().find_map(|cause| match cause {
+            Cause::TooFewUp { .. } if is_bound => {
+                let is_last = !before.causes.contains(cause);
+                is_last.then(|| format!("volume {} has only one copy, on its home", volume.name))
+            }
             Cause::TooFewUp { class, found, needed } if class.is_none() || is_affected => {
                 let (needed, left) = demand(class.as_ref(), *found, *needed);
                 Some(format!("volumes need {needed}, and {left} would be left"))

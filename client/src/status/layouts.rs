@@ -40,8 +40,7 @@ fn name(form: &BlockForm) -> String {
     let class = form.class().map(|class| format!(" on {class}")).unwrap_or_default();
     match form {
         BlockForm::Copies(layout) => {
-            let host = layout.only_host().map(|host| format!(" at {host}")).unwrap_or_default();
-            crate::text::count(layout.copies, "copy") + &class + &host
+            crate::text::count(layout.copies, "copy") + &class + &crate::text::on_host(layout)
         }
         BlockForm::Pieces(coding) => format!("code {}{class}", coding.code),
     }

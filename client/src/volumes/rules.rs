@@ -1,7 +1,9 @@
 //! Decides which warnings an operation on a volume gets. Pure.
 
 use torus_blockstore::Layout;
-use torus_metadata::{Candidates, Classes, Domains, Ring, Snapshot, Volume, VolumeFormat};
+use torus_metadata::{
+    Candidates, Classes, Domains, HomePolicy, Ring, Snapshot, Volume, VolumeFormat,
+};
 
 use super::lineage::{clones_of, sharing_snapshots};
 use super::warning::{Warning, WarningCode as Code};
@@ -56,6 +58,14 @@ pub(super) fn shortage(volume: &Volume, ring: &Ring) -> Option<Warning> {
 pub(super) fn homeless(volume: &Volume, ring: &Ring) -> Option<Warning> {
     let layout = volume.layout(ring);
     let hosts = Domains::of(ring).hosts(&ring.present_in(&layout));
+    if layout.copies == 1
+        && volume.parent.is_some_and(|it| it.needed_by_head)
+        && volume.home_policy() != HomePolicy::None
+    {
+        let lead = "it also needs the hosts that have the data of its parent;";
+        let hint = format!("'torusctl volume flatten {}' copies that to its home", volume.name);
+        return Some(Warning::with_hint(Code::ParentKeepsSettings, lead, hint));
+    }
     let home = if volume.follows_client() { "HOST" } else { "follow" };
     (layout.copies == 1 && hosts > 1 && !volume.awaits_first_home()).then(|| {
         Warning::with_hint(

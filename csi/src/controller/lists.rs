@@ -118,7 +118,9 @@ impl Controller {
         // Peers that do not answer count as full.
         let answers = |peer| matches!(statuses.get(&peer), Some(Ok(_)));
         full.retain(|it| {
-            metadata.ring.present_in(it).into_iter().all(answers)
+            let members = metadata.ring.present_in(it);
+            !members.is_empty()
+                && members.into_iter().all(answers)
                 && free(&metadata, &statuses, it) == 0
         });
         Ok(volumes.iter().filter(|it| full.contains(&layout(it))).map(|it| it.id).collect())

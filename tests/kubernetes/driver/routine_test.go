@@ -192,3 +192,11 @@ func TestAnEncryptedClaimIsBackedUpAndBecomesAClaimAgain(t *testing.T) {
 	expect(t, sh(t, "cat "+path+"/file"), "precious")
 	controller.snapshot("later", &again)
 }
+
+func TestAClaimWithOneCopyFollowsItsPodUnlessItsClassSaysOtherwise(t *testing.T) {
+	controller, use := start(t, "controller"), capability("", oneNode)
+	must(controller.createIn(map[string]string{"replication": "1"}, "single", size, use))
+	must(controller.createIn(map[string]string{"replication": "1", "home": "none"}, "spread", size, use))
+	expect(t, sh(t, `torusctl --json volume info single | grep -c '"home": "follow"'`), "1")
+	expect(t, sh(t, `torusctl --json volume info spread | grep -c '"home": "none"'`), "1")
+}

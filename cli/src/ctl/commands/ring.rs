@@ -57,11 +57,13 @@ fn describe(metadata: &Metadata) -> String {
         let peer = metadata.peers.iter().find(|peer| peer.id == member.peer);
         let daemon = peer.map(Daemon::from).unwrap_or_default();
         let size = member.size().saturating_mul(metadata.global.block_size.into());
+        let factor = member.weight as f64 / member.size() as f64;
+        let correction = (member.weight != member.size()).then(|| format!(" x {factor:.2}"));
         vec![
             cell(daemon.id, "-"),
             cell(daemon.address, "-"),
             member.peer.to_string(),
-            Bytes(size).to_string(),
+            Bytes(size).to_string() + &correction.unwrap_or_default(),
             member.zone.clone(),
         ]
     };

@@ -69,7 +69,12 @@ fn of_mixture(Metadata { ring, volumes, .. }: &Metadata) -> Option<Problem> {
         ring.check_class(&Layout::on(Some((*class).clone()), ring.replication)).is_ok()
     };
     let fast = classes().filter(|class| !class.is_slow()).find(has_all_copies)?;
-    let slowed: Vec<_> = volumes.iter().filter(|it| it.classes.class.is_none()).collect();
+    let uses_both = |layout: Layout| {
+        [fast, slow].iter().all(|class| {
+            ring.members.iter().any(|it| it.class.as_ref() == Some(class) && it.suits(&layout))
+        })
+    };
+    let slowed: Vec<_> = volumes.iter().filter(|it| uses_both(it.layout(ring))).collect();
     (!slowed.is_empty()).then(|| {
         ProblemCode::MixedClasses.problem(format!(
             "flushes wait for disks of the class {slow} in {} without a class ({}): run 'torusctl \

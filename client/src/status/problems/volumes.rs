@@ -13,7 +13,7 @@ use crate::metadata::{Daemon, Metadata};
 use crate::peers::rings::too_small;
 use crate::status::causes::{demand, describe, extent};
 use crate::status::overview::Store;
-use crate::text::{count, of_class, some_names};
+use crate::text::{count, of_class, on_host, some_names};
 
 /// So many damaged volumes are a problem each. All others are one.
 const LOSSES_MAX: usize = 20;
@@ -126,10 +126,8 @@ fn why(store: &Store, cause: &Cause, volume: &Volume) -> String {
     }
 }
 
-/// ` on host 10.0.0.4`, if the volume's only copy must be there.
 fn at_home(store: &Store, volume: &Volume) -> String {
-    let layout = volume.layout(&store.metadata.ring);
-    layout.only_host().map(|host| format!(" on host {host}")).unwrap_or_default()
+    on_host(&volume.layout(&store.metadata.ring))
 }
 
 fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<'_>]) -> String {
@@ -138,8 +136,11 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
     let awaited: Vec<_> = awaited.map(|peer| Daemon::from(peer).to_string()).collect();
     let (name, home) = (&all[0].0.name, at_home(store, all[0].0));
     match cause {
+        Cause::NoSpace if !home.is_empty() => format!(
+            "add disks{home}, delete data there, or run 'torusctl volume set {name} --home HOST'"
+        ),
         Cause::NoSpace => format!(
-            "add disks{}{home}, start the full peers with a larger --size, or delete volumes and snapshots",
+            "add disks{}, start the full peers with a larger --size, or delete volumes and snapshots",
             of_class(" of the class ", &all[0].0.layout(&metadata.ring))
         ),
         Cause::Stalled => {

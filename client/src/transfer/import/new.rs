@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, wait_for};
 use crate::name::temporary_name;
 use crate::observer::Observer;
 use crate::stream::Moment;
-use crate::text::count;
+use crate::text::{count, of_class, on_host};
 use crate::transfer::import::Import;
 use crate::volumes::creation;
 use crate::volumes::opening::{interrupted, open};
@@ -139,7 +139,7 @@ impl<'a> New<'a> {
     async fn end<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
         let done = match result {
             Ok(done) => done,
-            Err(failure) => return Err(self.delete(failure).await),
+            Err(failure) => return Err(self.delete(self.name_full_peers(failure).await).await),
         };
         let restored = self.restore_class().await;
         let (name, to) = (self.temporary.clone(), self.name.to_owned());
@@ -151,6 +151,25 @@ impl<'a> New<'a> {
             self.name
         );
         restored.map(|()| done).map_err(|failure| failure.with_hint(hint))
+    }
+
+    /// Once the volume is deleted, `status` no longer shows which peers were full.
+    async fn name_full_peers(&self, failure: Failure) -> Failure {
+        if failure.code() != Code::NoSpace {
+            return failure;
+        }
+        let Ok((volume, ring)) =
+            tokio::try_join!(self.cluster.volume(&self.temporary), self.cluster.ring())
+        else {
+            return failure;
+        };
+        let layout = volume.layout(&ring);
+        let which = of_class(" of the class ", &layout) + &on_host(&layout);
+        if which.is_empty() {
+            return failure;
+        }
+        Failure::new(Code::NoSpace, format!("the peers{which} are full"))
+            .with_hint("delete data or add disks there, or choose another class or home")
     }
 
     /// Deletes the volume after a failure; returns the error to report.

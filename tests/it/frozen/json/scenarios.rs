@@ -172,6 +172,7 @@ fn peers(answers: &Answers) {
          cluster set class any
          cluster set cold-class off
          cluster set cold-code off
+         cluster set home none
          cluster set cold-after 3d
          cluster maintenance on
          cluster get",

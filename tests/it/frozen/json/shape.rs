@@ -58,7 +58,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
     ]),
     ("string", &[
         "members[].version", "peers[].version", "peers[].uuid", "peers[].host", "data_dir",
-        "class", "cold_class", "cold_code", "torusctl ring explain:code", "device",
+        "class", "cold_class", "cold_code", "home_host", "torusctl ring explain:code", "device",
         "machine", "vote", "in_use_by", "client", "parent", "feed", "last", "schedule",
         "Job:error", "Job:store", "evicted", "endpoint", "region", "current_volume",
         "volumes[].at", "time_zone", "Default schedule:at", "Default schedule:label", "Default schedule:store",

@@ -56,7 +56,9 @@ pub(super) async fn balance(cluster: &Cluster, is_dry_run: bool) -> Result<Repor
     let statuses = statuses(&metadata).await;
     let after = rings::balance(cluster, &metadata, &statuses, is_dry_run).await?;
     let is_applied = after.version != metadata.ring.version;
-    Ok(report(&metadata, &after, &estimate(&metadata, &after, &statuses), is_applied))
+    let note = "weights only follow the sizes, until you run 'torusctl cluster set balance on'";
+    Ok(report(&metadata, &after, &estimate(&metadata, &after, &statuses), is_applied)
+        .with_warnings_in_text((!metadata.healing.balances()).then(|| note.to_owned())))
 }
 
 /// The weights of members of a ring, in blocks.

@@ -143,7 +143,9 @@ sub alloc_image($class, $storage, $config, $vmid, $format, $name, $kibibytes, @)
     die "Torus stores only raw disks, not $format\n" if $format ne 'raw';
     $name ||= $class->find_free_diskname($storage, $config, $vmid);
     die "the name '$name' must begin with vm-$vmid-\n" if index($name, "vm-$vmid-") != 0;
-    my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class home replication);
+    my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class replication);
+    # A host may be an IPv6 address in brackets, and torusctl checks it.
+    push @settings, map { "--home=$_" } ($config->{'torus-home'} // q{}) =~ /\A(.+)\z/s;
     change(qw(volume create), volume($storage, $name), checked("${kibibytes}KiB"), @settings);
     return $name;
 }
