@@ -13,6 +13,7 @@ mod form;
 mod head;
 pub(crate) mod healing;
 mod home;
+mod homing;
 mod importing;
 mod level;
 mod limits;
