@@ -270,6 +270,10 @@ fn check_states(archive: &Archive) {
 fn check_homes(archive: &Archive) {
     archive.says("cluster get", "follow");
     archive.says("volume info local", "127.0.0.77; follows its client");
+    wait_until("the lock of the killed client has expired", BOUND, || {
+        let info = archive.ctl("volume info local");
+        if info.stdout.contains("torusblk") { Err(info) } else { Ok(()) }
+    });
     archive.holds("local", &lines("first", WHOLE));
 }
 
