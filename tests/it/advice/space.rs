@@ -68,7 +68,10 @@ fn disks_are_added_for_thin_volumes_and_cold_data() {
     let cluster = &mut start(&[1], 1);
     cluster.torusctl("volume create db 60MiB --class ssd").success();
     let add_hard_disk = |cluster: &mut Cluster, _: &str| add_disk(cluster, 1, &["--class", "hdd"]);
-    follow(cluster, "overprovisioned", "add disks", add_hard_disk);
+    add_hard_disk(cluster, "");
+    follow(cluster, "overprovisioned", "of the class ssd", |cluster, _| {
+        add_disk(cluster, 1, &["--class", "ssd"])
+    });
 
     cluster.torusctl("cluster set class hdd").success();
     cluster.fill("archive", 34, "a");
