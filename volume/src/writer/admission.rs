@@ -107,7 +107,7 @@ impl Writer {
                 let partial = partial_pages(offset, data.bytes.len());
                 // Checks all of them, so that their parts of the map are loaded concurrently.
                 let missing = partial.iter().filter(|page| !self.map.ready(**page, 1)).count();
-                match self.room(data.bytes.len() as u64) {
+                match self.room(if missing == 0 { data.bytes.len() as u64 } else { 0 }) {
                     Poll::Ready(Err(error)) => _ = reply.send(Err(error)),
                     Poll::Ready(Ok(())) if partial.is_empty() => {
                         self.accept_pages(page, data, fua, reply);
