@@ -4,38 +4,20 @@
 //!
 //! | file                     | content                                                         |
 //! |--------------------------|-----------------------------------------------------------------|
-//! | `block/data-current.blk` | one slot of the block size per block, preallocated              |
+//! | `block/data-current.blk` | one preallocated slot per block, and then the [`intent_log`]    |
 //! | `block/map-current.blk`  | 24 bytes per slot: its [`BlockRef`] (960 KiB for 20 GiB of data)|
 //! | `block/seal-current.blk` | 16 bytes per slot: state, length and checksum                   |
 //! | `block/piece-current.blk`| 256 bytes per slot, once there are pieces: see [`piece_table`]  |
 //! | `block/superblock`       | block size, capacity and owner of the other files               |
 //!
 //! [`slot`] describes the two tables, [`superblock`] the superblock. The tables are read when the store
-//! is opened. After that, only the leader of a sync writes them. Short blocks can share a slot ([`cells`]).
-//!
-//! # Order of a sync
-//!
-//! 1. Sync the data file (`fdatasync`) if it was written. A seal entry must never refer to data
-//!    that a crash can lose.
-//! 2. Write and sync the map entries of new blocks. They may be torn, but are not valid yet.
-//! 3. Write and sync the seal entries of open, sealed and deleted blocks. An entry lies within one
-//!    sector, so it is written atomically. It makes the data and the map entry of its slot valid.
-//! 4. Clear and sync the seal entries of replaced copies, because the new copies are now durable.
-//! 5. Free the slots that steps 3 and 4 cleared. If a slot were reused earlier, a crash could leave
-//!    the data of the new block with the seal entry of the old one.
-//!
-//! Steps without changes are skipped, so an append to an existing block and its sync cost one
-//! `fdatasync`.
-//!
-//! After a failed step the store is poisoned: the kernel reports a write-back error only once, so
-//! later syncs could succeed although data was lost. Opening the store drops cached pages, because
-//! they may differ from the disk.
+//! is opened, and [`sync`] says when they are written. Short blocks can share a slot ([`cells`]).
 
 use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
@@ -46,22 +28,27 @@ use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, PeerIdentity, Sea
 
 mod blocks;
 mod cells;
+mod changes;
 mod commit;
 mod files;
 mod index;
+mod intent;
+mod intent_log;
 mod pack;
 mod piece_table;
 mod pieces;
 mod recover;
 mod slot;
+mod sync;
 mod tables;
 
 use blocks::Entry;
-use commit::{CommitResult, GroupCommit};
-use index::{Changes, FreeSlot, Index};
+use commit::GroupCommit;
+use index::{FreeSlot, Index};
+use intent_log::IntentLog;
 use piece_table::PieceTable;
-use recover::{Content, checksum, recover};
-use slot::{SealEntry, SlotIndex};
+use recover::{Content, checksum, recover, replay_log};
+use slot::SlotIndex;
 use tables::Tables;
 
 /// The size of a store.
@@ -80,6 +67,7 @@ pub struct Mfile {
     data_path: PathBuf,
     tables: Mutex<Tables>,
     pieces: PieceTable,
+    log: OnceLock<IntentLog>,
     state: Mutex<StoreState>,
     /// Notified when a block is unlocked.
     unlocked: Condvar,
@@ -124,12 +112,17 @@ impl Mfile {
     /// Fails without changing anything if the files are damaged, belong to another program or peer,
     /// or have another block size, or if the store would have to shrink.
     pub fn open(identity: Arc<PeerIdentity>, options: MfileOptions) -> Result<Self, Error> {
-        let files = files::open(&identity, options)?;
-        let geometry = files.geometry;
+        let mut files = files::open(&identity, options)?;
         let pieces = PieceTable::open(&identity)?;
+        let mut log = files.has_log.then(|| replay_log(&files, &pieces)).transpose()?;
+        let has_lost = log.as_ref().is_some_and(|log| log.has_lost);
+        if let Some(grown) = files::resize(&identity, &files, options)? {
+            (files, log) = (grown, None);
+        }
         let Content { index, may_hide_blocks } = recover(&files, &pieces)?;
         Ok(Self {
-            geometry,
+            geometry: files.geometry,
+            log: log.map(OnceLock::from).unwrap_or_default(),
             data: files.data,
             data_path: files.data_path,
             tables: Mutex::new(files.tables),
@@ -137,7 +130,7 @@ impl Mfile {
             state: Mutex::new(StoreState { index, poisoned: false, waiting: 0 }),
             unlocked: Condvar::new(),
             commit: GroupCommit::default(),
-            may_hide_blocks,
+            may_hide_blocks: may_hide_blocks || has_lost,
             first_stamp: crate::stamp::load(&identity)?,
             identity,
         })
@@ -200,11 +193,11 @@ impl Mfile {
                 return Ok(state.index.create(block, slot));
             }
             drop(state);
-            self.sync()?;
+            self.write_back()?;
         }
     }
 
-    /// Takes a free slot. Returns `None` if the next sync will free some.
+    /// Takes a free slot. Returns `None` if the next write-back will free some.
     fn take_slot(&self, state: &mut StoreState) -> Result<Option<FreeSlot>, Error> {
         match state.index.take_slot() {
             None if !state.index.will_free_slots() => {
@@ -244,45 +237,6 @@ impl Mfile {
                 None => return Err(missing),
             }
         }
-    }
-
-    /// Performs one sync for the group commit. See the module documentation for the steps.
-    fn sync_round(&self) -> Result<(), Error> {
-        let tables = self.tables.lock();
-        let changes = self.lock().index.take_changes();
-        let synced = self.write_changes(&tables, &changes);
-        let mut state = self.lock();
-        match &synced {
-            Ok(()) => state.index.free_slots(&changes.freed_slots()),
-            Err(_) => state.poisoned = true,
-        }
-        synced.inspect_err(Error::log_failed_sync)
-    }
-
-    fn write_changes(&self, tables: &Tables, changes: &Changes) -> Result<(), Error> {
-        if changes.data {
-            self.data.sync().map_err(Error::io("sync", &self.data_path))?;
-        }
-        if changes.directories {
-            self.pieces.sync()?;
-        }
-        for (&slot, name) in &changes.map {
-            tables.map.write(slot, name)?;
-        }
-        if !changes.map.is_empty() {
-            tables.map.sync()?;
-        }
-        let data = (&*self.data, &*self.data_path, self.geometry.block_size);
-        tables.store_seals(
-            data,
-            &self.pieces,
-            changes.seals.iter().map(|(slot, entry)| (*slot, *entry)),
-        )?;
-        tables.store_seals(
-            data,
-            &self.pieces,
-            changes.replaced.iter().map(|slot| (*slot, SealEntry::Clear)),
-        )
     }
 }
 
@@ -444,11 +398,16 @@ impl BlockStore for Mfile {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        match self.commit.commit(|| self.sync_round()) {
-            CommitResult::Done => Ok(()),
-            CommitResult::Failed(error) => Err(error),
-            CommitResult::Poisoned => Err(self.poisoned()),
-        }
+        self.join_sync()
+    }
+
+    fn start_intent_log(&self) -> Result<(), Error> {
+        self.add_log()
+    }
+
+    fn write_back(&self) -> Result<(), Error> {
+        self.sync()?;
+        self.empty_log(&self.tables.lock())
     }
 
     fn check_files(&self) -> Result<(), Error> {
@@ -514,7 +473,7 @@ impl BlockStore for Mfile {
             let mut state = self.wait_until_unlocked(block)?;
             let Some(slot) = self.take_slot(&mut state)? else {
                 drop(state);
-                self.sync()?;
+                self.write_back()?;
                 continue;
             };
             state.index.lock_for_put(block, slot);

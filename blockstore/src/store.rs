@@ -138,6 +138,18 @@ pub trait BlockStore: Send + Sync + 'static {
     /// later syncs fail.
     fn sync(&self) -> Result<(), Error>;
 
+    /// From now on, a [`sync`](Self::sync) waits for the disk only once. Versions before feature level 10 cannot open the store
+    /// any more.
+    fn start_intent_log(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Like [`sync`](Self::sync), and also does the work that syncs have put off. Other syncs go on meanwhile. Call it every few
+    /// seconds, or a sync has to do that work now and then.
+    fn write_back(&self) -> Result<(), Error> {
+        self.sync()
+    }
+
     /// Fails if files of the store were deleted. It still works then, but nothing would be left after a
     /// restart.
     fn check_files(&self) -> Result<(), Error> {

@@ -8,32 +8,46 @@
 //! |      0 |    4 | block size | bytes in a slot of the data file   |
 //! |      4 |    8 | capacity   | number of slots                    |
 //! |     12 |   16 | peer       | UUID, network order                |
+//!
+//! Version 2 has the same content, and says that the data file has an intent log.
 
 use std::path::Path;
 
 use crate::disk::Disk;
-use crate::small_file::SmallFile;
+use crate::small_file::{SmallFile, replace_file};
 use crate::{Error, Geometry, PeerId};
 
 pub(crate) const SUPERBLOCK: &str = "superblock";
 const FILE: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 1);
+const WITH_LOG: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Superblock {
     pub(crate) geometry: Geometry,
     pub(crate) peer: PeerId,
+    pub(crate) has_log: bool,
 }
 
 impl Superblock {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Geometry { block_size, capacity_blocks } = self.geometry;
-        FILE.encode(&(block_size, capacity_blocks, self.peer.encode()))
+        let file = if self.has_log { WITH_LOG } else { FILE };
+        file.encode(&(block_size, capacity_blocks, self.peer.encode()))
+    }
+
+    pub(crate) fn replace(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+        replace_file(disk, path, &self.encode())
     }
 
     pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Self, Error> {
-        let (block_size, capacity_blocks, peer) = FILE.read(disk, path)?;
+        let ((block_size, capacity_blocks, peer), has_log) = match FILE.read(disk, path) {
+            Err(Error::Version { .. } | Error::Unusable { .. }) => {
+                (WITH_LOG.read(disk, path)?, true)
+            }
+            read => (read?, false),
+        };
         let geometry = Geometry { block_size, capacity_blocks };
-        Ok(Self { geometry, peer: PeerId::decode(peer) })
+        Ok(Self { geometry, peer: PeerId::decode(peer), has_log })
     }
 }
 
@@ -55,6 +69,7 @@ mod tests {
     const EXAMPLE: Superblock = Superblock {
         geometry: Geometry { block_size: 0x8_0000, capacity_blocks: 0xa000 },
         peer: PeerId(uuid::Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10)),
+        has_log: false,
     };
 
     #[test]

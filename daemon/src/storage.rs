@@ -243,7 +243,7 @@ impl Storage {
     pub(crate) fn close(&self, has_failed: bool) {
         let Some(open) = self.get() else { return };
         open.server.shut_down();
-        if !has_failed && let Err(error) = open.store.sync() {
+        if !has_failed && let Err(error) = open.store.write_back() {
             tracing::error!(%error, "cannot sync the store at shutdown");
         }
     }

@@ -17,6 +17,8 @@ pub enum Attempt {
     Stamp(u64),
     /// Raises a fence that the store may have forgotten.
     Fence(VolumeId, Epoch),
+    StartIntentLog,
+    WriteBack,
 }
 
 /// Why a disk is not used now.

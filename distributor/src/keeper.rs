@@ -225,8 +225,7 @@ impl Keeper {
 
     /// [Packs](BlockStore::pack) short blocks, and frees their space. Blocks the thread.
     pub fn pack(&self, limit: usize) -> Result<(), Refusal> {
-        self.store.pack(limit).map_err(|error| self.refuse(error))?;
-        self.sync()
+        self.store.pack(limit).and_then(|()| self.store.write_back()).map_err(|it| self.refuse(it))
     }
 
     /// Whether `epoch` is not durable here yet, so that its first request must wait for the disk.

@@ -33,6 +33,7 @@ mod outbox;
 mod server;
 
 mod hedge;
+mod intent_log;
 mod judge;
 mod parts;
 mod peers;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, join3};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,6 +16,7 @@ use torus_metadata::{
 
 use crate::condition::Attempt;
 use crate::disk::watch;
+use crate::intent_log::tend_log;
 use crate::rebalance::scrub_progress;
 use crate::stamp::Stamper;
 use crate::{Keeper, Refusal as PeerRefusal};
@@ -51,8 +52,12 @@ impl PeerSession {
         attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), PeerRefusal>> + Send + Sync + 'static,
     ) -> Self {
         let task = tokio::spawn(async move {
-            let both = join(watch(&keeper, &attempt), attend(peer, &keeper, &*metadata, &attempt));
-            keeper.failed().run_until_cancelled(both).await;
+            let all = join3(
+                watch(&keeper, &attempt),
+                attend(peer, &keeper, &*metadata, &attempt),
+                tend_log(&*metadata, &attempt),
+            );
+            keeper.failed().run_until_cancelled(all).await;
         });
         Self { _task: AbortOnDropHandle::new(task) }
     }

@@ -131,6 +131,9 @@ pub(super) struct Cells {
     free: BTreeSet<(u32, SlotIndex, SlotIndex)>,
     /// The number of cells in use of each shared slot; never 0.
     used: BTreeMap<SlotIndex, u32>,
+    /// Cells that are about to be freed, and the slots that will be empty then.
+    vacant: BTreeSet<SlotIndex>,
+    vacant_slots: BTreeSet<SlotIndex>,
 }
 
 fn key(cell: SlotIndex) -> (u32, SlotIndex, SlotIndex) {
@@ -138,9 +141,9 @@ fn key(cell: SlotIndex) -> (u32, SlotIndex, SlotIndex) {
 }
 
 impl Cells {
-    /// Number of shared slots.
+    /// Number of shared slots that hold something.
     pub(super) fn slots(&self) -> u64 {
-        self.used.len() as u64
+        (self.used.len() - self.vacant_slots.len()) as u64
     }
 
     pub(super) fn first_free(&self, size: u32) -> Option<SlotIndex> {
@@ -176,13 +179,24 @@ impl Cells {
             self.free.extend(slot.cells(cell.cell_size(), block_size).map(key));
         }
         *used += 1;
+        self.vacant_slots.remove(&slot);
         assert!(self.free.remove(&key(cell)), "cell {:x} is used twice", cell.0);
         slot
+    }
+
+    /// Notes that a cell is about to be freed.
+    pub(super) fn vacate(&mut self, cell: SlotIndex, block_size: u32) {
+        self.vacant.insert(cell);
+        let is_unused = |cell| self.vacant.contains(&cell) || self.free.contains(&key(cell));
+        if cell.whole().cells(cell.cell_size(), block_size).all(is_unused) {
+            self.vacant_slots.insert(cell.whole());
+        }
     }
 
     /// Frees a cell. Returns its slot if that is empty now.
     pub(super) fn free(&mut self, cell: SlotIndex, block_size: u32) -> Option<SlotIndex> {
         assert!(self.free.insert(key(cell)), "cell {:x} is freed twice", cell.0);
+        self.vacant.remove(&cell);
         let slot = cell.whole();
         let used = self.used.get_mut(&slot)?;
         *used -= 1;
@@ -190,6 +204,7 @@ impl Cells {
             return None;
         }
         self.used.remove(&slot);
+        self.vacant_slots.remove(&slot);
         for cell in slot.cells(cell.cell_size(), block_size) {
             self.free.remove(&key(cell));
         }

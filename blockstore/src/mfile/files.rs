@@ -5,17 +5,20 @@
 //! `block` without a superblock is not the result of a crash, but belongs to another program. If the data
 //! directory has had blocks, the superblock was deleted. It is restored from the lengths of the other files.
 
+use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::intent_log::{self, IntentLog};
 use super::slot::{FREE, SEAL_LEN};
 use super::tables::{Table, Tables};
 use crate::disk::{Disk, DiskFile};
-use crate::small_file::{replace_file, temporary_path, write_file};
+use crate::small_file::{temporary_path, write_file};
 use crate::superblock::{SUPERBLOCK, Superblock};
 use crate::{BlockRef, Error, FenceTable, Geometry, MfileOptions, PeerIdentity};
 
 const DATA_FILE: &str = "data-current.blk";
+const SEAL_FILE: &str = "seal-current.blk";
 
 /// The open files of a store.
 pub(super) struct Files {
@@ -23,6 +26,7 @@ pub(super) struct Files {
     pub(super) data: Box<dyn DiskFile>,
     pub(super) data_path: PathBuf,
     pub(super) tables: Tables,
+    pub(super) has_log: bool,
 }
 
 /// The paths and lengths of the files.
@@ -42,7 +46,7 @@ impl Layout {
         [
             (self.dir.join(DATA_FILE), capacity_blocks * u64::from(block_size)),
             (self.dir.join("map-current.blk"), capacity_blocks * BlockRef::LEN as u64),
-            (self.dir.join("seal-current.blk"), capacity_blocks * SEAL_LEN as u64),
+            (self.dir.join(SEAL_FILE), capacity_blocks * SEAL_LEN as u64),
         ]
     }
 
@@ -51,7 +55,7 @@ impl Layout {
     }
 }
 
-/// Opens the store of a data directory. Creates or grows it if necessary.
+/// Opens the store of a data directory. Creates it if necessary.
 pub(super) fn open(identity: &PeerIdentity, options: MfileOptions) -> Result<Files, Error> {
     let requested = requested_geometry(options)?;
     let disk = &**identity.disk();
@@ -59,8 +63,8 @@ pub(super) fn open(identity: &PeerIdentity, options: MfileOptions) -> Result<Fil
     if !disk.exists(&dir).map_err(Error::io("access", &dir))? {
         create(identity, requested)?;
     }
-    let found = match read_superblock(identity)? {
-        Some(superblock) => superblock.geometry,
+    let Superblock { geometry: found, has_log, .. } = match read_superblock(identity)? {
+        Some(superblock) => superblock,
         None => restore_superblock(identity, requested.block_size)?,
     };
     if found.block_size != requested.block_size {
@@ -70,16 +74,25 @@ pub(super) fn open(identity: &PeerIdentity, options: MfileOptions) -> Result<Fil
             requested: requested.block_size,
         });
     }
-    let files = open_files(disk, &Layout { dir: dir.clone(), geometry: found })?;
-    if found.capacity_blocks < requested.capacity_blocks {
-        drop(files);
-        grow(identity, found, requested)?;
-        return open_files(disk, &Layout { dir, geometry: requested });
+    open_files(disk, &Layout { dir, geometry: found }, has_log)
+}
+
+/// Grows the store if it is smaller than requested, and then returns its files. The new slots take the place of the intent
+/// log, which must be empty.
+pub(super) fn resize(
+    identity: &PeerIdentity,
+    files: &Files,
+    options: MfileOptions,
+) -> Result<Option<Files>, Error> {
+    let (geometry, dir) = (requested_geometry(options)?, identity.block_dir());
+    match geometry.capacity_blocks.cmp(&files.geometry.capacity_blocks) {
+        Ordering::Less => Err(cannot_shrink(files, dir, options.capacity_bytes)?),
+        Ordering::Equal => Ok(None),
+        Ordering::Greater => {
+            grow(identity, files.geometry, geometry)?;
+            open_files(&**identity.disk(), &Layout { dir, geometry }, false).map(Some)
+        }
     }
-    if requested.capacity_blocks < found.capacity_blocks {
-        return Err(cannot_shrink(&files, dir, options.capacity_bytes)?);
-    }
-    Ok(files)
 }
 
 /// Checks that the files of an open store still exist.
@@ -109,7 +122,15 @@ pub(super) fn size_of(identity: &PeerIdentity) -> Result<Option<u64>, Error> {
     if !disk.exists(&path).map_err(Error::io("access", &path))? {
         return Ok(None);
     }
-    disk.open(&path).and_then(|file| file.length()).map_err(Error::io("open", &path)).map(Some)
+    let length = |path: &Path| {
+        disk.open(path).and_then(|file| file.length()).map_err(Error::io("open", path))
+    };
+    let (all, slots) =
+        (length(&path)?, length(&identity.block_dir().join(SEAL_FILE))? / SEAL_LEN as u64);
+    let fits_slots =
+        |bytes: &u64| slots > 0 && bytes.is_multiple_of(slots) && (bytes / slots).is_power_of_two();
+    let without_log = all.saturating_sub(intent_log::length(slots));
+    Ok([all, without_log].into_iter().find(fits_slots).or(Some(all)))
 }
 
 /// Frees what `reserve` has reserved. A store that was created uses it.
@@ -187,7 +208,8 @@ fn fill(identity: &PeerIdentity, layout: &Layout) -> Result<(), Error> {
         allocate(identity, &*file, &path, length)?;
     }
     FenceTable::create(disk, &layout.dir)?;
-    let superblock = Superblock { geometry: layout.geometry, peer: identity.peer() };
+    let superblock =
+        Superblock { geometry: layout.geometry, peer: identity.peer(), has_log: false };
     write_file(disk, &layout.superblock(), &superblock.encode())?;
     disk.sync_dir(&layout.dir).map_err(Error::io("sync", &layout.dir))
 }
@@ -201,8 +223,8 @@ fn grow(identity: &PeerIdentity, found: Geometry, requested: Geometry) -> Result
         let file = disk.open(&path).map_err(Error::io("open", &path))?;
         allocate(identity, &*file, &path, length)?;
     }
-    let superblock = Superblock { geometry: requested, peer: identity.peer() };
-    replace_file(disk, &layout.superblock(), &superblock.encode())
+    let superblock = Superblock { geometry: requested, peer: identity.peer(), has_log: false };
+    superblock.replace(disk, &layout.superblock())
 }
 
 fn check_space(identity: &PeerIdentity, needed: u64) -> Result<(), Error> {
@@ -254,7 +276,7 @@ fn read_superblock(identity: &PeerIdentity) -> Result<Option<Superblock>, Error>
 
 /// Writes the superblock of a store that has lost it. Growing extends the tables after the data, and what it
 /// adds is free. So the store has as many slots as all files have room for.
-fn restore_superblock(identity: &PeerIdentity, block_size: u32) -> Result<Geometry, Error> {
+fn restore_superblock(identity: &PeerIdentity, block_size: u32) -> Result<Superblock, Error> {
     let disk = &**identity.disk();
     let slot =
         Layout { dir: identity.block_dir(), geometry: Geometry { block_size, capacity_blocks: 1 } };
@@ -267,17 +289,27 @@ fn restore_superblock(identity: &PeerIdentity, block_size: u32) -> Result<Geomet
     let geometry = Geometry { block_size, capacity_blocks };
     let path = slot.superblock();
     tracing::warn!("{} is missing; restoring it from the other files", path.display());
-    replace_file(disk, &path, &Superblock { geometry, peer: identity.peer() }.encode())?;
-    Ok(geometry)
+    let data = slot.dir.join(DATA_FILE);
+    let has_log = IntentLog::exists(&*open_file(disk, &data, 0)?, &data, geometry)?;
+    let superblock = Superblock { geometry, peer: identity.peer(), has_log };
+    superblock.replace(disk, &path)?;
+    Ok(superblock)
 }
 
-fn open_files(disk: &dyn Disk, layout: &Layout) -> Result<Files, Error> {
+fn open_files(disk: &dyn Disk, layout: &Layout, has_log: bool) -> Result<Files, Error> {
     let [data, map, seals] = layout.files();
     let geometry = layout.geometry;
     let (data, data_path) = (open_file(disk, &data.0, data.1)?, data.0);
     let map = Table::new(open_file(disk, &map.0, map.1)?, map.0, geometry.capacity_blocks)?;
     let seals = Table::new(open_file(disk, &seals.0, seals.1)?, seals.0, geometry.capacity_blocks)?;
-    Ok(Files { geometry, data, data_path, tables: Tables { map, seals } })
+    let tables = Tables {
+        map,
+        seals,
+        data: disk.open(&data_path).map_err(Error::io("open", &data_path))?,
+        data_path: data_path.clone(),
+        block_size: geometry.block_size,
+    };
+    Ok(Files { geometry, data, data_path, tables, has_log })
 }
 
 fn open_file(disk: &dyn Disk, path: &Path, length: u64) -> Result<Box<dyn DiskFile>, Error> {

@@ -7,10 +7,11 @@
 //! must be cleared durably before the slot can be reused, so that the data of a new block is never
 //! found with the seal of an old one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::blocks::{Blocks, Entry};
 use super::cells::{self, Cells};
+use super::changes::Changes;
 use super::slot::{PieceEntry, SealEntry, SlotIndex};
 use crate::{BlockRef, BlockState, Geometry, Seal};
 
@@ -31,19 +32,6 @@ pub(super) struct FreeSlot {
     pub(super) is_new: bool,
 }
 
-/// The changes that the next sync must make durable, in the order of the fields.
-#[derive(Debug, Default)]
-pub(super) struct Changes {
-    /// Whether the data file was written.
-    pub(super) data: bool,
-    /// Whether a directory in the table of pieces was cleared.
-    pub(super) directories: bool,
-    pub(super) map: BTreeMap<SlotIndex, [u8; BlockRef::LEN]>,
-    pub(super) seals: BTreeMap<SlotIndex, SealEntry>,
-    /// Slots with old copies of replaced blocks, whose seal entries are cleared last.
-    pub(super) replaced: BTreeSet<SlotIndex>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Index {
     capacity: u64,
@@ -60,7 +48,7 @@ pub(super) struct Index {
     unused_from: u64,
     /// Free slots before `unused_from`.
     free: BTreeSet<SlotIndex>,
-    /// Number of slots that the next syncs will free.
+    /// Number of slots that the next write-backs will free.
     being_freed: u64,
     changes: Changes,
     stamps: u32,
@@ -200,9 +188,7 @@ impl Index {
     /// Divides a slot whose empty directory was written, and takes its first cell.
     pub(super) fn share(&mut self, slot: SlotIndex, size: u32) -> Option<SlotIndex> {
         self.changes.data = true;
-        self.changes.directories |= cells::piece_sizes(self.block_size).contains(&size);
-        self.changes.map.insert(slot, cells::mark(size).0);
-        self.changes.seals.insert(slot, SealEntry::Shared(size));
+        self.changes.name(slot, SealEntry::Shared(size));
         slot.cells(size, self.block_size).next().inspect(|cell| self.reserve(*cell))
     }
 
@@ -216,7 +202,7 @@ impl Index {
         self.changes.data = true;
     }
 
-    /// Whether the next syncs will free slots.
+    /// Whether the next write-backs will free slots.
     pub(super) fn will_free_slots(&self) -> bool {
         0 < self.being_freed
     }
@@ -230,10 +216,18 @@ impl Index {
         }
     }
 
-    /// Lets the next sync free a slot or a cell.
+    /// Lets the next write-back free a slot or a cell.
     fn clear(&mut self, slot: SlotIndex) {
         self.changes.seals.insert(slot, SealEntry::Clear);
+        self.vacate(slot);
+    }
+
+    /// A slot or a cell counts as unused at once, although it cannot be reused yet.
+    fn vacate(&mut self, slot: SlotIndex) {
         self.being_freed += 1;
+        if slot.is_cell() {
+            self.cells.vacate(slot, self.block_size);
+        }
     }
 
     /// Locks a block for a change by the caller.
@@ -284,8 +278,7 @@ impl Index {
         let (slot, was_hidden) = (entry.slot, std::mem::take(&mut entry.hidden));
         self.changes.data = true;
         if was_hidden {
-            self.changes.map.insert(slot, block.encode());
-            self.changes.seals.insert(slot, SealEntry::Open(block));
+            self.changes.name(slot, SealEntry::Open(block));
         }
     }
 
@@ -309,13 +302,10 @@ impl Index {
         self.insert(block, slot, BlockState::Sealed(seal), false);
         self.blocks.settle(block);
         self.changes.data = true;
-        if !slot.is_cell() {
-            self.changes.map.insert(slot, block.encode());
-        }
-        self.changes.seals.insert(slot, SealEntry::Sealed(block, seal));
+        self.changes.name(slot, SealEntry::Put(block, seal));
         if old != slot {
             self.changes.replaced.insert(old);
-            self.being_freed += 1;
+            self.vacate(old);
         }
     }
 
@@ -383,13 +373,5 @@ impl Index {
     #[expect(clippy::expect_used, reason = "a locked block cannot be deleted")]
     fn entry_mut(&mut self, block: BlockRef) -> &mut Entry {
         self.blocks.get_mut(block).expect("the block exists")
-    }
-}
-
-impl Changes {
-    /// The slots that can be freed when these changes are durable.
-    pub(super) fn freed_slots(&self) -> Vec<SlotIndex> {
-        let cleared = self.seals.iter().filter(|&(_, &entry)| entry == SealEntry::Clear);
-        cleared.map(|(&slot, _)| slot).chain(self.replaced.iter().copied()).collect()
     }
 }

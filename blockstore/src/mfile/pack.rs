@@ -3,7 +3,8 @@
 //! A move is like a `put` of the same content: the old slot is freed only when the new copy is durable.
 
 use super::slot::SlotIndex;
-use super::{Mfile, PAGE, cells, padded, padding};
+use super::tables::clear_directory;
+use super::{Mfile, cells, padded, padding};
 use crate::{BlockRef, BlockState, Error, Seal};
 
 impl Mfile {
@@ -46,13 +47,8 @@ impl Mfile {
         }
         let Some(slot) = self.lock().index.take_slot() else { return Ok(None) };
         // The empty directory is durable before the mark, as the content of a block is before its seal.
-        let cleared = match cells::piece_sizes(self.geometry.block_size).contains(&size) {
-            true => self.pieces.clear(slot.index),
-            false => self
-                .data
-                .write_at(self.position(slot.index, 0), &[0; PAGE as usize])
-                .map_err(Error::io("write", &self.data_path)),
-        };
+        let data = (&*self.data, &*self.data_path, self.geometry.block_size);
+        let cleared = clear_directory(data, &self.pieces, slot.index, size);
         cleared.inspect_err(|_| self.lock().index.free_slot(slot.index))?;
         Ok(self.lock().index.share(slot.index, size))
     }

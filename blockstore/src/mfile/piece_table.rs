@@ -99,7 +99,7 @@ impl PieceTable {
         self.file(SlotIndex(0))?.sync().map_err(Error::io("sync", &self.path))
     }
 
-    /// The entry of a cell as of the last sync. `None` if it is free or damaged.
+    /// The entry of a cell as of the last write-back. `None` if it is free or damaged.
     pub(super) fn read(&self, cell: SlotIndex) -> Result<Option<PieceEntry>, Error> {
         let mut bytes = [0; ENTRY_LEN];
         let read = self.file(cell)?.read_at(cell.piece_number() * ENTRY_LEN as u64, &mut bytes);

@@ -14,7 +14,7 @@ impl Mfile {
         let cell = loop {
             match self.take_cell(size)? {
                 Some(cell) => break cell,
-                None if self.lock().index.will_free_slots() => self.sync()?,
+                None if self.lock().index.will_free_slots() => self.write_back()?,
                 None => return Err(Error::Full { capacity: self.geometry.capacity_blocks }),
             }
         };

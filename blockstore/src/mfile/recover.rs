@@ -16,8 +16,11 @@ use tracing::warn;
 
 use super::files::Files;
 use super::index::{Index, Recovered};
+use super::intent;
+use super::intent_log::IntentLog;
 use super::piece_table::{PieceTable, ReadAhead};
 use super::slot::{Found, SealEntry, SlotIndex, classify};
+use super::tables::clear_directory;
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;
@@ -36,6 +39,26 @@ enum Rank {
     Unsettled,
     SealedCorrupt,
     Unverified,
+}
+
+/// Stores the entries of the intent log in the tables, and returns the empty log.
+pub(super) fn replay_log(files: &Files, pieces: &PieceTable) -> Result<IntentLog, Error> {
+    let (data, path, geometry) = (&*files.data, &*files.data_path, files.geometry);
+    let (log, intents) = IntentLog::open(data, path, geometry)?;
+    let changes =
+        intent::replay(&intents, |slot, seal| match checksum(data, geometry, slot, seal.length) {
+            Ok(crc) if crc == seal.crc => intent::Content::Intact,
+            Ok(_) => intent::Content::Torn,
+            Err(_) => intent::Content::Unreadable,
+        });
+    // The log has all entries of their cells.
+    for (slot, size) in changes.shared_slots() {
+        clear_directory((data, path, geometry.block_size), pieces, slot, size)?;
+    }
+    data.sync().map_err(Error::io("sync", path))?;
+    files.tables.store(pieces, &changes)?;
+    log.restart(data)?;
+    Ok(log)
 }
 
 /// Reads the tables straight into the index, so a start takes no more memory than a running store. Frees the slots of
@@ -109,7 +132,7 @@ pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Err
         evicted.map_err(Error::io("read", &files.data_path))?;
     }
     let cleared = freed.into_iter().chain(shared).map(|slot| (slot, SealEntry::Clear));
-    files.tables.store_seals((&*files.data, &files.data_path, block_size), pieces, cleared)?;
+    files.tables.store_seals(pieces, cleared)?;
     Ok(Content { index, may_hide_blocks })
 }
 

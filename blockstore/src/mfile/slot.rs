@@ -61,10 +61,23 @@ pub(super) struct PieceEntry {
 pub(super) enum SealEntry {
     Open(BlockRef),
     Sealed(BlockRef, Seal),
+    /// Sealed, and written as a whole.
+    Put(BlockRef, Seal),
     Piece(PieceEntry),
     /// With the size of its cells.
     Shared(u32),
     Clear,
+}
+
+impl SealEntry {
+    /// The length and the checksum of the bytes that it vouches for.
+    pub(super) fn content_seal(self, slot: SlotIndex) -> Option<Seal> {
+        match self {
+            Self::Sealed(_, seal) | Self::Put(_, seal) => Some(seal),
+            Self::Piece(piece) => Some(Seal { length: slot.cell_size(), crc: piece.crc }),
+            Self::Open(_) | Self::Shared(_) | Self::Clear => None,
+        }
+    }
 }
 
 const LENGTH: usize = 0;

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::cells;
+use super::changes::{Changes, name_of};
 use super::piece_table::PieceTable;
 use super::slot::{self, FREE, SEAL_LEN, SealEntry, SlotIndex};
+use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::{BlockRef, Error};
 
@@ -21,6 +22,11 @@ pub(super) struct Table<const LEN: usize> {
 pub(super) struct Tables {
     pub(super) map: Table<{ BlockRef::LEN }>,
     pub(super) seals: Table<SEAL_LEN>,
+    /// The data file, opened once more. Linux reports a failed write once to each open file, so a sync of this one hides
+    /// nothing from the store (`Documentation/filesystems/vfs.rst`, "Handling errors during writeback").
+    pub(super) data: Box<dyn DiskFile>,
+    pub(super) data_path: PathBuf,
+    pub(super) block_size: u32,
 }
 
 impl<const LEN: usize> Table<LEN> {
@@ -53,18 +59,54 @@ impl<const LEN: usize> Table<LEN> {
     }
 }
 
+/// Writes the empty directory of a slot that is divided into cells of `size`.
+pub(super) fn clear_directory(
+    (data, path, block_size): (&dyn DiskFile, &Path, u32),
+    pieces: &PieceTable,
+    slot: SlotIndex,
+    size: u32,
+) -> Result<(), Error> {
+    if cells::piece_sizes(block_size).contains(&size) {
+        return pieces.clear(slot);
+    }
+    data.write_at(slot.start(block_size), &[0; PAGE as usize]).map_err(Error::io("write", path))
+}
+
 impl Tables {
+    /// Stores changes whose data is durable. Each step is synced before the next:
+    ///
+    /// 1. The map entries of new blocks. They may be torn, but are not valid yet.
+    /// 2. The seal entries. Each lies within one sector, and makes the data and the map entry of its slot valid.
+    /// 3. The cleared seal entries of replaced copies, as the new copies are durable now.
+    pub(super) fn store(&self, pieces: &PieceTable, changes: &Changes) -> Result<(), Error> {
+        if changes
+            .shared_slots()
+            .any(|(_, size)| cells::piece_sizes(self.block_size).contains(&size))
+        {
+            // Their empty directories.
+            pieces.sync()?;
+        }
+        for (&slot, name) in &changes.map {
+            self.map.write(slot, name)?;
+        }
+        if !changes.map.is_empty() {
+            self.map.sync()?;
+        }
+        self.store_seals(pieces, changes.seals.iter().map(|(slot, entry)| (*slot, *entry)))?;
+        self.store_seals(pieces, changes.replaced.iter().map(|slot| (*slot, SealEntry::Clear)))
+    }
+
     /// Writes and syncs seal entries. Those of cells are in the data file, or in the table of pieces.
     pub(super) fn store_seals(
         &self,
-        (data, path, block_size): (&dyn DiskFile, &Path, u32),
         pieces: &PieceTable,
         entries: impl Iterator<Item = (SlotIndex, SealEntry)>,
     ) -> Result<(), Error> {
+        let (data, path, block_size) = (&self.data, &self.data_path, self.block_size);
         let (mut has_slots, mut has_cells, mut has_pieces) = (false, false, false);
         for (slot, entry) in entries {
             has_pieces |= slot.is_for_piece(block_size);
-            let (name, seal) = match entry {
+            let seal = match entry {
                 SealEntry::Piece(piece) => {
                     pieces.write(slot, Some(piece))?;
                     continue;
@@ -73,17 +115,17 @@ impl Tables {
                     pieces.write(slot, None)?;
                     continue;
                 }
-                SealEntry::Open(block) => (block.encode(), slot::encode(slot, block, None)),
-                SealEntry::Sealed(block, seal) => {
-                    (block.encode(), slot::encode(slot, block, Some(seal)))
+                SealEntry::Open(block) => slot::encode(slot, block, None),
+                SealEntry::Sealed(block, seal) | SealEntry::Put(block, seal) => {
+                    slot::encode(slot, block, Some(seal))
                 }
-                SealEntry::Shared(size) => cells::mark(size),
-                SealEntry::Clear => ([0; BlockRef::LEN], FREE),
+                SealEntry::Shared(size) => cells::mark(size).1,
+                SealEntry::Clear => FREE,
             };
             if slot.is_cell() {
                 has_cells = true;
-                let written =
-                    data.write_at(slot.entry_start(block_size), &[&name[..], &seal].concat());
+                let written = data
+                    .write_at(slot.entry_start(block_size), &[&name_of(entry)[..], &seal].concat());
                 written.map_err(Error::io("write", path))?;
             } else {
                 has_slots = true;

@@ -3,6 +3,7 @@
 mod cells;
 mod copies;
 mod crash;
+mod intents;
 mod open;
 mod pieces;
 

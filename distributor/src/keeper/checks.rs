@@ -38,6 +38,8 @@ impl Keeper {
         match attempt {
             Attempt::Read => self.store.check_reads().map_err(to_refusal),
             Attempt::Sync => self.store.check_syncs().map_err(|error| self.refuse(error)),
+            Attempt::StartIntentLog => self.store.start_intent_log().map_err(|it| self.refuse(it)),
+            Attempt::WriteBack => self.store.write_back().map_err(|error| self.refuse(error)),
             Attempt::Stamp(stamp) => {
                 self.sync()?;
                 self.store.save_stamp(stamp).map_err(to_refusal)

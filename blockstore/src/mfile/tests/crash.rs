@@ -36,6 +36,8 @@ enum Step {
     Delete(u64),
     Pack,
     Sync,
+    StartLog,
+    WriteBack,
 }
 
 /// The state of a block in the model.
@@ -134,6 +136,8 @@ impl Model {
                 store.delete(block(index)).is_ok()
             }
             Step::Pack => store.pack(usize::MAX).is_ok(),
+            Step::StartLog => store.start_intent_log().is_ok(),
+            Step::WriteBack => self.run(store, Step::Sync) && store.write_back().is_ok(),
             Step::Sync => {
                 let synced = store.sync().is_ok();
                 if synced {
@@ -189,10 +193,14 @@ fn open_small(disk: &SimDisk) -> Mfile {
 
 /// `block_size` applies to a new store.
 pub(super) fn open_with(disk: &SimDisk, block_size: u32) -> Mfile {
-    let identity = PeerIdentity::open(disk.shared(), Path::new(DIR), PEER).unwrap();
-    let block_size = Mfile::block_size_of(&identity).unwrap().unwrap_or(block_size);
+    try_open(disk, block_size).unwrap()
+}
+
+fn try_open(disk: &SimDisk, block_size: u32) -> Result<Mfile, Error> {
+    let identity = PeerIdentity::open(disk.shared(), Path::new(DIR), PEER)?;
+    let block_size = Mfile::block_size_of(&identity)?.unwrap_or(block_size);
     let options = MfileOptions { block_size, capacity_bytes: SLOTS * u64::from(block_size) };
-    Mfile::open(Arc::new(identity), options).unwrap()
+    Mfile::open(Arc::new(identity), options)
 }
 
 /// Its slots are large enough for seven cells.
@@ -224,7 +232,13 @@ fn run(disk: &SimDisk, steps: &[Step], operations: u64) -> (Model, bool) {
 /// Opens the store after a crash, checks it, and checks that a second crash changes nothing.
 /// Returns the disk to continue with.
 fn check_after(disk: &SimDisk, model: &Model, seed: u64, case: &str) -> SimDisk {
-    let disk = disk.after_crash(seed);
+    let mut disk = disk.after_crash(seed);
+    if seed % 3 == 2 {
+        // The recovery is interrupted too.
+        disk.crash_after(model.writes.wrapping_mul(seed) % 24);
+        drop(try_open(&disk, SMALL));
+        disk = disk.after_crash(seed);
+    }
     let store = open_small(&disk);
     model.check(&store, case);
     let again = disk.after_crash(0);
@@ -237,8 +251,18 @@ fn check_after(disk: &SimDisk, model: &Model, seed: u64, case: &str) -> SimDisk 
     disk.after_crash(1)
 }
 
-/// Crashes after every operation of `first`, and after each of these crashes also during `second`.
+/// Explores the histories as they are, and with an intent log that every second sync writes back.
 fn explore(base: &SimDisk, first: &[Step], second: &[Step], seeds: u64) {
+    crash_everywhere(base, first, second, seeds);
+    let mut syncs = [Step::Sync, Step::WriteBack].into_iter().cycle();
+    let steps =
+        first.iter().map(|it| if let Step::Sync = it { syncs.next().unwrap() } else { *it });
+    let logged: Vec<_> = [Step::StartLog].into_iter().chain(steps).collect();
+    crash_everywhere(base, &logged, second, seeds);
+}
+
+/// Crashes after every operation of `first`, and after each of these crashes also during `second`.
+fn crash_everywhere(base: &SimDisk, first: &[Step], second: &[Step], seeds: u64) {
     for operations in 0.. {
         let mut stayed_on = false;
         for seed in 0..seeds {
@@ -382,6 +406,16 @@ fn pieces_are_stored_moved_together_and_deleted() {
     explore(&disk_with_earlier_blocks(), &first, &second, 8);
 }
 
+#[test]
+fn the_intent_log_fills_up_and_wraps_around() {
+    use Step::{Append, Delete, Put, Seal, StartLog, Sync};
+    let mut first = vec![StartLog];
+    for index in 0..48 {
+        first.extend([Append(index, 600), Sync, Seal(index), Sync, Delete(index), Sync]);
+    }
+    crash_everywhere(&disk_with_cells(), &first, &[Put(1, 9), Sync, Put(1, 900), Sync], 3);
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let index = 0..5_u64;
     prop_oneof![
@@ -393,6 +427,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (PIECE..PIECE + 3).prop_map(Step::Delete),
         2 => prop::strategy::Just(Step::Pack),
         3 => prop::strategy::Just(Step::Sync),
+        2 => prop::strategy::Just(Step::StartLog),
+        1 => prop::strategy::Just(Step::WriteBack),
     ]
 }
 

@@ -1,0 +1,229 @@
+//! The *intent log*: the latest changes of the tables, in the data file, so that one sync covers them and the data.
+//!
+//! It follows the last slot. Its first page has a header with the layout of a [small file](SmallFile):
+//!
+//! | offset | size | field | meaning                                                |
+//! |-------:|-----:|-------|--------------------------------------------------------|
+//! |      0 |    8 | start | the number of the first entry that the tables may lack |
+//! |      8 |    4 | lost  | 1 if an entry was ever found damaged                   |
+//!
+//! The other pages are a ring of [entries](super::intent), each at its number modulo the size of the ring. The log ends
+//! at the first entry that is zero or has another number.
+
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+
+use super::PAGE;
+use super::changes::Changes;
+use super::intent::{INTENT_LEN, Intent};
+use crate::disk::DiskFile;
+use crate::small_file::{SmallFile, corrected};
+use crate::{Error, Geometry};
+
+const HEADER: SmallFile<(u64, u32)> = SmallFile::new(b"TORUSINT", 1);
+const HEADER_LEN: usize = 28;
+const PER_PAGE: u64 = PAGE as u64 / INTENT_LEN as u64;
+
+/// The number of entries in the ring of a store with so many slots. The most fill 1 MiB, which is enough for 2 GiB of new blocks.
+fn capacity(slots: u64) -> u64 {
+    (4 * slots).next_multiple_of(PER_PAGE).clamp(2 * PER_PAGE, 256 * PER_PAGE)
+}
+
+/// The size of its log in bytes.
+pub(super) fn length(slots: u64) -> u64 {
+    u64::from(PAGE) + capacity(slots) * INTENT_LEN as u64
+}
+
+pub(super) struct IntentLog {
+    path: PathBuf,
+    /// In the data file.
+    offset: u64,
+    capacity: u64,
+    /// Whether the store may hold a block without a name.
+    pub(super) has_lost: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// As in the header on the disk.
+    start: u64,
+    /// The number of the next entry.
+    end: u64,
+    /// The entries before it on its page. To write a part of a page, the kernel would have to read the rest.
+    page: Vec<u8>,
+    logged: Logged,
+}
+
+/// Changes that are durable in the log, but not in the tables.
+#[derive(Default)]
+pub(super) struct Logged {
+    pub(super) changes: Changes,
+    /// The number of the entry after them.
+    end: u64,
+}
+
+impl IntentLog {
+    fn new(path: &Path, Geometry { block_size, capacity_blocks }: Geometry) -> Self {
+        Self {
+            path: path.to_owned(),
+            offset: capacity_blocks * u64::from(block_size),
+            capacity: capacity(capacity_blocks),
+            has_lost: false,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Adds an empty log to the data file. The caller must sync it.
+    pub(super) fn create(
+        file: &dyn DiskFile,
+        path: &Path,
+        geometry: Geometry,
+    ) -> Result<Self, Error> {
+        let (log, length) = (Self::new(path, geometry), length(geometry.capacity_blocks));
+        file.allocate(log.offset + length).map_err(Error::io("reserve", path))?;
+        // The first write to reserved space makes a sync commit the metadata of the file system.
+        let zeros = vec![0; usize::try_from(length).unwrap_or_default()];
+        file.write_direct_at(log.offset, &zeros).map_err(Error::io("write", path))?;
+        log.write_header(file, 0)?;
+        Ok(log)
+    }
+
+    /// Reads the log of a store. Its entries must be stored in the tables, and then it must be [restarted](Self::restart).
+    pub(super) fn open(
+        file: &dyn DiskFile,
+        path: &Path,
+        geometry: Geometry,
+    ) -> Result<(Self, Vec<Intent>), Error> {
+        let mut log = Self::new(path, geometry);
+        let what = "the header of its intent log is missing or wrong";
+        let damaged = || Error::Damaged { path: path.to_owned(), what };
+        let (start, lost) = log.read_header(file)?.ok_or_else(damaged)?;
+        (log.state.get_mut().start, log.has_lost) = (start, lost != 0);
+        let intents = log.read_entries(file, start)?;
+        Ok((log, intents))
+    }
+
+    /// Whether the data file has a log.
+    pub(super) fn exists(
+        file: &dyn DiskFile,
+        path: &Path,
+        geometry: Geometry,
+    ) -> Result<bool, Error> {
+        Ok(Self::new(path, geometry).read_header(file)?.is_some())
+    }
+
+    /// Empties a log that was just opened. A crash may have left entries beyond its end, so their numbers are skipped.
+    pub(super) fn restart(&self, file: &dyn DiskFile) -> Result<(), Error> {
+        let end = (self.state.lock().start + self.capacity).next_multiple_of(PER_PAGE);
+        self.state.lock().end = end;
+        self.release(file, &Logged { end, ..Logged::default() })
+    }
+
+    /// Whether these changes fit, with their confirmation and the rest of its page.
+    pub(super) fn has_room(&self, changes: &Changes) -> bool {
+        let state = self.state.lock();
+        let end = state.end + changes.count() as u64 + 1;
+        end.next_multiple_of(PER_PAGE) <= state.start + self.capacity
+    }
+
+    /// Makes changes and their data durable with one sync. Only one caller may do so at a time.
+    pub(super) fn commit(&self, file: &dyn DiskFile, changes: Changes) -> Result<(), Error> {
+        self.append(file, &mut self.state.lock(), Intent::all_of(&changes))?;
+        file.sync().map_err(Error::io("sync", &self.path))?;
+        let state = &mut *self.state.lock();
+        if changes.seals.iter().any(|(slot, entry)| entry.content_seal(*slot).is_some()) {
+            self.append(file, state, [Intent::Confirmed].into_iter())?;
+        }
+        state.logged.changes.add(changes);
+        state.logged.end = state.end;
+        Ok(())
+    }
+
+    /// Takes what the tables lack, if anything.
+    pub(super) fn take(&self) -> Option<Logged> {
+        Some(std::mem::take(&mut self.state.lock().logged)).filter(|it| it.changes.count() > 0)
+    }
+
+    /// Drops entries that are in the tables now. Only then may the slots that they clear be reused.
+    pub(super) fn release(&self, file: &dyn DiskFile, stored: &Logged) -> Result<(), Error> {
+        self.write_header(file, stored.end)?;
+        file.sync().map_err(Error::io("sync", &self.path))?;
+        self.state.lock().start = stored.end;
+        Ok(())
+    }
+
+    fn append(
+        &self,
+        file: &dyn DiskFile,
+        state: &mut State,
+        intents: impl Iterator<Item = Intent>,
+    ) -> Result<(), Error> {
+        let mut intents = intents.peekable();
+        while let Some(intent) = intents.next() {
+            if state.end.is_multiple_of(PER_PAGE) {
+                state.page.clear();
+            }
+            state.page.extend(intent.encode(state.end));
+            if state.page.len() == PAGE as usize || intents.peek().is_none() {
+                self.write_page(file, self.page_of(state.end), &state.page)?;
+            }
+            state.end += 1;
+        }
+        Ok(())
+    }
+
+    /// The offset of the page with this entry.
+    fn page_of(&self, number: u64) -> u64 {
+        self.offset + (1 + number % self.capacity / PER_PAGE) * u64::from(PAGE)
+    }
+
+    fn write_header(&self, file: &dyn DiskFile, start: u64) -> Result<(), Error> {
+        self.write_page(file, self.offset, &HEADER.encode(&(start, self.has_lost.into())))
+    }
+
+    fn write_page(&self, file: &dyn DiskFile, offset: u64, content: &[u8]) -> Result<(), Error> {
+        let mut page = [0; PAGE as usize];
+        page[..content.len()].copy_from_slice(content);
+        file.write_at(offset, &page).map_err(Error::io("write", &self.path))
+    }
+
+    fn read_header(&self, file: &dyn DiskFile) -> Result<Option<(u64, u32)>, Error> {
+        let found = file.length().map_err(Error::io("get the length of", &self.path))?;
+        if found < self.page_of(self.capacity - 1) + u64::from(PAGE) {
+            return Ok(None);
+        }
+        let mut bytes = [0; HEADER_LEN];
+        file.read_from_disk(self.offset, &mut bytes).map_err(Error::io("read", &self.path))?;
+        let decode = |bytes: &[u8]| HEADER.decode(&self.path, bytes).ok();
+        Ok(decode(&bytes).or_else(|| decode(&corrected(&bytes)?)))
+    }
+
+    fn read_entries(&mut self, file: &dyn DiskFile, start: u64) -> Result<Vec<Intent>, Error> {
+        let (mut intents, mut page) = (Vec::new(), [0; PAGE as usize]);
+        for number in start..start + self.capacity {
+            if number == start || number.is_multiple_of(PER_PAGE) {
+                let read = file.read_from_disk(self.page_of(number), &mut page);
+                read.map_err(Error::io("read", &self.path))?;
+            }
+            let at = usize::try_from(number % PER_PAGE).unwrap_or_default();
+            let bytes = &page[at * INTENT_LEN..][..INTENT_LEN];
+            if bytes == [0; INTENT_LEN] {
+                break;
+            }
+            match Intent::decode(bytes).or_else(|| Intent::decode(&corrected(bytes)?)) {
+                Some((found, intent)) if found == number => intents.push(intent),
+                Some(_) => break,
+                None => {
+                    tracing::warn!(
+                        number,
+                        "an entry of the intent log is damaged; a block may be lost"
+                    );
+                    self.has_lost = true;
+                }
+            }
+        }
+        Ok(intents)
+    }
+}

@@ -1,0 +1,91 @@
+//! Makes changes durable.
+//!
+//! A sync adds the changed entries to the [intent log](super::intent_log), and syncs the data file once. A *write-back* later
+//! [stores them in the tables](Tables::store), while other syncs go on. Without a log, or without room in it, the sync does
+//! that itself.
+//!
+//! A slot is freed only when its cleared entry is in the tables and has left the log. Otherwise a crash could leave the data
+//! of a new block with the entry of the old one.
+//!
+//! After a failed step the store is poisoned: the kernel reports a write-back error only once, so
+//! later syncs could succeed although data was lost. Opening the store drops cached pages, because
+//! they may differ from the disk.
+
+use super::Mfile;
+use super::changes::Changes;
+use super::commit::CommitResult;
+use super::intent_log::IntentLog;
+use super::tables::Tables;
+use crate::Error;
+use crate::superblock::{SUPERBLOCK, Superblock};
+
+impl Mfile {
+    /// Returns after a sync that has begun after the call.
+    pub(super) fn join_sync(&self) -> Result<(), Error> {
+        match self.commit.commit(|| self.or_poison(|| self.sync_round())) {
+            CommitResult::Done => Ok(()),
+            CommitResult::Failed(error) => Err(error),
+            CommitResult::Poisoned => Err(self.poisoned()),
+        }
+    }
+
+    fn sync_round(&self) -> Result<(), Error> {
+        let changes = self.lock().index.take_changes();
+        let has_entries = changes.count() > 0;
+        if let Some(log) = self.log.get().filter(|log| has_entries && log.has_room(&changes)) {
+            return log.commit(&*self.data, changes);
+        }
+        if changes.data {
+            self.data.sync().map_err(Error::io("sync", &self.data_path))?;
+        }
+        if has_entries {
+            let tables = self.tables.lock();
+            self.empty_log(&tables)?;
+            tables.store(&self.pieces, &changes)?;
+            self.free_slots(&changes);
+        }
+        Ok(())
+    }
+
+    /// Moves the entries of the log to the tables.
+    pub(super) fn empty_log(&self, tables: &Tables) -> Result<(), Error> {
+        let Some(log) = self.log.get() else { return Ok(()) };
+        self.or_poison(|| {
+            let Some(logged) = log.take() else { return Ok(()) };
+            tables.store(&self.pieces, &logged.changes)?;
+            log.release(&*tables.data, &logged)?;
+            self.free_slots(&logged.changes);
+            Ok(())
+        })
+    }
+
+    pub(super) fn add_log(&self) -> Result<(), Error> {
+        let tables = self.tables.lock();
+        if self.log.get().is_some() {
+            return Ok(());
+        }
+        let Self { geometry, identity, data_path, .. } = self;
+        let log = IntentLog::create(&*tables.data, data_path, *geometry)?;
+        self.or_poison(|| tables.data.sync().map_err(Error::io("sync", data_path)))?;
+        Superblock { geometry: *geometry, peer: identity.peer(), has_log: true }
+            .replace(&**identity.disk(), &identity.block_dir().join(SUPERBLOCK))?;
+        self.log.get_or_init(|| log);
+        Ok(())
+    }
+
+    fn free_slots(&self, stored: &Changes) {
+        self.lock().index.free_slots(&stored.freed_slots());
+    }
+
+    /// Runs a step unless the store is poisoned, and poisons it if the step fails.
+    fn or_poison(&self, step: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        if self.lock().poisoned {
+            return Err(self.poisoned());
+        }
+        step().inspect_err(|error| {
+            if !std::mem::replace(&mut self.lock().poisoned, true) {
+                error.log_failed_sync();
+            }
+        })
+    }
+}

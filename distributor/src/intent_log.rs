@@ -1,0 +1,38 @@
+//! Starts the intent log of the store, and writes it back, so that no flush has to.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join};
+use tokio::time::sleep;
+use torus_base::until_ok;
+use torus_metadata::{FeatureLevel, MetadataService, Queries};
+
+use crate::{Attempt, Refusal};
+
+const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(3);
+const LEVEL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after the file system had no room for the log.
+const RETRY: Duration = Duration::from_secs(300);
+
+/// Never returns. `attempt` must call [`Keeper::attempt`](crate::Keeper::attempt).
+pub(crate) async fn tend_log(
+    metadata: &dyn MetadataService,
+    attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
+) {
+    let start = async {
+        // Until then, the daemon can go back to a version that does not know the log.
+        while !metadata.level().await.is_ok_and(|level| level >= FeatureLevel::INTENT_LOG) {
+            sleep(LEVEL_INTERVAL).await;
+        }
+        let warn = |_| tracing::warn!("flushes are slower until the store can grow by 1 MiB");
+        until_ok(RETRY, || attempt(Attempt::StartIntentLog), warn).await;
+    };
+    let write_back = async {
+        loop {
+            sleep(WRITE_BACK_INTERVAL).await;
+            // The keeper logs an error, and gives up the store.
+            drop(attempt(Attempt::WriteBack).await);
+        }
+    };
+    join(start, write_back).await;
+}
