@@ -73,8 +73,15 @@ pub trait DiskFile: Send + Sync {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     /// Like [`read_at`](Self::read_at), but only from the page cache. Returns `false` if I/O would
-    /// be needed; the content of the buffer is undefined then.
+    /// be needed; the content of the buffer is undefined then. Linux still starts that I/O (`filemap_get_pages` in
+    /// `mm/filemap.c`), so a direct read of the range would read the disk twice.
     fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<bool>;
+
+    /// Starts to read a range into the page cache. It is only a hint.
+    fn prefetch(&self, _: Range<u64>) {}
+
+    /// Keeps the kernel from reading more than is asked for. It is only a hint.
+    fn disable_read_ahead(&self) {}
 
     /// Like [`read_at`](Self::read_at), but returns what the disk has, whatever is cached. The range must
     /// be synced.
@@ -87,6 +94,11 @@ pub trait DiskFile: Send + Sync {
     /// Bypasses the page cache where possible, and then waits for the disk.
     fn write_direct_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.write_at(offset, data)
+    }
+
+    /// The same with `zeros` after the data. If they complete its last page, that bypasses the cache too.
+    fn write_direct_padded_at(&self, offset: u64, data: &[u8], zeros: usize) -> io::Result<()> {
+        self.write_direct_at(offset, &[data, &vec![0; zeros]].concat())
     }
 
     /// Like [`read_at`](Self::read_at), for large reads. Bypasses the page cache where possible.

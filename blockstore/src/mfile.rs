@@ -120,6 +120,8 @@ impl Mfile {
             (files, log) = (grown, None);
         }
         let Content { index, may_hide_blocks } = recover(&files, &pieces)?;
+        // The next slot belongs to any volume, and its readers may ask another peer.
+        files.data.disable_read_ahead();
         Ok(Self {
             geometry: files.geometry,
             log: log.map(OnceLock::from).unwrap_or_default(),
@@ -257,12 +259,18 @@ fn padded(data: &[u8], zeros: u32) -> Cow<'_, [u8]> {
 }
 
 /// Writes `data` and zeros after it. For much data, a second call costs less than a copy.
-fn write_padded(file: &dyn DiskFile, position: u64, data: &[u8], zeros: u32) -> io::Result<()> {
-    if zeros == 0 || data.len() < LARGE_TRANSFER {
+fn write_padded(
+    file: &dyn DiskFile,
+    position: u64,
+    data: &[u8],
+    zeros: u32,
+    is_direct: bool,
+) -> io::Result<()> {
+    if data.len() < LARGE_TRANSFER {
         return file.write_at(position, &padded(data, zeros));
     }
-    let (pages, rest) = data.split_at(data.len() - PAGE.saturating_sub(zeros) as usize);
-    file.write_at(position, pages)?;
+    let (pages, rest) = data.split_at(data.len() - (PAGE.saturating_sub(zeros) % PAGE) as usize);
+    if is_direct { file.write_direct_at(position, pages) } else { file.write_at(position, pages) }?;
     file.write_at(position + pages.len() as u64, &padded(rest, zeros))
 }
 
@@ -355,16 +363,14 @@ impl BlockStore for Mfile {
         let length = checked_end(block, offset, data.len(), self.geometry.block_size)?;
         let entry = self.lock_for_append(block, offset)?;
         let crc = joined_crc(entry.crc, crc, data.len());
-        let padding = match is_direct {
-            true => 0,
-            false => {
-                padding(entry.written, entry.in_new_slot, offset..length, self.geometry.block_size)
-            }
-        };
-        let position = self.position(entry.slot, offset);
-        let written = match is_direct {
-            true => self.data.write_direct_at(position, data),
-            false => write_padded(&*self.data, position, data, padding),
+        let block_size = self.geometry.block_size;
+        let padding = padding(entry.written, entry.in_new_slot, offset..length, block_size);
+        let (file, position) = (&*self.data, self.position(entry.slot, offset));
+        let is_last = block_size - length < 2 * PAGE;
+        let written = match (is_direct, is_last) {
+            (true, true) => file.write_direct_padded_at(position, data, padding as usize),
+            // The next append continues the last page, so that must be in the cache.
+            _ => write_padded(file, position, data, padding, is_direct),
         };
         self.finish(|index| match written {
             Ok(()) => index.appended(block, length, crc, length + padding),
@@ -375,13 +381,15 @@ impl BlockStore for Mfile {
 
     fn read(&self, block: BlockRef, offset: u32, buffer: &mut [u8]) -> Result<(), Error> {
         self.read_with(block, offset, buffer.len(), |position| {
-            match buffer.len() {
-                LARGE_TRANSFER.. => self.data.read_direct_at(position, buffer),
-                _ => self.data.read_at(position, buffer),
-            }
-            .map(|()| true)
+            self.data.read_at(position, buffer).map(|()| true)
         })?;
         Ok(())
+    }
+
+    fn prefetch(&self, block: BlockRef, range: Range<u32>) {
+        let Some(Entry { slot, state, .. }) = self.lock().index.get(block) else { return };
+        let end = range.end.min(readable(block, state, self.geometry.block_size));
+        self.data.prefetch(self.position(slot, range.start.min(end))..self.position(slot, end));
     }
 
     fn read_cached(&self, block: BlockRef, offset: u32, buffer: &mut [u8]) -> Result<bool, Error> {

@@ -4,6 +4,8 @@
 //! checksum are fixed. Sealed blocks never change. All methods may be called from any thread, but
 //! only one caller at a time may append to a block.
 
+use std::ops::Range;
+
 use crate::{BlockRef, Error};
 
 /// The size of a store.
@@ -56,8 +58,7 @@ impl Seal {
     }
 }
 
-/// Reads of at least this many bytes use direct I/O where possible, and so do appends by
-/// [`BlockStore::append_checked`]. They wait for the disk then.
+/// From this many bytes on, direct I/O pays, as in [`BlockStore::append_checked`].
 pub const LARGE_TRANSFER: usize = 256 << 10;
 
 /// A block store.
@@ -125,6 +126,11 @@ pub trait BlockStore: Send + Sync + 'static {
     fn read_cached(&self, block: BlockRef, offset: u32, buffer: &mut [u8]) -> Result<bool, Error> {
         let _ = (block, offset, buffer);
         Ok(false)
+    }
+
+    /// Starts to read a range of `block` into the cache, as far as it exists.
+    fn prefetch(&self, block: BlockRef, range: Range<u32>) {
+        let _ = (block, range);
     }
 
     /// Reads the start of `block` from the disk, whatever is cached. What was not synced may come from the

@@ -26,8 +26,10 @@ mod failure;
 mod growth;
 mod listing;
 mod pieces;
+mod prefetch;
 #[cfg(test)]
 mod tests;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,6 +83,8 @@ pub struct Keeper {
     /// Only the fields about rebalancing are used. Its ring is the one that the count is for.
     progress: Mutex<Status>,
     growth: Mutex<Growth>,
+    read_ends: Mutex<prefetch::ReadEnds>,
+    verified: verification::Verified,
     timers: Timers,
     failure: OnceLock<Error>,
     failed: CancellationToken,
@@ -106,6 +110,8 @@ impl Keeper {
             suspected: Notify::new(),
             progress: Mutex::default(),
             growth: Mutex::default(),
+            read_ends: Mutex::default(),
+            verified: Default::default(),
             timers: Timers::default(),
             failure: OnceLock::new(),
             failed: CancellationToken::new(),
@@ -179,11 +185,13 @@ impl Keeper {
             Request::Append(append) => self.append(&append),
             Request::Read { block, ranges } => {
                 self.client_load.add_requests(1);
+                self.prefetch(block, &ranges);
                 let data = content::read(&*self.store, block, &ranges, false);
                 let data = data.inspect_err(|refusal| self.suspect_unreadable(block, refusal))?;
                 now(Response::Data(data.unwrap_or_default()))
             }
             Request::ReadMany(ranges) => {
+                self.prefetch_many(&ranges);
                 now(Response::Data(self.read_many(&ranges, false)?.unwrap_or_default()))
             }
             Request::Fetch { block } => {
@@ -231,6 +239,12 @@ impl Keeper {
     /// Whether `epoch` is not durable here yet, so that its first request must wait for the disk.
     pub(crate) fn is_unseen_epoch(&self, volume: VolumeId, epoch: Epoch) -> bool {
         !self.fences.is_raised(volume, epoch)
+    }
+
+    /// Whether a seal needs no disk I/O: the store knows the checksum of what was appended.
+    pub(crate) fn can_seal_at_once(&self, block: BlockRef, epoch: Epoch, seal: Seal) -> bool {
+        self.store.state(block) == Some(BlockState::Open { length: seal.length })
+            && !self.is_unseen_epoch(block.volume, epoch)
     }
 
     fn append(&self, append: &Append) -> Result<(Response, Due), Refusal> {
@@ -330,6 +344,7 @@ impl Keeper {
             _ => {}
         }
         self.deleted.lock().remove(block);
+        self.verified.forget(block);
         self.timers.count_written(data.len());
         self.store.put(block, data).map_err(|error| self.refuse(error))?;
         self.growth.lock().moved += i64::from(epoch == REPAIR_EPOCH && before.is_none());
@@ -381,20 +396,6 @@ impl Keeper {
             if is_bad { Some(BlockState::Unsettled) } else { state }
         };
         Ok(query.blocks.iter().map(state).collect())
-    }
-
-    /// Returns the sealed blocks whose content is corrupt, and schedules their repair. All others
-    /// are durable. A scrub names no ring, and knows pieces only by the names of their blocks.
-    fn verify(&self, query: &StateQuery) -> Result<BTreeSet<BlockRef>, Refusal> {
-        self.store.sync().map_err(|error| self.refuse(error))?;
-        let names = match query.ring {
-            Some(_) => query.blocks.clone(),
-            None => query.blocks.iter().flat_map(|block| self.local_parts(*block)).collect(),
-        };
-        let bad: BTreeSet<BlockRef> =
-            names.into_iter().filter(|&block| !self.is_good(block)).collect();
-        bad.iter().for_each(|&block| self.suspect(block));
-        Ok(bad)
     }
 
     fn delete(&self, epoch: Epoch, blocks: &[BlockRef]) -> Result<(Response, Due), Refusal> {
@@ -488,13 +489,6 @@ impl Keeper {
         block.parts().try_fold(false, |has_existed, name| {
             Ok(self.store.delete(name).map_err(to_refusal)? || has_existed)
         })
-    }
-
-    /// Verifies the content of a sealed block on the disk. Returns `true` for unsealed and missing blocks.
-    pub(crate) fn is_good(&self, block: BlockRef) -> bool {
-        self.store
-            .content_seal(block)
-            .is_none_or(|seal| content::verify(&*self.store, block, seal).is_ok())
     }
 
     /// Reads from the page cache. Returns `None` if the data is not cached.

@@ -60,6 +60,7 @@ struct Shared {
     warnings: Mutex<BTreeMap<PeerId, Instant>>,
     judge: Mutex<Judge>,
     hedges: Budget,
+    sources: Mutex<read_many::Sources>,
 }
 
 impl Distributor {
@@ -76,6 +77,7 @@ impl Distributor {
             warnings: Mutex::default(),
             judge: Mutex::default(),
             hedges: Budget::default(),
+            sources: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }

@@ -1,6 +1,6 @@
 //! Serves a peer's blocks to other peers and clients. Chooses the thread for each request.
 //!
-//! - Appends are executed in the order of arrival. Buffered ones run on the connection's task.
+//! - Appends are executed in the order of arrival. Buffered ones run on the connection's task, and so do their seals.
 //!   Large ones with direct I/O run on the blocking pool, while the next request is received.
 //! - One thread syncs the store. All replies that wait when a sync starts share it. Later requests
 //!   of the same connection continue in the meantime, and their replies can be sent earlier.
@@ -144,6 +144,7 @@ impl PeerServer {
         // Local appends are executed before this returns, so there is nothing to wait for. The caller may be a worker,
         // which must not go on after a panic within the store.
         drop(OnPanic::Abort.during(|| self.dispatch(request, Responder::Local(sender))));
+        self.inner.syncer.begin(None);
         receiver
     }
 
@@ -158,7 +159,16 @@ impl PeerServer {
             responder.reply(Err(Refusal::ShuttingDown));
             return None;
         }
+        if !matches!(
+            request,
+            Request::Status | Request::FullStatus | Request::Probe { sync: false }
+        ) {
+            self.inner.syncer.count_request();
+        }
         let in_place = match &request {
+            Request::Seal { block, epoch, seal } => {
+                self.keeper().can_seal_at_once(*block, *epoch, *seal)
+            }
             Request::Append(append) => {
                 matches!(responder, Responder::Local(_)) || !uses_direct_io(append)
             }
@@ -225,6 +235,7 @@ impl PeerServer {
         let (outbox, began) = (responder.outbox(), Instant::now());
         self.execute(request, responder);
         let took = began.elapsed();
+        self.inner.syncer.begin(None);
         outbox.inspect(|outbox| outbox.flush());
         took
     }

@@ -27,6 +27,7 @@ pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::forwarding::Forwardings;
 use crate::groups::Groups;
+use crate::headers::HeaderCache;
 use crate::key::VolumeKey;
 use crate::log::{BlockContent, Identity, Witness};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
@@ -57,6 +58,7 @@ pub(crate) struct Cluster {
     /// For the pages of an encrypted volume.
     pub(crate) cipher: Option<VolumeKey>,
     pub(crate) cache: PageCache,
+    pub(crate) headers: HeaderCache,
     pub(crate) forwardings: Forwardings,
     /// How often it asks again for a part of a map that no peer has.
     pub(crate) map_misses: u32,
@@ -82,6 +84,7 @@ impl Cluster {
             window_blocks: options.window_blocks,
             cipher,
             cache: options.cache.clone(),
+            headers: HeaderCache::new(options.map_bytes / 16),
             map_misses: MAX_MISSES,
             forwardings: Forwardings::of(volume, None),
             map_bytes: options.map_bytes,

@@ -27,6 +27,7 @@ mod forwarding;
 pub mod fuzz;
 mod garbage;
 mod groups;
+mod headers;
 mod journal;
 mod key;
 mod log;

@@ -96,6 +96,10 @@ impl Piece {
 pub(crate) type ReadGuard = Arc<()>;
 
 /// What the writer answers to a read. The caller fetches the rest on its own thread.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each read from peers an allocation"
+)]
 pub(crate) enum Located {
     Loaded(Vec<Content>),
     Stored(Vec<Piece>, Cluster, ReadGuard),

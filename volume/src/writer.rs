@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `admission` | which writes are accepted, and which wait for the buffer or for space |
 //! | `flush` | when buffered writes are sent, and when a flush is answered |
+//! | `flight`, `seals` | how much may be on its way to the peers, and when full blocks are sealed |
 //! | `windows` | where the log continues, also after a peer was lost |
 //! | `checkpoints` | when the map is stored, and when a snapshot is taken |
 //! | `lookup`, `paging` | where a read finds its data, and which parts of the map are in memory |
@@ -37,6 +38,7 @@ mod collect;
 mod copies;
 mod event;
 mod flatten;
+mod flight;
 mod flush;
 mod group;
 mod lookup;
@@ -46,6 +48,7 @@ mod reads;
 mod reclaim;
 mod resize;
 mod scans;
+mod seals;
 mod space;
 mod sweep;
 mod tasks;
@@ -113,6 +116,8 @@ pub(crate) struct Writer {
     log: Log,
     map: Map,
     buffer: flush::Buffer,
+    flight: flight::Flight,
+    seals: seals::Seals,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
     admission: admission::Admission,
     windows: windows::Windows,
@@ -169,6 +174,8 @@ impl Writer {
         map.table.track_short(short_length(cluster.identity.block_size));
         let writer = Self {
             metering: options.meter.clone().map(|meter| metering::Metering::new(meter, &map)),
+            flight: flight::Flight::new(options.buffer_bytes / 2),
+            seals: seals::Seals::new(options.buffer_bytes, cluster.identity.block_size),
             cluster,
             log,
             map,
@@ -313,6 +320,7 @@ impl Writer {
             self.continue_ordering();
             self.continue_checkpoints();
             self.collect_garbage();
+            self.continue_seals();
             self.reclaim_space();
         }
         self.show_room();
@@ -331,6 +339,7 @@ impl Writer {
         if let Some(metering) = &self.metering {
             metering.note_complaints(self.cluster.pool.complaints(self.cluster.identity.volume));
         }
+        self.flight.restart();
         self.reclaimer.tick();
         self.collector.tick();
         self.paging.tick();
@@ -417,6 +426,7 @@ impl Writer {
         self.reclaimer.fail(&error);
         self.admission.waiting.clear();
         self.buffer.drop_flushes();
+        self.seals.clear();
         self.checkpoints.stop();
         self.tasks.stop();
         self.paging.parked.clear();

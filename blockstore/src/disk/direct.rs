@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
+use bytes::Buf;
 use memmap2::MmapMut;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, statx};
@@ -56,12 +57,13 @@ impl Direct {
     }
 
     /// Writes `data`. Offset and length must be aligned.
-    pub(super) fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub(super) fn write_at(&self, offset: u64, mut data: impl Buf) -> io::Result<()> {
         self.with_buffer(|buffer| {
             let mut at = offset;
-            for part in data.chunks(BUFFER_SIZE) {
-                buffer[..part.len()].copy_from_slice(part);
-                self.file.write_all_at(&buffer[..part.len()], at)?;
+            while data.has_remaining() {
+                let part = &mut buffer[..data.remaining().min(BUFFER_SIZE)];
+                data.copy_to_slice(part);
+                self.file.write_all_at(part, at)?;
                 at += part.len() as u64;
             }
             Ok(())
@@ -142,7 +144,7 @@ pub(super) mod tests {
         let file = File::options().read(true).write(true).open(dir.path().join("file")).unwrap();
         let (step, bytes) = (direct.alignment, content(3 << 20));
         file.write_all_at(&[7; 8192], 100).unwrap();
-        direct.write_at(step, &bytes).unwrap();
+        direct.write_at(step, &bytes[..]).unwrap();
         let mut found = vec![0; bytes.len()];
         file.read_exact_at(&mut found, step).unwrap();
         assert!(found == bytes);

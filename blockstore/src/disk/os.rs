@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use bytes::{Buf, Bytes};
 use memmap2::{MmapMut, MmapOptions};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
@@ -162,17 +163,34 @@ impl DiskFile for OsFile {
     }
 
     fn write_direct_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let Some(direct) = self.direct() else { return self.write_at(offset, data) };
-        let aligned = direct.aligned(offset..offset + data.len() as u64);
-        if aligned.is_empty() {
-            return self.write_at(offset, data);
-        }
-        let (before, rest) = data.split_at(index(aligned.start - offset));
-        let (inside, after) = rest.split_at(index(aligned.end - aligned.start));
-        direct.write_at(aligned.start, inside)?;
+        self.write_direct_padded_at(offset, data, 0)
+    }
+
+    fn write_direct_padded_at(&self, offset: u64, data: &[u8], zeros: usize) -> io::Result<()> {
+        let mut rest = Buf::chain(data, Bytes::from(vec![0; zeros]));
+        let end = offset + rest.remaining() as u64;
         // The unaligned edges share sectors with neighbouring data.
-        self.write_at(offset, before)?;
-        self.write_at(aligned.end, after)
+        if let Some(direct) = self.direct()
+            && let aligned = direct.aligned(offset..end)
+            && !aligned.is_empty()
+        {
+            let before = rest.copy_to_bytes(index(aligned.start - offset));
+            direct.write_at(aligned.start, (&mut rest).take(index(aligned.end - aligned.start)))?;
+            self.write_at(offset, &before)?;
+        }
+        let after = rest.copy_to_bytes(rest.remaining());
+        self.write_at(end - after.len() as u64, &after)
+    }
+
+    fn prefetch(&self, range: Range<u64>) {
+        // Without a length, it would be the rest of the file.
+        if let length @ Some(_) = NonZeroU64::new(range.end - range.start) {
+            _ = fadvise(&self.file, range.start, length, Advice::WillNeed);
+        }
+    }
+
+    fn disable_read_ahead(&self) {
+        _ = fadvise(&self.file, 0, None, Advice::Random);
     }
 
     fn sync(&self) -> io::Result<()> {

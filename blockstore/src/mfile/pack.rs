@@ -4,7 +4,7 @@
 
 use super::slot::SlotIndex;
 use super::tables::clear_directory;
-use super::{Mfile, cells, padded, padding};
+use super::{Mfile, cells, padding};
 use crate::{BlockRef, BlockState, Error, Seal};
 
 impl Mfile {
@@ -63,7 +63,8 @@ impl Mfile {
         let seal = Seal::of(data);
         // The slot may be free because it has an unreadable sector. Only a whole page can be written over that.
         let zeros = padding(0, false, 0..seal.length, self.geometry.block_size);
-        let written = self.data.write_direct_at(self.position(slot, 0), &padded(data, zeros));
+        let written =
+            self.data.write_direct_padded_at(self.position(slot, 0), data, zeros as usize);
         self.finish(|index| match written {
             Ok(()) => index.replaced(block, slot, seal),
             Err(_) => index.not_replaced(block, slot),

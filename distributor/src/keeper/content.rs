@@ -1,7 +1,7 @@
 //! Reads blocks for requests.
 
 use bytes::Bytes;
-use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, Seal};
+use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, LARGE_TRANSFER, Seal};
 
 use super::to_refusal;
 use crate::Refusal;
@@ -25,11 +25,7 @@ pub(super) fn read_many<'a>(
     ranges: impl Iterator<Item = (BlockRef, &'a ByteRange)> + Clone,
     only_cached: bool,
 ) -> Result<Option<Bytes>, Refusal> {
-    let limit = u64::from(store.geometry().block_size) + u64::from(BODY_EXTRA);
-    let length = total_length(ranges.clone().map(|(_, range)| range));
-    let length =
-        usize::try_from(length).ok().filter(|_| length <= limit).ok_or(Refusal::Invalid)?;
-    let mut data = vec![0; length];
+    let mut data = vec![0; total(store, ranges.clone().map(|(_, range)| range))?];
     let mut rest = &mut data[..];
     for (block, range) in ranges {
         let (part, after) = rest.split_at_mut(range.length as usize);
@@ -43,6 +39,16 @@ pub(super) fn read_many<'a>(
         rest = after;
     }
     Ok(Some(data.into()))
+}
+
+/// The length of all ranges. Fails if they do not fit into a reply.
+pub(super) fn total<'a>(
+    store: &dyn BlockStore,
+    ranges: impl Iterator<Item = &'a ByteRange>,
+) -> Result<usize, Refusal> {
+    let limit = u64::from(store.geometry().block_size) + u64::from(BODY_EXTRA);
+    let length = total_length(ranges);
+    usize::try_from(length).ok().filter(|_| length <= limit).ok_or(Refusal::Invalid)
 }
 
 pub(super) fn check_readable(store: &dyn BlockStore, block: BlockRef) -> Result<(), Refusal> {
@@ -127,7 +133,12 @@ pub(super) fn verify(
 
 fn read_start(store: &dyn BlockStore, block: BlockRef, length: u32) -> Result<Bytes, Refusal> {
     let mut data = vec![0; length as usize];
-    store.read(block, 0, &mut data).map_err(to_refusal)?;
+    let read = match data.len() {
+        // Nobody will ask for it again, so it need not fill the cache.
+        LARGE_TRANSFER.. => store.read_from_disk(block, &mut data),
+        _ => store.read(block, 0, &mut data),
+    };
+    read.map_err(to_refusal)?;
     Ok(data.into())
 }
 

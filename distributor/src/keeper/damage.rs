@@ -44,6 +44,7 @@ impl Keeper {
 
     /// Schedules the verification of a block.
     pub(crate) fn suspect(&self, block: BlockRef) {
+        self.verified.forget(block);
         let mut suspects = self.suspects.lock();
         if suspects.len() < MAX_SUSPECTS {
             suspects.insert(block);

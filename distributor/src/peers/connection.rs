@@ -175,7 +175,8 @@ impl Connection {
         match &self.target.helper {
             // The next block of a busy writer follows a seal at once. Both go in one call then.
             Some(helper) if is_bulk || (is_seal && in_flight > 0) => self.outbox.flush_on(helper),
-            _ if is_read && in_flight >= BUSY => self.outbox.flush_on(&self.runtime),
+            // Seals come in groups, which share a sync if they arrive together.
+            _ if is_seal || (is_read && in_flight >= BUSY) => self.outbox.flush_on(&self.runtime),
             _ => self.outbox.flush(),
         }
     }

@@ -11,12 +11,23 @@ use tokio::time::{Instant, timeout};
 use torus_blockstore::{BlockRef, ByteRange, PeerId};
 
 use super::Shared;
+use super::coded::Stripe;
 use crate::hedge::HEDGE_DELAY;
 use crate::{PeerError, Refusal, Request, Response};
 
-/// A peer reads the ranges of a request one after another, so longer ones would leave its disk idle.
-const RANGES_MAX: usize = 32;
+/// A peer gives its disk all ranges of a request at once. A hard disk reads this many within [`HEDGE_DELAY`].
+const RANGES_MAX: usize = 64;
 const OUTDATED_FOR: Duration = Duration::from_secs(60);
+
+/// How long the source of a block is remembered. A wrong one only sends the caller the slow way.
+const REMEMBERED_FOR: Duration = Duration::from_millis(100);
+
+/// Where the blocks of the last reads are: their pieces, or the nearest copy. A scan of an aged volume meets each many times.
+#[derive(Default)]
+pub(super) struct Sources {
+    blocks: BTreeMap<BlockRef, (Option<Stripe>, Option<PeerId>)>,
+    until: Option<Instant>,
+}
 
 /// Ranges for one peer, each with its position in the result.
 #[derive(Default)]
@@ -31,12 +42,16 @@ pub(super) fn read_many(
     ranges: &[(BlockRef, ByteRange)],
 ) -> BoxFuture<'static, Vec<Option<Bytes>>> {
     let (mut open, mut full) = (BTreeMap::<PeerId, Batch>::new(), Vec::new());
-    let (mut nearest, now) = (BTreeMap::new(), Instant::now());
+    // Taken out, so that other threads need not wait.
+    let (mut sources, now) = (std::mem::take(&mut *shared.sources.lock()), Instant::now());
+    if sources.until < Some(now) {
+        sources = Sources { until: Some(now + REMEMBERED_FOR), ..Sources::default() };
+    }
     let is_current =
         |peer: &PeerId| shared.outdated.lock().get(peer).is_none_or(|until| *until < now);
     for (position, &(block, range)) in ranges.iter().enumerate() {
         let (stripe, peer) =
-            nearest.entry(block).or_insert_with(|| match shared.expected_stripe(block) {
+            sources.blocks.entry(block).or_insert_with(|| match shared.expected_stripe(block) {
                 None => (None, shared.good_places(&block).first().copied().filter(is_current)),
                 stripe => (stripe, None),
             });
@@ -53,6 +68,7 @@ pub(super) fn read_many(
         batch.positions.push(position);
         batch.bytes += range.length;
     }
+    *shared.sources.lock() = sources;
     let answers = full.into_iter().chain(open).map(|(peer, batch)| {
         let answer = shared.ask(peer, Request::ReadMany(batch.ranges.clone()));
         async move { (peer, batch, timeout(HEDGE_DELAY, answer).await) }
@@ -63,6 +79,7 @@ pub(super) fn read_many(
         for (peer, batch, answer) in answers.await {
             if matches!(answer, Ok(Err(PeerError::Refused(Refusal::Invalid)))) {
                 shared.outdated.lock().insert(peer, now + OUTDATED_FOR);
+                shared.sources.lock().until = None;
             } else if let Ok(Ok(Response::Data(mut data))) = answer
                 && data.len() == batch.bytes as usize
             {

@@ -4,7 +4,7 @@
 //!
 //! 1. No open window places the block on this peer, according to metadata that was read after the
 //!    block was listed.
-//! 2. Every peer that should store the block uses the same ring version, and has just verified that
+//! 2. Every peer that should store the block uses the same ring version, and has verified within the last minute that
 //!    it has a durable copy with the same content.
 //! 3. This peer still uses that ring version.
 

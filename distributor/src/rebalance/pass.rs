@@ -30,6 +30,8 @@ const BATCH: usize = 512;
 
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
+/// The same for cold data. The copies that arrive during a sync of a slow disk share the next one.
+const MAX_COLD_PUSHES: usize = 16;
 
 pub(super) struct Pass<'a> {
     pub(super) context: &'a Context,
@@ -404,6 +406,7 @@ impl<'a> Pass<'a> {
         let is_healing = self.ring.has_absentees();
         let cooling = self.cooling();
         let cooling_ends = self.tally.cooling_ends();
+        let is_cold = planned.iter().all(|it| it.is_cooling || it.plan.steps.is_empty());
         let mut moves = Vec::new();
         let mut blocks = Vec::new();
         for (at, Planned { sealed, plan, finding, is_cooling }) in planned.into_iter().enumerate() {
@@ -433,7 +436,11 @@ impl<'a> Pass<'a> {
             }
             blocks.push((sealed.seal.length, copies));
         }
-        let mut moves = stream::iter(moves).buffer_unordered(MAX_PUSHES);
+        let mut moves = stream::iter(moves).buffer_unordered(if is_cold {
+            MAX_COLD_PUSHES
+        } else {
+            MAX_PUSHES
+        });
         while let Some((at, Step::Push(peer) | Step::Settle(peer), has_succeeded)) =
             moves.next().await
         {

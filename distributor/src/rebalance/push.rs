@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use futures::FutureExt;
+use futures::future::{OptionFuture, join};
+use tokio::time::{Instant, sleep};
 use torus_blockstore::{BlockRef, PeerId, Seal};
 use torus_metadata::Healing;
 
@@ -13,6 +15,9 @@ use crate::{PeerError, Peers, Refusal, Request, Response, Usage};
 
 /// How long a peer gets no pieces after its disk has refused one, perhaps because their table cannot grow.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
+
+/// A cold move counts as at least this long, so that a fast disk does not fill the link of active clients.
+const COOLING_STEP_MIN: Duration = Duration::from_millis(1);
 
 /// How much a copy is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +59,7 @@ pub(super) async fn move_one(
     urgency: Urgency,
 ) -> bool {
     let block_size = context.keeper.usage().geometry.block_size;
-    let send = |peer| send_now(&context, block, seal, peer);
+    let read = |peer| read_copy(&context, block, seal, peer);
     let bytes = seal.length.into();
     match step {
         Step::Push(peer) if !urgency.fits(context.peers.usage(peer)) => {
@@ -63,13 +68,13 @@ pub(super) async fn move_one(
         }
         Step::Push(peer) => {
             let fits = still_fits(&*context.peers, peer, urgency, block_size);
-            paced(&context, bytes, urgency, async { fits.await && send(peer).await }).await
+            paced(&context, bytes, urgency, async { fits.await.then(|| read(peer))?.await }).await
         }
         Step::Settle(peer) => {
             let seal_request = Request::Seal { block, epoch: REPAIR_EPOCH, seal };
             // The peer already has a copy, so it needs no additional space.
             context.peers.request(peer, seal_request).await.is_ok()
-                || paced(&context, bytes, urgency, send(peer)).await
+                || paced(&context, bytes, urgency, read(peer)).await
         }
     }
 }
@@ -91,12 +96,13 @@ pub(super) async fn still_fits(
     }
 }
 
-/// Sends `bytes` within the limits of the user, and gives way to clients.
-pub(super) async fn paced(
+/// Sends `bytes` within the limits of the user, and gives way to clients. `prepare` is the work of this peer, and returns the
+/// delivery.
+pub(super) async fn paced<Delivery: Future<Output = bool>>(
     context: &Context,
     bytes: u64,
     urgency: Urgency,
-    sent: impl Future<Output = bool>,
+    prepare: impl Future<Output = Option<Delivery>>,
 ) -> bool {
     // The limit may be raised while all moves are waiting for it.
     let is_limited = || {
@@ -108,34 +114,35 @@ pub(super) async fn paced(
         context.rate.admit(bytes, is_limited).await;
     }
     let Healing { rebuild_rate_min, .. } = context.view.read().healing;
-    if urgency == Urgency::LastCopy {
-        return sent.await;
-    }
     let micros = rebuild_rate_min.and_then(|rate| (bytes * 1_000_000).checked_div(rate));
     let period = micros.map_or(Duration::MAX, Duration::from_micros);
     let load = &context.keeper.client_load;
+    let deliver = |delivery| OptionFuture::from(delivery).map(|is_stored| is_stored == Some(true));
     match urgency {
+        Urgency::LastCopy => prepare.then(deliver).await,
+        // No client of this peer waits while a slow disk of another one syncs.
         Urgency::Cooling => {
-            context.cooling_pacer.run_within(period, || load.activity(), sent).await
+            let step = async { join(prepare, sleep(COOLING_STEP_MIN)).await.0 };
+            context.cooling_pacer.run_within(period, || load.activity(), step).then(deliver).await
         }
-        _ => context.pacer.run_within(period, || load.hold_ups(), sent).await,
+        _ => context.pacer.run_within(period, || load.hold_ups(), prepare.then(deliver)).await,
     }
 }
 
-async fn send_now(context: &Context, block: BlockRef, seal: Seal, peer: PeerId) -> bool {
+/// Reads the local copy, and returns its delivery.
+async fn read_copy(
+    context: &Context,
+    block: BlockRef,
+    seal: Seal,
+    peer: PeerId,
+) -> Option<impl Future<Output = bool>> {
     // If the local copy is corrupt, it must be repaired first.
     let Some(data) = context.fetch(context.this_peer, block, seal).await else {
         drop(context.peers.request(context.this_peer, Request::Suspect { block }).await);
-        return false;
+        return None;
     };
-    deliver(
-        context,
-        block,
-        peer,
-        seal.length.into(),
-        Request::Put { block, epoch: REPAIR_EPOCH, data },
-    )
-    .await
+    let put = Request::Put { block, epoch: REPAIR_EPOCH, data };
+    Some(deliver(context, block, peer, seal.length.into(), put))
 }
 
 /// Sends the request that stores a copy or a piece of `bytes`. Returns whether nothing is left to do for it.

@@ -17,6 +17,7 @@ use torus_blockstore::field::encode;
 use torus_metadata::ConnectedUser;
 
 use super::access::allows;
+use super::syncer::Solitude;
 use super::{Identity, PeerServer, Responder};
 use crate::counters::Counted;
 use crate::outbox::Outbox;
@@ -34,6 +35,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a client is told that a request is still arriving. Its requests for the status wait behind that one.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// More of a batch may follow a write of this many bytes, and should be received during its sync.
+const SMALL_WRITE: u64 = 48 << 10;
 
 /// The unit of the memory limit, in bytes.
 const UNIT_BYTES: u64 = 4096;
@@ -109,6 +113,7 @@ pub(super) async fn serve(
         budget: Arc::new(Semaphore::new(UNITS as usize)),
         block_size,
         appending: None,
+        solitude: Solitude::default(),
         counted: Counted::new(&server.traffic()[usize::from(user.is_some())], |it| &it.connections),
         user,
     };
@@ -178,6 +183,7 @@ struct Session<'a> {
     block_size: u32,
     /// An append that runs on the blocking pool.
     appending: Option<JoinHandle<()>>,
+    solitude: Solitude,
     counted: Counted,
     /// `None`: the client may make all requests.
     user: Option<ConnectedUser>,
@@ -199,10 +205,10 @@ impl Session<'_> {
             {
                 quiet_since = Some(Instant::now());
                 let notice = frame::encode(NOTICE, Body { fields: encode(&id), ..Body::default() });
-                self.outbox.push(notice, Some(self.acquire_budget(0).await));
+                let permit = self.acquire_budget(0).await;
+                self.outbox.push(notice, Some(permit));
             }
-            // Send all replies that are ready in one write.
-            self.outbox.flush();
+            self.flush();
             let filled = timeout(IDLE_TIMEOUT, frames.fill()).await;
             if !filled.map_err(|_| ServeError::Silent)?? {
                 return Ok(());
@@ -211,6 +217,12 @@ impl Session<'_> {
                 return Err(ServeError::Revoked);
             }
         }
+    }
+
+    /// Sends all replies that are ready in one write, and begins one sync for the others. It must precede any wait.
+    fn flush(&mut self) {
+        self.outbox.flush();
+        self.server.inner.syncer.begin(Some(&mut self.solitude));
     }
 
     async fn handle(&mut self, frame: Frame) {
@@ -230,8 +242,12 @@ impl Session<'_> {
                 self.raise_epoch(&request).await;
                 if let Some(appending) = self.appending.take() {
                     // Preserve the order of requests.
-                    self.outbox.flush();
+                    self.flush();
                     drop(appending.await);
+                }
+                let is_write = matches!(request, Request::Append(_) | Request::Seal { .. });
+                if is_write && body_bytes < SMALL_WRITE {
+                    self.solitude.count_small_write();
                 }
                 self.appending = self.server.dispatch(request, Responder::Remote(reply_to));
             }
@@ -241,14 +257,14 @@ impl Session<'_> {
         }
     }
 
-    async fn acquire_budget(&self, bytes: u64) -> OwnedSemaphorePermit {
+    async fn acquire_budget(&mut self, bytes: u64) -> OwnedSemaphorePermit {
         let units = u32::try_from(1 + bytes / UNIT_BYTES).map_or(UNITS, |units| units.min(UNITS));
         loop {
             if let Ok(permit) = Arc::clone(&self.budget).try_acquire_many_owned(units) {
                 return permit;
             }
             // Queued replies hold a part of the budget until they are sent.
-            self.outbox.flush();
+            self.flush();
             if let Ok(permit) = Arc::clone(&self.budget).acquire_many_owned(units).await {
                 return permit;
             }
@@ -267,12 +283,12 @@ impl Session<'_> {
 
     /// Makes a new epoch durable before its first append. This happens on the blocking pool,
     /// because this thread also serves other connections.
-    async fn raise_epoch(&self, request: &Request) {
+    async fn raise_epoch(&mut self, request: &Request) {
         let Request::Append(append) = request else { return };
         let (volume, epoch) = (append.block.volume, append.epoch);
         let keeper = &self.server.inner.keeper;
         if keeper.is_unseen_epoch(volume, epoch) {
-            self.outbox.flush();
+            self.flush();
             let keeper = Arc::clone(keeper);
             let raised = tokio::task::spawn_blocking(move || keeper.fence(volume, epoch)).await;
             // If this fails, the append itself fails with the same error.

@@ -3,17 +3,28 @@
 //! This is a group commit: a sync serves all requests that were executed before it started.
 //! Requests that arrive during a sync wait for the next one. So there is only one sync at a time,
 //! however many writers there are.
+//!
+//! A connection that has a fast disk [to itself](Solitude) syncs on its own thread, which saves a wake-up.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Responder;
 use crate::Response;
 use crate::keeper::Keeper;
 use crate::outbox::Outbox;
+
+/// Other connections of a thread can wait for a sync that is this short.
+const QUICK: Duration = Duration::from_millis(2);
+/// A connection counts as alone after so many syncs in a row.
+const ALONE_AFTER: u32 = 16;
 
 /// A reply that waits for a sync.
 pub(super) struct Waiter {
@@ -23,31 +34,82 @@ pub(super) struct Waiter {
     pub(super) waits_since: Option<Instant>,
 }
 
-/// A handle to the sync thread. The thread ends after this is dropped and all replies are sent.
-pub(super) struct Syncer(Sender<Waiter>);
+/// A handle to the sync thread. The thread ends after this is dropped.
+pub(super) struct Syncer {
+    shared: Arc<Shared>,
+    wake: SyncSender<()>,
+}
 
-impl Syncer {
-    pub(super) fn start(keeper: Arc<Keeper>) -> std::io::Result<Self> {
-        let (queue, waiting) = channel();
-        thread::Builder::new()
-            .name("torus-sync".to_owned())
-            .spawn(move || run(&keeper, &waiting))?;
-        Ok(Self(queue))
+struct Shared {
+    keeper: Arc<Keeper>,
+    waiters: Mutex<Vec<Waiter>>,
+    /// Counts the requests that use the disk, and the syncs that were not quick.
+    events: AtomicU64,
+}
+
+/// Finds out whether nothing but the small writes of one connection happens on a peer.
+#[derive(Default)]
+pub(super) struct Solitude {
+    /// What the count of events is if so.
+    events: u64,
+    syncs: u32,
+}
+
+impl Solitude {
+    pub(super) fn count_small_write(&mut self) {
+        self.events += 1;
     }
 
-    /// Sends the reply after a sync that starts after this call.
-    pub(super) fn after_sync(&self, waiter: Waiter) {
-        // Without the thread, the responder is dropped. Its client then gets no reply.
-        drop(self.0.send(waiter));
+    /// Counts a sync. Returns whether the connection is alone.
+    fn count_sync(&mut self, events: u64) -> bool {
+        let is_alone = std::mem::replace(&mut self.events, events) == events;
+        self.syncs = if is_alone { self.syncs.saturating_add(1) } else { 0 };
+        self.syncs > ALONE_AFTER
     }
 }
 
-fn run(keeper: &Keeper, waiting: &Receiver<Waiter>) {
-    while let Ok(first) = waiting.recv() {
-        let batch: Vec<_> = std::iter::once(first).chain(waiting.try_iter()).collect();
+impl Syncer {
+    pub(super) fn start(keeper: Arc<Keeper>) -> std::io::Result<Self> {
+        let shared = Arc::new(Shared { keeper, waiters: Mutex::default(), events: 0.into() });
+        let ((wake, woken), theirs) = (sync_channel(1), Arc::clone(&shared));
+        let run = move || woken.iter().for_each(|()| theirs.sync());
+        thread::Builder::new().name("torus-sync".to_owned()).spawn(run)?;
+        Ok(Self { shared, wake })
+    }
+
+    pub(super) fn count_request(&self) {
+        self.shared.events.fetch_add(1, Relaxed);
+    }
+
+    /// Sends the reply after the next sync. The caller must [begin](Self::begin) one.
+    pub(super) fn after_sync(&self, waiter: Waiter) {
+        self.shared.waiters.lock().push(waiter);
+    }
+
+    /// Begins a sync if replies wait for one.
+    pub(super) fn begin(&self, solitude: Option<&mut Solitude>) {
+        if self.shared.waiters.lock().is_empty() {
+            return;
+        }
+        if solitude.is_some_and(|it| it.count_sync(self.shared.events.load(Relaxed))) {
+            return self.shared.sync();
+        }
+        // If the channel is full, the thread will look again anyway.
+        _ = self.wake.try_send(());
+    }
+}
+
+impl Shared {
+    fn sync(&self) {
+        let (keeper, batch) = (&self.keeper, std::mem::take(&mut *self.waiters.lock()));
+        if batch.is_empty() {
+            return;
+        }
         let began = Instant::now();
         let synced = keeper.sync();
-        keeper.record_sync(began.elapsed());
+        let took = began.elapsed();
+        keeper.record_sync(took);
+        self.events.fetch_add((took > QUICK).into(), Relaxed);
         let mut outboxes: Vec<Arc<Outbox>> = Vec::new();
         for Waiter { response, responder, waits_since } in batch {
             waits_since.inspect(|since| keeper.client_load.add_wait(since.elapsed()));
@@ -60,6 +122,26 @@ fn run(keeper: &Keeper, waiting: &Receiver<Waiter>) {
         }
         for outbox in outboxes {
             outbox.flush();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_alone_until_anything_else_happens() {
+        let (mut solitude, mut events) = (Solitude::default(), 0);
+        let mut flush = |others: u64| {
+            solitude.count_small_write();
+            events += 1 + others;
+            solitude.count_sync(events)
+        };
+        for _ in 0..2 {
+            assert!(!flush(1));
+            assert!((0..ALONE_AFTER).all(|_| !flush(0)));
+            assert!(flush(0));
         }
     }
 }

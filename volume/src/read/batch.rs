@@ -35,12 +35,17 @@ pub(super) async fn read<T>(
     let mut short: Vec<_> =
         runs.iter().enumerate().filter(|(_, run)| run.count <= PAGES_MAX).collect();
     short.sort_unstable_by_key(|(_, run)| run.record());
-    let ranges = joined(
-        short
-            .iter()
-            .flat_map(|(_, run)| run.ranges(is_encrypted).map(|it| (run.block, it)))
-            .collect(),
-    );
+    let records = short.chunk_by(|(_, a), (_, b)| a.record() == b.record());
+    let records: Vec<_> =
+        records.map(|runs| (runs, cluster.headers.get(runs[0].1.record()))).collect();
+    let mut ranges = Vec::with_capacity(2 * short.len());
+    for (runs, header) in &records {
+        for (_, run) in *runs {
+            let needed = run.ranges(is_encrypted).into_iter().skip(header.is_some().into());
+            ranges.extend(needed.map(|range| (run.block, range)));
+        }
+    }
+    let ranges = joined(ranges);
     let contents = cluster.pool.read_many(ranges.clone()).await;
     let bytes = |block: BlockRef, range: ByteRange| {
         let at =
@@ -50,14 +55,12 @@ pub(super) async fn read<T>(
     };
     let mut found: Vec<_> = runs.iter().map(|_| None).collect();
     let mut decompressed = 0;
-    for record in short.chunk_by(|(_, a), (_, b)| a.record() == b.record()) {
+    for (record, known) in records {
         let first = record[0].1;
         let [range, _] = first.ranges(is_encrypted);
-        let header = bytes(first.block, range);
-        let Some(header) = header.and_then(|it| decode_header(&it, first.block, range.offset).ok())
-        else {
-            continue;
-        };
+        let decode = || decode_header(&bytes(first.block, range)?, first.block, range.offset).ok();
+        let fetched = if known.is_none() { decode() } else { None };
+        let Some(header) = known.as_deref().or(fetched.as_ref()) else { continue };
         // The task of the writer reads too, and must not be held up.
         decompressed += usize::from(first.is_compressed());
         if decompressed > RECORDS_PER_STEP {
@@ -66,9 +69,10 @@ pub(super) async fn read<T>(
         }
         for &(at, run) in record {
             let pages = bytes(run.block, run.ranges(is_encrypted)[1])
-                .and_then(|it| run.checked(&header, it));
-            found[at] = pages.and_then(|pages| open(*run, &header, pages));
+                .and_then(|it| run.checked(header, it));
+            found[at] = pages.and_then(|pages| open(*run, header, pages));
         }
+        fetched.into_iter().for_each(|header| cluster.headers.put(header));
     }
     found
 }

@@ -353,6 +353,7 @@ impl Writer {
         if let Some(seal) = self.log.close_block(&mut self.map) {
             self.send(seal);
         }
+        self.send_seals();
         let (identity, written) = (self.cluster.identity, self.log.written());
         let inode_ref = INodeRef { volume: identity.volume, inode };
         self.map.written.log += self.checkpoints.uncovered(written);

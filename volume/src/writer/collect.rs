@@ -18,7 +18,6 @@ use torus_metadata::{Snapshot, Volume, VolumeFormat};
 
 use super::copies::Frames;
 use super::event::Victim;
-use super::flush::IN_FLIGHT;
 use super::{Event, Writer};
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
@@ -348,7 +347,7 @@ impl Writer {
 
     fn copy_victims(&mut self) {
         while self.can_append()
-            && self.log.unacknowledged() < IN_FLIGHT
+            && self.log.unacknowledged() < self.flight.limit()
             && self.log.next_block().is_some()
             && let Some(victim) = self.collector.read.pop_front()
         {

@@ -7,6 +7,7 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use torus_blockstore::VolumeId;
 use torus_blockstore::{
     BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, Protection, ReplicationError,
@@ -36,6 +37,7 @@ pub(super) enum Event {
     /// Other tasks have run, so the next part of the buffer can be compressed or sent.
     Yielded,
     LingerOver,
+    SealsDue,
     SpaceCheckDue,
     /// An unaligned write has its whole pages now: the first one, and their content.
     PagesMerged(Result<(u64, Bytes), Error>, Unaligned),
@@ -91,6 +93,8 @@ pub(super) struct Sent {
     pub(super) index: BlockIndex,
     pub(super) end: u32,
     pub(super) sync: bool,
+    pub(super) bytes: usize,
+    pub(super) at: Instant,
 }
 
 /// A block that was read to copy its live pages.
@@ -132,9 +136,10 @@ impl Writer {
             Event::PastChecked(Ok(())) => self.windows.is_checking_past = false,
             Event::Reported => {}
             Event::LingerOver => self.buffer.end_linger(),
+            Event::SealsDue => self.seals_due(),
             Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
             Event::PagesMerged(merged, write) => self.pages_merged(merged, write),
-            Event::Appended(sent, Ok(())) => self.log.acknowledged(sent.index, sent.end, sent.sync),
+            Event::Appended(sent, Ok(())) => self.appended(&sent),
             Event::Sealed(index, Ok(())) => self.log.sealed(index),
             Event::PeersCounted(possible) => self.peers_counted(possible),
             Event::FencesRead(newest, reply) => self.fences_read(newest, reply),

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::event::Sent;
 use super::{Event, Writer};
@@ -23,9 +24,6 @@ use crate::overlay::{Overlay, Untried, WriteData};
 use crate::record::PAGE;
 use crate::request::Reply;
 
-/// The most bytes in flight to the peers, apart from flushes; further writes are held back and batched. Enough to keep the
-/// peers busy, and not more, because flushes wait behind them in the connections.
-pub(super) const IN_FLIGHT: usize = 1 << 20;
 /// Without a flush, writes are batched up to this many bytes (or as many as are in flight, if more)
 /// or for this long before they are sent. An append of one page costs a peer nearly as much as one
 /// of sixteen.
@@ -33,9 +31,10 @@ const BATCH_BYTES: usize = 64 << 10;
 const LINGER: Duration = Duration::from_millis(2);
 /// A client that has just flushed will do it again. A short timer would wake this thread between its requests, and send
 /// some writes without their sync.
-const LINGER_AFTER_FLUSH: Duration = Duration::from_millis(20);
-/// The most blocks that may wait for their seal. They count by their size before compression, as the journal has that.
-const MAX_OPEN_BLOCKS: usize = 16;
+const LONG_LINGER: Duration = Duration::from_millis(20);
+/// After this many bytes without a flush, a client is *streaming*. Its writes are sent as whole blocks, which a peer stores with
+/// one call. They may take the long time to fill.
+const STREAM_BYTES: u64 = 4 << 20;
 
 /// Whether buffered writes are held back to be batched.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -43,7 +42,8 @@ enum Linger {
     /// Nothing is held back, or the timer has not started.
     #[default]
     No,
-    Waiting,
+    /// The timer is for this many writes.
+    Waiting(u64),
     Over,
 }
 
@@ -56,6 +56,8 @@ pub(super) struct Buffer {
     pub(super) is_yielding: bool,
     /// Whether a flush was requested since the timer was last started.
     has_flushed: bool,
+    /// Accepted since the last flush.
+    unflushed_bytes: u64,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
     requested: VecDeque<(u64, Reply<()>)>,
     /// Flushes with a sync, oldest first. Each with the last record that must be durable.
@@ -65,12 +67,19 @@ pub(super) struct Buffer {
 impl Buffer {
     /// Stops holding writes back, as their time is over.
     pub(super) fn end_linger(&mut self) {
-        self.linger = Linger::Over;
+        let are_sent =
+            matches!(self.linger, Linger::Waiting(writes) if writes <= self.writes.taken());
+        self.linger = if are_sent { Linger::No } else { Linger::Over };
+    }
+
+    fn is_streaming(&self) -> bool {
+        self.unflushed_bytes >= STREAM_BYTES
     }
 
     /// Accepts whole pages. Returns whether this may be acknowledged before it is durable.
     pub(super) fn write(&mut self, page: u64, data: WriteData) -> bool {
         let kept = self.keep(page, data.bytes.len() as u32 / PAGE, Some(&data.bytes));
+        self.unflushed_bytes += data.bytes.len() as u64;
         self.writes.write(page, data);
         kept
     }
@@ -89,7 +98,7 @@ impl Buffer {
 
     /// Answers `reply` when all writes that were accepted so far are durable.
     pub(super) fn flush(&mut self, reply: Reply<()>) {
-        self.has_flushed = true;
+        (self.has_flushed, self.unflushed_bytes) = (true, 0);
         self.requested.push_back((self.writes.accepted(), reply));
     }
 
@@ -140,9 +149,10 @@ impl Writer {
         match (self.buffer.linger, self.buffer.writes.is_empty()) {
             (Linger::Over, true) => self.buffer.linger = Linger::No,
             (Linger::No, false) => {
-                self.buffer.linger = Linger::Waiting;
+                self.buffer.linger = Linger::Waiting(self.buffer.writes.accepted());
                 let has_flushed = std::mem::take(&mut self.buffer.has_flushed);
-                let linger = if has_flushed { LINGER_AFTER_FLUSH } else { LINGER };
+                let linger =
+                    if has_flushed || self.buffer.is_streaming() { LONG_LINGER } else { LINGER };
                 self.start(tokio::time::sleep(linger), |()| Event::LingerOver);
             }
             _ => {}
@@ -157,7 +167,7 @@ impl Writer {
     /// Whether records can be written now.
     pub(super) fn can_append(&self) -> bool {
         let is_paused = self.windows.is_moving() || self.checkpoints.is_append_paused;
-        !is_paused && self.log.open_plain_blocks() <= MAX_OPEN_BLOCKS
+        !is_paused && self.may_open_block()
     }
 
     /// Takes a step in compressing the batch. Returns whether another must follow.
@@ -180,16 +190,22 @@ impl Writer {
     /// Whether the batch is large enough or has waited long enough.
     fn is_batch_due(&self) -> bool {
         let block_size = self.cluster.identity.block_size as usize;
-        let enough = self.log.unacknowledged().min(block_size).max(BATCH_BYTES);
+        let wanted = match self.buffer.is_streaming() {
+            true => self.options.buffer_bytes / 4,
+            false => self.log.unacknowledged(),
+        };
+        let enough = wanted.min(block_size).max(BATCH_BYTES);
         let is_due = self.buffer.linger == Linger::Over || self.buffer.writes.bytes() >= enough;
         // Writes that wait for buffer space need the batch to be sent.
-        (is_due || self.admission.is_waiting()) && self.log.unacknowledged() < IN_FLIGHT
+        (is_due || self.admission.is_waiting()) && self.log.unacknowledged() < self.flight.limit()
     }
 
     /// Writes buffered operations into records and sends them, about a block at a time: the peers work on it while this
     /// task goes on. Requests a sync when all that a flush covers is in records.
     pub(super) fn append(&mut self, untried: Untried) {
-        let enough = self.cluster.identity.block_size.into();
+        // The next block of a stream is begun when it can be filled.
+        let enough =
+            if self.buffer.is_streaming() { 1 } else { self.cluster.identity.block_size.into() };
         let mut placed = Vec::new();
         let cache = |run, content| placed.push((run, content));
         let mut ops =
@@ -200,27 +216,43 @@ impl Writer {
         if !ops.is_empty() && !self.buffer.writes.is_empty() {
             self.continue_after_others();
         }
-        if self.buffer.is_covered() {
+        let is_covered = self.buffer.is_covered();
+        if is_covered {
             self.log.request_sync(&mut ops);
             self.buffer.sync_requested(self.log.sequence());
         }
         ops.into_iter().for_each(|op| self.send(op));
+        if is_covered {
+            self.send_seals();
+        }
         // The peers work meanwhile.
         self.cluster.cache.put_all(placed);
     }
 
-    pub(super) fn send(&self, op: PoolOp) {
-        let pool = &self.cluster.pool;
+    /// Sends an append, or holds a seal back.
+    pub(super) fn send(&mut self, op: PoolOp) {
         match op {
             PoolOp::Append { peers, append, end } => {
-                let sent = Sent { index: append.block.index, end, sync: append.sync };
-                self.start(pool.append(peers, append), |result| Event::Appended(sent, result));
+                let (index, sync, bytes) = (append.block.index, append.sync, append.data.length());
+                if sync {
+                    // They go first, so that they share its sync.
+                    self.send_seals();
+                }
+                let sent = Sent { index, end, sync, bytes, at: Instant::now() };
+                self.start(self.cluster.pool.append(peers, append), |result| {
+                    Event::Appended(sent, result)
+                });
             }
-            PoolOp::Seal { peers, block, seal } => {
-                let done = pool.seal(peers, block, self.cluster.identity.epoch, seal);
-                self.start(done, move |result| Event::Sealed(block.index, result));
-            }
+            PoolOp::Seal { peers, block, seal } => self.seals.hold(peers, block, seal),
         }
+    }
+
+    pub(super) fn appended(&mut self, sent: &Sent) {
+        // The times of others cannot be compared.
+        if !sent.sync && 2 * sent.bytes >= BATCH_BYTES {
+            self.flight.acknowledged(sent.bytes, sent.at.elapsed(), self.log.unacknowledged());
+        }
+        self.log.acknowledged(sent.index, sent.end, sent.sync);
     }
 }
 

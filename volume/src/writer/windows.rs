@@ -227,6 +227,7 @@ impl Writer {
 
     fn leave_window(&mut self, avoid: BTreeSet<PeerId>) {
         let blocks = self.log.close_all_blocks(&mut self.map);
+        self.seals.clear();
         let is_covered = self.is_covered();
         let head = is_covered.then(|| self.checkpoints.head.clone());
         let after = self.log.end().filter(|_| !is_covered);

@@ -55,12 +55,12 @@ pub(in crate::rebalance) fn put(part: Part, seal: Seal, data: Bytes, urgency: Ur
 }
 
 impl super::plan::StewardJob {
-    /// Returns whether all parts were stored.
-    pub(super) async fn make_parts(&self, context: &Context) -> bool {
+    /// Returns the delivery of the parts, which says whether all were stored.
+    pub(super) async fn make_parts(&self, context: &Context) -> Option<impl Future<Output = bool>> {
         let block_size = context.keeper.usage().geometry.block_size;
         let fits = |part: &Part| still_fits(&*context.peers, part.peer, self.urgency, block_size);
         if join_all(self.make.iter().map(fits)).await.contains(&false) {
-            return false;
+            return None;
         }
         let Some(contents) = contents(context, self.seal, &self.sources, &self.make).await else {
             // The repair reports the block if it is damaged everywhere.
@@ -68,7 +68,7 @@ impl super::plan::StewardJob {
                 .iter()
                 .filter(|part| part.peer == context.this_peer)
                 .for_each(|part| context.keeper.suspect(part.name));
-            return false;
+            return None;
         };
         let send = |(part, data): (Part, Bytes)| {
             deliver(
@@ -79,9 +79,7 @@ impl super::plan::StewardJob {
                 put(part, self.seal, data, self.urgency),
             )
         };
-        join_all(self.make.iter().copied().zip(contents).map(send))
-            .await
-            .into_iter()
-            .all(|is_stored| is_stored)
+        let stored = join_all(self.make.iter().copied().zip(contents).map(send));
+        Some(async { !stored.await.contains(&false) })
     }
 }

@@ -1,0 +1,47 @@
+//! Gives the disk all ranges of an uncached read at once, and the rest of a block that is read in sequence.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use torus_blockstore::{BlockRef, ByteRange};
+
+use super::{Keeper, content};
+
+/// About so many readers are told apart.
+const READERS: usize = 32;
+
+/// Where the last uncached reads have ended.
+#[derive(Default)]
+pub(super) struct ReadEnds(VecDeque<(BlockRef, u32)>);
+
+impl ReadEnds {
+    /// Notes a read. Returns whether it continues another.
+    fn continues(&mut self, block: BlockRef, range: &Range<u32>) -> bool {
+        let does_continue = self.0.contains(&(block, range.start));
+        self.0.truncate(READERS - 1);
+        self.0.push_front((block, range.end));
+        does_continue
+    }
+}
+
+fn bounds(range: &ByteRange) -> Range<u32> {
+    range.offset..range.offset.saturating_add(range.length)
+}
+
+impl Keeper {
+    /// For the ranges of one block. The last one has the pages, and those before it the header.
+    pub(super) fn prefetch(&self, block: BlockRef, ranges: &[ByteRange]) {
+        let Some(last) = ranges.last().map(bounds) else { return };
+        // The attempt to read from the cache has started the first one.
+        ranges[1..].iter().for_each(|range| self.store.prefetch(block, bounds(range)));
+        if self.read_ends.lock().continues(block, &last) {
+            self.store.prefetch(block, last.end..u32::MAX);
+        }
+    }
+
+    pub(super) fn prefetch_many(&self, ranges: &[(BlockRef, ByteRange)]) {
+        if content::total(&*self.store, ranges.iter().map(|(_, range)| range)).is_ok() {
+            ranges.iter().for_each(|(block, range)| self.store.prefetch(*block, bounds(range)));
+        }
+    }
+}
