@@ -8,7 +8,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-low-memory bench metadata-load many-blocks sick-hardware soak-metadata soak-states simulate simulate-codes simulate-selftest \
+	test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
 
 build:
@@ -188,6 +188,11 @@ bench-clients bench-metadata: metadata-load
 bench-aged: many-blocks
 
 bench-sick: sick-hardware
+
+bench-compare bench-classes: slow-syncs
+
+slow-syncs:
+	cargo build --release --locked -p torus-slow-syncs
 
 metadata-load many-blocks sick-hardware: build
 	cargo build $(CARGO_FLAGS) --bin $@

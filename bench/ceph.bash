@@ -102,6 +102,10 @@ ceph_bootstrap() { # IMAGE MEBIBYTES
   ceph osd pool create rbd 64 64 replicated
   ceph_await_clean 120
   rbd pool init rbd
+  ceph_create "$@"
+}
+
+ceph_create() { # IMAGE MEBIBYTES
   # Without object-map and fast-diff, which are on by default. With them, qemu-nbd requests a diff before each read,
   # which halves the read rate.
   rbd create "rbd/$1" --size "${2}M" --image-feature layering,exclusive-lock,deep-flatten

@@ -16,7 +16,7 @@ BEGIN {
   sub(/^.*; /, "", machine)
   next
 }
-$1 == "system" || $1 == "disk" { next }
+$1 == "system" || $1 == "disk" || $2 ~ /@/ { next }
 {
   if ($1 != reference && !($1 in known)) { known[$1]; systems[++system_count] = $1 }
   if (!($2 in seen)) { seen[$2]; jobs[++job_count] = $2 }

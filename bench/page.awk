@@ -13,11 +13,13 @@ BEGIN {
   job("write-64k-qd4", "64 KiB sequential write, depth 4")
   job("write-1m-qd8", "1 MiB sequential write, depth 8")
   job("read-1m-qd8", "1 MiB sequential read, depth 8")
+  job("read-1m-qd8-aged", "the same after random writes")
 }
 
 NR == FNR {
   if (/^#/) run = substr($0, 3)
   iops[$1, $2] = $4; p50[$1, $2] = $6; flush[$1, $2] = $8; cpu[$1, $2] = $10
+  syncs[$1, $2] = $13; read[$1, $2] = $14; written[$1, $2] = $15
   next
 }
 /^<!-- bench\/compare/ { print; if (is_inside = !is_inside) table(); next }
@@ -35,14 +37,30 @@ function table(  has_ceph, j, name, line) {
     line = line cell(iops["torus", name]) cell(p50["torus", name]) cell(flush["torus", name]) cell(cpu["torus", name]) ratio("torus", name)
     print line (has_ceph ? cell(iops["ceph", name]) cell(cpu["ceph", name]) ratio("ceph", name) : "")
   }
+  conditions(has_ceph)
   print "\nMeasured on " run ".\n"
 }
 
-function cell(value,  text) {
-  if (value == 0) return " |"
+function conditions(has_ceph,  names, c, j, name, line) {
+  split("sync-1ms sync-10ms neighbour uncached", names, " ")
+  print "\n| IOPS of Torus" (has_ceph ? " / Ceph" : "") " | syncs of 1 ms | of 10 ms | and a neighbour | uncached | syncs | KiB read | written |"
+  print "|---|---:|---:|---:|---:|---:|---:|---:|"
+  for (j = 1; j <= job_count; j++) {
+    line = "| " titles[jobs[j]] " |"
+    for (c = 1; c in names; c++) {
+      name = jobs[j] "@" names[c]
+      line = line " " grouped(iops["torus", name]) (has_ceph ? " / " grouped(iops["ceph", name]) : "") " |"
+    }
+    print line sprintf(" %.2f |", syncs["torus", name]) cell(read["torus", name]) cell(written["torus", name])
+  }
+}
+
+function cell(value) { return value < 0.5 ? " |" : " " grouped(value) " |" }
+
+function grouped(value,  text) {
   text = sprintf("%.0f", value)
   sub(/[0-9][0-9][0-9]$/, length(text) > 3 ? ",&" : "&", text)
-  return " " text " |"
+  return text
 }
 
 function ratio(system_name, name) { return sprintf(" %.2f |", iops[system_name, name] / iops["qemu-nbd", name]) }

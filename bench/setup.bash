@@ -24,8 +24,8 @@ serve_disk() { # MEBIBYTES
   wait_for 60 answers "$listen"
 }
 
-serve_with_qemu() { # HOST:PORT IMAGE
-  start qemu-nbd qemu-nbd -f raw -t -x disk -b "${1%:*}" -p "${1#*:}" --cache=writeback "$2"
+serve_with_qemu() { # HOST:PORT IMAGE [NAME]: without a name, the process is qemu-nbd and the export disk
+  start "${3:-qemu-nbd}" qemu-nbd -f raw -t -x "${3:-disk}" -b "${1%:*}" -p "${1#*:}" --cache=writeback "$2"
 }
 
 fill_disk() { # MEBIBYTES

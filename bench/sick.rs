@@ -73,6 +73,11 @@ fn main() {
             println!("{name:16}{}", measure_everywhere(sickness));
         }
     }
+    if is_chosen("streams") {
+        for ms in [2, 10, 40] {
+            println!("stream at {ms:2} ms{:7.0} MiB/s", measure_stream(Duration::from_millis(ms)));
+        }
+    }
     if is_chosen("round-trips") {
         count_round_trips();
     }
@@ -119,6 +124,19 @@ fn measure_everywhere(sickness: Sickness) -> String {
         longest(&flushes),
         codes.join(", ")
     )
+}
+
+/// The MiB/s of writes without flushes, if all hosts are this far from the client.
+fn measure_stream(round_trip: Duration) -> f64 {
+    let lab = Lab::start(3);
+    let (_server, mut disk) = lab.serve(lab.client);
+    (1..=3).for_each(|host| lab.wire.spoil_path(host, lab.client, Fault::RoundTrip(round_trip)));
+    // TCP must open its window first.
+    fill(&mut disk, FILLED_MIB);
+    let (watch, data, count) = (Stopwatch::start(), vec![7; 1 << 20], 4 * FILLED_MIB);
+    (0..count).for_each(|at| disk.write((at % FILLED_MIB) << 20, &data).expect("a write"));
+    disk.flush().expect("a flush");
+    count as f64 / watch.elapsed().as_secs_f64()
 }
 
 /// A disk is slow until the result is dropped.

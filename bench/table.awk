@@ -1,6 +1,6 @@
 # Prints the medians of bench/compare as a table, with the systems of each job below each other and their ratios to the
 # reference. Columns: system, job, requests, IOPS, MiB/s, p50, p99, flush p50, flush p99, CPU, CPU of the client,
-# memory.
+# memory, syncs, KiB read, KiB written.
 
 BEGIN { FS = "\t"; reference = "qemu-nbd" }
 
@@ -15,8 +15,9 @@ $1 == "system" { next }
 
 END {
   print "medians; times in us; CPU time per request of all processes, and of the client alone; resident memory of the servers in MiB"
-  line = "%-20s %-9s %9s %8s %8s %8s %8s %8s %8s %7s %9s %7s\n"
-  printf line, "job", "system", "IOPS", "MiB/s", "p50", "p99", "flush50", "flush99", "CPU", "client", "resident", "ratio"
+  print "syncs, and KiB read from the disk and written to it, are per request and for all copies"
+  line = "%-30s %-9s %9s %8s %8s %8s %8s %8s %8s %7s %9s %7s %8s %8s %7s\n"
+  printf line, "job", "system", "IOPS", "MiB/s", "p50", "p99", "flush50", "flush99", "CPU", "client", "resident", "syncs", "read", "written", "ratio"
   for (j = 1; j <= job_count; j++) {
     job = jobs[j]
     shown = job
@@ -26,7 +27,7 @@ END {
       split(row[system_name, job], f, FS)
       printf line, shown, system_name, sprintf("%.0f", f[4]), sprintf("%.1f", f[5]), f[6], f[7],
         (f[8] ? f[8] : "-"), (f[9] ? f[9] : "-"),
-        sprintf("%.1f", f[10]), sprintf("%.1f", f[11]), f[12],
+        sprintf("%.1f", f[10]), sprintf("%.1f", f[11]), f[12], f[13], f[14], f[15],
         (system_name == reference || !((reference, job) in row) ? "" : sprintf("%.2f", iops[system_name, job] / iops[reference, job]))
       shown = ""
     }
