@@ -26,7 +26,7 @@ use rustls::{
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-pub(crate) use self::stream::Side;
+pub(crate) use self::handshake::Side;
 pub use self::stream::{TlsReader, TlsStream, TlsWriter};
 use crate::authority::fingerprint_of;
 use crate::{Authority, Credentials, CredentialsError, Identity};
@@ -129,6 +129,7 @@ pub fn peer_tls(
         // A resumed session would not check the certificates again.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+        config.enable_secret_extraction = true;
         Ok::<_, Error>(Arc::new(config))
     };
     let open = verifier().allow_unauthenticated();
@@ -153,12 +154,10 @@ impl TlsServer {
         let connection = connection.map_err(io::Error::other)?;
         let stream = stream::open(connection, stream, protocol.read_ahead()).await?;
         // The client could have sent another first message than the one that was peeked at.
-        if stream.reader().inspect(|it| Some(it.alpn_protocol()? == protocol.name())) != Some(true)
-        {
+        if stream.reader().protocol != protocol.name() {
             return Err(io::Error::other("the client has changed the protocol"));
         }
-        let identity =
-            stream.reader().inspect(|it| it.peer_certificates()?.first().and_then(identity_of));
+        let identity = stream.reader().certificates.first().and_then(identity_of);
         if identity.is_none() && !is_open {
             return Err(io::Error::other("the client's certificate names nobody"));
         }
@@ -207,6 +206,7 @@ impl TlsClient {
         let config = config.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = config.with_client_cert_resolver(own);
         config.resumption = Resumption::disabled();
+        config.enable_secret_extraction = true;
         Ok(Self { config: Arc::new(config), has_several_clusters: false })
     }
 
@@ -519,6 +519,8 @@ impl ServerCertVerifier for Accepted {
     }
 }
 
+mod handshake;
+mod record;
 mod stream;
 #[cfg(test)]
 mod tests;
