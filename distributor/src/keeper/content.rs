@@ -1,11 +1,20 @@
 //! Reads blocks for requests.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, LARGE_TRANSFER, Seal};
 
 use super::to_refusal;
 use crate::Refusal;
 use crate::protocol::{BODY_EXTRA, total_length};
+
+/// From this many bytes on, a read takes the buffer of the last one if that was sent. It need not be zeroed.
+const REUSED_MIN: usize = 128 << 10;
+
+thread_local! {
+    static LAST_REPLY: Cell<Bytes> = const { Cell::new(Bytes::new()) };
+}
 
 /// Reads `ranges` of an open or sealed copy and concatenates them. `None` if only the page cache may
 /// be used and something is not in it.
@@ -25,7 +34,12 @@ pub(super) fn read_many<'a>(
     ranges: impl Iterator<Item = (BlockRef, &'a ByteRange)> + Clone,
     only_cached: bool,
 ) -> Result<Option<Bytes>, Refusal> {
-    let mut data = vec![0; total(store, ranges.clone().map(|(_, range)| range))?];
+    let length = total(store, ranges.clone().map(|(_, range)| range))?;
+    // Cached reads run on few threads.
+    let reuses = only_cached && length >= REUSED_MIN;
+    let mut data =
+        reuses.then(|| LAST_REPLY.take().try_into_mut().ok()).flatten().unwrap_or_default();
+    data.resize(length.max(data.len()), 0);
     let mut rest = &mut data[..];
     for (block, range) in ranges {
         let (part, after) = rest.split_at_mut(range.length as usize);
@@ -38,7 +52,11 @@ pub(super) fn read_many<'a>(
         }
         rest = after;
     }
-    Ok(Some(data.into()))
+    let data = data.freeze();
+    if reuses {
+        LAST_REPLY.set(data.clone());
+    }
+    Ok(Some(data.slice(..length)))
 }
 
 /// The length of all ranges. Fails if they do not fit into a reply.

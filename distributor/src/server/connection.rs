@@ -39,6 +39,9 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// More of a batch may follow a write of this many bytes, and should be received during its sync.
 const SMALL_WRITE: u64 = 48 << 10;
 
+/// A reply of this many bytes is sent at once, while it is in the processor's cache.
+const LARGE_REPLY: u64 = 128 << 10;
+
 /// The unit of the memory limit, in bytes.
 const UNIT_BYTES: u64 = 4096;
 
@@ -250,6 +253,9 @@ impl Session<'_> {
                     self.solitude.count_small_write();
                 }
                 self.appending = self.server.dispatch(request, Responder::Remote(reply_to));
+                if reply_bytes >= LARGE_REPLY {
+                    self.outbox.flush();
+                }
             }
             // The frame was valid, so a newer client has sent a request that this release does not
             // support.
