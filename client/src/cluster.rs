@@ -243,7 +243,7 @@ impl Cluster {
     }
 
     pub async fn volumes(&self) -> Result<Vec<Volume>, Failure> {
-        Ok(self.query(Queries::volumes).await?.into_live().collect())
+        self.query(Queries::live_volumes).await
     }
 
     /// The deleted volumes that can be brought back, in the order of their deletion.

@@ -25,6 +25,25 @@ pub(crate) fn encode(value: &impl Encode<()>) -> Vec<u8> {
     bytes
 }
 
+/// A value that is kept for long and seldom read. An encoded volume takes a tenth of the memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Packed<T>(Box<[u8]>, PhantomData<T>);
+
+impl<T: Encode<()> + for<'b> Decode<'b, ()>> Packed<T> {
+    pub(crate) fn of(value: &T) -> Self {
+        Self(encode(value).into(), PhantomData)
+    }
+
+    #[expect(clippy::expect_used, reason = "this program has encoded it")]
+    pub(crate) fn unpack(&self) -> T {
+        minicbor::decode(&self.0).expect("the value can be decoded")
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
 /// The messages of a gRPC method: `E` is sent, `D` is received.
 pub(crate) struct Codec<E, D>(PhantomData<(E, D)>);
 

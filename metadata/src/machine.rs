@@ -114,7 +114,7 @@ impl Machine {
                 if let Some(entry) = audit.filter(|_| response.is_ok()) {
                     self.state.add_audit_entry(entry);
                 }
-                self.responses.insert(index, request, response.clone());
+                self.responses.insert(index, request, &response);
                 response
             }
             Proposal::BeginTenure(tenure, now_ms) => {

@@ -40,6 +40,7 @@ mod tests;
 mod timers;
 mod tokens;
 mod trash;
+mod volume_map;
 mod volumes;
 mod writers;
 
@@ -72,7 +73,7 @@ pub struct State {
     #[n(2)]
     pub(crate) last_volume_id: u64,
     #[n(3)]
-    pub(crate) volumes: BTreeMap<VolumeId, Volume>,
+    pub(crate) volumes: volume_map::VolumeMap,
     /// Key: `Volume::name`. The names are in the volumes, so they are not stored.
     #[cbor(skip)]
     pub(crate) names: BTreeMap<String, VolumeId>,
@@ -212,7 +213,7 @@ impl State {
             },
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
             Query::VolumesFrom(first) => {
-                let mut rest = self.volumes.range(first..).map(|(_, volume)| volume);
+                let mut rest = self.volumes.range(*first..);
                 let volumes = rest.by_ref().take(PAGE_VOLUMES).cloned().collect();
                 Answer::VolumePage { volumes, next: rest.next().map(|it| it.id), revision }
             }

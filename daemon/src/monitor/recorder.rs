@@ -18,6 +18,8 @@ use super::findings::Findings;
 const TICK: Duration = Duration::from_secs(1);
 /// The time between two looks of the leader, and between two copies of its counters, unless the leader or a peer changes.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// A look reads all volumes. So the time grows with each so many of them, up to a minute.
+const VOLUMES_PER_INTERVAL: usize = 2000;
 
 /// Whether this daemon leads, and the peers.
 type Situation = (bool, Option<PeerMap>);
@@ -77,7 +79,11 @@ impl Worker for Recorder<'_> {
     async fn wait(&mut self) {
         let began = Instant::now();
         sleep(TICK).await;
-        while began.elapsed() < INTERVAL
+        let volumes =
+            self.monitor.storage.view.read().all.as_ref().map_or(0, |it| it.volumes.len());
+        let intervals =
+            u32::try_from(volumes / VOLUMES_PER_INTERVAL).unwrap_or(u32::MAX).clamp(1, 6);
+        while began.elapsed() < INTERVAL * intervals
             && self.seen == Some(self.situation())
             && self.cut_off_ms.lock().is_none()
         {

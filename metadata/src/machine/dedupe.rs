@@ -10,6 +10,7 @@ use minicbor::encode::{self, Encoder, Write};
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use crate::codec::Packed;
 use crate::model::{Refusal, RequestId, Response};
 
 /// Maximum number of clients.
@@ -27,7 +28,7 @@ pub(crate) struct ResponseCache {
 struct Last {
     used: u64,
     sequence: u64,
-    response: Response,
+    response: Packed<Response>,
 }
 
 impl ResponseCache {
@@ -41,16 +42,16 @@ impl ResponseCache {
                 self.by_use.remove(&last.used);
                 self.by_use.insert(index, request.client);
                 last.used = index;
-                Some(last.response.clone())
+                Some(last.response.unpack())
             }
             Ordering::Less => Some(Err(Refusal::Superseded)),
         }
     }
 
     /// Stores the response to the request at `index` of the log.
-    pub(crate) fn insert(&mut self, index: u64, request: RequestId, response: Response) {
+    pub(crate) fn insert(&mut self, index: u64, request: RequestId, response: &Response) {
         let RequestId { client, sequence } = request;
-        let last = Last { used: index, sequence, response };
+        let last = Last { used: index, sequence, response: Packed::of(response) };
         if let Some(before) = self.clients.insert(client, last) {
             self.by_use.remove(&before.used);
         }
@@ -63,11 +64,11 @@ impl ResponseCache {
     }
 
     /// All responses in the order of their last use: log index, request, response.
-    fn iter(&self) -> impl Iterator<Item = (u64, RequestId, &Response)> {
+    fn iter(&self) -> impl Iterator<Item = (u64, RequestId, Response)> {
         self.by_use.iter().filter_map(|(index, client)| {
             let last = self.clients.get(client)?;
             let request = RequestId { client: *client, sequence: last.sequence };
-            Some((*index, request, &last.response))
+            Some((*index, request, last.response.unpack()))
         })
     }
 }
@@ -89,7 +90,7 @@ impl<'b, C> Decode<'b, C> for ResponseCache {
         let mut responses = Self::default();
         for entry in from.array_iter_with(context)? {
             let (index, request, response) = entry?;
-            responses.insert(index, request, response);
+            responses.insert(index, request, &response);
         }
         Ok(responses)
     }
@@ -107,11 +108,11 @@ mod tests {
         let mut index = 0;
         for client in 0..CLIENTS_MAX as u128 {
             index += 1;
-            responses.insert(index, request(client), response());
+            responses.insert(index, request(client), &response());
         }
         // A repeated request counts as use, so the next client is dropped.
         assert_eq!(responses.lookup(index + 1, request(0)), Some(response()));
-        responses.insert(index + 2, request(u128::MAX), response());
+        responses.insert(index + 2, request(u128::MAX), &response());
         assert_eq!(responses.lookup(index + 3, request(0)), Some(response()));
         assert_eq!(responses.lookup(index + 4, request(1)), None);
         assert_eq!(responses.iter().count(), CLIENTS_MAX);

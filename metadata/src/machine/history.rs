@@ -1,21 +1,27 @@
 //! The newest changes, which watches read. Each member has its own; snapshots do not include it.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
+use crate::codec::Packed;
 use crate::model::{Event, Revision};
 
 /// Maximum number of revisions.
 const REVISIONS_MAX: usize = 100_000;
-/// Approximate limit for their memory.
-const BYTES_MAX: usize = 64 << 20;
+/// Limit for the size of the packed ones.
+const BYTES_MAX: usize = 32 << 20;
+/// So many stay as they are, because every watch reads them.
+const RECENT: usize = 256;
 
 /// Consecutive revisions and their events.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     compacted: Revision,
     /// The first is revision `compacted + 1`.
-    changes: VecDeque<Vec<Event>>,
+    packed: VecDeque<Packed<Vec<Event>>>,
     bytes: usize,
+    /// These follow.
+    recent: VecDeque<Vec<Event>>,
 }
 
 impl History {
@@ -27,11 +33,15 @@ impl History {
     pub(crate) fn push(&mut self, revision: Revision, events: Vec<Event>) {
         let next = self.newest().0 + 1;
         assert_eq!(revision.0, next, "revisions follow one another");
-        self.bytes += size(&events);
-        self.changes.push_back(events);
-        while self.changes.len() > REVISIONS_MAX || self.bytes > BYTES_MAX {
-            let Some(oldest) = self.changes.pop_front() else { break };
-            self.bytes -= size(&oldest);
+        self.recent.push_back(events);
+        for events in self.recent.drain(..self.recent.len().saturating_sub(RECENT)) {
+            let packed = Packed::of(&events);
+            self.bytes += packed.bytes();
+            self.packed.push_back(packed);
+        }
+        while self.packed.len() + RECENT > REVISIONS_MAX || self.bytes > BYTES_MAX {
+            let Some(oldest) = self.packed.pop_front() else { break };
+            self.bytes -= oldest.bytes();
             self.compacted.0 += 1;
         }
     }
@@ -40,9 +50,11 @@ impl History {
     pub(crate) fn after(
         &self,
         from: Revision,
-    ) -> Option<impl Iterator<Item = (Revision, &Vec<Event>)>> {
+    ) -> Option<impl Iterator<Item = (Revision, Cow<'_, [Event]>)>> {
         let skipped = usize::try_from(from.0.checked_sub(self.compacted.0)?).unwrap_or(usize::MAX);
-        let changes = self.changes.range(skipped.min(self.changes.len())..);
+        let packed = self.packed.range(skipped.min(self.packed.len())..);
+        let recent = self.recent.iter().skip(skipped.saturating_sub(self.packed.len()));
+        let changes = packed.map(|it| Cow::Owned(it.unpack())).chain(recent.map(Cow::from));
         // A client may send any revision. After the newest one there are no changes yet.
         let first = from.0.saturating_add(1);
         Some((first..u64::MAX).map(Revision).zip(changes))
@@ -53,19 +65,8 @@ impl History {
     }
 
     fn newest(&self) -> Revision {
-        Revision(self.compacted.0 + self.changes.len() as u64)
+        Revision(self.compacted.0 + (self.packed.len() + self.recent.len()) as u64)
     }
-}
-
-/// The approximate memory of `events`. Only the parts that can be numerous are counted.
-fn size(events: &[Event]) -> usize {
-    let event = |event: &Event| match event {
-        Event::VolumeChanged(volume) => 128 * volume.windows.len() + 256 * volume.snapshots.len(),
-        Event::RingChanged(ring) => 64 * ring.members.len(),
-        Event::GroupChanged(group) => 64 * group.members.len(),
-        _ => 0,
-    };
-    events.iter().map(|e| 256 + event(e)).sum()
 }
 
 #[cfg(test)]
@@ -82,7 +83,7 @@ mod tests {
         from: u64,
         limit: usize,
     ) -> Option<VecDeque<(Revision, Vec<Event>)>> {
-        Some(history.after(Revision(from))?.take(limit).map(|(at, it)| (at, it.clone())).collect())
+        Some(history.after(Revision(from))?.take(limit).map(|(at, it)| (at, it.to_vec())).collect())
     }
 
     #[test]

@@ -48,6 +48,8 @@ pub trait Queries: MetadataService {
         fn volumes() -> VolumeList =
             Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>
             VolumeList::new(volumes.into_iter().chain(trash), last_volume_id, lost, revision);
+        /// Those outside of the trash, in the order of their IDs.
+        fn live_volumes() -> Vec<Volume> = Query::Volumes, Answer::Volumes { volumes, .. } => volumes;
         /// A page of the volumes, and where the next one begins. It may be empty for a client.
         fn volumes_from(first: VolumeId) -> (Vec<Volume>, Option<VolumeId>) =
             Query::VolumesFrom(first), Answer::VolumePage { volumes, next, .. } => (volumes, next);

@@ -145,13 +145,20 @@ impl Shared {
                     Some(batch) = items.next() => batch,
                 };
                 let can_wait = has_all && batch.iter().flatten().all(is_about_volumes);
+                let known = self.known.read().revision();
+                let is_old =
+                    |it: &WatchItem| matches!(it, WatchItem::Progress(at) if Some(*at) == known);
+                let has_news = !batch.iter().flatten().all(is_old);
                 for item in batch {
                     match item {
                         Ok(item) => self.write().apply(item),
                         Err(error) => tracing::debug!(%error, "the watch ended; retrying"),
                     }
                 }
-                self.changed.notify_waiters();
+                // Some of those who wait look at all volumes.
+                if has_news {
+                    self.changed.notify_waiters();
+                }
                 if can_wait {
                     tokio::time::sleep(VOLUMES_DELAY).await;
                 }

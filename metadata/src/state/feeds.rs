@@ -125,7 +125,7 @@ impl State {
         }
         self.last_volume_id = last_id;
         self.names.extend(names);
-        self.volumes.extend(edited.clone());
+        edited.iter().for_each(|(id, volume)| _ = self.volumes.insert(*id, volume.clone()));
         self.drop_unused_rings(&rings);
         let ids: Vec<VolumeId> = edited.keys().copied().collect();
         let has_classes = edited.values().any(|volume| volume.classes.are_set());

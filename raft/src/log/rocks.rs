@@ -177,7 +177,7 @@ fn family(cache: &Cache) -> torus_rocksdb::Options {
     options.set_block_based_table_factory(&table);
     // The memtable stays in memory until it is full. A much smaller one would save little, because
     // an empty one takes memory too.
-    options.set_write_buffer_size(8 << 20);
+    options.set_write_buffer_size(2 << 20);
     options.set_max_write_buffer_number(3);
     // Entries are short-lived, so compressing them does not pay, and a write must not wait for a
     // compaction.

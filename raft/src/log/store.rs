@@ -25,7 +25,7 @@ use crate::storage::{Blocking, Change, DiskLatency};
 use crate::wire::{self, proto, required};
 
 /// Bytes of entries that are kept in memory after they are on disk.
-const TAIL_SIZE: usize = 2 << 20;
+const TAIL_SIZE: usize = 512 << 10;
 /// How often the committed ID is written while no entry is appended.
 const COMMITTED_INTERVAL: Duration = Duration::from_secs(1);
 

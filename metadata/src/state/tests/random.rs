@@ -203,7 +203,7 @@ fn check_lost_checkpoints_are_swept(before: &State, command: &Command, after: &S
 
 fn check_counters_only_grow(before: &State, after: &State) {
     assert!(before.last_volume_id <= after.last_volume_id);
-    for (id, volume) in &after.volumes {
+    for volume @ Volume { id, .. } in after.volumes.values() {
         let Some(old) = before.volumes.get(id) else { continue };
         let log = |volume: &Volume| volume.head.as_ref().map(|head| head.position);
         assert!(log(old) <= log(volume), "{old:?} {volume:?}");
@@ -254,7 +254,7 @@ proptest! {
             let next = Revision(before.revision().0 + u64::from(changed));
             prop_assert_eq!(after.revision(), next);
             events.into_iter().for_each(|event| watcher.see(event));
-            let all = after.volumes.clone().into_iter().chain(after.trash.clone()).collect();
+            let all = after.volumes.values().map(|it| (it.id, it.clone())).chain(after.trash.clone()).collect();
             prop_assert_eq!(&watcher.volumes, &all);
             check_retired_are_needed(after);
             prop_assert_eq!(&watcher.sessions, &after.sessions);
