@@ -73,7 +73,7 @@ pub trait DiskFile: Send + Sync {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     /// Like [`read_at`](Self::read_at), but only from the page cache. Returns `false` if I/O would
-    /// be needed; the content of the buffer is undefined then. Linux still starts that I/O (`filemap_get_pages` in
+    /// be needed; the content of the buffer is undefined then. Recent kernels still start that I/O (`filemap_get_pages` in
     /// `mm/filemap.c`), so a direct read of the range would read the disk twice.
     fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<bool>;
 

@@ -9,6 +9,7 @@
 //! | `block/seal-current.blk` | 16 bytes per slot: state, length and checksum                   |
 //! | `block/piece-current.blk`| 256 bytes per slot, once there are pieces: see [`piece_table`]  |
 //! | `block/superblock`       | block size, capacity and owner of the other files               |
+//! | `block/lost-names`       | empty; exists if an entry of the intent log was ever damaged    |
 //!
 //! [`slot`] describes the two tables, [`superblock`] the superblock. The tables are read when the store
 //! is opened, and [`sync`] says when they are written. Short blocks can share a slot ([`cells`]).
@@ -47,7 +48,7 @@ use commit::GroupCommit;
 use index::{FreeSlot, Index};
 use intent_log::IntentLog;
 use piece_table::PieceTable;
-use recover::{Content, checksum, recover, replay_log};
+use recover::{Content, checksum, has_lost_names, recover, replay_log};
 use slot::SlotIndex;
 use tables::Tables;
 
@@ -109,13 +110,12 @@ impl Mfile {
 
     /// Opens the store of a data directory. Creates or grows it if necessary.
     ///
-    /// Fails without changing anything if the files are damaged, belong to another program or peer,
+    /// Fails without changing any block if the files are damaged, belong to another program or peer,
     /// or have another block size, or if the store would have to shrink.
     pub fn open(identity: Arc<PeerIdentity>, options: MfileOptions) -> Result<Self, Error> {
         let mut files = files::open(&identity, options)?;
         let pieces = PieceTable::open(&identity)?;
-        let mut log = files.has_log.then(|| replay_log(&files, &pieces)).transpose()?;
-        let has_lost = log.as_ref().is_some_and(|log| log.has_lost);
+        let mut log = files.has_log.then(|| replay_log(&identity, &files, &pieces)).transpose()?;
         if let Some(grown) = files::resize(&identity, &files, options)? {
             (files, log) = (grown, None);
         }
@@ -132,7 +132,7 @@ impl Mfile {
             state: Mutex::new(StoreState { index, poisoned: false, waiting: 0 }),
             unlocked: Condvar::new(),
             commit: GroupCommit::default(),
-            may_hide_blocks: may_hide_blocks || has_lost,
+            may_hide_blocks: may_hide_blocks || has_lost_names(&identity)?,
             first_stamp: crate::stamp::load(&identity)?,
             identity,
         })

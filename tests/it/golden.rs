@@ -31,6 +31,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("0.2.0", Part::Job),
     ("states", Part::States),
     ("homes", Part::Homes),
+    ("intent-log", Part::Homes),
 ];
 
 /// Each archive in `tests/golden/coded`.

@@ -248,11 +248,11 @@ impl Cluster {
         self.folder.path().join(format!("{}.trace", name(index)))
     }
 
-    /// How often daemon `index` has synced its block data. Needs `count_syncs`.
+    /// How often daemon `index` has synced a file of its store whose name ends like this. Needs `count_syncs`.
     #[track_caller]
-    pub fn syncs(&self, index: usize) -> usize {
+    pub fn syncs(&self, index: usize, name: &str) -> usize {
         let trace = fs::read_to_string(self.trace(index)).expect("a trace");
-        let sync = |line: &&str| line.contains("fdatasync(") && line.contains("/data-current.blk");
+        let sync = |line: &&str| line.contains("fdatasync(") && line.contains(&format!("{name}>"));
         trace.lines().filter(sync).count()
     }
 

@@ -177,6 +177,12 @@ impl DiskFile for OsFile {
             let before = rest.copy_to_bytes(index(aligned.start - offset));
             direct.write_at(aligned.start, (&mut rest).take(index(aligned.end - aligned.start)))?;
             self.write_at(offset, &before)?;
+        } else {
+            // Without direct I/O, only the last page is copied.
+            let pages =
+                &data[..data.len().saturating_sub(index((offset + data.len() as u64) % PAGE_MAX))];
+            self.write_at(offset, pages)?;
+            rest.advance(pages.len());
         }
         let after = rest.copy_to_bytes(rest.remaining());
         self.write_at(end - after.len() as u64, &after)

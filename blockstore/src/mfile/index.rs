@@ -207,6 +207,12 @@ impl Index {
         0 < self.being_freed
     }
 
+    /// Whether appends would soon have to wait for that.
+    pub(super) fn needs_freed_slots(&self) -> bool {
+        const ENOUGH: u64 = 32;
+        self.capacity - self.unused_from + (self.free.len() as u64) < self.being_freed.min(ENOUGH)
+    }
+
     /// Frees a slot or a cell whose seal entry is clear.
     pub(super) fn free_slot(&mut self, slot: SlotIndex) {
         if !slot.is_cell() {

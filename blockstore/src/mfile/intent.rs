@@ -89,12 +89,15 @@ fn fields_of(entry: SealEntry) -> (u64, Option<BlockRef>, Option<Seal>, u32) {
     }
 }
 
-/// The changes of the tables that follow from a log. `check` compares a slot with a length and a checksum.
-pub(super) fn replay(log: &[Intent], check: impl Fn(SlotIndex, Seal) -> Content) -> Changes {
-    let confirmed = log.iter().rposition(|it| *it == Intent::Confirmed).unwrap_or(0);
-    let (mut changes, mut is_all_intact) = (Changes::default(), true);
-    for (at, intent) in log.iter().enumerate() {
-        match *intent {
+/// The changes of the tables that follow from a log. `None` is a damaged entry. `check` compares a slot with a length and a checksum.
+pub(super) fn replay(
+    log: &[Option<Intent>],
+    check: impl Fn(SlotIndex, Seal) -> Content,
+) -> Changes {
+    let confirmed = log.iter().rposition(|it| *it == Some(Intent::Confirmed)).unwrap_or(0);
+    let (mut changes, mut is_all_intact) = (Changes::default(), !log.contains(&None));
+    for (at, intent) in log.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?))) {
+        match intent {
             Intent::Set(slot, entry) => {
                 let unconfirmed = entry.content_seal(slot).filter(|_| at >= confirmed);
                 let content = unconfirmed.map_or(Content::Intact, |seal| check(slot, seal));
@@ -143,7 +146,13 @@ mod tests {
     fn an_unreadable_copy_is_kept_and_replaces_nothing() {
         let put = SealEntry::Put(block(5), Seal::of(&[1]));
         let log = [Intent::Set(SlotIndex(2), put), Intent::Replaced(SlotIndex(1))];
-        let changes = replay(&log, |_, _| Content::Unreadable);
+        let changes = replay(&log.map(Some), |_, _| Content::Unreadable);
         assert_eq!(Vec::from_iter(Intent::all_of(&changes)), log[..1]);
+    }
+
+    #[test]
+    fn an_old_copy_stays_if_the_entry_of_the_new_one_is_damaged() {
+        let log = [None, Some(Intent::Replaced(SlotIndex(1))), Some(Intent::Confirmed)];
+        assert_eq!(replay(&log, |_, _| Content::Intact).count(), 0);
     }
 }

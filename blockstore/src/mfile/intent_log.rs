@@ -1,11 +1,7 @@
 //! The *intent log*: the latest changes of the tables, in the data file, so that one sync covers them and the data.
 //!
-//! It follows the last slot. Its first page has a header with the layout of a [small file](SmallFile):
-//!
-//! | offset | size | field | meaning                                                |
-//! |-------:|-----:|-------|--------------------------------------------------------|
-//! |      0 |    8 | start | the number of the first entry that the tables may lack |
-//! |      8 |    4 | lost  | 1 if an entry was ever found damaged                   |
+//! It follows the last slot. Its first page has a header with the layout of a [small file](SmallFile). Its content is the `u64`
+//! number of the first entry that the tables may lack.
 //!
 //! The other pages are a ring of [entries](super::intent), each at its number modulo the size of the ring. The log ends
 //! at the first entry that is zero or has another number.
@@ -21,8 +17,8 @@ use crate::disk::DiskFile;
 use crate::small_file::{SmallFile, corrected};
 use crate::{Error, Geometry};
 
-const HEADER: SmallFile<(u64, u32)> = SmallFile::new(b"TORUSINT", 1);
-const HEADER_LEN: usize = 28;
+const HEADER: SmallFile<u64> = SmallFile::new(b"TORUSINT", 1);
+const HEADER_LEN: usize = 24;
 const PER_PAGE: u64 = PAGE as u64 / INTENT_LEN as u64;
 
 /// The number of entries in the ring of a store with so many slots. The most fill 1 MiB, which is enough for 2 GiB of new blocks.
@@ -40,8 +36,6 @@ pub(super) struct IntentLog {
     /// In the data file.
     offset: u64,
     capacity: u64,
-    /// Whether the store may hold a block without a name.
-    pub(super) has_lost: bool,
     state: Mutex<State>,
 }
 
@@ -70,7 +64,6 @@ impl IntentLog {
             path: path.to_owned(),
             offset: capacity_blocks * u64::from(block_size),
             capacity: capacity(capacity_blocks),
-            has_lost: false,
             state: Mutex::default(),
         }
     }
@@ -90,17 +83,17 @@ impl IntentLog {
         Ok(log)
     }
 
-    /// Reads the log of a store. Its entries must be stored in the tables, and then it must be [restarted](Self::restart).
+    /// Reads the log of a store, with `None` for each damaged entry. Its entries must be stored in the tables, and then it must be [restarted](Self::restart).
     pub(super) fn open(
         file: &dyn DiskFile,
         path: &Path,
         geometry: Geometry,
-    ) -> Result<(Self, Vec<Intent>), Error> {
+    ) -> Result<(Self, Vec<Option<Intent>>), Error> {
         let mut log = Self::new(path, geometry);
         let what = "the header of its intent log is missing or wrong";
         let damaged = || Error::Damaged { path: path.to_owned(), what };
-        let (start, lost) = log.read_header(file)?.ok_or_else(damaged)?;
-        (log.state.get_mut().start, log.has_lost) = (start, lost != 0);
+        let start = log.read_header(file)?.ok_or_else(damaged)?;
+        log.state.get_mut().start = start;
         let intents = log.read_entries(file, start)?;
         Ok((log, intents))
     }
@@ -180,7 +173,7 @@ impl IntentLog {
     }
 
     fn write_header(&self, file: &dyn DiskFile, start: u64) -> Result<(), Error> {
-        self.write_page(file, self.offset, &HEADER.encode(&(start, self.has_lost.into())))
+        self.write_page(file, self.offset, &HEADER.encode(&start))
     }
 
     fn write_page(&self, file: &dyn DiskFile, offset: u64, content: &[u8]) -> Result<(), Error> {
@@ -189,7 +182,7 @@ impl IntentLog {
         file.write_at(offset, &page).map_err(Error::io("write", &self.path))
     }
 
-    fn read_header(&self, file: &dyn DiskFile) -> Result<Option<(u64, u32)>, Error> {
+    fn read_header(&self, file: &dyn DiskFile) -> Result<Option<u64>, Error> {
         let found = file.length().map_err(Error::io("get the length of", &self.path))?;
         if found < self.page_of(self.capacity - 1) + u64::from(PAGE) {
             return Ok(None);
@@ -200,7 +193,7 @@ impl IntentLog {
         Ok(decode(&bytes).or_else(|| decode(&corrected(&bytes)?)))
     }
 
-    fn read_entries(&mut self, file: &dyn DiskFile, start: u64) -> Result<Vec<Intent>, Error> {
+    fn read_entries(&self, file: &dyn DiskFile, start: u64) -> Result<Vec<Option<Intent>>, Error> {
         let (mut intents, mut page) = (Vec::new(), [0; PAGE as usize]);
         for number in start..start + self.capacity {
             if number == start || number.is_multiple_of(PER_PAGE) {
@@ -213,15 +206,9 @@ impl IntentLog {
                 break;
             }
             match Intent::decode(bytes).or_else(|| Intent::decode(&corrected(bytes)?)) {
-                Some((found, intent)) if found == number => intents.push(intent),
+                Some((found, intent)) if found == number => intents.push(Some(intent)),
                 Some(_) => break,
-                None => {
-                    tracing::warn!(
-                        number,
-                        "an entry of the intent log is damaged; a block may be lost"
-                    );
-                    self.has_lost = true;
-                }
+                None => intents.push(None),
             }
         }
         Ok(intents)

@@ -24,7 +24,10 @@ use super::tables::clear_directory;
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;
-use crate::{BlockRef, BlockState, Error, Geometry};
+use crate::small_file::replace_file;
+use crate::{BlockRef, BlockState, Error, Geometry, PeerIdentity};
+
+const LOST_NAMES: &str = "lost-names";
 
 /// What the tables say.
 pub(super) struct Content {
@@ -41,10 +44,24 @@ enum Rank {
     Unverified,
 }
 
+/// Whether the intent log has ever had a damaged entry.
+pub(super) fn has_lost_names(identity: &PeerIdentity) -> Result<bool, Error> {
+    let path = identity.block_dir().join(LOST_NAMES);
+    identity.disk().exists(&path).map_err(Error::io("access", &path))
+}
+
 /// Stores the entries of the intent log in the tables, and returns the empty log.
-pub(super) fn replay_log(files: &Files, pieces: &PieceTable) -> Result<IntentLog, Error> {
+pub(super) fn replay_log(
+    identity: &PeerIdentity,
+    files: &Files,
+    pieces: &PieceTable,
+) -> Result<IntentLog, Error> {
     let (data, path, geometry) = (&*files.data, &*files.data_path, files.geometry);
     let (log, intents) = IntentLog::open(data, path, geometry)?;
+    if intents.contains(&None) {
+        warn!("an entry of the intent log is damaged, so a block may have lost its name");
+        replace_file(&**identity.disk(), &identity.block_dir().join(LOST_NAMES), &[])?;
+    }
     let changes =
         intent::replay(&intents, |slot, seal| match checksum(data, geometry, slot, seal.length) {
             Ok(crc) if crc == seal.crc => intent::Content::Intact,

@@ -1,8 +1,8 @@
 //! Makes changes durable.
 //!
 //! A sync adds the changed entries to the [intent log](super::intent_log), and syncs the data file once. A *write-back* later
-//! [stores them in the tables](Tables::store), while other syncs go on. Without a log, or without room in it, the sync does
-//! that itself.
+//! [stores them in the tables](Tables::store), while other syncs go on. The sync does that itself if there is
+//! no log or no room in it, or if the store is about to run out of free slots.
 //!
 //! A slot is freed only when its cleared entry is in the tables and has left the log. Otherwise a crash could leave the data
 //! of a new block with the entry of the old one.
@@ -32,7 +32,8 @@ impl Mfile {
     fn sync_round(&self) -> Result<(), Error> {
         let changes = self.lock().index.take_changes();
         let has_entries = changes.count() > 0;
-        if let Some(log) = self.log.get().filter(|log| has_entries && log.has_room(&changes)) {
+        let can_wait = has_entries && !self.lock().index.needs_freed_slots();
+        if let Some(log) = self.log.get().filter(|log| can_wait && log.has_room(&changes)) {
             return log.commit(&*self.data, changes);
         }
         if changes.data {

@@ -83,6 +83,10 @@ impl Worker for Recorder<'_> {
             self.monitor.storage.view.read().all.as_ref().map_or(0, |it| it.volumes.len());
         let intervals =
             u32::try_from(volumes / VOLUMES_PER_INTERVAL).unwrap_or(u32::MAX).clamp(1, 6);
+        if intervals > 1 {
+            // The allocator would keep what the copies of so many volumes have taken.
+            torus_host::heap::trim();
+        }
         while began.elapsed() < INTERVAL * intervals
             && self.seen == Some(self.situation())
             && self.cut_off_ms.lock().is_none()

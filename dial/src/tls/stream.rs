@@ -4,6 +4,7 @@
 mod tests;
 
 use std::io::{self, IoSlice};
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +12,6 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
-use rustls::kernel::KernelConnection;
 use rustls::pki_types::CertificateDer;
 use rustls::{ContentType, Error};
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, join};
@@ -32,16 +32,22 @@ const KEY_UPDATE: &[u8] = &[24, 0, 0, 1, 0];
 const KEY_UPDATE_WITH_REQUEST: &[u8] = &[24, 0, 0, 1, 1];
 const CLOSE_NOTIFY: &[u8] = &[1, 0];
 
+enum Direction {
+    Sending,
+    Receiving,
+}
+
+type NextKey = dyn FnMut(Direction) -> Result<RecordKey, Error> + Send;
+
 /// What both directions need.
-struct Session<S: Side> {
-    /// Derives the next keys.
-    secrets: Mutex<KernelConnection<S::Data>>,
+struct Session {
+    next_key: Mutex<Box<NextKey>>,
     /// The other side has asked for a new key.
     owes_update: AtomicBool,
     has_failed: AtomicBool,
 }
 
-impl<S: Side> Session<S> {
+impl Session {
     /// Runs a step unless an earlier one has failed: no record may follow an error.
     fn guard(&self, step: impl FnOnce() -> Result<(), Error>) -> io::Result<()> {
         if self.has_failed.load(Ordering::Relaxed) {
@@ -55,9 +61,10 @@ impl<S: Side> Session<S> {
 pub type TlsStream<S> = Join<TlsReader<S>, TlsWriter<S>>;
 
 /// The receiving direction.
-pub struct TlsReader<S: Side> {
+pub struct TlsReader<S> {
     socket: OwnedReadHalf,
-    session: Arc<Session<S>>,
+    session: Arc<Session>,
+    side: PhantomData<fn() -> S>,
     key: RecordKey,
     /// The name of the agreed protocol.
     pub(super) protocol: Vec<u8>,
@@ -72,9 +79,10 @@ pub struct TlsReader<S: Side> {
 }
 
 /// The sending direction.
-pub struct TlsWriter<S: Side> {
+pub struct TlsWriter<S> {
     socket: OwnedWriteHalf,
-    session: Arc<Session<S>>,
+    session: Arc<Session>,
+    side: PhantomData<fn() -> S>,
     key: RecordKey,
     /// Records, and how much of them the socket has taken.
     outgoing: Vec<u8>,
@@ -91,14 +99,20 @@ pub(crate) async fn open<S: Side>(
     let (rest, received) = handshake::perform(&mut side, &mut socket).await?;
     let protocol = side.common().alpn_protocol().unwrap_or_default().to_vec();
     let certificates = side.common().peer_certificates().unwrap_or_default().to_vec();
-    let (first, secrets) = side.into_secrets().map_err(invalid)?;
+    let (first, mut secrets) = side.into_secrets().map_err(invalid)?;
     let suite = secrets.negotiated_cipher_suite();
+    let next_key = move |direction| match direction {
+        Direction::Sending => RecordKey::new(suite, secrets.update_tx_secret()?),
+        Direction::Receiving => RecordKey::new(suite, secrets.update_rx_secret()?),
+    };
     let (owes_update, has_failed) = Default::default();
-    let session = Arc::new(Session { secrets: Mutex::new(secrets), owes_update, has_failed });
+    let session =
+        Arc::new(Session { next_key: Mutex::new(Box::new(next_key)), owes_update, has_failed });
     let (reader, writer) = socket.into_split();
     let reader = TlsReader {
         socket: reader,
         session: Arc::clone(&session),
+        side: PhantomData,
         key: RecordKey::new(suite, first.rx).map_err(invalid)?,
         protocol,
         certificates,
@@ -110,6 +124,7 @@ pub(crate) async fn open<S: Side>(
     let writer = TlsWriter {
         socket: writer,
         session,
+        side: PhantomData,
         key: RecordKey::new(suite, first.tx).map_err(invalid)?,
         outgoing: Vec::new(),
         sent: 0,
@@ -143,13 +158,11 @@ impl<S: Side> TlsReader<S> {
                     }
                     (ContentType::Handshake, update @ (KEY_UPDATE | KEY_UPDATE_WITH_REQUEST)) => {
                         self.session.owes_update.fetch_or(update != KEY_UPDATE, Ordering::Relaxed);
-                        let mut secrets = self.session.secrets.lock();
-                        self.key = RecordKey::new(
-                            secrets.negotiated_cipher_suite(),
-                            secrets.update_rx_secret()?,
-                        )?;
+                        self.key = self.session.next_key.lock()(Direction::Receiving)?;
                     }
-                    (ContentType::Alert, CLOSE_NOTIFY) => self.is_closed = true,
+                    (ContentType::Alert, &[_, why]) if why == CLOSE_NOTIFY[1] => {
+                        self.is_closed = true
+                    }
                     (ContentType::Alert, &[_, why]) => {
                         return Err(Error::AlertReceived(why.into()));
                     }
@@ -192,9 +205,7 @@ impl<S: Side> TlsWriter<S> {
         self.session.guard(|| {
             if self.session.owes_update.swap(false, Ordering::Relaxed) || self.key.is_used_up() {
                 self.key.seal(ContentType::Handshake, KEY_UPDATE, &mut self.outgoing)?;
-                let mut secrets = self.session.secrets.lock();
-                self.key =
-                    RecordKey::new(secrets.negotiated_cipher_suite(), secrets.update_tx_secret()?)?;
+                self.key = self.session.next_key.lock()(Direction::Sending)?;
             }
             while content.has_remaining() {
                 self.key.seal(kind, &mut content, &mut self.outgoing)?;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, LARGE_TRANSFER, Seal};
 
 use super::to_refusal;
@@ -37,9 +37,8 @@ pub(super) fn read_many<'a>(
     let length = total(store, ranges.clone().map(|(_, range)| range))?;
     // Cached reads run on few threads.
     let reuses = only_cached && length >= REUSED_MIN;
-    let mut data =
-        reuses.then(|| LAST_REPLY.take().try_into_mut().ok()).flatten().unwrap_or_default();
-    data.resize(length.max(data.len()), 0);
+    let last = reuses.then(|| LAST_REPLY.take().try_into_mut().ok()).flatten();
+    let mut data = last.filter(|it| it.len() >= length).unwrap_or_else(|| BytesMut::zeroed(length));
     let mut rest = &mut data[..];
     for (block, range) in ranges {
         let (part, after) = rest.split_at_mut(range.length as usize);

@@ -32,8 +32,7 @@ impl Keeper {
     /// For the ranges of one block. The last one has the pages, and those before it the header.
     pub(super) fn prefetch(&self, block: BlockRef, ranges: &[ByteRange]) {
         let Some(last) = ranges.last().map(bounds) else { return };
-        // The attempt to read from the cache has started the first one.
-        ranges[1..].iter().for_each(|range| self.store.prefetch(block, bounds(range)));
+        self.prefetch_many(&Vec::from_iter(ranges.iter().map(|range| (block, *range))));
         if self.read_ends.lock().continues(block, &last) {
             self.store.prefetch(block, last.end..u32::MAX);
         }

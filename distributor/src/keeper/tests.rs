@@ -360,3 +360,16 @@ fn other_volumes_do_not_wait_for_a_slow_put() {
     first_put.recv().unwrap().unwrap();
     first_fence.recv().unwrap().unwrap();
 }
+
+#[test]
+fn one_verification_serves_all_former_holders_but_no_scrub() {
+    let (keeper, store) = keeper();
+    keeper.set_ring(RingVersion(1));
+    check(&keeper, put(0, "abc"), expect!["Done AfterSync"]);
+    let is_good = |ring| format!("{:?}", keeper.execute(state(true, ring))).contains("Sealed");
+    assert!(is_good(Some(1)));
+    store.corrupt.lock().insert(block(1));
+    assert!(is_good(Some(1)), "it was read again");
+    assert!(!is_good(None));
+    assert!(!is_good(Some(1)), "the finding of the scrub was ignored");
+}

@@ -45,6 +45,8 @@ impl Keeper {
             }
         };
         bad.iter().for_each(|&block| self.suspect(block));
+        // A put may have replaced a copy meanwhile.
+        self.store.sync().map_err(|error| self.refuse(error))?;
         Ok(bad)
     }
 

@@ -7,8 +7,6 @@
 //! A connection that has a fast disk [to itself](Solitude) syncs on its own thread, which saves a wake-up.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -24,7 +22,7 @@ use crate::outbox::Outbox;
 /// Other connections of a thread can wait for a sync that is this short.
 const QUICK: Duration = Duration::from_millis(2);
 /// A connection counts as alone after so many syncs in a row.
-const ALONE_AFTER: u32 = 16;
+const ALONE_AFTER: u64 = 16;
 
 /// A reply that waits for a sync.
 pub(super) struct Waiter {
@@ -43,8 +41,16 @@ pub(super) struct Syncer {
 struct Shared {
     keeper: Arc<Keeper>,
     waiters: Mutex<Vec<Waiter>>,
-    /// Counts the requests that use the disk, and the syncs that were not quick.
-    events: AtomicU64,
+    activity: Mutex<Activity>,
+}
+
+/// What has happened on the peer since its start.
+#[derive(Clone, Copy, Default)]
+struct Activity {
+    /// Requests that use the disk, and syncs that were not quick.
+    events: u64,
+    syncs_begun: u64,
+    syncs_ended: u64,
 }
 
 /// Finds out whether nothing but the small writes of one connection happens on a peer.
@@ -52,7 +58,8 @@ struct Shared {
 pub(super) struct Solitude {
     /// What the count of events is if so.
     events: u64,
-    syncs: u32,
+    /// How many syncs had ended when something else last happened.
+    since: u64,
 }
 
 impl Solitude {
@@ -60,17 +67,18 @@ impl Solitude {
         self.events += 1;
     }
 
-    /// Counts a sync. Returns whether the connection is alone.
-    fn count_sync(&mut self, events: u64) -> bool {
-        let is_alone = std::mem::replace(&mut self.events, events) == events;
-        self.syncs = if is_alone { self.syncs.saturating_add(1) } else { 0 };
-        self.syncs > ALONE_AFTER
+    fn is_alone(&mut self, now: Activity) -> bool {
+        if std::mem::replace(&mut self.events, now.events) != now.events {
+            self.since = now.syncs_ended;
+        }
+        now.syncs_begun == now.syncs_ended && self.since + ALONE_AFTER <= now.syncs_ended
     }
 }
 
 impl Syncer {
     pub(super) fn start(keeper: Arc<Keeper>) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared { keeper, waiters: Mutex::default(), events: 0.into() });
+        let shared =
+            Arc::new(Shared { keeper, waiters: Mutex::default(), activity: Mutex::default() });
         let ((wake, woken), theirs) = (sync_channel(1), Arc::clone(&shared));
         let run = move || woken.iter().for_each(|()| theirs.sync());
         thread::Builder::new().name("torus-sync".to_owned()).spawn(run)?;
@@ -78,7 +86,7 @@ impl Syncer {
     }
 
     pub(super) fn count_request(&self) {
-        self.shared.events.fetch_add(1, Relaxed);
+        self.shared.activity.lock().events += 1;
     }
 
     /// Sends the reply after the next sync. The caller must [begin](Self::begin) one.
@@ -91,7 +99,7 @@ impl Syncer {
         if self.shared.waiters.lock().is_empty() {
             return;
         }
-        if solitude.is_some_and(|it| it.count_sync(self.shared.events.load(Relaxed))) {
+        if solitude.is_some_and(|it| it.is_alone(*self.shared.activity.lock())) {
             return self.shared.sync();
         }
         // If the channel is full, the thread will look again anyway.
@@ -105,11 +113,15 @@ impl Shared {
         if batch.is_empty() {
             return;
         }
+        self.activity.lock().syncs_begun += 1;
         let began = Instant::now();
         let synced = keeper.sync();
         let took = began.elapsed();
         keeper.record_sync(took);
-        self.events.fetch_add((took > QUICK).into(), Relaxed);
+        let mut activity = self.activity.lock();
+        activity.events += u64::from(took > QUICK);
+        activity.syncs_ended += 1;
+        drop(activity);
         let mut outboxes: Vec<Arc<Outbox>> = Vec::new();
         for Waiter { response, responder, waits_since } in batch {
             waits_since.inspect(|since| keeper.client_load.add_wait(since.elapsed()));
@@ -132,16 +144,19 @@ mod tests {
 
     #[test]
     fn a_connection_is_alone_until_anything_else_happens() {
-        let (mut solitude, mut events) = (Solitude::default(), 0);
-        let mut flush = |others: u64| {
+        let (mut solitude, mut now) = (Solitude::default(), Activity::default());
+        let mut flush = |others: u64, running: u64| {
             solitude.count_small_write();
-            events += 1 + others;
-            solitude.count_sync(events)
+            (now.events, now.syncs_begun) = (now.events + 1 + others, now.syncs_ended + running);
+            let is_alone = solitude.is_alone(now);
+            now.syncs_ended += 1 - running;
+            is_alone
         };
         for _ in 0..2 {
-            assert!(!flush(1));
-            assert!((0..ALONE_AFTER).all(|_| !flush(0)));
-            assert!(flush(0));
+            assert!(!flush(1, 0));
+            assert!((1..ALONE_AFTER).all(|_| !flush(0, 0)));
+            assert!(flush(0, 0));
         }
+        assert!((0..100).all(|_| !flush(0, 1)), "a sync hangs");
     }
 }

@@ -242,17 +242,28 @@ impl VolumeList {
         lost: Vec<RangeInclusive<u64>>,
         revision: Revision,
     ) -> Self {
-        let mut list =
-            Self { volumes: BTreeMap::new(), last_id, lost, revision, trash: BTreeSet::new() };
-        volumes.into_iter().for_each(|volume| list.insert(volume));
-        list
+        let volumes: BTreeMap<_, _> = volumes.into_iter().map(|it| (it.id, it)).collect();
+        let trash = volumes.values().filter_map(Self::trash_key).collect();
+        Self { volumes, last_id, lost, revision, trash }
+    }
+
+    fn trash_key(volume: &Volume) -> Option<(Revision, VolumeId)> {
+        Some((volume.trashed?.revision, volume.id))
     }
 
     /// Adds a volume, or replaces it.
     pub(crate) fn insert(&mut self, volume: Volume) {
-        self.remove(volume.id);
-        self.trash.extend(volume.trashed.map(|it| (it.revision, volume.id)));
-        self.volumes.insert(volume.id, volume);
+        const REBUILT_EVERY: u64 = 1024;
+        let (id, key) = (volume.id, Self::trash_key(&volume));
+        match self.volumes.insert(id, volume) {
+            Some(old) => _ = Self::trash_key(&old).map(|key| self.trash.remove(&key)),
+            // Ascending keys leave the nodes of a tree half empty, and volumes are large. A new tree has full ones.
+            None if id.get().is_multiple_of(REBUILT_EVERY) => {
+                self.volumes = std::mem::take(&mut self.volumes).into_iter().collect();
+            }
+            None => {}
+        }
+        self.trash.extend(key);
     }
 
     pub(crate) fn remove(&mut self, id: VolumeId) {

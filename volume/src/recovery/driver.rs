@@ -164,7 +164,7 @@ impl Recovery<'_> {
             let ended = found.is_none();
             let mut complete = Vec::new();
             if let Some(before) = last.take() {
-                // A writer seals or completes a block before it starts the next one.
+                // A writer completes a block before it starts the next one.
                 if ended && !before.records.sealed {
                     last = Some(before);
                     break;
@@ -279,13 +279,15 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Fetches one copy of a block. All blocks but the last are normally sealed, and one sealed copy is
-    /// enough. The peers take turns.
+    /// Fetches one copy of a block. If it is sealed, that is enough. The peers take turns.
     async fn first_copy(&self, located: &Located) -> Copies {
         let (block, fenced) = (located.block, self.fenced_of(located));
         let copy =
             self.pace.ask_one(fenced, block.index.0 as usize, |peer| self.fetch(peer, block));
-        copy.await.into_iter().collect()
+        match copy.await {
+            Some((_, Some((state, _)))) if state.seal().is_none() => self.copies(located).await,
+            copy => copy.into_iter().collect(),
+        }
     }
 
     /// Whether a complete copy of the block may be on any peer: after a failover, or if all peers of its
@@ -319,7 +321,7 @@ impl Recovery<'_> {
         let (block, log_block) = (located.block, &located.log_block);
         let limit = log_block.final_length.unwrap_or(u32::MAX);
         let epoch = self.volume.windows[log_block.window].epoch;
-        let (mut is_read_ahead, mut rounds) = (true, 0);
+        let (mut is_read_ahead, mut rounds) = (copies.len() < 2, 0);
         loop {
             let views =
                 copies.iter().filter_map(|(peer, copy)| Some((*peer, view(copy.as_ref()?))));

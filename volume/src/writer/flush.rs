@@ -30,11 +30,8 @@ use crate::request::Reply;
 const BATCH_BYTES: usize = 64 << 10;
 const LINGER: Duration = Duration::from_millis(2);
 /// A client that has just flushed will do it again. A short timer would wake this thread between its requests, and send
-/// some writes without their sync.
+/// some writes without their sync. A stream needs the time to fill a block.
 const LONG_LINGER: Duration = Duration::from_millis(20);
-/// After this many bytes without a flush, a client is *streaming*. Its writes are sent as whole blocks, which a peer stores with
-/// one call. They may take the long time to fill.
-const STREAM_BYTES: u64 = 4 << 20;
 
 /// Whether buffered writes are held back to be batched.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -70,10 +67,6 @@ impl Buffer {
         let are_sent =
             matches!(self.linger, Linger::Waiting(writes) if writes <= self.writes.taken());
         self.linger = if are_sent { Linger::No } else { Linger::Over };
-    }
-
-    fn is_streaming(&self) -> bool {
-        self.unflushed_bytes >= STREAM_BYTES
     }
 
     /// Accepts whole pages. Returns whether this may be acknowledged before it is durable.
@@ -151,8 +144,7 @@ impl Writer {
             (Linger::No, false) => {
                 self.buffer.linger = Linger::Waiting(self.buffer.writes.accepted());
                 let has_flushed = std::mem::take(&mut self.buffer.has_flushed);
-                let linger =
-                    if has_flushed || self.buffer.is_streaming() { LONG_LINGER } else { LINGER };
+                let linger = if has_flushed || self.is_streaming() { LONG_LINGER } else { LINGER };
                 self.start(tokio::time::sleep(linger), |()| Event::LingerOver);
             }
             _ => {}
@@ -162,6 +154,11 @@ impl Writer {
             journal.release(self.log.durable());
         }
         self.buffer.answer_flushes(self.log.durable());
+    }
+
+    /// Whether the client has written much without a flush. Its writes are sent as whole blocks, which a peer stores with one call.
+    fn is_streaming(&self) -> bool {
+        self.buffer.unflushed_bytes >= self.options.buffer_bytes as u64 / 4
     }
 
     /// Whether records can be written now.
@@ -190,7 +187,7 @@ impl Writer {
     /// Whether the batch is large enough or has waited long enough.
     fn is_batch_due(&self) -> bool {
         let block_size = self.cluster.identity.block_size as usize;
-        let wanted = match self.buffer.is_streaming() {
+        let wanted = match self.is_streaming() {
             true => self.options.buffer_bytes / 4,
             false => self.log.unacknowledged(),
         };
@@ -204,8 +201,7 @@ impl Writer {
     /// task goes on. Requests a sync when all that a flush covers is in records.
     pub(super) fn append(&mut self, untried: Untried) {
         // The next block of a stream is begun when it can be filled.
-        let enough =
-            if self.buffer.is_streaming() { 1 } else { self.cluster.identity.block_size.into() };
+        let enough = if self.is_streaming() { 1 } else { self.cluster.identity.block_size.into() };
         let mut placed = Vec::new();
         let cache = |run, content| placed.push((run, content));
         let mut ops =

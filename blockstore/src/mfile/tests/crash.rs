@@ -410,7 +410,9 @@ fn pieces_are_stored_moved_together_and_deleted() {
 fn the_intent_log_fills_up_and_wraps_around() {
     use Step::{Append, Delete, Put, Seal, StartLog, Sync};
     let mut first = vec![StartLog];
-    for index in 0..48 {
+    // Pieces share slots, so the log is full before the store.
+    first.extend((PIECE..PIECE + 60).flat_map(|index| [Step::PutPiece(index), Sync]));
+    for index in 0..12 {
         first.extend([Append(index, 600), Sync, Seal(index), Sync, Delete(index), Sync]);
     }
     crash_everywhere(&disk_with_cells(), &first, &[Put(1, 9), Sync, Put(1, 900), Sync], 3);

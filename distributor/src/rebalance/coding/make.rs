@@ -1,7 +1,7 @@
 //! Makes the parts that a block lacks from those that it has, and sends them to their peers.
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{Either, join_all, ready};
 use torus_blockstore::Seal;
 
 use crate::Request;
@@ -80,6 +80,12 @@ impl super::plan::StewardJob {
             )
         };
         let stored = join_all(self.make.iter().copied().zip(contents).map(send));
-        Some(async { !stored.await.contains(&false) })
+        let delivery = async { !stored.await.contains(&false) };
+        // On the disks of the copies, clients wait behind it. So it counts as work.
+        Some(if self.changes_class {
+            Either::Left(delivery)
+        } else {
+            Either::Right(ready(delivery.await))
+        })
     }
 }

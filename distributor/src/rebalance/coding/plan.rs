@@ -51,6 +51,7 @@ pub(super) struct StewardJob {
     pub(super) sources: Vec<Part>,
     pub(super) make: Vec<Part>,
     pub(super) urgency: Urgency,
+    pub(super) changes_class: bool,
     /// These must be verified before the next ones are released.
     pub(super) needed: Vec<Part>,
     pub(super) release: Vec<Part>,
@@ -98,7 +99,15 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
         let Block { sources, needed, .. } = block;
         return PartPlan::Work(
             copies,
-            StewardJob { seal, sources, make, urgency, needed, release },
+            StewardJob {
+                changes_class: goal.changes_class,
+                seal,
+                sources,
+                make,
+                urgency,
+                needed,
+                release,
+            },
         );
     }
     // The return of a peer, and a change of the ring, start a pass anyway.

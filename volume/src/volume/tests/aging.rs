@@ -281,3 +281,21 @@ fn small_sequential_reads_are_served_from_what_was_read_ahead() {
         assert_eq!(read.await.unwrap().unwrap().concat(), pattern(1, 8));
     });
 }
+
+#[test]
+fn a_scan_of_scattered_pages_fetches_each_header_once() {
+    let (mut aged, volume) = Aged::new(World::new(3, 2));
+    aged.change(&volume, 4 * PAGES, "a");
+    let world = &aged.world;
+    let bytes_read = |map_bytes| {
+        let options = Options { map_bytes, ..options() };
+        let snapshot = world.run(open_snapshot(world.services(), "v", "a", options)).unwrap();
+        [(); 2].map(|()| {
+            world.pool.take_read();
+            assert!(world.run(read_pages(&snapshot)) == aged.pages);
+            world.pool.take_read()
+        })
+    };
+    let ([_, without], [_, with]) = (bytes_read(64 << 10), bytes_read(16 << 20));
+    assert!(with < without, "{with} bytes with the cache, and {without} without");
+}
