@@ -108,7 +108,8 @@ fn lost_pieces_are_repaired_from_a_backup() {
     let _nas = fill_and_back_up(cluster);
     cluster.torusctl("volume set db --cold-code 2+1 --cold-after 10s").success();
     wait_for_coded(cluster, 4);
-    cluster.kill9_all();
+    // After a kill, the intent log would bring the entries back.
+    (0..3).for_each(|index| cluster.stop(index));
     for index in [1, 2] {
         let table = cluster.data_dir(index).join("block/piece-current.blk");
         fs::write(&table, vec![0; fs::read(&table).unwrap().len()]).unwrap();
