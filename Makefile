@@ -1,10 +1,12 @@
 # CONTRIBUTING.md says what the targets do. A fresh clone needs a Rust toolchain; tests/setup installs the rest where it may.
 
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/torus-target
-export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/release
+# What is shipped or measured gets link-time optimisation. PROFILE=release builds it in half the time.
+PROFILE := $(if $(filter package image bench%,$(MAKECMDGOALS)),shipped,release)
+export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/$(PROFILE)
 
-# One profile and one set of flags everywhere: RocksDB is compiled once.
-CARGO_FLAGS := --release --locked --workspace
+# One set of flags everywhere: RocksDB is compiled once for each profile.
+CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
@@ -13,7 +15,7 @@ CARGO_FLAGS := --release --locked --workspace
 
 build:
 	@tests/setup build
-	cargo build --release --locked -p torus-cli
+	cargo build --profile $(PROFILE) --locked -p torus-cli
 
 help:
 	@echo 'make build          builds the programs in $(TORUS_BIN_DIR)'
@@ -194,7 +196,10 @@ bench-compare bench-classes: slow-syncs
 slow-syncs:
 	cargo build --release --locked -p torus-slow-syncs
 
-metadata-load many-blocks sick-hardware: build
+many-blocks:
+	cargo build --release --locked -p torus-aging
+
+metadata-load sick-hardware: build
 	cargo build $(CARGO_FLAGS) --bin $@
 
 # $(call RUN,PROGRAM) builds with the features of the whole workspace, so that it shares all crates with `make test`.
@@ -243,7 +248,7 @@ fuzz:
 
 package: build
 	@tests/setup package
-	@packaging/build $(CARGO_TARGET_DIR)/package
+	@packaging/build $(CARGO_TARGET_DIR)/package $(PROFILE)
 
 image: build
 	@tests/setup image

@@ -1,6 +1,6 @@
 //! The *intent log*: the latest changes of the tables, in the data file, so that one sync covers them and the data.
 //!
-//! It follows the last slot. Its first page has a header with the layout of a [small file](SmallFile). Its content is the `u64`
+//! It follows the last slot. Each sector of its first page has a copy of the header, with the layout of a [small file](SmallFile). Its content is the `u64`
 //! number of the first entry that the tables may lack.
 //!
 //! The other pages are a ring of [entries](super::intent), each at its number modulo the size of the ring. The log ends
@@ -19,6 +19,7 @@ use crate::{Error, Geometry};
 
 const HEADER: SmallFile<u64> = SmallFile::new(b"TORUSINT", 1);
 const HEADER_LEN: usize = 24;
+const SECTOR: usize = 512;
 const PER_PAGE: u64 = PAGE as u64 / INTENT_LEN as u64;
 
 /// The number of entries in the ring of a store with so many slots. The most fill 1 MiB, which is enough for 2 GiB of new blocks.
@@ -173,7 +174,9 @@ impl IntentLog {
     }
 
     fn write_header(&self, file: &dyn DiskFile, start: u64) -> Result<(), Error> {
-        self.write_page(file, self.offset, &HEADER.encode(&start))
+        let mut sector = HEADER.encode(&start);
+        sector.resize(SECTOR, 0);
+        self.write_page(file, self.offset, &sector.repeat(PAGE as usize / SECTOR))
     }
 
     fn write_page(&self, file: &dyn DiskFile, offset: u64, content: &[u8]) -> Result<(), Error> {
@@ -187,10 +190,13 @@ impl IntentLog {
         if found < self.page_of(self.capacity - 1) + u64::from(PAGE) {
             return Ok(None);
         }
-        let mut bytes = [0; HEADER_LEN];
+        let mut bytes = [0; PAGE as usize];
         file.read_from_disk(self.offset, &mut bytes).map_err(Error::io("read", &self.path))?;
-        let decode = |bytes: &[u8]| HEADER.decode(&self.path, bytes).ok();
-        Ok(decode(&bytes).or_else(|| decode(&corrected(&bytes)?)))
+        // They differ after a torn write. The tables were complete before it began.
+        Ok(bytes
+            .chunks(SECTOR)
+            .filter_map(|it| HEADER.decode(&self.path, &it[..HEADER_LEN]).ok())
+            .max())
     }
 
     fn read_entries(&self, file: &dyn DiskFile, start: u64) -> Result<Vec<Option<Intent>>, Error> {

@@ -44,6 +44,7 @@ fn a_damaged_entry_costs_one_block_and_is_remembered() {
     store.sync().unwrap();
     let mut disk = disk.after_crash(1);
     (30..33).for_each(|at| disk.corrupt(Path::new(DATA), FIRST_ENTRY + at));
+    (0..3).for_each(|at| disk.corrupt(Path::new(DATA), OPTIONS.capacity_bytes + at));
     for _ in 0..2 {
         let store = open(&disk).unwrap();
         assert!(store.may_hide_blocks());
