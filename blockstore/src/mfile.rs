@@ -406,7 +406,15 @@ impl BlockStore for Mfile {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        self.join_sync()
+        self.join_sync(self.next_sync())
+    }
+
+    fn next_sync(&self) -> u64 {
+        self.commit.next()
+    }
+
+    fn sync_through(&self, number: u64) -> Result<(), Error> {
+        self.join_sync(number)
     }
 
     fn start_intent_log(&self) -> Result<(), Error> {

@@ -144,6 +144,16 @@ pub trait BlockStore: Send + Sync + 'static {
     /// later syncs fail.
     fn sync(&self) -> Result<(), Error>;
 
+    /// The number of the next sync, which will cover all changes so far.
+    fn next_sync(&self) -> u64 {
+        0
+    }
+
+    /// Like [`sync`](Self::sync), but only for the changes that this [number](Self::next_sync) covers.
+    fn sync_through(&self, _number: u64) -> Result<(), Error> {
+        self.sync()
+    }
+
     /// From now on, a [`sync`](Self::sync) waits for the disk only once. Versions before feature level 10 cannot open the store
     /// any more.
     fn start_intent_log(&self) -> Result<(), Error> {

@@ -91,7 +91,7 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         reserved = OptionFuture::from(size.map(|size| size::reserve(&identity, size))) => reserved.transpose()?,
         () = stop.cancelled() => return Ok(()),
     };
-    let thread = data.volumes.handle().clone();
+    let thread = data.next();
     let nbd = match &options.nbd_address {
         Some(address) => Some(nbd::listen(address, &options.nbd_security, &thread).await?),
         None => None,

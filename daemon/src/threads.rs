@@ -40,8 +40,6 @@ async fn wait_for_hang(watched: &Handle, limit: Duration) {
 pub(crate) struct DataThreads {
     runtimes: Vec<Runtime>,
     next: AtomicUsize,
-    /// For the daemon's own NBD server. Its volumes go on while the others wait for a disk that hangs.
-    pub(crate) volumes: Runtime,
 }
 
 impl DataThreads {
@@ -51,7 +49,7 @@ impl DataThreads {
         let runtimes = (0..count)
             .map(|index| runtime(&format!("data-{index}"), 1))
             .collect::<Result<_, _>>()?;
-        Ok(Self { runtimes, next: AtomicUsize::new(0), volumes: runtime("volumes", 1)? })
+        Ok(Self { runtimes, next: AtomicUsize::new(0) })
     }
 
     /// The thread for the next connection, round-robin.
@@ -61,8 +59,7 @@ impl DataThreads {
     }
 
     /// Shuts all threads down, within `time` in total.
-    pub(crate) fn shutdown(mut self, time: Duration) {
-        self.runtimes.push(self.volumes);
+    pub(crate) fn shutdown(self, time: Duration) {
         let each = time / u32::try_from(self.runtimes.len()).unwrap_or(u32::MAX);
         self.runtimes.into_iter().for_each(|runtime| runtime.shutdown_timeout(each));
     }

@@ -12,7 +12,7 @@ use crate::{Attempt, Refusal};
 const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(3);
 const LEVEL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after the file system had no room for the log.
-const RETRY: Duration = Duration::from_secs(300);
+const RETRY: Duration = Duration::from_secs(60);
 
 /// Never returns. `attempt` must call [`Keeper::attempt`](crate::Keeper::attempt).
 pub(crate) async fn tend_log(

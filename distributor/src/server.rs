@@ -144,7 +144,7 @@ impl PeerServer {
         // Local appends are executed before this returns, so there is nothing to wait for. The caller may be a worker,
         // which must not go on after a panic within the store.
         drop(OnPanic::Abort.during(|| self.dispatch(request, Responder::Local(sender))));
-        self.inner.syncer.begin(None);
+        self.inner.syncer.begin();
         receiver
     }
 
@@ -158,12 +158,6 @@ impl PeerServer {
         if self.inner.stop.is_cancelled() {
             responder.reply(Err(Refusal::ShuttingDown));
             return None;
-        }
-        if !matches!(
-            request,
-            Request::Status | Request::FullStatus | Request::Probe { sync: false }
-        ) {
-            self.inner.syncer.count_request();
         }
         let in_place = match &request {
             Request::Seal { block, epoch, seal } => {
@@ -235,7 +229,7 @@ impl PeerServer {
         let (outbox, began) = (responder.outbox(), Instant::now());
         self.execute(request, responder);
         let took = began.elapsed();
-        self.inner.syncer.begin(None);
+        self.inner.syncer.begin();
         outbox.inspect(|outbox| outbox.flush());
         took
     }

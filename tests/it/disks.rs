@@ -168,24 +168,6 @@ fn the_blocks_of_a_peer_whose_disk_hangs_are_copied() {
     drop(strace);
 }
 
-/// Its syncs run on the thread of its connection by then.
-#[test]
-fn a_lone_writer_goes_on_when_a_sync_hangs() {
-    let mut cluster = Cluster::start(&ClusterOptions::default());
-    cluster.create_volume("disk", "8MiB");
-    let server = cluster.serve("disk");
-    let mut client = server.connect().unwrap();
-    let mut commit =
-        |value| (0..100).for_each(|_| client.write_through(0, &[value; 4096]).unwrap());
-    commit(1);
-    let blocks = cluster.data_dir(2).join(DATA);
-    let strace = inject(&mut cluster, 2, Some(&blocks), "fdatasync:delay_enter=600000000");
-    commit(2);
-    assert_eq!(client.read(0, 4096).unwrap(), [2; 4096]);
-    cluster.wait_for_health(1);
-    drop(strace);
-}
-
 #[test]
 fn a_disk_that_can_read_nothing_is_no_loss_of_data() {
     let (mut cluster, mut history) = four();

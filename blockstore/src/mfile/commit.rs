@@ -22,7 +22,7 @@ struct Rounds {
 
 /// The result for one caller.
 pub(super) enum CommitResult<E> {
-    /// A sync that started after the call has succeeded.
+    /// The sync has succeeded.
     Done,
     /// This caller performed the sync, and it failed.
     Failed(E),
@@ -31,11 +31,19 @@ pub(super) enum CommitResult<E> {
 }
 
 impl GroupCommit {
-    /// Returns when a `round` that started after this call has ended. After a failed round no other
+    /// The number of the next round.
+    pub(super) fn next(&self) -> u64 {
+        self.lock().started + 1
+    }
+
+    /// Returns when the round with the number `mine` has ended. After a failed round no other
     /// one is started.
-    pub(super) fn commit<E>(&self, round: impl FnOnce() -> Result<(), E>) -> CommitResult<E> {
+    pub(super) fn commit<E>(
+        &self,
+        mine: u64,
+        round: impl FnOnce() -> Result<(), E>,
+    ) -> CommitResult<E> {
         let mut rounds = self.lock();
-        let mine = rounds.started + 1;
         loop {
             if rounds.failed {
                 return CommitResult::Poisoned;
@@ -95,7 +103,7 @@ mod tests {
         let (go_on, may_go_on) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                commit.commit(move || {
+                commit.commit(commit.next(), move || {
                     running.send(()).unwrap();
                     may_go_on.recv().map_err(|_| ())
                 })
@@ -105,7 +113,7 @@ mod tests {
             let asked: Vec<_> = (0..8)
                 .map(|_| {
                     scope.spawn(|| {
-                        commit.commit(|| {
+                        commit.commit(commit.next(), || {
                             performed.fetch_add(1, Ordering::Relaxed);
                             Ok::<(), ()>(())
                         })
@@ -123,8 +131,11 @@ mod tests {
     #[test]
     fn after_a_failure_nothing_succeeds() {
         let commit = GroupCommit::default();
-        assert!(matches!(commit.commit(|| Ok::<(), u8>(())), CommitResult::Done));
-        assert!(matches!(commit.commit(|| Err(7)), CommitResult::Failed(7)));
-        assert!(matches!(commit.commit(|| Ok::<(), u8>(())), CommitResult::Poisoned));
+        assert!(matches!(commit.commit(commit.next(), || Ok::<(), u8>(())), CommitResult::Done));
+        assert!(matches!(commit.commit(commit.next(), || Err(7)), CommitResult::Failed(7)));
+        assert!(matches!(
+            commit.commit(commit.next(), || Ok::<(), u8>(())),
+            CommitResult::Poisoned
+        ));
     }
 }

@@ -20,9 +20,9 @@ use crate::Error;
 use crate::superblock::{SUPERBLOCK, Superblock};
 
 impl Mfile {
-    /// Returns after a sync that has begun after the call.
-    pub(super) fn join_sync(&self) -> Result<(), Error> {
-        match self.commit.commit(|| self.or_poison(|| self.sync_round())) {
+    /// Returns after the sync with this number.
+    pub(super) fn join_sync(&self, number: u64) -> Result<(), Error> {
+        match self.commit.commit(number, || self.or_poison(|| self.sync_round())) {
             CommitResult::Done => Ok(()),
             CommitResult::Failed(error) => Err(error),
             CommitResult::Poisoned => Err(self.poisoned()),

@@ -70,8 +70,14 @@ impl Keeper {
 
     /// Syncs the store. Replies that are due [`Due::AfterSync`] can then be sent.
     pub fn sync(&self) -> Result<(), Refusal> {
+        self.sync_through(self.store.next_sync())
+    }
+
+    /// The same for the replies that wait for the sync with this number.
+    pub(crate) fn sync_through(&self, number: u64) -> Result<(), Refusal> {
         let is_probed = self.timers.is_probed.swap(false, Ordering::Relaxed);
-        let synced = if is_probed { self.store.check_syncs() } else { self.store.sync() };
+        let synced =
+            if is_probed { self.store.check_syncs() } else { self.store.sync_through(number) };
         synced.map_err(|error| self.refuse(error)).inspect_err(|_| self.counters().errors += 1)
     }
 

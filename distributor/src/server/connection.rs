@@ -17,7 +17,6 @@ use torus_blockstore::field::encode;
 use torus_metadata::ConnectedUser;
 
 use super::access::allows;
-use super::syncer::Solitude;
 use super::{Identity, PeerServer, Responder};
 use crate::counters::Counted;
 use crate::outbox::Outbox;
@@ -35,9 +34,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a client is told that a request is still arriving. Its requests for the status wait behind that one.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// More of a batch may follow a write of this many bytes, and should be received during its sync.
-const SMALL_WRITE: u64 = 48 << 10;
 
 /// A reply of this many bytes is sent at once, while it is in the processor's cache.
 const LARGE_REPLY: u64 = 128 << 10;
@@ -116,7 +112,6 @@ pub(super) async fn serve(
         budget: Arc::new(Semaphore::new(UNITS as usize)),
         block_size,
         appending: None,
-        solitude: Solitude::default(),
         counted: Counted::new(&server.traffic()[usize::from(user.is_some())], |it| &it.connections),
         user,
     };
@@ -186,7 +181,6 @@ struct Session<'a> {
     block_size: u32,
     /// An append that runs on the blocking pool.
     appending: Option<JoinHandle<()>>,
-    solitude: Solitude,
     counted: Counted,
     /// `None`: the client may make all requests.
     user: Option<ConnectedUser>,
@@ -223,9 +217,9 @@ impl Session<'_> {
     }
 
     /// Sends all replies that are ready in one write, and begins one sync for the others. It must precede any wait.
-    fn flush(&mut self) {
+    fn flush(&self) {
         self.outbox.flush();
-        self.server.inner.syncer.begin(Some(&mut self.solitude));
+        self.server.inner.syncer.begin();
     }
 
     async fn handle(&mut self, frame: Frame) {
@@ -248,10 +242,6 @@ impl Session<'_> {
                     self.flush();
                     drop(appending.await);
                 }
-                let is_write = matches!(request, Request::Append(_) | Request::Seal { .. });
-                if is_write && body_bytes < SMALL_WRITE {
-                    self.solitude.count_small_write();
-                }
                 self.appending = self.server.dispatch(request, Responder::Remote(reply_to));
                 if reply_bytes >= LARGE_REPLY {
                     self.outbox.flush();
@@ -263,7 +253,7 @@ impl Session<'_> {
         }
     }
 
-    async fn acquire_budget(&mut self, bytes: u64) -> OwnedSemaphorePermit {
+    async fn acquire_budget(&self, bytes: u64) -> OwnedSemaphorePermit {
         let units = u32::try_from(1 + bytes / UNIT_BYTES).map_or(UNITS, |units| units.min(UNITS));
         loop {
             if let Ok(permit) = Arc::clone(&self.budget).try_acquire_many_owned(units) {
@@ -289,7 +279,7 @@ impl Session<'_> {
 
     /// Makes a new epoch durable before its first append. This happens on the blocking pool,
     /// because this thread also serves other connections.
-    async fn raise_epoch(&mut self, request: &Request) {
+    async fn raise_epoch(&self, request: &Request) {
         let Request::Append(append) = request else { return };
         let (volume, epoch) = (append.block.volume, append.epoch);
         let keeper = &self.server.inner.keeper;

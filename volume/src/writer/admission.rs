@@ -78,9 +78,9 @@ impl Writer {
         !is_paused && self.buffered() < self.admission.limit
     }
 
-    /// Accepted data that peers have not acknowledged, in bytes.
+    /// Accepted data that peers have not acknowledged, or that a flush has sent beyond the limit of unsealed blocks, in bytes.
     fn buffered(&self) -> usize {
-        self.buffer.writes.bytes() + self.log.unacknowledged()
+        self.buffer.writes.bytes() + self.log.unacknowledged().max(self.unsealed_excess())
     }
 
     /// Tells those who wait with [large writes](crate::Volume::room_for) whether there is room. The other half of the buffer

@@ -164,7 +164,8 @@ impl Writer {
     /// Whether records can be written now.
     pub(super) fn can_append(&self) -> bool {
         let is_paused = self.windows.is_moving() || self.checkpoints.is_append_paused;
-        !is_paused && self.may_open_block()
+        // A flush would otherwise wait for one sync after another.
+        !is_paused && (self.buffer.needs_sync() || self.unsealed_excess() == 0)
     }
 
     /// Takes a step in compressing the batch. Returns whether another must follow.

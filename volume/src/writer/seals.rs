@@ -38,15 +38,21 @@ impl Seals {
 }
 
 impl Writer {
-    pub(super) fn may_open_block(&self) -> bool {
-        self.log.open_plain_blocks() <= self.seals.most_open
+    /// By how many bytes the unsealed blocks exceed their limit. A single one never does, as only more records could close it.
+    pub(super) fn unsealed_excess(&self) -> usize {
+        let blocks = self.log.open_plain_blocks().saturating_sub(self.seals.most_open);
+        if self.log.open_blocks() > 1 {
+            blocks * self.cluster.identity.block_size as usize
+        } else {
+            0
+        }
     }
 
     pub(super) fn continue_seals(&mut self) {
         if self.seals.held.is_empty() {
             return;
         }
-        if self.seals.held.len() * GROUPS >= self.seals.most_open || !self.may_open_block() {
+        if self.seals.held.len() * GROUPS >= self.seals.most_open || self.unsealed_excess() > 0 {
             self.send_seals();
         } else if !std::mem::replace(&mut self.seals.is_timer_running, true) {
             self.start(tokio::time::sleep(HELD_FOR), |()| Event::SealsDue);

@@ -97,3 +97,16 @@ fn a_store_goes_on_without_a_log_while_its_file_system_is_full() {
     store.start_intent_log().unwrap();
     assert_eq!(read(&open(&disk.after_crash(0)).unwrap(), block(1), 100), [1; 100]);
 }
+
+#[test]
+fn the_sync_of_another_caller_counts() {
+    let (disk, store) = logging_store();
+    store.append(block(2), 0, &[2; 512]).unwrap();
+    let number = store.next_sync();
+    store.check_syncs().unwrap();
+    store.append(block(3), 0, &[3; 512]).unwrap();
+    let before = disk.counts().syncs;
+    store.sync_through(number).unwrap();
+    assert_eq!(disk.counts().syncs, before);
+    assert_eq!(read(&open(&disk.after_crash(0)).unwrap(), block(2), 512), [2; 512]);
+}
