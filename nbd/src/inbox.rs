@@ -102,7 +102,9 @@ impl Inbox {
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         let free = self.received.capacity() - self.received.len();
         if free < self.missing || free < MIN_FREE {
-            self.received.reserve(self.missing.max(self.size));
+            // What is received beyond a payload must be copied to the next buffer, so that is kept short.
+            let rest = self.size.saturating_sub(self.received.len());
+            self.received.reserve(rest.max(self.missing + MIN_FREE));
         }
         &mut self.received
     }
@@ -192,6 +194,19 @@ mod tests {
         let stored = inbox.buffer()[RequestHeader::LEN..].as_ptr();
         assert!(inbox.header().unwrap().is_some());
         assert_eq!(inbox.payload(4096).unwrap().as_ptr(), stored);
+    }
+
+    #[test]
+    fn little_is_copied_when_large_payloads_follow_each_other() {
+        let (mut inbox, mut payloads) = (Inbox::new(BytesMut::new(), false), Vec::new());
+        while payloads.len() < 20 {
+            let buffer = inbox.buffer();
+            buffer.resize(buffer.capacity(), 0);
+            if let Some(payload) = inbox.payload(1 << 20) {
+                payloads.push(payload);
+                assert!(inbox.received().len() <= MIN_FREE);
+            }
+        }
     }
 
     /// Memory for a long payload is allocated only when the driver requests the buffer.
