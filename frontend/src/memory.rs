@@ -16,8 +16,10 @@ use uuid::Uuid;
 
 use crate::journal;
 
-/// The journal keeps the write buffer, and as much again in unsealed blocks. Each can exceed its limit by a request.
-const OVERSHOOT: u64 = 2 << 20;
+/// The journal keeps the write buffer, and as much again in unsealed blocks, but at least eight of the usual size.
+const UNSEALED_MIN: u64 = 4 << 20;
+/// Each can exceed its limit by a request, and the oldest request may be partly durable.
+const OVERSHOOT: u64 = 3 << 20;
 
 /// Memory for the map of a volume, in bytes.
 const SMALL_MAP: usize = 16 << 20;
@@ -47,7 +49,7 @@ pub struct Memory {
     map_memory: Option<usize>,
     /// Memory per volume for acknowledged writes that are not yet stored; when it is full, writes wait.
     /// Like a disk's write cache, it is lost in a crash unless the client has flushed it [default: 16MiB;
-    /// 4MiB for a disk of this host]
+    /// 2MiB for a disk of this host]
     #[arg(long, value_name = "SIZE", value_parser = limit, global = true)]
     write_buffer: Option<usize>,
     /// Directory in memory for acknowledged writes that are not yet stored. They survive a restart of torusblk, so
@@ -91,10 +93,11 @@ impl Memory {
     /// disk itself.
     pub(crate) fn disk_options(&self, cluster: Uuid) -> Result<Options, Failure> {
         let cache = self.cache.map(page_cache).transpose()?.unwrap_or_default();
-        let write_buffer = self.write_buffer.or(Some(4 << 20));
+        let write_buffer = self.write_buffer.or(Some(2 << 20));
         let mut options = Self { write_buffer, ..self.clone() }.options_with(cache, cluster)?;
         if let Some(journal) = &mut options.journal {
-            journal.reserved = 2 * options.buffer_bytes as u64 + OVERSHOOT;
+            let buffer = options.buffer_bytes as u64;
+            journal.reserved = buffer + buffer.max(UNSEALED_MIN) + OVERSHOOT;
         }
         Ok(options)
     }

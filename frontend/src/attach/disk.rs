@@ -20,7 +20,7 @@ use crate::export::VolumeExport;
 use crate::exports::info_of;
 
 /// Limit for the payloads of requests in flight, in bytes.
-const PAYLOADS: u64 = 4 << 20;
+const PAYLOADS: u64 = 2 << 20;
 /// Limit for the writes to a snapshot, in bytes.
 const SCRATCH: usize = 1 << 30;
 /// How long the kernel may take to notice that a connection was lost.

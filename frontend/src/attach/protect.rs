@@ -14,7 +14,7 @@ const OOM_SCORE: &str = "-900";
 const SET_IO_FLUSHER: libc::c_int = 57;
 
 /// The heap that the process has from the start, in bytes. A write then needs no memory from the kernel.
-const HEAP: usize = 32 << 20;
+const HEAP: usize = 21 << 20;
 const CHUNK: usize = 64 << 10;
 
 /// Must be called before the process starts threads, which inherit one of the settings.
