@@ -225,7 +225,8 @@ fn a_scrub_repairs_pieces_and_lost_ones_are_reported() {
     assert_eq!(cluster.ctl_json(&["scrub"])["damaged_copies"], 0);
     assert_has(&cluster, "db", &content);
 
-    cluster.kill9_all();
+    // After a kill, the intent log would bring the entries back.
+    (0..3).for_each(|index| cluster.stop(index));
     for index in [1, 2] {
         let table = cluster.data_dir(index).join("block/piece-current.blk");
         fs::write(&table, vec![0; fs::read(&table).unwrap().len()]).unwrap();

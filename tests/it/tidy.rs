@@ -139,6 +139,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("torus-soak", &["torus-blockstore", "torus-metadata", "torus-tests"]),
     ("torus-metadata-load", &["torus-blockstore", "torus-metadata"]),
     ("torus-aging", &[]),
+    ("torus-slow-syncs", &[]),
 ];
 
 /// Crates of others that only these of ours may use.
