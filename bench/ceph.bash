@@ -44,6 +44,8 @@ keyring = $ceph/mgr/keyring
 mgr_initial_modules = iostat
 
 [osd]
+# Without it, 'ceph tell' gets no answer.
+admin_socket = $ceph/osd\$id.socket
 osd_data = $ceph/osd\$id
 keyring = $ceph/osd\$id/keyring
 bluestore_block_size = $2
