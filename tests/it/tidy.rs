@@ -147,7 +147,7 @@ const OWNED: &[(&str, &[&str])] = &[
     ("openraft", &["torus-raft"]),
     ("torus-rocksdb", &["torus-raft"]),
     ("rocksdb", &["torus-rocksdb"]),
-    ("memmap2", &["torus-blockstore", "torus-volume"]),
+    ("memmap2", &["torus-blockstore", "torus-volume", "torus-slow-syncs"]),
     ("rcgen", &["torus-dial"]),
     ("object_store", &["torus-backup"]),
     ("rustls", &["torus-dial", "torus-nbd"]),
