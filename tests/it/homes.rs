@@ -48,7 +48,7 @@ fn volumes_with_one_copy_fail_only_with_their_own_host() {
     let [first, mut second, _third] = servers;
     second.kill9();
     cluster.use_other_host();
-    wait_for_problem(&cluster, "peers-lost", "volume db3 is unavailable");
+    wait_for_problem(&cluster, "volume-unavailable", "volume db3 is unavailable");
     let said = cluster.ctl_line("peer ok-to-stop 127.0.0.1:all").to_string();
     assert!(said.contains("db1") && !said.contains("db3"), "{said}");
     for server in [first, cluster.serve("db2")] {
