@@ -4,7 +4,8 @@
 //! number of the first entry that the tables may lack.
 //!
 //! The other pages are a ring of [entries](super::intent), each at its number modulo the size of the ring. The log ends
-//! at the first entry that is zero or has another number.
+//! at a *gap*: an entry that is zero or has another number. But all entries before a confirmation were synced, so a gap
+//! there is damage.
 
 use std::path::{Path, PathBuf};
 
@@ -21,6 +22,8 @@ const HEADER: SmallFile<u64> = SmallFile::new(b"TORUSINT", 1);
 const HEADER_LEN: usize = 24;
 const SECTOR: usize = 512;
 const PER_PAGE: u64 = PAGE as u64 / INTENT_LEN as u64;
+/// So many entries after a gap are searched for a confirmation.
+const LOOK_AHEAD: usize = 512;
 
 /// The number of entries in the ring of a store with so many slots. The most fill 1 MiB, which is enough for 2 GiB of new blocks.
 fn capacity(slots: u64) -> u64 {
@@ -200,23 +203,32 @@ impl IntentLog {
     }
 
     fn read_entries(&self, file: &dyn DiskFile, start: u64) -> Result<Vec<Option<Intent>>, Error> {
-        let (mut intents, mut page) = (Vec::new(), [0; PAGE as usize]);
+        let (mut intents, mut page, mut gap) = (Vec::new(), [0; PAGE as usize], None);
         for number in start..start + self.capacity {
+            if gap.is_some_and(|gap| intents.len() > gap + LOOK_AHEAD) {
+                break;
+            }
             if number == start || number.is_multiple_of(PER_PAGE) {
-                let read = file.read_from_disk(self.page_of(number), &mut page);
-                read.map_err(Error::io("read", &self.path))?;
+                match file.read_from_disk(self.page_of(number), &mut page) {
+                    Err(_) if gap.is_some() => break,
+                    // The error may pass, and to go on would discard the entries for good.
+                    read => read.map_err(Error::io("read", &self.path))?,
+                }
             }
             let at = usize::try_from(number % PER_PAGE).unwrap_or_default();
             let bytes = &page[at * INTENT_LEN..][..INTENT_LEN];
-            if bytes == [0; INTENT_LEN] {
-                break;
+            let is_zero = bytes == [0; INTENT_LEN];
+            let repaired = || Intent::decode(&corrected(bytes)?);
+            let entry = if is_zero { None } else { Intent::decode(bytes).or_else(repaired) };
+            let intent = entry.and_then(|(found, intent)| (found == number).then_some(intent));
+            match intent {
+                Some(Intent::Confirmed) => gap = None,
+                None if is_zero || entry.is_some() => _ = gap.get_or_insert(intents.len()),
+                _ => {}
             }
-            match Intent::decode(bytes).or_else(|| Intent::decode(&corrected(bytes)?)) {
-                Some((found, intent)) if found == number => intents.push(Some(intent)),
-                Some(_) => break,
-                None => intents.push(None),
-            }
+            intents.push(intent);
         }
+        intents.truncate(gap.unwrap_or(intents.len()));
         Ok(intents)
     }
 }

@@ -54,6 +54,18 @@ fn a_damaged_entry_costs_one_block_and_is_remembered() {
 }
 
 #[test]
+fn zeros_before_a_confirmation_do_not_end_the_log() {
+    let (disk, store) = logging_store();
+    store.put(block(2), &[2; 100]).unwrap();
+    store.sync().unwrap();
+    let file = disk.open(Path::new(DATA)).unwrap();
+    file.write_at(FIRST_ENTRY, &[0; 128]).and_then(|()| file.sync()).unwrap();
+    let store = open(&disk.after_crash(0)).unwrap();
+    assert!(store.may_hide_blocks());
+    assert_eq!((store.state(block(1)), read(&store, block(2), 100)), (None, vec![2; 100]));
+}
+
+#[test]
 fn the_log_outlasts_the_superblock() {
     let disk = logging_store().0.after_crash(0);
     let identity = PeerIdentity::open(disk.shared(), Path::new(DIR), PEER).unwrap();
