@@ -452,9 +452,8 @@ impl BlockStore for Mfile {
         read.map_err(Error::io("read", &self.data_path))
     }
 
-    fn check_syncs(&self) -> Result<(), Error> {
+    fn force_next_sync(&self) {
         self.lock().index.sync_data();
-        self.sync()
     }
 
     fn seal(&self, block: BlockRef, seal: Seal) -> Result<(), Error> {

@@ -177,8 +177,12 @@ pub trait BlockStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Like [`sync`](Self::sync), but uses the disk also if there is nothing to make durable.
+    /// Makes the next sync use the disk even if there is nothing to make durable.
+    fn force_next_sync(&self) {}
+
+    /// Performs such a sync.
     fn check_syncs(&self) -> Result<(), Error> {
+        self.force_next_sync();
         self.sync()
     }
 

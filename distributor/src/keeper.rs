@@ -233,7 +233,8 @@ impl Keeper {
 
     /// [Packs](BlockStore::pack) short blocks, and frees their space. Blocks the thread.
     pub fn pack(&self, limit: usize) -> Result<(), Refusal> {
-        self.store.pack(limit).and_then(|()| self.store.write_back()).map_err(|it| self.refuse(it))
+        self.store.pack(limit).map_err(|error| self.refuse(error))?;
+        self.count_failure(self.store.write_back())
     }
 
     /// Whether `epoch` is not durable here yet, so that its first request must wait for the disk.

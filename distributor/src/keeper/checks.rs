@@ -1,11 +1,12 @@
 //! Syncs and checks the disk, and keeps track of how long that takes.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use torus_blockstore::Error;
 
 use super::disk_times::DiskTimes;
 use super::failure::to_refusal;
@@ -22,8 +23,6 @@ pub(super) struct Timers {
     pub(super) reads: Mutex<DiskTimes>,
     /// Since the last check.
     written_bytes: AtomicU64,
-    /// The next sync must reach the disk, even if nothing was written.
-    is_probed: AtomicBool,
 }
 
 impl Timers {
@@ -39,7 +38,7 @@ impl Keeper {
             Attempt::Read => self.store.check_reads().map_err(to_refusal),
             Attempt::Sync => self.store.check_syncs().map_err(|error| self.refuse(error)),
             Attempt::StartIntentLog => self.store.start_intent_log().map_err(|it| self.refuse(it)),
-            Attempt::WriteBack => self.store.write_back().map_err(|error| self.refuse(error)),
+            Attempt::WriteBack => self.count_failure(self.store.write_back()),
             Attempt::Stamp(stamp) => {
                 self.sync()?;
                 self.store.save_stamp(stamp).map_err(to_refusal)
@@ -75,9 +74,10 @@ impl Keeper {
 
     /// The same for the replies that wait for the sync with this number.
     pub(crate) fn sync_through(&self, number: u64) -> Result<(), Refusal> {
-        let is_probed = self.timers.is_probed.swap(false, Ordering::Relaxed);
-        let synced =
-            if is_probed { self.store.check_syncs() } else { self.store.sync_through(number) };
+        self.count_failure(self.store.sync_through(number))
+    }
+
+    pub(super) fn count_failure(&self, synced: Result<(), Error>) -> Result<(), Refusal> {
         synced.map_err(|error| self.refuse(error)).inspect_err(|_| self.counters().errors += 1)
     }
 
@@ -95,7 +95,9 @@ impl Keeper {
 
     /// The probes of all clients share their syncs, so they hold no threads while the disk hangs.
     pub(super) fn probe(&self, sync: bool) -> (Response, Due) {
-        self.timers.is_probed.fetch_or(sync, Ordering::Relaxed);
+        if sync {
+            self.store.force_next_sync();
+        }
         (Response::Data(Bytes::from_static(&PADDING)), if sync { Due::AfterSync } else { Due::Now })
     }
 }
