@@ -138,11 +138,9 @@ fn info(name: &str, size: u64, taken_ms: Option<u64>) -> ExportInfo {
 #[async_trait]
 impl Exports for VolumeExports {
     async fn list(&self) -> Result<Vec<String>, ExportError> {
-        let list = self.devices.services().meta.volumes().await;
+        let list = self.devices.services().meta.live_volumes().await;
         let list = list.map_err(|error| ExportError::new(Errno::Io, error))?;
-        Ok(names(list.into_live().collect::<Vec<_>>().iter())
-            .filter(|name| self.serves(name))
-            .collect())
+        Ok(names(list.iter()).filter(|name| self.serves(name)).collect())
     }
 
     async fn info(&self, name: &str) -> Result<ExportInfo, OpenError> {

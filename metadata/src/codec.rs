@@ -19,8 +19,8 @@ use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 /// Encodes a log entry. (`minicbor::decode` decodes it.)
 #[expect(clippy::expect_used, reason = "a vector takes everything")]
 pub(crate) fn encode(value: &impl Encode<()>) -> Vec<u8> {
-    // Most log entries fit, so that the vector does not grow.
-    let mut bytes = Vec::with_capacity(128);
+    // Most log entries and volumes fit, so that the vector does not grow.
+    let mut bytes = Vec::with_capacity(256);
     minicbor::encode(value, &mut bytes).expect("encoding cannot fail");
     bytes
 }
@@ -31,7 +31,8 @@ pub(crate) struct Packed<T>(Box<[u8]>, PhantomData<T>);
 
 impl<T: Encode<()> + for<'b> Decode<'b, ()>> Packed<T> {
     pub(crate) fn of(value: &T) -> Self {
-        Self(encode(value).into(), PhantomData)
+        // To shrink the vector would leave a hole in the heap.
+        Self(encode(value)[..].into(), PhantomData)
     }
 
     #[expect(clippy::expect_used, reason = "this program has encoded it")]

@@ -22,7 +22,8 @@ pub(super) struct Listed {
 impl Agent {
     pub(super) async fn list(&self, choice: &Choice) -> Result<Listed> {
         let store = self.store(&choice.store).await?;
-        let volumes = self.tables.0.volumes().await?.into_live().filter(|it| it.retired.is_none());
+        let volumes =
+            self.tables.0.live_volumes().await?.into_iter().filter(|it| it.retired.is_none());
         let live: BTreeMap<_, _> = volumes.map(|it| (it.id, it.name)).collect();
         let own = self.own_series(&store).await?.into_iter();
         let current = own

@@ -10,8 +10,8 @@ use crate::model::{Event, Revision};
 const REVISIONS_MAX: usize = 100_000;
 /// Limit for the size of the packed ones.
 const BYTES_MAX: usize = 32 << 20;
-/// So many stay as they are, because every watch reads them.
-const RECENT: usize = 256;
+/// The newest are also kept unpacked, because every watch reads them. This is the limit for their packed size.
+const RECENT_BYTES: usize = 64 << 10;
 
 /// Consecutive revisions and their events.
 #[derive(Debug, Default)]
@@ -20,8 +20,9 @@ pub(crate) struct History {
     /// The first is revision `compacted + 1`.
     packed: VecDeque<Packed<Vec<Event>>>,
     bytes: usize,
-    /// These follow.
+    /// The last of them.
     recent: VecDeque<Vec<Event>>,
+    recent_bytes: usize,
 }
 
 impl History {
@@ -33,13 +34,16 @@ impl History {
     pub(crate) fn push(&mut self, revision: Revision, events: Vec<Event>) {
         let next = self.newest().0 + 1;
         assert_eq!(revision.0, next, "revisions follow one another");
+        let packed = Packed::of(&events);
+        self.bytes += packed.bytes();
+        self.recent_bytes += packed.bytes();
+        self.packed.push_back(packed);
         self.recent.push_back(events);
-        for events in self.recent.drain(..self.recent.len().saturating_sub(RECENT)) {
-            let packed = Packed::of(&events);
-            self.bytes += packed.bytes();
-            self.packed.push_back(packed);
+        while self.recent_bytes > RECENT_BYTES && self.recent.len() > 1 {
+            self.recent_bytes -= self.packed[self.older()].bytes();
+            self.recent.pop_front();
         }
-        while self.packed.len() + RECENT > REVISIONS_MAX || self.bytes > BYTES_MAX {
+        while (self.packed.len() > REVISIONS_MAX || self.bytes > BYTES_MAX) && self.older() > 0 {
             let Some(oldest) = self.packed.pop_front() else { break };
             self.bytes -= oldest.bytes();
             self.compacted.0 += 1;
@@ -52,8 +56,8 @@ impl History {
         from: Revision,
     ) -> Option<impl Iterator<Item = (Revision, Cow<'_, [Event]>)>> {
         let skipped = usize::try_from(from.0.checked_sub(self.compacted.0)?).unwrap_or(usize::MAX);
-        let packed = self.packed.range(skipped.min(self.packed.len())..);
-        let recent = self.recent.iter().skip(skipped.saturating_sub(self.packed.len()));
+        let packed = self.packed.range(skipped.min(self.older())..self.older());
+        let recent = self.recent.iter().skip(skipped.saturating_sub(self.older()));
         let changes = packed.map(|it| Cow::Owned(it.unpack())).chain(recent.map(Cow::from));
         // A client may send any revision. After the newest one there are no changes yet.
         let first = from.0.saturating_add(1);
@@ -65,7 +69,12 @@ impl History {
     }
 
     fn newest(&self) -> Revision {
-        Revision(self.compacted.0 + (self.packed.len() + self.recent.len()) as u64)
+        Revision(self.compacted.0 + self.packed.len() as u64)
+    }
+
+    /// The number of revisions before the recent ones.
+    fn older(&self) -> usize {
+        self.packed.len() - self.recent.len()
     }
 }
 
@@ -99,6 +108,15 @@ mod tests {
         assert_eq!(after(13, 9), Some(VecDeque::new()));
         // A member that lags behind the previously watched one has no new changes yet.
         assert_eq!(after(99, 9), Some(VecDeque::new()));
+    }
+
+    #[test]
+    fn large_changes_are_not_kept_unpacked() {
+        let mut history = History::default();
+        let large = |number| (Revision(number), vec![ended(number); RECENT_BYTES].concat());
+        (1..=3).map(large).for_each(|(revision, events)| history.push(revision, events));
+        assert_eq!(history.recent.len(), 1);
+        assert_eq!(after(&history, 1, 9), Some([2, 3].map(large).into()));
     }
 
     #[test]

@@ -253,12 +253,12 @@ impl VolumeList {
 
     /// Adds a volume, or replaces it.
     pub(crate) fn insert(&mut self, volume: Volume) {
-        const REBUILT_EVERY: u64 = 1024;
+        let rebuilt_every = (self.volumes.len() as u64 / 16).next_power_of_two().max(1024);
         let (id, key) = (volume.id, Self::trash_key(&volume));
         match self.volumes.insert(id, volume) {
             Some(old) => _ = Self::trash_key(&old).map(|key| self.trash.remove(&key)),
             // Ascending keys leave the nodes of a tree half empty, and volumes are large. A new tree has full ones.
-            None if id.get().is_multiple_of(REBUILT_EVERY) => {
+            None if id.get().is_multiple_of(rebuilt_every) => {
                 self.volumes = std::mem::take(&mut self.volumes).into_iter().collect();
             }
             None => {}
@@ -267,8 +267,8 @@ impl VolumeList {
     }
 
     pub(crate) fn remove(&mut self, id: VolumeId) {
-        if let Some(Volume { trashed: Some(trashed), .. }) = self.volumes.remove(&id) {
-            self.trash.remove(&(trashed.revision, id));
+        if let Some(key) = self.volumes.remove(&id).as_ref().and_then(Self::trash_key) {
+            self.trash.remove(&key);
         }
     }
 

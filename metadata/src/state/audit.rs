@@ -29,16 +29,19 @@ impl State {
             self.audit_size -= self.audit.drain(..older).map(|it| it.size()).sum::<usize>();
             return;
         }
-        // One entry from a clock that is ahead must not remove others.
-        let now_ms = self.audit.range(older..).map(|it| it.at_ms).min().unwrap_or(0);
         while self.audit.len() > PAGE
             && let Some(oldest) = self.audit.front()
-            && (self.audit_size > SIZE_MAX || now_ms.saturating_sub(oldest.at_ms) > AGE_MS)
+            && (self.audit_size > SIZE_MAX || self.is_expired(oldest))
         {
             self.audit_size -= oldest.size();
             self.audit.pop_front();
             self.audit_dropped += 1;
         }
+    }
+
+    /// All of the last page must agree: one entry from a clock that is ahead must not remove others.
+    fn is_expired(&self, entry: &AuditEntry) -> bool {
+        self.audit.iter().rev().take(PAGE).all(|it| it.at_ms.saturating_sub(entry.at_ms) > AGE_MS)
     }
 
     /// The entries after a number, or the last ones.
