@@ -74,17 +74,20 @@ fn the_blocks_of_a_stream_share_their_syncs() {
 
 #[test]
 fn an_uncached_scan_reads_the_disk_once() {
-    const BYTES: u64 = 32 << 20;
-    let mut cluster = Cluster::start(&ClusterOptions::default());
-    cluster.fill("disk", 32, "d");
-    let server = cluster.serve("disk");
-    let mut client = server.connect().unwrap();
+    const BYTES: u64 = 64 << 20;
+    // With more copies, late reads would also be sent to another peer.
+    let mut cluster =
+        Cluster::start(&ClusterOptions { replication: 1, size: "256MiB", ..Default::default() });
+    cluster.pause_worker("scrub");
+    cluster.fill("disk", 64, "d");
     let pids = DAEMONS.map(|index| cluster.pid(index));
     let read_by = |pid| -> u64 {
         let counters = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
         counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap()
     };
     for size in [1 << 20, 64 << 10] {
+        let server = cluster.serve("disk");
+        let mut client = server.connect().unwrap();
         for index in DAEMONS {
             let file = File::open(cluster.data_dir(index).join(DATA)).unwrap();
             posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
@@ -92,7 +95,8 @@ fn an_uncached_scan_reads_the_disk_once() {
         let before: u64 = pids.map(read_by).iter().sum();
         (0..BYTES).step_by(size as usize).for_each(|at| drop(client.read(at, size).unwrap()));
         let read = pids.map(read_by).iter().sum::<u64>() - before;
-        // On a busy machine, some late reads are also sent to another peer.
-        assert!(read < BYTES * 3 / 2, "{read} bytes for {BYTES}, in requests of {size}");
+        assert!(read <= BYTES * 11 / 10, "{read} bytes for {BYTES}, in requests of {size}");
+        drop(client);
+        server.stop();
     }
 }
