@@ -46,14 +46,6 @@ function at(value) { return left + value / most * (width - left - right) }
 
 function upper(j, s) { return top + (j - 1) * group + (s - 1) * bar } # edge of the bar of job j, system s
 
-# 12345 as 12,345.
-function grouped(number,  digits) {
-  digits = sprintf("%.0f", number)
-  while (match(digits, /[0-9][0-9][0-9][0-9]($|,)/))
-    digits = substr(digits, 1, RSTART) "," substr(digits, RSTART + 1)
-  return digits
-}
-
 # The drawing's size, colours and description.
 function head(height) {
   printf "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 %d %d\" width=\"%d\" height=\"%d\" role=\"img\">\n", \

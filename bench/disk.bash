@@ -15,9 +15,3 @@ syncs() { od -An -j 8 -t u8 "$BENCH_SYNCS"; }
 
 # The KiB that this machine has read from its disks, and those that it has written.
 disk_kib() { awk '/^pgpg(in|out) / { print $2 }' /proc/vmstat; }
-
-evict() { # FILE...: drops them from the page cache
-  local file
-  sync "$@"
-  for file; do dd if="$file" iflag=nocache count=0 status=none; done
-}

@@ -57,10 +57,4 @@ function conditions(has_ceph,  names, c, j, name, line) {
 
 function cell(value) { return value < 0.5 ? " |" : " " grouped(value) " |" }
 
-function grouped(value,  text) {
-  text = sprintf("%.0f", value)
-  sub(/[0-9][0-9][0-9]$/, length(text) > 3 ? ",&" : "&", text)
-  return text
-}
-
 function ratio(system_name, name) { return sprintf(" %.2f |", iops[system_name, name] / iops["qemu-nbd", name]) }

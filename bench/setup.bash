@@ -20,6 +20,10 @@ serve_disk() { # MEBIBYTES
   ctl volume create-block disk "${1}MiB"
   listen=127.0.0.1:$(free_port)
   uri=nbd://$listen/disk
+  start_client
+}
+
+start_client() {
   start torusblk torusblk nbdserve disk --listen "$listen"
   wait_for 60 answers "$listen"
 }
@@ -30,6 +34,12 @@ serve_with_qemu() { # HOST:PORT IMAGE [NAME]: without a name, the process is qem
 
 fill_disk() { # MEBIBYTES
   fio --name=fill --ioengine=nbd --uri="$uri" --size="${1}m" --rw=write --bs=1m --iodepth=8 --end_fsync=1 >/dev/null
+}
+
+evict() { # FILE...: drops them from the page cache
+  local file
+  sync "$@"
+  for file; do dd if="$file" iflag=nocache count=0 status=none; done
 }
 
 ext4_image() { # FOLDER IMAGE
