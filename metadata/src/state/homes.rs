@@ -127,17 +127,21 @@ impl State {
     }
 
     /// A host has a new name once a member has taken that, and no other runs under the old one. A name under which members are
-    /// absent may be that of another machine, whose volumes must stay apart.
+    /// absent may be that of another machine, whose volumes must stay apart, unless they have reported the same one.
     pub(super) fn rename_homes(&mut self, new: &Ring) -> Vec<Event> {
         let is_absent = |it: &RingMember| {
             self.peers.get(&it.peer).is_some_and(|it| it.presence.absent_ms().is_some())
         };
+        let machine = |it: &RingMember| {
+            Some(&self.peers.get(&it.peer)?.site.as_ref()?.machine).filter(|it| !it.is_empty())
+        };
         let members = self.rings.get(&self.ring).map_or(&[][..], |ring| &ring.members);
         let new_name = |old: &RingMember| {
             let name = new.members.iter().find(|it| it.peer == old.peer)?.host();
+            let is_other = |it: &RingMember| machine(it).is_none() || machine(it) != machine(old);
             let is_renamed = name != old.host()
                 && new.members.iter().filter(|it| it.host() == old.host()).all(is_absent)
-                && !members.iter().filter(|it| it.host() == name).any(is_absent);
+                && !members.iter().filter(|it| it.host() == name && is_other(it)).any(is_absent);
             is_renamed.then(|| (old.host().to_owned(), name.to_owned()))
         };
         let names: BTreeMap<_, _> = members.iter().filter_map(new_name).collect();

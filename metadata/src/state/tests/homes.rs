@@ -6,7 +6,8 @@ use torus_blockstore::{Epoch, Split, VolumeId};
 use super::{State, parse, prepared};
 use crate::fixtures;
 use crate::model::{
-    Command, FeatureLevel, HomePolicy, Presence, SessionId, VolumeFormat, VolumeSetting, WriterSite,
+    Command, FeatureLevel, HomePolicy, Presence, SessionId, Site, VolumeFormat, VolumeSetting,
+    WriterSite,
 };
 
 const ID: VolumeId = VolumeId::new(1).unwrap();
@@ -41,14 +42,20 @@ fn command(state: &State, line: &str) -> Command {
     }
 }
 
-/// Peers 1 and 2 are on host a, and peer 4 is down. Shows the version of the ring and the home after each step.
-#[track_caller]
-fn check(script: &str, expected: Expect) {
+/// Peers 1 and 2 are on host a, and peer 4 is down.
+fn four_peers() -> State {
     let start = "create v 4096\nopen alice 1000\nregister 1\nregister 2\nregister 3\nregister 4";
     let mut state = State { level: FeatureLevel::ROOM, ..prepared(start) };
     state.volumes.get_mut(&ID).unwrap().format = VolumeFormat::Upgradable;
     state.apply(command(&state, "hosts aabc")).0.unwrap();
     state.peers.get_mut(&fixtures::peer_id(4)).unwrap().presence = Presence::Absent { ms: 0 };
+    state
+}
+
+/// Shows the version of the ring and the home after each step.
+#[track_caller]
+fn check(script: &str, expected: Expect) {
+    let mut state = four_peers();
     let step = |line| match state.apply(command(&state, line)).0 {
         Ok(_) => {
             format!(
@@ -137,6 +144,20 @@ fn a_dead_disk_holds_up_no_new_name_and_keeps_its_own() {
             hosts abcc: 6 x
         "#]],
     );
+}
+
+#[test]
+fn daemons_that_restart_together_rename_their_home() {
+    let mut state = four_peers();
+    for peer in [3, 4].map(fixtures::peer_id) {
+        let site = Site { machine: "same".to_owned(), ..Site::default() };
+        state.peers.get_mut(&peer).unwrap().site = Some(site);
+    }
+    // Peer 4 takes the new name first, and has no session yet when peer 3 does.
+    for line in ["hosts abcc", "home c", "hosts abcx", "hosts abxx"] {
+        state.apply(command(&state, line)).0.unwrap();
+    }
+    assert_eq!(state.volumes[&ID].home_host(), Some("x"));
 }
 
 #[test]
