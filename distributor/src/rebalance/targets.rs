@@ -32,10 +32,17 @@ pub(super) struct Goal {
     pub(super) copies: usize,
     /// Whether the pieces make copies unnecessary. Otherwise a recovery may still look for them.
     pub(super) replaces_copies: bool,
-    /// Whether the pieces take less space than the copies, on the same disks.
-    pub(super) frees_space: bool,
-    /// Whether they are on other disks than the copies.
-    pub(super) changes_class: bool,
+    pub(super) relief: Relief,
+}
+
+/// What the pieces of a block do for the disks that have its copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relief {
+    None,
+    /// They take less space there.
+    Smaller,
+    /// They are on other disks.
+    OtherClass,
 }
 
 /// A copy or a piece on this peer.
@@ -74,8 +81,11 @@ impl Local {
                 places,
                 copies,
                 replaces_copies: volume.is_cold(&block),
-                frees_space: has_same_disks && coding.code.is_smaller_than(copies),
-                changes_class: !has_same_disks,
+                relief: match has_same_disks {
+                    true if coding.code.is_smaller_than(copies) => Relief::Smaller,
+                    true => Relief::None,
+                    false => Relief::OtherClass,
+                },
             }
         });
         let in_copies = || Goal {
@@ -84,8 +94,7 @@ impl Local {
             is_whole: !targets.is_short && copies > 0,
             copies,
             replaces_copies: false,
-            frees_space: false,
-            changes_class: false,
+            relief: Relief::None,
         };
         // No operator can give a deleted volume another code, and it must not hold up a drain. No peer releases copies for a
         // goal that is not whole, so it does not matter that some may not know of the deletion.

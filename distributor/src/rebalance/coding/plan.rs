@@ -16,7 +16,7 @@ use crate::Usage;
 use crate::parts::{Part, Parts, are_enough, readable_codes};
 use crate::rebalance::push::Urgency;
 use crate::rebalance::redundancy::Copies;
-use crate::rebalance::targets::Goal;
+use crate::rebalance::targets::{Goal, Relief};
 
 /// No code survives so many failures.
 const MARGIN_MAX: usize = 3;
@@ -100,7 +100,7 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
         return PartPlan::Work(
             copies,
             StewardJob {
-                changes_class: goal.changes_class,
+                changes_class: goal.relief == Relief::OtherClass,
                 seal,
                 sources,
                 make,
@@ -183,14 +183,14 @@ impl<'a> Block<'a> {
         let is_degraded = copies.live < copies.wanted;
         let is_awaited = |site: &Site| !site.is_up && !site.is_away;
         match copies.margin() {
-            _ if is_relief && self.goal.frees_space => Urgency::FreesSpace,
+            _ if is_relief && self.goal.relief == Relief::Smaller => Urgency::FreesSpace,
             // A restart must not make a conversion that waits for room fill the cluster.
             _ if copies.is_coded && !has_code && self.sites.values().any(is_awaited) => {
                 Urgency::CanWait
             }
             ..2 if is_degraded => Urgency::LastCopy,
             _ if has_code && !self.sites.values().any(|site| site.is_away) => Urgency::Normal,
-            _ if is_relief && self.goal.changes_class => Urgency::Normal,
+            _ if is_relief && self.goal.relief == Relief::OtherClass => Urgency::Normal,
             _ if is_degraded || is_relief || copies.is_coded => Urgency::CanWait,
             _ => Urgency::Cooling,
         }

@@ -49,8 +49,7 @@ fn check(found: &str, wanted: &str, expected: Expect) {
         is_whole,
         copies: 3,
         replaces_copies: code.is_some(),
-        changes_class: false,
-        frees_space: code.is_some(),
+        relief: code.map_or(Relief::None, |_| Relief::Smaller),
     };
     let tight =
         Usage { used_blocks: 70, geometry: Geometry { block_size: 1 << 16, capacity_blocks: 100 } };
