@@ -59,6 +59,11 @@ fn volumes_cannot_be_written_when_most_peers_are_down() {
     store.metadata.ring.replication = 3;
     let found = find(&example(&[true, true, true]), Some(&store));
     assert_eq!((found[0].code, found[0].severity), (ProblemCode::PeersLost, Severity::Critical));
+
+    store.peers.peers[2].state = State::Failed;
+    let message = &find(&example(&[true, true, true]), Some(&store))[0].message;
+    let advice = ": start peer 2 (127.0.0.1:40002); check the disk of peer 3 (127.0.0.1:40003)";
+    assert!(message.ends_with(advice), "{message}");
 }
 
 #[test]

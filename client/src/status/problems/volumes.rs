@@ -13,6 +13,7 @@ use crate::metadata::{Daemon, Metadata};
 use crate::peers::rings::too_small;
 use crate::status::causes::{demand, describe, extent};
 use crate::status::overview::Store;
+use crate::status::state::State;
 use crate::text::{count, of_class, on_host, some_names};
 
 /// So many damaged volumes are a problem each. All others are one.
@@ -133,7 +134,7 @@ fn at_home(store: &Store, volume: &Volume) -> String {
 fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<'_>]) -> String {
     let awaited: BTreeSet<_> = all.iter().flat_map(|(_, verdict)| &verdict.awaited).collect();
     let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id));
-    let awaited: Vec<_> = awaited.map(|peer| Daemon::from(peer).to_string()).collect();
+    let awaited: Vec<_> = awaited.map(Daemon::from).collect();
     let (name, home) = (&all[0].0.name, at_home(store, all[0].0));
     match cause {
         Cause::NoSpace if !home.is_empty() => format!(
@@ -158,9 +159,7 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
              full, or a host"
                 .to_owned()
         }
-        _ if !awaited.is_empty() && cause.stops_work() => {
-            format!("start peer {}", some_names(awaited.iter().map(String::as_str)))
-        }
+        _ if !awaited.is_empty() && cause.stops_work() => return_of(store, &awaited),
         Cause::TooFewUp { .. } if !home.is_empty() => format!("start or add a peer{home}"),
         Cause::TooFewUp { class: Some(_), .. } => {
             format!(
@@ -183,6 +182,21 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
             )
         }
     }
+}
+
+/// How to get these peers back. One whose store has failed is still running.
+fn return_of(store: &Store, awaited: &[Daemon]) -> String {
+    let has_failed = |daemon: &&Daemon| {
+        let mut rows = store.peers.peers.iter();
+        rows.any(|row| row.daemon.peer() == daemon.peer() && row.state == State::Failed)
+    };
+    let (failed, down): (Vec<_>, Vec<_>) = awaited.iter().partition(has_failed);
+    let tasks = [("start", down), ("check the disk of", failed)].map(|(task, daemons)| {
+        let names: Vec<_> = daemons.iter().map(ToString::to_string).collect();
+        (!names.is_empty())
+            .then(|| format!("{task} peer {}", some_names(names.iter().map(String::as_str))))
+    });
+    Vec::from_iter(tasks.into_iter().flatten()).join("; ")
 }
 
 /// Too few peers for the ring's number of copies, although no volume has that.
