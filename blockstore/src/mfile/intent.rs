@@ -18,6 +18,7 @@
 use super::changes::Changes;
 use super::slot::{PieceEntry, SealEntry, SlotIndex};
 use crate::field::{self, Field};
+use crate::small_file::corrected;
 use crate::{BlockRef, Seal};
 
 /// Encoded size of an entry.
@@ -89,6 +90,58 @@ fn fields_of(entry: SealEntry) -> (u64, Option<BlockRef>, Option<Seal>, u32) {
     }
 }
 
+/// What a place of the ring holds.
+#[derive(Clone, Copy)]
+enum Place {
+    Empty,
+    Damaged,
+    Entry(u64, Intent),
+}
+
+impl Place {
+    fn of(bytes: &[u8]) -> Self {
+        if bytes == [0; INTENT_LEN] {
+            return Self::Empty;
+        }
+        let entry = Intent::decode(bytes).or_else(|| Intent::decode(&corrected(bytes)?));
+        entry.map_or(Self::Damaged, |(number, intent)| Self::Entry(number, intent))
+    }
+
+    fn number(&self) -> Option<u64> {
+        if let Self::Entry(number, _) = self { Some(*number) } else { None }
+    }
+}
+
+/// The log in a ring whose header says `start`: the number of its first entry, and the entries. `None` stands for lost ones.
+///
+/// It ends at a *gap*: a place that is empty or has another number. But all entries before a confirmation were synced, so a gap
+/// there is damage. A loss that no confirmation follows looks like the end.
+pub(super) fn live_entries(ring: &[u8], mut start: u64) -> (u64, Vec<Option<Intent>>) {
+    let places: Vec<_> = ring.chunks(INTENT_LEN).map(Place::of).collect();
+    let (capacity, mut intents, mut gap) = (places.len() as u64, Vec::new(), None);
+    // An entry of a later round shows that the disk has lost a write of the header.
+    let numbers = || places.iter().filter_map(Place::number);
+    while let Some(later) = numbers().filter(|it| *it >= start + capacity).min() {
+        (start, intents) = (later, vec![None]);
+    }
+    for number in start..start + capacity {
+        let intent = match places[usize::try_from(number % capacity).unwrap_or_default()] {
+            Place::Entry(found, intent) if found == number => Some(intent),
+            Place::Damaged => None,
+            Place::Entry(..) | Place::Empty => {
+                gap.get_or_insert(intents.len());
+                None
+            }
+        };
+        if intent == Some(Intent::Confirmed) {
+            gap = None;
+        }
+        intents.push(intent);
+    }
+    intents.truncate(gap.unwrap_or(intents.len()));
+    (start, intents)
+}
+
 /// The changes of the tables that follow from a log. `None` is a damaged entry. `check` compares a slot with a length and a checksum.
 pub(super) fn replay(
     log: &[Option<Intent>],
@@ -99,6 +152,8 @@ pub(super) fn replay(
     for (at, intent) in log.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?))) {
         match intent {
             Intent::Set(slot, entry) => {
+                // With an outdated header, the log reaches back to a former use of the slot.
+                changes.replaced.remove(&slot);
                 let unconfirmed = entry.content_seal(slot).filter(|_| at >= confirmed);
                 let content = unconfirmed.map_or(Content::Intact, |seal| check(slot, seal));
                 is_all_intact &= content == Content::Intact;

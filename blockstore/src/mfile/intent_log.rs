@@ -3,27 +3,26 @@
 //! It follows the last slot. Each sector of its first page has a copy of the header, with the layout of a [small file](SmallFile). Its content is the `u64`
 //! number of the first entry that the tables may lack.
 //!
-//! The other pages are a ring of [entries](super::intent), each at its number modulo the size of the ring. The log ends
-//! at a *gap*: an entry that is zero or has another number. But all entries before a confirmation were synced, so a gap
-//! there is damage.
+//! The other pages are a ring of [entries](super::intent), each at its number modulo the size of the ring. [`live_entries`] says
+//! where the log ends.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
 use super::PAGE;
 use super::changes::Changes;
-use super::intent::{INTENT_LEN, Intent};
+use super::intent::{INTENT_LEN, Intent, live_entries};
 use crate::disk::DiskFile;
-use crate::small_file::{SmallFile, corrected};
+use crate::small_file::SmallFile;
 use crate::{Error, Geometry};
 
 const HEADER: SmallFile<u64> = SmallFile::new(b"TORUSINT", 1);
 const HEADER_LEN: usize = 24;
 const SECTOR: usize = 512;
 const PER_PAGE: u64 = PAGE as u64 / INTENT_LEN as u64;
-/// So many entries after a gap are searched for a confirmation.
-const LOOK_AHEAD: usize = 512;
 
 /// The number of entries in the ring of a store with so many slots. The most fill 1 MiB, which is enough for 2 GiB of new blocks.
 fn capacity(slots: u64) -> u64 {
@@ -97,8 +96,14 @@ impl IntentLog {
         let what = "the header of its intent log is missing or wrong";
         let damaged = || Error::Damaged { path: path.to_owned(), what };
         let start = log.read_header(file)?.ok_or_else(damaged)?;
+        let (ring, mut errors) = log.read_ring(file);
+        let (start, intents) = live_entries(&ring, start);
+        // An error may pass, and to go on would discard the entries for good.
+        let mut needed = (start..=start + intents.len() as u64).map(|number| log.page_of(number));
+        if let Some(error) = needed.find_map(|page| errors.remove(&page)) {
+            return Err(Error::io("read", path)(error));
+        }
         log.state.get_mut().start = start;
-        let intents = log.read_entries(file, start)?;
         Ok((log, intents))
     }
 
@@ -202,33 +207,19 @@ impl IntentLog {
             .max())
     }
 
-    fn read_entries(&self, file: &dyn DiskFile, start: u64) -> Result<Vec<Option<Intent>>, Error> {
-        let (mut intents, mut page, mut gap) = (Vec::new(), [0; PAGE as usize], None);
-        for number in start..start + self.capacity {
-            if gap.is_some_and(|gap| intents.len() > gap + LOOK_AHEAD) {
-                break;
-            }
-            if number == start || number.is_multiple_of(PER_PAGE) {
-                match file.read_from_disk(self.page_of(number), &mut page) {
-                    Err(_) if gap.is_some() => break,
-                    // The error may pass, and to go on would discard the entries for good.
-                    read => read.map_err(Error::io("read", &self.path))?,
+    /// Pages that cannot be read are zero. Their errors come with their offsets.
+    fn read_ring(&self, file: &dyn DiskFile) -> (Vec<u8>, BTreeMap<u64, io::Error>) {
+        let mut ring = vec![0; usize::try_from(self.capacity).unwrap_or_default() * INTENT_LEN];
+        let mut errors = BTreeMap::new();
+        if file.read_from_disk(self.page_of(0), &mut ring).is_err() {
+            let offsets = (self.page_of(0)..).step_by(PAGE as usize);
+            for (page, offset) in ring.chunks_mut(PAGE as usize).zip(offsets) {
+                if let Err(error) = file.read_from_disk(offset, page) {
+                    page.fill(0);
+                    errors.insert(offset, error);
                 }
             }
-            let at = usize::try_from(number % PER_PAGE).unwrap_or_default();
-            let bytes = &page[at * INTENT_LEN..][..INTENT_LEN];
-            let is_zero = bytes == [0; INTENT_LEN];
-            let repaired = || Intent::decode(&corrected(bytes)?);
-            let entry = if is_zero { None } else { Intent::decode(bytes).or_else(repaired) };
-            let intent = entry.and_then(|(found, intent)| (found == number).then_some(intent));
-            match intent {
-                Some(Intent::Confirmed) => gap = None,
-                None if is_zero || entry.is_some() => _ = gap.get_or_insert(intents.len()),
-                _ => {}
-            }
-            intents.push(intent);
         }
-        intents.truncate(gap.unwrap_or(intents.len()));
-        Ok(intents)
+        (ring, errors)
     }
 }

@@ -66,6 +66,28 @@ fn zeros_before_a_confirmation_do_not_end_the_log() {
 }
 
 #[test]
+fn a_lost_write_of_the_header_undoes_no_later_change() {
+    for restarts in [false, true] {
+        let (mut disk, mut store) = logging_store();
+        let former_place = store.place_of(block(1));
+        store.put(block(1), &[3; 100]).and_then(|()| store.sync()).unwrap();
+        let mut header = [0; 4096];
+        disk.open(Path::new(DATA)).unwrap().read_at(OPTIONS.capacity_bytes, &mut header).unwrap();
+        if restarts {
+            disk = disk.after_kill();
+            store = open(&disk).unwrap();
+        }
+        store.write_back().unwrap();
+        store.put(block(2), &[2; 100]).unwrap();
+        assert_eq!(store.place_of(block(2)), former_place);
+        store.delete(block(1)).unwrap();
+        disk.open(Path::new(DATA)).unwrap().write_at(OPTIONS.capacity_bytes, &header).unwrap();
+        store.sync().unwrap();
+        assert_eq!(open(&disk.after_crash(0)).unwrap().list(None, 9), store.list(None, 9));
+    }
+}
+
+#[test]
 fn the_log_outlasts_the_superblock() {
     let disk = logging_store().0.after_crash(0);
     let identity = PeerIdentity::open(disk.shared(), Path::new(DIR), PEER).unwrap();
