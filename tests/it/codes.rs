@@ -179,6 +179,10 @@ fn a_daemon_may_die_at_each_step_of_coding() {
         ("off", ("fdatasync", "seal")),
     ];
     for (victim, (code, step)) in (0..4).cycle().zip(steps) {
+        // Otherwise a write-back of earlier changes could be the first such call.
+        cluster.stop(victim);
+        cluster.restart(victim);
+        cluster.wait_until_healthy(BOUND);
         let mut tracer = kill_at(&mut cluster, victim, step);
         cluster.ctl_line(&format!("volume set db --cold-code {code} --cold-after 10s")).success();
         tracer.wait(BOUND);
