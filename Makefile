@@ -1,8 +1,8 @@
 # CONTRIBUTING.md says what the targets do. A fresh clone needs a Rust toolchain; tests/setup installs the rest where it may.
 
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/torus-target
-# What is shipped or measured gets link-time optimisation. PROFILE=release builds it in half the time.
-PROFILE := $(if $(filter package image bench%,$(MAKECMDGOALS)),shipped,release)
+# What is shipped, tested as a package or measured gets link-time optimisation. PROFILE=release builds it in half the time.
+PROFILE := $(if $(filter package image test-package test-docs bench%,$(MAKECMDGOALS)),shipped,release)
 export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/$(PROFILE)
 
 # One set of flags everywhere: RocksDB is compiled once for each profile.
