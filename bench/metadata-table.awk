@@ -3,11 +3,12 @@
 
 BEGIN {
   FS = "\t"
-  bar["put-32/s"] = bar["put-128/s"] = bar["get-1/s"] = bar["get-32/s"] = bar["get-128/s"] = ">= 1.5 x"
+  bar["put-32/s"] = bar["get-1/s"] = bar["get-32/s"] = bar["get-128/s"] = ">= 1.5 x"
+  bar["put-128/s"] = ">= 2 x"
   bar["put-1-p50-us"] = "<= 1.0 x"
   bar["failover-ms"] = "<= 1500"
-  bar["resident-10k-MiB"] = "<= 60"
-  bar["idle-percent"] = bar["idle-10k-percent"] = "<= 1"
+  bar["resident-10k-MiB"] = bar["resident-10k-later-MiB"] = "<= 1.0 x"
+  bar["idle-percent"] = bar["idle-10k-percent"] = bar["idle-10k-later-percent"] = "<= 1"
   bar["resync-10k-1k-ms"] = bar["snapshot-10k-1k-ms"] = "<= 1000"
   bar["restart-10k-1k-ms"] = "<= 3000"
 }
