@@ -27,6 +27,7 @@ use futures::future::{join_all, try_join};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use torus_backup::{Order, Secret, StoreSettings};
+use torus_metadata::RingKind;
 use torus_simulation::{Chance, Isolation, Report, Simulation};
 
 pub use self::bugs::FeatureBug;
@@ -158,6 +159,10 @@ async fn inject_faults(world: &World) -> Checked {
     world.outside.heal();
     for site in &world.sites {
         Nemesis::heal(&site.cluster).await;
+        if world.context.swarm.homes && world.context.swarm.fewest_copies() == 1 {
+            // A single copy waits for a home that has left the ring. Unlike the nemesis, `torusctl` refuses that change.
+            site.cluster.change_ring(RingKind::Mod, &site.cluster.left()).await;
+        }
     }
     Ok(())
 }
