@@ -107,6 +107,11 @@ pub(super) fn fetch(
     match read_start(store, block, length) {
         Err(Refusal::Disk) => {
             unreadable();
+            // The page cache may have the last good bytes of a large block, which was read past it.
+            let mut cached = vec![0; length as usize];
+            if cached.len() >= LARGE_TRANSFER && store.read(block, 0, &mut cached).is_ok() {
+                return Ok(Some((state, cached.into())));
+            }
             let data = around_lost_sectors(store, block, length).ok_or(Refusal::Disk)?;
             // A copy whose records end before its length is damaged. An unsettled one would prove the end of the log.
             let state =
@@ -169,17 +174,28 @@ mod tests {
     use super::*;
     use crate::testing::{block, peer};
 
+    fn store_on(disk: &SimDisk, block_size: u32) -> Mfile {
+        let identity = PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap();
+        let options = MfileOptions { block_size, capacity_bytes: 4 * u64::from(block_size) };
+        Mfile::open(Arc::new(identity), options).unwrap()
+    }
+
+    #[test]
+    fn a_large_copy_that_the_disk_fails_to_read_comes_from_the_cache() {
+        let disk = SimDisk::new(1, 4 << 20);
+        let (store, data) = (store_on(&disk, 512 << 10), vec![1; LARGE_TRANSFER]);
+        store.put(block(1), &data).unwrap();
+        store.sync().unwrap();
+        disk.fail_read(1);
+        let mut is_reported = false;
+        let (_, fetched) = fetch(&store, block(1), || is_reported = true).unwrap().unwrap();
+        assert!(fetched == data && is_reported);
+    }
+
     #[test]
     fn a_lost_sector_damages_a_copy_and_a_passing_error_does_not() {
         let disk = SimDisk::new(1, 1 << 20);
-        let open = || {
-            let identity = PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap();
-            Mfile::open(
-                Arc::new(identity),
-                MfileOptions { block_size: 4096, capacity_bytes: 16384 },
-            )
-            .unwrap()
-        };
+        let open = || store_on(&disk, 4096);
         let store = open();
         store.append(block(1), 0, &[1; 1024]).unwrap();
         store.put(block(2), &[2; 1024]).unwrap();
