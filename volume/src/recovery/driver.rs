@@ -81,6 +81,13 @@ struct Located {
 type Answer = Option<(BlockState, Bytes)>;
 type Copies = BTreeMap<PeerId, Answer>;
 
+/// Which peers were asked for the copies of a block.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    One,
+    All,
+}
+
 /// The best copy of a block.
 struct Found {
     block: BlockRef,
@@ -151,7 +158,7 @@ impl Recovery<'_> {
         let ahead = (READ_AHEAD / self.cluster.pool.block_size() as usize).clamp(1, 8);
         let mut blocks = stream::iter(located)
             .map(|located| async move {
-                let copies = self.first_copy(&located).await;
+                let copies = self.first_copies(&located).await;
                 (located, copies)
             })
             .buffered(ahead);
@@ -279,14 +286,16 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Fetches one copy of a block. If it is sealed, that is enough. The peers take turns.
-    async fn first_copy(&self, located: &Located) -> Copies {
+    /// Fetches one copy of a block, or all if that one is not sealed. The peers take turns.
+    async fn first_copies(&self, located: &Located) -> (Copies, Asked) {
         let (block, fenced) = (located.block, self.fenced_of(located));
         let copy =
             self.pace.ask_one(fenced, block.index.0 as usize, |peer| self.fetch(peer, block));
         match copy.await {
-            Some((_, Some((state, _)))) if state.seal().is_none() => self.copies(located).await,
-            copy => copy.into_iter().collect(),
+            Some((_, Some((state, _)))) if state.seal().is_none() => {
+                (self.copies(located).await, Asked::All)
+            }
+            copy => (copy.into_iter().collect(), Asked::One),
         }
     }
 
@@ -315,13 +324,13 @@ impl Recovery<'_> {
     async fn find(
         &self,
         located: &Located,
-        mut copies: Copies,
+        (mut copies, mut asked): (Copies, Asked),
         chain: Chain,
     ) -> Result<Option<Found>, OpenError> {
         let (block, log_block) = (located.block, &located.log_block);
         let limit = log_block.final_length.unwrap_or(u32::MAX);
         let epoch = self.volume.windows[log_block.window].epoch;
-        let (mut is_read_ahead, mut rounds) = (copies.len() < 2, 0);
+        let mut rounds = 0;
         loop {
             let views =
                 copies.iter().filter_map(|(peer, copy)| Some((*peer, view(copy.as_ref()?))));
@@ -331,9 +340,8 @@ impl Recovery<'_> {
                     && log_block.final_length.is_none_or(|length| records.length == length)
             };
             let is_whole = best.as_ref().is_some_and(|(_, records)| is_whole(records));
-            if is_read_ahead && !is_whole {
-                is_read_ahead = false;
-                copies = self.copies(located).await;
+            if asked == Asked::One && !is_whole {
+                (copies, asked) = (self.copies(located).await, Asked::All);
                 continue;
             }
             let late = match &best {
