@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
@@ -27,6 +28,8 @@ use crate::parts::Parts;
 
 /// Number of blocks that are checked together.
 const BATCH: usize = 512;
+/// How much later than this peer another may get a seal from a busy writer.
+const SEAL_LAG: Duration = Duration::from_millis(250);
 
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
@@ -168,6 +171,12 @@ impl<'a> Pass<'a> {
         }
         self.settle_local(unsettled).await;
         let mut replies = self.ask_targets(&sealed).await;
+        // A seal that is still on its way must not raise an alarm.
+        let has_unsealed = replies.values().flatten().any(|(_, it)| *it == RemoteCopy::Unsealed);
+        if has_unsealed && self.tally.is_complete_so_far() {
+            tokio::time::sleep(SEAL_LAG).await;
+            replies = self.ask_targets(&sealed).await;
+        }
         self.drop_deleted(self.missed_deletions(&replies).await).await;
         self.ask_others(&sealed, &mut replies).await;
         // A slow peer delays the questions. What a writer has deleted meanwhile lacks no copies.

@@ -10,7 +10,7 @@ struct Counting {
     peers: TcpPeers,
     asked: AtomicUsize,
     sent: AtomicUsize,
-    /// Runs before each question about one block.
+    /// Runs before each question but the first.
     meanwhile: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -18,7 +18,7 @@ impl Peers for Counting {
     fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
         match &request {
             Request::State(query) => {
-                if query.blocks.len() == 1 {
+                if self.asked.load(Ordering::Relaxed) > 0 {
                     (self.meanwhile)();
                 }
                 _ = self.asked.fetch_add(query.blocks.len(), Ordering::Relaxed)
@@ -44,8 +44,16 @@ impl Peers for Counting {
     }
 }
 
-/// Of a hundred blocks, one lacks its second copy. With `is_late`, that arrives after the first count.
-async fn start(is_late: bool) -> (Cluster, Arc<Counting>, Rebalancer) {
+/// What a block lacks on its second peer. What is late arrives after the first question.
+#[derive(Clone, Copy, PartialEq)]
+enum Lack {
+    Copy,
+    LateCopy,
+    LateSeal,
+}
+
+/// Of a hundred blocks, one lacks something.
+async fn start(lack: Lack) -> (Cluster, Arc<Counting>, Rebalancer) {
     let cluster = Cluster::start(2, 2, 2).await;
     cluster.create_volume(1, None).await;
     store_blocks(&cluster, 100).await;
@@ -54,10 +62,13 @@ async fn start(is_late: bool) -> (Cluster, Arc<Counting>, Rebalancer) {
     let mut content = vec![0; seal.length as usize];
     store.read(block(7), 0, &mut content).unwrap();
     store.delete(block(7)).unwrap();
-    let meanwhile = move || {
-        if is_late {
-            store.put(block(7), &content).unwrap();
-        }
+    if lack == Lack::LateSeal {
+        store.append(block(7), 0, &content).unwrap();
+    }
+    let meanwhile = move || match lack {
+        Lack::Copy => {}
+        Lack::LateCopy => store.put(block(7), &content).unwrap(),
+        Lack::LateSeal => store.seal(block(7), seal).unwrap(),
     };
     let server = &cluster.nodes[0].server;
     let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), cluster.view.peers());
@@ -75,7 +86,7 @@ async fn start(is_late: bool) -> (Cluster, Arc<Counting>, Rebalancer) {
 
 #[tokio::test]
 async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
-    let (cluster, peers, _rebalancer) = start(true).await;
+    let (cluster, peers, _rebalancer) = start(Lack::LateCopy).await;
     let incomplete = || cluster.nodes[0].server.keeper().progress().redundancy.incomplete;
     eventually("it is counted again", || {
         peers.asked.load(Ordering::Relaxed) == 102 && incomplete() == 0
@@ -84,8 +95,16 @@ async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
 }
 
 #[tokio::test]
+async fn a_seal_on_its_way_does_not_make_a_block_incomplete() {
+    let (cluster, peers, _rebalancer) = start(Lack::LateSeal).await;
+    let count = || cluster.nodes[0].server.keeper().progress().redundancy;
+    eventually("the blocks are counted", || count().blocks[1] > 0).await;
+    assert_eq!((count().incomplete, peers.asked.load(Ordering::Relaxed)), (0, 200));
+}
+
+#[tokio::test]
 async fn only_the_block_that_lacks_a_copy_is_looked_at_again() {
-    let (cluster, peers, _rebalancer) = start(false).await;
+    let (cluster, peers, _rebalancer) = start(Lack::Copy).await;
     wait_until_balanced(&cluster, 100).await;
     let asked = || peers.asked.load(Ordering::Relaxed);
     eventually("three passes of two rounds, and one that confirms", || asked() == 100 + 6).await;
