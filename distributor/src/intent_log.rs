@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join};
 use tokio::time::sleep;
-use torus_base::until_ok;
+use torus_base::{Backoff, until_ok};
 use torus_metadata::{FeatureLevel, MetadataService, Queries};
 
 use crate::{Attempt, Refusal};
 
 const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(3);
-const LEVEL_INTERVAL: Duration = Duration::from_secs(1);
+/// A cluster may stay at an older level for weeks.
+const LEVEL_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// The pause after the file system had no room for the log.
 const RETRY: Duration = Duration::from_secs(60);
 
@@ -20,9 +21,10 @@ pub(crate) async fn tend_log(
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
     let start = async {
+        let mut pauses = LEVEL_PAUSES;
         // Until then, the daemon can go back to a version that does not know the log.
         while !metadata.level().await.is_ok_and(|level| level >= FeatureLevel::INTENT_LOG) {
-            sleep(LEVEL_INTERVAL).await;
+            sleep(pauses.pause()).await;
         }
         let warn = |_| tracing::warn!("flushes are slower until the store can grow by 1 MiB");
         until_ok(RETRY, || attempt(Attempt::StartIntentLog), warn).await;
