@@ -14,6 +14,7 @@ use torus_metadata::{
 
 use super::Monitor;
 use super::findings::Findings;
+use super::sample::Sample;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The time between two looks of the leader, and between two copies of its counters, unless the leader or a peer changes.
@@ -136,14 +137,14 @@ impl Recorder<'_> {
     }
 
     async fn record_findings(&mut self) -> Result<(), Error> {
-        let sample = self.monitor.sample(Duration::ZERO).await;
+        // Not the monitor's sample, which would keep a copy of all volumes in memory.
+        let sample = Sample::take(&self.monitor.address, None).await;
         for (number, incident) in self.metadata.incidents(self.read).await? {
             self.known.insert(incident.subject.clone(), incident);
             self.read = number;
         }
         let mut findings = Findings { at_ms: now_ms(), known: &self.known, new: Vec::new() };
-        if let Some(sample) = sample
-            && let Some(overview) = sample.overview.as_ref().filter(|it| !it.is_old)
+        if let Some(overview) = sample.overview.as_ref().filter(|it| !it.is_old)
             && let Some(store) = &overview.store
         {
             findings.of_group(&overview.group);
