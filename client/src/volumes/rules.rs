@@ -56,18 +56,16 @@ pub(super) fn shortage(volume: &Volume, ring: &Ring) -> Option<Warning> {
 
 /// Whether a single copy is spread over several hosts. A new volume that follows its client never will be.
 pub(super) fn homeless(volume: &Volume, ring: &Ring) -> Option<Warning> {
-    let layout = volume.layout(ring);
-    let hosts = Domains::of(ring).hosts(&ring.present_in(&layout));
-    if layout.copies == 1
-        && volume.parent.is_some_and(|it| it.needed_by_head)
-        && volume.home_policy() != HomePolicy::None
+    let layout = Some(volume.layout(ring)).filter(|it| it.copies == 1)?;
+    if volume.parent.is_some_and(|it| it.needed_by_head) && volume.home_policy() != HomePolicy::None
     {
         let lead = "it also needs the hosts that have the data of its parent;";
         let hint = format!("'torusctl volume flatten {}' copies that to its home", volume.name);
         return Some(Warning::with_hint(Code::ParentKeepsSettings, lead, hint));
     }
     let home = if volume.follows_client() { "HOST" } else { "follow" };
-    (layout.copies == 1 && hosts > 1 && !volume.awaits_first_home()).then(|| {
+    let hosts = Domains::of(ring).hosts(&ring.present_in(&layout));
+    (hosts > 1 && !volume.awaits_first_home()).then(|| {
         Warning::with_hint(
             Code::SingleCopyWithoutHome,
             format!("its only copy is spread over {hosts} hosts, so it fails with any of them;"),

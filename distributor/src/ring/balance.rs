@@ -94,9 +94,10 @@ impl Balancer<'_> {
 
     /// The evenness, if it is below 95 % and even one step would be worth moving data. Much cheaper than balancing.
     pub fn improvable(&self, ring: &Ring) -> Option<f64> {
-        let now = (ring.kind == RingKind::Ketama).then(|| self.demand(ring).trial(ring.clone()))?;
+        let demand = (ring.kind == RingKind::Ketama).then(|| self.demand(ring))?;
+        let now = demand.trial(ring.clone());
         Some(now.evenness())
-            .filter(|it| *it < 0.95 && self.evenness(&now.step(1.0)) >= it + GAIN_MIN)
+            .filter(|it| *it < 0.95 && demand.trial(now.step(1.0)).evenness() >= it + GAIN_MIN)
     }
 
     /// The ring with better weights. They stay if the gain is small, and while a member is away: a rebuild must move only
