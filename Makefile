@@ -1,8 +1,14 @@
 # CONTRIBUTING.md says what the targets do. A fresh clone needs a Rust toolchain; tests/setup installs the rest where it may.
 
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/torus-target
-# What is shipped, tested as a package or measured gets link-time optimisation. PROFILE=release builds it in half the time.
+# These targets get link-time optimisation. `make package PROFILE=release` takes half the time. The tests of upgrades make packages
+# and images without it, because their old programs share the dependencies of the profile `release`.
 PROFILE := $(if $(filter package image test-package test-docs bench%,$(MAKECMDGOALS)),shipped,release)
+ifeq ($(PROFILE),shipped)
+# Cargo links all programs at once, and each takes up to 5 GB.
+CARGO_BUILD_JOBS ?= $(shell awk -v cores=$$(nproc) '/^MemTotal/ { n = int($$2 / 5e6); print (n < 1 ? 1 : n < 4 && n < cores ? n : cores) }' /proc/meminfo)
+export CARGO_BUILD_JOBS
+endif
 export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/$(PROFILE)
 
 # One set of flags everywhere: RocksDB is compiled once for each profile.

@@ -124,7 +124,7 @@ jobs:
           - {architecture: amd64, runner: ubuntu-24.04}
           - {architecture: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 120
     # The programs need at least the C library that they were built with, so they are built on Debian 12.
     container:
       image: rust:1-bookworm
