@@ -26,8 +26,20 @@ pub(crate) async fn tend_log(
         while !metadata.level().await.is_ok_and(|level| level >= FeatureLevel::INTENT_LOG) {
             sleep(pauses.pause()).await;
         }
-        let warn = |_| tracing::warn!("flushes are slower until the store can grow by 1 MiB");
+        let mut was_full = false;
+        // The keeper logs other errors.
+        let warn = |refusal| {
+            if refusal == Refusal::Full && !std::mem::replace(&mut was_full, true) {
+                tracing::warn!(
+                    "flushes are slower, because the file system of the store has no room for its intent log: \
+                     free 1 MiB there"
+                );
+            }
+        };
         until_ok(RETRY, || attempt(Attempt::StartIntentLog), warn).await;
+        if was_full {
+            tracing::info!("the store has its intent log now");
+        }
     };
     let write_back = async {
         loop {

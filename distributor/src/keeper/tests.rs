@@ -373,3 +373,15 @@ fn one_verification_serves_all_former_holders_but_no_scrub() {
     assert!(!is_good(None));
     assert!(!is_good(Some(1)), "the finding of the scrub was ignored");
 }
+
+#[test]
+fn a_file_system_without_room_for_the_intent_log_is_no_disk_error() {
+    let disk = torus_blockstore::SimDisk::new(1, 1 << 20);
+    let identity = PeerIdentity::open(disk.shared(), "/data".as_ref(), crate::testing::peer(1));
+    let options = MfileOptions { block_size: 512, capacity_bytes: 4096 };
+    let store = Mfile::open(Arc::new(identity.unwrap()), options).unwrap();
+    let keeper = Keeper::new(Arc::new(store), Arc::new(FenceTable::in_memory()));
+    disk.fail(1, torus_blockstore::Fault::NoSpace);
+    assert_eq!(keeper.attempt(crate::Attempt::StartIntentLog), Err(crate::Refusal::Full));
+    assert_eq!(keeper.attempt(crate::Attempt::StartIntentLog), Ok(()));
+}
