@@ -110,12 +110,17 @@ impl Error {
         tracing::error!(error = self as &(dyn std::error::Error + 'static), "a sync has failed");
     }
 
+    /// Whether the file system had no room for an operation.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+    }
+
     /// Whether the disk failed to write or to sync. The store must be opened again before it is used.
     pub fn is_failed_write(&self) -> bool {
         match self {
             Self::Poisoned { .. } | Self::Io { action: "sync", .. } => true,
             // A full file system works again when there is room.
-            Self::Io { action: "write", source, .. } => source.kind() != io::ErrorKind::StorageFull,
+            Self::Io { action: "write", .. } => !self.is_out_of_space(),
             _ => false,
         }
     }
@@ -124,8 +129,7 @@ impl Error {
     pub fn is_of_disk(&self) -> bool {
         match self {
             Self::Io { source, .. } => {
-                let of_use = [io::ErrorKind::PermissionDenied, io::ErrorKind::StorageFull];
-                !of_use.contains(&source.kind())
+                source.kind() != io::ErrorKind::PermissionDenied && !self.is_out_of_space()
             }
             Self::Damaged { .. } => true,
             _ => false,

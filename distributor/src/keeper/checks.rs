@@ -1,6 +1,5 @@
 //! Syncs and checks the disk, and keeps track of how long that takes.
 
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -38,11 +37,8 @@ impl Keeper {
         match attempt {
             Attempt::Read => self.store.check_reads().map_err(to_refusal),
             Attempt::Sync => self.store.check_syncs().map_err(|error| self.refuse(error)),
-            Attempt::StartIntentLog => self.store.start_intent_log().map_err(|error| match error {
-                Error::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-                    Refusal::Full
-                }
-                error => self.refuse(error),
+            Attempt::StartIntentLog => self.store.start_intent_log().map_err(|error| {
+                if error.is_out_of_space() { Refusal::Full } else { self.refuse(error) }
             }),
             Attempt::WriteBack => self.count_failure(self.store.write_back()),
             Attempt::Stamp(stamp) => {

@@ -36,10 +36,12 @@ pub(super) fn to_refusal(error: Error) -> Refusal {
         Error::Checksum { .. } => Refusal::Corrupt,
         Error::WrongForm { .. } => Refusal::Invalid,
         error => {
-            tracing::error!(
-                error = &error as &(dyn std::error::Error + 'static),
-                "the disk failed a request"
-            );
+            // The store reports room in both cases, so only a disk error keeps the writers away.
+            let message = match error.is_out_of_space() {
+                true => "the file system of the store is full: free some space there",
+                false => "the disk failed a request",
+            };
+            tracing::error!(error = &error as &(dyn std::error::Error + 'static), "{message}");
             Refusal::Disk
         }
     }
