@@ -59,16 +59,17 @@ pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
 
 /// Repeats `attempt` until it succeeds. `report` gets each error.
 pub async fn until_ok<T, E, F: Future<Output = Result<T, E>>>(
-    pause: Duration,
+    backoff: impl Into<Backoff>,
     mut attempt: impl FnMut() -> F,
     mut report: impl FnMut(E),
 ) -> T {
+    let mut backoff = backoff.into();
     loop {
         match attempt().await {
             Ok(value) => return value,
             Err(error) => report(error),
         }
-        sleep(pause).await;
+        sleep(backoff.pause()).await;
     }
 }
 

@@ -21,11 +21,11 @@ pub(crate) async fn tend_log(
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
     let start = async {
-        let mut pauses = LEVEL_PAUSES;
         // Until then, the daemon can go back to a version that does not know the log.
-        while !metadata.level().await.is_ok_and(|level| level >= FeatureLevel::INTENT_LOG) {
-            sleep(pauses.pause()).await;
-        }
+        let has_level = || async {
+            metadata.level().await.ok().filter(|it| *it >= FeatureLevel::INTENT_LOG).ok_or(())
+        };
+        until_ok(LEVEL_PAUSES, has_level, drop).await;
         let mut was_full = false;
         // The keeper logs other errors.
         let warn = |refusal| {
