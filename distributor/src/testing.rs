@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{
     BlockIndex, BlockKind, BlockRef, BlockSpec, BlockState, BlockStore, Error, FenceTable,
-    Geometry, INodeIndex, PeerId, Seal, Temp, VolumeId,
+    Geometry, INodeIndex, Mfile, MfileOptions, PeerId, PeerIdentity, Seal, SimDisk, Temp, VolumeId,
 };
 use torus_metadata::{
     Answer, Command, GlobalMetadata, MetadataService, Outcome, Peer, Query, Ring, RingKind,
@@ -47,6 +47,14 @@ pub(crate) fn block(index: u64) -> BlockRef {
 /// Bytes without a pattern, which are always the same.
 pub(crate) fn noise(length: usize) -> Vec<u8> {
     (0_u32..).flat_map(|word| Md5::digest(word.to_le_bytes())).take(length).collect()
+}
+
+/// Opens the store of peer 1, with room for four blocks, and its fences.
+pub(crate) fn store_on(disk: &SimDisk, block_size: u32) -> (Mfile, Arc<FenceTable>) {
+    let identity = Arc::new(PeerIdentity::open(disk.shared(), "/data".as_ref(), peer(1)).unwrap());
+    let options = MfileOptions { block_size, capacity_bytes: 4 * u64::from(block_size) };
+    let store = Mfile::open(Arc::clone(&identity), options).unwrap();
+    (store, Arc::new(FenceTable::open(&identity).unwrap()))
 }
 
 /// A store in memory with simulated disk faults.

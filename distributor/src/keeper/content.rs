@@ -104,14 +104,8 @@ pub(super) fn fetch(
         BlockState::Unsettled => store.geometry().block_size,
         BlockState::Sealed(seal) => seal.length,
     };
-    match read_start(store, block, length) {
+    match read_start(store, block, length, unreadable) {
         Err(Refusal::Disk) => {
-            unreadable();
-            // The page cache may have the last good bytes of a large block, which was read past it.
-            let mut cached = vec![0; length as usize];
-            if cached.len() >= LARGE_TRANSFER && store.read(block, 0, &mut cached).is_ok() {
-                return Ok(Some((state, cached.into())));
-            }
             let data = around_lost_sectors(store, block, length).ok_or(Refusal::Disk)?;
             // A copy whose records end before its length is damaged. An unsettled one would prove the end of the log.
             let state =
@@ -153,37 +147,43 @@ pub(super) fn verify(
     if crc32fast::hash(&data) == seal.crc { Ok(data.into()) } else { Err(Refusal::Corrupt) }
 }
 
-fn read_start(store: &dyn BlockStore, block: BlockRef, length: u32) -> Result<Bytes, Refusal> {
+/// Calls `unreadable` if the disk fails, even if the page cache still has the bytes.
+fn read_start(
+    store: &dyn BlockStore,
+    block: BlockRef,
+    length: u32,
+    unreadable: impl FnOnce(),
+) -> Result<Bytes, Refusal> {
     let mut data = vec![0; length as usize];
-    let read = match data.len() {
-        // Nobody will ask for it again, so it need not fill the cache.
-        LARGE_TRANSFER.. => store.read_from_disk(block, &mut data),
-        _ => store.read(block, 0, &mut data),
+    // Nobody will ask for a large block again, so it need not fill the cache.
+    let past_cache = data.len() >= LARGE_TRANSFER;
+    let read = match past_cache {
+        true => store.read_from_disk(block, &mut data),
+        false => store.read(block, 0, &mut data),
     };
-    read.map_err(to_refusal)?;
-    Ok(data.into())
+    match read.map_err(to_refusal) {
+        Err(Refusal::Disk) => {
+            unreadable();
+            let is_cached = past_cache && store.read(block, 0, &mut data).is_ok();
+            is_cached.then(|| data.into()).ok_or(Refusal::Disk)
+        }
+        read => read.map(|()| data.into()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-    use std::sync::Arc;
 
-    use torus_blockstore::{Mfile, MfileOptions, PeerIdentity, SimDisk};
+    use torus_blockstore::SimDisk;
 
     use super::*;
-    use crate::testing::{block, peer};
-
-    fn store_on(disk: &SimDisk, block_size: u32) -> Mfile {
-        let identity = PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap();
-        let options = MfileOptions { block_size, capacity_bytes: 4 * u64::from(block_size) };
-        Mfile::open(Arc::new(identity), options).unwrap()
-    }
+    use crate::testing::{block, store_on};
 
     #[test]
     fn a_large_copy_that_the_disk_fails_to_read_comes_from_the_cache() {
         let disk = SimDisk::new(1, 4 << 20);
-        let (store, data) = (store_on(&disk, 512 << 10), vec![1; LARGE_TRANSFER]);
+        let (store, data) = (store_on(&disk, 512 << 10).0, vec![1; LARGE_TRANSFER]);
         store.put(block(1), &data).unwrap();
         store.sync().unwrap();
         disk.fail_read(1);
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn a_lost_sector_damages_a_copy_and_a_passing_error_does_not() {
         let disk = SimDisk::new(1, 1 << 20);
-        let open = || store_on(&disk, 4096);
+        let open = || store_on(&disk, 4096).0;
         let store = open();
         store.append(block(1), 0, &[1; 1024]).unwrap();
         store.put(block(2), &[2; 1024]).unwrap();

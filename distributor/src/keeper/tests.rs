@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use expect_test::{Expect, expect};
 use torus_blockstore::{
-    Append, BlockKind, BlockRef, BlockStore, ByteRange, Epoch, FenceTable, Mfile, MfileOptions,
-    PeerIdentity, Seal,
+    Append, BlockKind, BlockRef, BlockStore, ByteRange, Epoch, FenceTable, Seal,
 };
 use torus_metadata::RingVersion;
 
@@ -308,12 +307,7 @@ fn a_full_store_can_read_seal_fence_and_delete() {
 #[test]
 fn an_epoch_that_is_not_durable_is_never_admitted() {
     let disk = torus_blockstore::SimDisk::new(1, 1 << 20);
-    let peer = crate::testing::peer(1);
-    let identity = PeerIdentity::open(disk.shared(), "/data".as_ref(), peer).unwrap();
-    let identity = Arc::new(identity);
-    let options = MfileOptions { block_size: 512, capacity_bytes: 4096 };
-    Mfile::open(Arc::clone(&identity), options).unwrap();
-    let fences = Arc::new(FenceTable::open(&identity).unwrap());
+    let (_, fences) = crate::testing::store_on(&disk, 512);
     let keeper = Keeper::new(FaultyStore::new(3), fences);
     check(&keeper, append(1, 0, "abc", true), expect!["Done AfterSync"]);
     disk.fail(2, torus_blockstore::Fault::Io);
@@ -377,10 +371,8 @@ fn one_verification_serves_all_former_holders_but_no_scrub() {
 #[test]
 fn a_file_system_without_room_for_the_intent_log_is_no_disk_error() {
     let disk = torus_blockstore::SimDisk::new(1, 1 << 20);
-    let identity = PeerIdentity::open(disk.shared(), "/data".as_ref(), crate::testing::peer(1));
-    let options = MfileOptions { block_size: 512, capacity_bytes: 4096 };
-    let store = Mfile::open(Arc::new(identity.unwrap()), options).unwrap();
-    let keeper = Keeper::new(Arc::new(store), Arc::new(FenceTable::in_memory()));
+    let (store, fences) = crate::testing::store_on(&disk, 512);
+    let keeper = Keeper::new(Arc::new(store), fences);
     disk.fail(1, torus_blockstore::Fault::NoSpace);
     assert_eq!(keeper.attempt(crate::Attempt::StartIntentLog), Err(crate::Refusal::Full));
     assert_eq!(keeper.attempt(crate::Attempt::StartIntentLog), Ok(()));

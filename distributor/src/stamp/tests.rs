@@ -1,14 +1,13 @@
 //! A peer that is started again on the same disk, or on an older copy of it.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use torus_blockstore::{FenceTable, Mfile, MfileOptions, PeerIdentity, SimDisk};
+use torus_blockstore::SimDisk;
 use torus_metadata::{Peer, TempService};
 
 use super::*;
-use crate::testing::{block, initialised, peer, volume};
+use crate::testing::{block, initialised, peer, store_on, volume};
 use crate::{PeerSession, Request, Response};
 
 struct World(Arc<TempService>);
@@ -62,11 +61,8 @@ impl World {
 }
 
 fn keeper(disk: &SimDisk) -> Arc<Keeper> {
-    let identity =
-        Arc::new(PeerIdentity::open(disk.shared(), Path::new("/data"), peer(1)).unwrap());
-    let options = MfileOptions { block_size: 4096, capacity_bytes: 16384 };
-    let store = Arc::new(Mfile::open(Arc::clone(&identity), options).unwrap());
-    let keeper = Keeper::new(store, Arc::new(FenceTable::open(&identity).unwrap()));
+    let (store, fences) = store_on(disk, 4096);
+    let keeper = Keeper::new(Arc::new(store), fences);
     keeper.hold_until_checked();
     Arc::new(keeper)
 }
