@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
@@ -28,8 +27,6 @@ use crate::parts::Parts;
 
 /// Number of blocks that are checked together.
 const BATCH: usize = 512;
-/// How much later than this peer another may get a seal from a busy writer.
-const SEAL_LAG: Duration = Duration::from_millis(250);
 
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
@@ -171,12 +168,6 @@ impl<'a> Pass<'a> {
         }
         self.settle_local(unsettled).await;
         let mut replies = self.ask_targets(&sealed).await;
-        // A seal that is still on its way must not raise an alarm.
-        let has_unsealed = replies.values().flatten().any(|(_, it)| *it == RemoteCopy::Unsealed);
-        if has_unsealed && self.tally.is_complete_so_far() {
-            tokio::time::sleep(SEAL_LAG).await;
-            replies = self.ask_targets(&sealed).await;
-        }
         self.drop_deleted(self.missed_deletions(&replies).await).await;
         self.ask_others(&sealed, &mut replies).await;
         // A slow peer delays the questions. What a writer has deleted meanwhile lacks no copies.
@@ -244,14 +235,21 @@ impl<'a> Pass<'a> {
         // Daemons before level 9 take no turns, and there is no cold data while they run.
         let turn = targets.cold.as_ref().map_or(0, |_| seal.crc as usize);
         let mut plan = plan_block(this_peer, *seal, &targets.peers, replies, turn);
-        let lacks =
-            |peer| matches!(replies.get(peer), Some(RemoteCopy::Missing | RemoteCopy::Unsealed));
+        let lacks = |peer| {
+            matches!(
+                replies.get(peer),
+                Some(RemoteCopy::Missing | RemoteCopy::Open | RemoteCopy::Unsettled)
+            )
+        };
         let has_gaps = targets.peers.iter().any(lacks);
         // A peer that is away has returned just now. It will get its blocks back.
         if targets.is_kept || self.ring.is_away(this_peer) {
             plan.local = LocalCopy::Keep;
         }
-        let copies = Copies::of(this_peer, *seal, &targets.peers, replies, &self.elsewhere);
+        let mut copies = Copies::of(this_peer, *seal, &targets.peers, replies, &self.elsewhere);
+        // The seal is on its way. If it does not arrive, the writer moves to other peers, and the block counts.
+        let is_open = |peer| replies.get(peer) == Some(&RemoteCopy::Open);
+        copies.is_counted &= !(targets.is_being_written && targets.peers.iter().any(is_open));
         let has_copy =
             |peer| peer == this_peer || replies.get(&peer) == Some(&RemoteCopy::Sealed(*seal));
         let members = &self.ring.ring().members;
@@ -320,7 +318,7 @@ impl<'a> Pass<'a> {
             let can_retry = copies.iter().any(|(peer, copy)| match copy {
                 RemoteCopy::Sealed(_) => true,
                 RemoteCopy::Unknown => self.context.peers.is_up(*peer),
-                RemoteCopy::Missing | RemoteCopy::Unsealed => false,
+                RemoteCopy::Missing | RemoteCopy::Open | RemoteCopy::Unsettled => false,
             });
             if can_retry {
                 self.tally.retry(1);

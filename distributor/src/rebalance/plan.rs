@@ -15,8 +15,8 @@ use torus_blockstore::{BlockState, PeerId, Seal};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RemoteCopy {
     Missing,
-    /// The copy is open or unsettled.
-    Unsealed,
+    Open,
+    Unsettled,
     Sealed(Seal),
     /// The peer did not reply.
     Unknown,
@@ -26,7 +26,8 @@ impl From<Option<BlockState>> for RemoteCopy {
     fn from(state: Option<BlockState>) -> Self {
         match state {
             None => Self::Missing,
-            Some(BlockState::Open { .. } | BlockState::Unsettled) => Self::Unsealed,
+            Some(BlockState::Open { .. }) => Self::Open,
+            Some(BlockState::Unsettled) => Self::Unsettled,
             Some(BlockState::Sealed(seal)) => Self::Sealed(seal),
         }
     }
@@ -94,8 +95,13 @@ pub(crate) fn plan_block(
                 is_complete = false;
             }
             RemoteCopy::Missing if pushes => plan.steps.push(Step::Push(*peer)),
-            RemoteCopy::Unsealed if pushes => plan.steps.push(Step::Settle(*peer)),
-            RemoteCopy::Missing | RemoteCopy::Unsealed | RemoteCopy::Unknown => is_complete = false,
+            RemoteCopy::Open | RemoteCopy::Unsettled if pushes => {
+                plan.steps.push(Step::Settle(*peer))
+            }
+            RemoteCopy::Missing
+            | RemoteCopy::Open
+            | RemoteCopy::Unsettled
+            | RemoteCopy::Unknown => is_complete = false,
         }
     }
     if !targets.contains(&this_peer) {
@@ -130,7 +136,7 @@ mod tests {
                 "=" => RemoteCopy::Sealed(seal),
                 "!" => RemoteCopy::Sealed(Seal { length: 5, crc: 8 }),
                 "-" => RemoteCopy::Missing,
-                "~" => RemoteCopy::Unsealed,
+                "~" => RemoteCopy::Unsettled,
                 "?" => RemoteCopy::Unknown,
                 _ => continue,
             };

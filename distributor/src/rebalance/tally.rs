@@ -145,11 +145,6 @@ impl<'a> Tally<'a> {
         self.round
     }
 
-    /// Whether the pass is counting, and no block has lacked a copy yet.
-    pub(super) fn is_complete_so_far(&self) -> bool {
-        self.round == Round::Count && self.redundancy.incomplete == 0
-    }
-
     /// When the pass leaves the remaining cold data to the next one. That can take days, and must
     /// not hold up other work.
     pub(super) fn cooling_ends(&self) -> Instant {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use torus_blockstore::{BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
 use torus_metadata::Volume;
 
+use super::windows::is_being_written;
 use crate::{Part, Placer};
 
 /// Where a block belongs.
@@ -18,6 +19,8 @@ pub(super) struct Targets {
     pub(super) is_short: bool,
     /// Set if the block belongs to the cold class.
     pub(super) cold: Option<Layout>,
+    /// See [`is_being_written`].
+    pub(super) is_being_written: bool,
 }
 
 /// The parts that a block should have, if it has pieces or should have them.
@@ -162,7 +165,13 @@ impl Finder {
         let is_short = is_short(&layout) || peers.last().is_some_and(|it| placer.is_away(*it));
         let is_kept = !peers.contains(&this_peer)
             && (is_short || is_cold_place() || volume.awaits_first_home());
-        Targets { peers, is_kept, is_short, cold }
+        Targets {
+            peers,
+            is_kept,
+            is_short,
+            cold,
+            is_being_written: is_being_written(volume, *block),
+        }
     }
 }
 

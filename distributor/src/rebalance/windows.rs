@@ -37,6 +37,14 @@ pub(super) fn windows_of(volume: &Volume, block: BlockRef) -> impl Iterator<Item
     })
 }
 
+/// Whether the holder of the lock still writes to the peers that it has chosen for this block.
+pub(super) fn is_being_written(volume: &Volume, block: BlockRef) -> bool {
+    let (Some(lock), Some(last)) = (&volume.lock, volume.windows.last()) else { return false };
+    let has_same_peers =
+        |window: &Window| window.ring == last.ring && window.excluded == last.excluded;
+    windows_of(volume, block).any(|window| window.epoch == lock.epoch && has_same_peers(window))
+}
+
 #[cfg(test)]
 mod tests {
     use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex};

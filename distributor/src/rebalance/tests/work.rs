@@ -12,6 +12,7 @@ struct Counting {
     sent: AtomicUsize,
     /// Runs before each question but the first.
     meanwhile: Box<dyn Fn() + Send + Sync>,
+    lack: Lack,
 }
 
 impl Peers for Counting {
@@ -22,6 +23,9 @@ impl Peers for Counting {
                     (self.meanwhile)();
                 }
                 _ = self.asked.fetch_add(query.blocks.len(), Ordering::Relaxed)
+            }
+            Request::Seal { .. } | Request::Put { .. } if self.lack == Lack::Seal => {
+                return Box::pin(async { Err(PeerError::NoReply) });
             }
             Request::Put { .. } if self.sent.fetch_add(1, Ordering::Relaxed) < 2 => {
                 return Box::pin(async { Err(PeerError::NoReply) });
@@ -44,12 +48,13 @@ impl Peers for Counting {
     }
 }
 
-/// What a block lacks on its second peer. What is late arrives after the first question.
+/// What a block lacks on its second peer. A late copy arrives after the first question.
 #[derive(Clone, Copy, PartialEq)]
 enum Lack {
     Copy,
     LateCopy,
-    LateSeal,
+    /// The peer gets no seal from the pass either.
+    Seal,
 }
 
 /// Of a hundred blocks, one lacks something.
@@ -62,13 +67,15 @@ async fn start(lack: Lack) -> (Cluster, Arc<Counting>, Rebalancer) {
     let mut content = vec![0; seal.length as usize];
     store.read(block(7), 0, &mut content).unwrap();
     store.delete(block(7)).unwrap();
-    if lack == Lack::LateSeal {
+    if lack == Lack::Seal {
+        open_window(&cluster, 2, &[]).await;
+        let is_open = |volume: &torus_metadata::Volume| (!volume.windows.is_empty()).then_some(());
+        cluster.view.wait_for(|known| known.volume(volume(1), is_open).flatten()).await;
         store.append(block(7), 0, &content).unwrap();
     }
     let meanwhile = move || match lack {
-        Lack::Copy => {}
+        Lack::Copy | Lack::Seal => {}
         Lack::LateCopy => store.put(block(7), &content).unwrap(),
-        Lack::LateSeal => store.seal(block(7), seal).unwrap(),
     };
     let server = &cluster.nodes[0].server;
     let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), cluster.view.peers());
@@ -78,6 +85,7 @@ async fn start(lack: Lack) -> (Cluster, Arc<Counting>, Rebalancer) {
         asked: 0.into(),
         sent: 0.into(),
         meanwhile: Box::new(meanwhile),
+        lack,
     });
     let rebalancer =
         Rebalancer::start(server, peers.clone(), cluster.metadata.clone(), cluster.view.clone());
@@ -95,11 +103,14 @@ async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
 }
 
 #[tokio::test]
-async fn a_seal_on_its_way_does_not_make_a_block_incomplete() {
-    let (cluster, peers, _rebalancer) = start(Lack::LateSeal).await;
+async fn a_missing_seal_counts_only_when_the_writer_is_gone() {
+    let (cluster, _, _rebalancer) = start(Lack::Seal).await;
     let count = || cluster.nodes[0].server.keeper().progress().redundancy;
     eventually("the blocks are counted", || count().blocks[1] > 0).await;
-    assert_eq!((count().incomplete, peers.asked.load(Ordering::Relaxed)), (0, 200));
+    assert_eq!(count().incomplete, 0);
+    let lock = cluster.view.read().volume(volume(1), |it| it.lock.clone()).flatten().unwrap();
+    cluster.metadata.execute(Command::CloseSession(lock.session)).await.unwrap();
+    eventually("the block counts", || count().incomplete == 1).await;
 }
 
 #[tokio::test]
