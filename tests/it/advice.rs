@@ -10,7 +10,6 @@ mod space;
 mod volumes;
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -30,7 +29,7 @@ const UNPROVOKED: &[(&str, &str)] = &[
 
 #[test]
 fn every_problem_code_has_a_test() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tests = crate::root().join("tests");
     let mut source = String::new();
     for file in fs::read_dir(tests.join("it/advice")).unwrap() {
         source.extend(fs::read_to_string(file.unwrap().path()).unwrap().split_whitespace());

@@ -2,7 +2,6 @@
 
 use std::env;
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -13,8 +12,7 @@ const MIB: u64 = 1 << 20;
 
 /// The commands of the section about backups, in their order.
 fn commands() -> Vec<String> {
-    let manifest = env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-    let guide = fs::read_to_string(Path::new(&manifest).join("../docs/nbd.md")).unwrap();
+    let guide = fs::read_to_string(crate::root().join("docs/nbd.md")).unwrap();
     let (_, section) = guide.split_once("## Incremental backups\n").expect("the section");
     let section = section.split("\n## ").next().unwrap();
     let blocks = section.split("```sh node2\n").skip(1);

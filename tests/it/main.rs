@@ -85,3 +85,9 @@ mod users;
 mod walk_through;
 mod watch;
 mod workers;
+
+/// The project's folder. It is not compiled in, because all checkouts share their compiled tests.
+fn root() -> std::path::PathBuf {
+    let manifest = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
+    std::path::Path::new(&manifest).parent().expect("tests/ has a parent").to_owned()
+}

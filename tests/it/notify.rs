@@ -207,7 +207,7 @@ fn another_peer_sends_what_the_leader_cannot() {
 fn a_password_goes_only_to_a_mail_server_with_a_trusted_certificate() {
     let mut cluster = single();
     let (folder, port) = (cluster.folder().to_owned(), free_port().to_string());
-    let mut server = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/smtp.py"));
+    let mut server = Command::new(crate::root().join("tests/scripts/smtp.py"));
     let smtp =
         Process::start("smtp", server.arg(&port).current_dir(&folder), &folder.join("smtp.log"));
     wait_until("the mail server listens", BOUND, || {

@@ -12,6 +12,8 @@ use std::time::Duration;
 use serde_json::Value;
 use torus_tests::run;
 
+use crate::root;
+
 /// Which of our crates each may use besides `torus-base`; `ARCHITECTURE.md` says why.
 const ARROWS: &[(&str, &[&str])] = &[
     ("torus-base", &[]),
@@ -158,11 +160,6 @@ const LINES_MAX: usize = 600;
 /// What belongs to somebody's machine. (In two halves, so that this file has none of them.)
 const MACHINE_PATHS: &[&str] =
     &[concat!("/ho", "me/"), concat!("/ro", "ot/"), concat!("/Us", "ers/"), concat!("/wo", "rk/")];
-
-fn root() -> PathBuf {
-    let manifest = env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-    Path::new(&manifest).parent().expect("tests/ has a parent").to_owned()
-}
 
 /// The project's files, `target` and hidden folders left out; what begins with a dot is in only if
 /// it is ours.
