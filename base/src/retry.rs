@@ -1,5 +1,6 @@
 //! Repeats an operation that has failed.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -44,30 +45,36 @@ impl From<Duration> for Backoff {
 /// Repeats `attempt` until it succeeds, or `should_retry` rejects its error.
 pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
     backoff: impl Into<Backoff>,
-    mut attempt: impl FnMut() -> F,
+    attempt: impl FnMut() -> F,
     mut should_retry: impl FnMut(&E) -> bool,
 ) -> Result<T, E> {
-    let mut backoff = backoff.into();
-    loop {
-        match attempt().await {
-            Err(error) if should_retry(&error) => {}
-            result => return result,
-        }
-        sleep(backoff.pause()).await;
-    }
+    repeat(backoff.into(), attempt, |error| (!should_retry(&error)).then_some(error)).await
 }
 
 /// Repeats `attempt` until it succeeds. `report` gets each error.
 pub async fn until_ok<T, E, F: Future<Output = Result<T, E>>>(
     backoff: impl Into<Backoff>,
-    mut attempt: impl FnMut() -> F,
+    attempt: impl FnMut() -> F,
     mut report: impl FnMut(E),
 ) -> T {
-    let mut backoff = backoff.into();
+    let never = |error| {
+        report(error);
+        None::<Infallible>
+    };
+    let Ok(value) = repeat(backoff.into(), attempt, never).await;
+    value
+}
+
+async fn repeat<T, E, Fatal, F: Future<Output = Result<T, E>>>(
+    mut backoff: Backoff,
+    mut attempt: impl FnMut() -> F,
+    mut fatal: impl FnMut(E) -> Option<Fatal>,
+) -> Result<T, Fatal> {
     loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => report(error),
+        match attempt().await.map_err(&mut fatal) {
+            Ok(value) => return Ok(value),
+            Err(Some(error)) => return Err(error),
+            Err(None) => {}
         }
         sleep(backoff.pause()).await;
     }
