@@ -148,7 +148,6 @@ The CSI driver reports the same failures with the gRPC status in the table, and 
             format!("| `{code}` | {:?} | {} | {meaning} |\n", code.grpc(), code.http())
         };
         let page = INTRODUCTION.to_owned() + &Code::iter().map(row).collect::<String>();
-        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md")]
-            .assert_eq(&page);
+        expect_file!["../../../docs/reference/errors.md"].assert_eq(&page);
     }
 }

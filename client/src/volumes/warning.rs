@@ -187,7 +187,6 @@ Proxmox plugin log them. `volume info` and `GET /volumes/{volume}` repeat `compr
             format!("| `{code}` | {} | {} |\n", code.severity(), code.get_documentation().unwrap())
         };
         let page = INTRODUCTION.to_owned() + &WarningCode::iter().map(row).collect::<String>();
-        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/warnings.md")]
-            .assert_eq(&page);
+        expect_file!["../../../docs/reference/warnings.md"].assert_eq(&page);
     }
 }

@@ -220,8 +220,7 @@ The others are about the daemon that answers.
             )
         };
         let text = all.iter().fold(HEAD.to_owned(), |text, it| text + &row(it));
-        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md")]
-            .assert_eq(&text);
+        expect_file!["../../../docs/reference/metrics.md"].assert_eq(&text);
         let names: std::collections::BTreeSet<_> = all.iter().map(|it| it.kind().1).collect();
         assert_eq!(names.len(), all.len(), "two families have one name");
     }

@@ -366,7 +366,6 @@ Most are parameters of a [storage class](../kubernetes.md), and some have a defa
             format!("| `--{option}` | `{field}` | {parameter} | {default} | {help} |\n")
         };
         let page = INTRODUCTION.to_owned() + &TABLE.iter().map(line).collect::<String>();
-        expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/settings.md")]
-            .assert_eq(&page);
+        expect_file!["../../../../docs/reference/settings.md"].assert_eq(&page);
     }
 }
