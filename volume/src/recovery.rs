@@ -200,13 +200,8 @@ impl LogBlock {
     /// The block, and where its window has placed it.
     fn placed(&self, volume: &Volume) -> (BlockRef, Placement) {
         let window = &volume.windows[self.window];
-        let placement = Placement {
-            ring: window.ring.0,
-            excluded: window.excluded.iter().copied().collect(),
-            layout: window.layout.clone(),
-        };
         let (kind, inode) = (BlockKind::Data, window.inode);
-        (BlockRef { volume: volume.id, kind, inode, index: self.index }, placement)
+        (BlockRef { volume: volume.id, kind, inode, index: self.index }, window.placement())
     }
 }
 

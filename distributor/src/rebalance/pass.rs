@@ -236,20 +236,14 @@ impl<'a> Pass<'a> {
         let turn = targets.cold.as_ref().map_or(0, |_| seal.crc as usize);
         let mut plan = plan_block(this_peer, *seal, &targets.peers, replies, turn);
         let lacks = |peer| {
-            matches!(
-                replies.get(peer),
-                Some(RemoteCopy::Missing | RemoteCopy::Open | RemoteCopy::Unsettled)
-            )
+            matches!(replies.get(peer), Some(RemoteCopy::Missing | RemoteCopy::Unsealed { .. }))
         };
         let has_gaps = targets.peers.iter().any(lacks);
         // A peer that is away has returned just now. It will get its blocks back.
         if targets.is_kept || self.ring.is_away(this_peer) {
             plan.local = LocalCopy::Keep;
         }
-        let mut copies = Copies::of(this_peer, *seal, &targets.peers, replies, &self.elsewhere);
-        // The seal is on its way. If it does not arrive, the writer moves to other peers, and the block counts.
-        let is_open = |peer| replies.get(peer) == Some(&RemoteCopy::Open);
-        copies.is_counted &= !(targets.is_being_written && targets.peers.iter().any(is_open));
+        let copies = Copies::of(this_peer, *seal, targets, replies, &self.elsewhere);
         let has_copy =
             |peer| peer == this_peer || replies.get(&peer) == Some(&RemoteCopy::Sealed(*seal));
         let members = &self.ring.ring().members;
@@ -318,7 +312,7 @@ impl<'a> Pass<'a> {
             let can_retry = copies.iter().any(|(peer, copy)| match copy {
                 RemoteCopy::Sealed(_) => true,
                 RemoteCopy::Unknown => self.context.peers.is_up(*peer),
-                RemoteCopy::Missing | RemoteCopy::Open | RemoteCopy::Unsettled => false,
+                RemoteCopy::Missing | RemoteCopy::Unsealed { .. } => false,
             });
             if can_retry {
                 self.tally.retry(1);
@@ -369,12 +363,11 @@ impl<'a> Pass<'a> {
         let others: Vec<PeerId> = others.collect();
         let mut questions: BTreeMap<PeerId, Vec<BlockRef>> = BTreeMap::new();
         for SealedBlock { block, seal, targets } in sealed {
-            let targets = &targets.peers;
             let nothing = BTreeMap::new();
             let known = replies.get(block).unwrap_or(&nothing);
             let copies = Copies::of(this_peer, *seal, targets, known, &self.elsewhere);
-            if copies.is_counted && (copies.missing > 0 || !targets.contains(&this_peer)) {
-                for peer in others.iter().filter(|peer| !targets.contains(peer)) {
+            if copies.is_counted && (copies.missing > 0 || !targets.peers.contains(&this_peer)) {
+                for peer in others.iter().filter(|peer| !targets.peers.contains(peer)) {
                     questions.entry(*peer).or_default().push(*block);
                 }
             }

@@ -15,8 +15,10 @@ use torus_blockstore::{BlockState, PeerId, Seal};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RemoteCopy {
     Missing,
-    Open,
-    Unsettled,
+    /// The copy is open or unsettled.
+    Unsealed {
+        is_open: bool,
+    },
     Sealed(Seal),
     /// The peer did not reply.
     Unknown,
@@ -26,8 +28,8 @@ impl From<Option<BlockState>> for RemoteCopy {
     fn from(state: Option<BlockState>) -> Self {
         match state {
             None => Self::Missing,
-            Some(BlockState::Open { .. }) => Self::Open,
-            Some(BlockState::Unsettled) => Self::Unsettled,
+            Some(BlockState::Open { .. }) => Self::Unsealed { is_open: true },
+            Some(BlockState::Unsettled) => Self::Unsealed { is_open: false },
             Some(BlockState::Sealed(seal)) => Self::Sealed(seal),
         }
     }
@@ -95,13 +97,10 @@ pub(crate) fn plan_block(
                 is_complete = false;
             }
             RemoteCopy::Missing if pushes => plan.steps.push(Step::Push(*peer)),
-            RemoteCopy::Open | RemoteCopy::Unsettled if pushes => {
-                plan.steps.push(Step::Settle(*peer))
+            RemoteCopy::Unsealed { .. } if pushes => plan.steps.push(Step::Settle(*peer)),
+            RemoteCopy::Missing | RemoteCopy::Unsealed { .. } | RemoteCopy::Unknown => {
+                is_complete = false
             }
-            RemoteCopy::Missing
-            | RemoteCopy::Open
-            | RemoteCopy::Unsettled
-            | RemoteCopy::Unknown => is_complete = false,
         }
     }
     if !targets.contains(&this_peer) {
@@ -136,7 +135,7 @@ mod tests {
                 "=" => RemoteCopy::Sealed(seal),
                 "!" => RemoteCopy::Sealed(Seal { length: 5, crc: 8 }),
                 "-" => RemoteCopy::Missing,
-                "~" => RemoteCopy::Unsettled,
+                "~" => RemoteCopy::Unsealed { is_open: false },
                 "?" => RemoteCopy::Unknown,
                 _ => continue,
             };

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use torus_blockstore::{ErasureCode, PeerId, Seal};
 
 use super::plan::RemoteCopy;
+use super::targets::Targets;
 use crate::Redundancy;
 
 /// The copies of one block.
@@ -33,13 +34,17 @@ pub(crate) struct Copies {
 impl Copies {
     /// The copies of a block that `this_peer` has with `seal`, according to the replies of others. `elsewhere` are the
     /// peers on other hosts.
-    pub(crate) fn of(
+    pub(super) fn of(
         this_peer: PeerId,
         seal: Seal,
-        targets: &[PeerId],
+        targets: &Targets,
         replies: &BTreeMap<PeerId, RemoteCopy>,
         elsewhere: &BTreeSet<PeerId>,
     ) -> Self {
+        let Targets { peers: targets, is_being_written, .. } = targets;
+        // If the seal does not arrive, the writer moves to other peers, and the block counts.
+        let is_open = |peer| replies.get(peer) == Some(&RemoteCopy::Unsealed { is_open: true });
+        let awaits_seal = *is_being_written && targets.iter().any(is_open);
         let has = |peer: &PeerId| {
             *peer == this_peer || replies.get(peer) == Some(&RemoteCopy::Sealed(seal))
         };
@@ -49,7 +54,7 @@ impl Copies {
             live: holders().count(),
             wanted: targets.len(),
             missing: targets.iter().filter(|peer| !has(peer)).count(),
-            is_counted: first == Some(&this_peer),
+            is_counted: first == Some(&this_peer) && !awaits_seal,
             is_on_one_host: targets.len() > 1
                 && !elsewhere.is_empty()
                 && !holders().any(|peer| elsewhere.contains(peer)),
@@ -120,6 +125,10 @@ mod tests {
         PeerId::decode(number.to_be_bytes())
     }
 
+    fn placed_on(peers: Vec<PeerId>) -> Targets {
+        Targets { peers, is_kept: false, is_short: false, cold: None, is_being_written: false }
+    }
+
     /// Counts a block of 5 bytes on peer 2. `targets` are the peers that should have it, `holders`
     /// the others that have it.
     #[track_caller]
@@ -130,7 +139,7 @@ mod tests {
             targets.iter().map(|target| (*target, RemoteCopy::Missing)).collect();
         replies.remove(&peer(2));
         replies.extend(holders.iter().map(|it| (peer(*it), RemoteCopy::Sealed(seal))));
-        let mut copies = Copies::of(peer(2), seal, &targets, &replies, &BTreeSet::new());
+        let mut copies = Copies::of(peer(2), seal, &placed_on(targets), &replies, &BTreeSet::new());
         let mut counted = Redundancy::default();
         counted.add(&copies, seal.length);
         let show = |counted: &Redundancy| {
@@ -149,6 +158,19 @@ mod tests {
     fn the_first_peer_that_should_have_a_block_counts_it() {
         check(&[2, 3], &[3], expect!["[0, 1, 0, 0] 0 incomplete, 0 B missing"]);
         check(&[3, 2], &[3], expect!["[0, 0, 0, 0] 0 incomplete, 0 B missing"]);
+    }
+
+    #[test]
+    fn a_block_is_left_out_only_while_its_writer_can_seal_it() {
+        let is_counted = |is_being_written, is_open| {
+            let targets = Targets { is_being_written, ..placed_on(vec![peer(1), peer(2)]) };
+            let replies = [(peer(2), RemoteCopy::Unsealed { is_open })].into();
+            let seal = Seal { length: 5, crc: 7 };
+            Copies::of(peer(1), seal, &targets, &replies, &BTreeSet::new()).is_counted
+        };
+        assert!(!is_counted(true, true));
+        assert!(is_counted(true, false), "the peer has restarted");
+        assert!(is_counted(false, true), "the writer has moved on");
     }
 
     #[test]
@@ -191,7 +213,8 @@ mod tests {
             let peers = |numbers: &[u128]| numbers.iter().copied().map(peer).collect::<Vec<_>>();
             let replies = peers(holders).into_iter().map(|it| (it, RemoteCopy::Sealed(seal)));
             let elsewhere = peers(elsewhere).into_iter().collect();
-            let copies = Copies::of(peer(1), seal, &peers(targets), &replies.collect(), &elsewhere);
+            let targets = placed_on(peers(targets));
+            let copies = Copies::of(peer(1), seal, &targets, &replies.collect(), &elsewhere);
             (copies.is_on_one_host, copies.margin())
         };
         assert_eq!(margin(&[1, 4, 5], &[2, 3], &[4, 5]), (true, 1));

@@ -40,18 +40,17 @@ pub(super) fn windows_of(volume: &Volume, block: BlockRef) -> impl Iterator<Item
 /// Whether the holder of the lock still writes to the peers that it has chosen for this block.
 pub(super) fn is_being_written(volume: &Volume, block: BlockRef) -> bool {
     let (Some(lock), Some(last)) = (&volume.lock, volume.windows.last()) else { return false };
-    let has_same_peers =
-        |window: &Window| window.ring == last.ring && window.excluded == last.excluded;
-    windows_of(volume, block).any(|window| window.epoch == lock.epoch && has_same_peers(window))
+    windows_of(volume, block)
+        .any(|window| window.epoch == lock.epoch && window.placement() == last.placement())
 }
 
 #[cfg(test)]
 mod tests {
-    use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex};
-    use torus_metadata::{Head, LogPosition};
+    use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout};
+    use torus_metadata::{Head, Lock, LogPosition, SessionId};
 
     use super::*;
-    use crate::testing::{block, volume};
+    use crate::testing::{block, peer, volume};
 
     /// Volume 1 with a window of blocks 0 to 7, and a head at block 4 of the log of volume `owner`.
     fn example(owner: u64) -> Volume {
@@ -84,6 +83,28 @@ mod tests {
             is_clean: false,
             ..Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default())
         }
+    }
+
+    #[test]
+    fn a_block_is_being_written_until_its_writer_chooses_other_peers() {
+        let after = |change: fn(&mut Window)| {
+            let mut volume = example(1);
+            volume.lock = Some(Lock {
+                session: SessionId(1),
+                epoch: Epoch(1),
+                owner: String::new(),
+                is_wanted: false,
+                is_stalled: None,
+            });
+            let mut next = Window { first: BlockIndex(8), ..volume.windows[0].clone() };
+            change(&mut next);
+            volume.windows.push(next);
+            is_being_written(&volume, block(5))
+        };
+        assert!(after(|_| {}));
+        assert!(!after(|next| next.ring = RingVersion(3)));
+        assert!(!after(|next| next.excluded = [peer(1)].into()));
+        assert!(!after(|next| next.layout = Some(Layout::anywhere(2))));
     }
 
     #[test]

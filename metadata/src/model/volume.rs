@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
-use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
+use torus_blockstore::{
+    BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, Placement, VolumeId,
+};
 use torus_dial::Name;
 use uuid::Uuid;
 
@@ -508,6 +510,17 @@ pub struct Window {
     /// `None`: the [original one](Volume::original_layout).
     #[n(7)]
     pub layout: Option<Layout>,
+}
+
+impl Window {
+    /// What determines the peers of its blocks.
+    pub fn placement(&self) -> Placement {
+        Placement {
+            ring: self.ring.0,
+            excluded: self.excluded.iter().copied().collect(),
+            layout: self.layout.clone(),
+        }
+    }
 }
 
 /// The right to write a volume.

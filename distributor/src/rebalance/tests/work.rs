@@ -57,20 +57,21 @@ enum Lack {
     Seal,
 }
 
-/// Of a hundred blocks, one lacks something.
-async fn start(lack: Lack) -> (Cluster, Arc<Counting>, Rebalancer) {
+async fn hundred_blocks() -> Cluster {
     let cluster = Cluster::start(2, 2, 2).await;
     cluster.create_volume(1, None).await;
     store_blocks(&cluster, 100).await;
+    cluster
+}
+
+/// Takes something from one block, and starts the passes of the first peer.
+async fn start(cluster: &Cluster, lack: Lack) -> (Arc<Counting>, Rebalancer) {
     let store = Arc::clone(&cluster.nodes[1].store);
     let Some(torus_blockstore::BlockState::Sealed(seal)) = store.state(block(7)) else { panic!() };
     let mut content = vec![0; seal.length as usize];
     store.read(block(7), 0, &mut content).unwrap();
     store.delete(block(7)).unwrap();
     if lack == Lack::Seal {
-        open_window(&cluster, 2, &[]).await;
-        let is_open = |volume: &torus_metadata::Volume| (!volume.windows.is_empty()).then_some(());
-        cluster.view.wait_for(|known| known.volume(volume(1), is_open).flatten()).await;
         store.append(block(7), 0, &content).unwrap();
     }
     let meanwhile = move || match lack {
@@ -89,12 +90,13 @@ async fn start(lack: Lack) -> (Cluster, Arc<Counting>, Rebalancer) {
     });
     let rebalancer =
         Rebalancer::start(server, peers.clone(), cluster.metadata.clone(), cluster.view.clone());
-    (cluster, peers, rebalancer)
+    (peers, rebalancer)
 }
 
 #[tokio::test]
 async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
-    let (cluster, peers, _rebalancer) = start(Lack::LateCopy).await;
+    let cluster = hundred_blocks().await;
+    let (peers, _rebalancer) = start(&cluster, Lack::LateCopy).await;
     let incomplete = || cluster.nodes[0].server.keeper().progress().redundancy.incomplete;
     eventually("it is counted again", || {
         peers.asked.load(Ordering::Relaxed) == 102 && incomplete() == 0
@@ -104,18 +106,22 @@ async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
 
 #[tokio::test]
 async fn a_missing_seal_counts_only_when_the_writer_is_gone() {
-    let (cluster, _, _rebalancer) = start(Lack::Seal).await;
+    let cluster = hundred_blocks().await;
+    let (session, _) = open_window(&cluster, 2, &[]).await;
+    let is_open = |volume: &torus_metadata::Volume| (!volume.windows.is_empty()).then_some(());
+    cluster.view.wait_for(|known| known.volume(volume(1), is_open).flatten()).await;
+    let (_, _rebalancer) = start(&cluster, Lack::Seal).await;
     let count = || cluster.nodes[0].server.keeper().progress().redundancy;
     eventually("the blocks are counted", || count().blocks[1] > 0).await;
     assert_eq!(count().incomplete, 0);
-    let lock = cluster.view.read().volume(volume(1), |it| it.lock.clone()).flatten().unwrap();
-    cluster.metadata.execute(Command::CloseSession(lock.session)).await.unwrap();
+    cluster.metadata.execute(Command::CloseSession(session)).await.unwrap();
     eventually("the block counts", || count().incomplete == 1).await;
 }
 
 #[tokio::test]
 async fn only_the_block_that_lacks_a_copy_is_looked_at_again() {
-    let (cluster, peers, _rebalancer) = start(Lack::Copy).await;
+    let cluster = hundred_blocks().await;
+    let (peers, _rebalancer) = start(&cluster, Lack::Copy).await;
     wait_until_balanced(&cluster, 100).await;
     let asked = || peers.asked.load(Ordering::Relaxed);
     eventually("three passes of two rounds, and one that confirms", || asked() == 100 + 6).await;
