@@ -384,6 +384,8 @@ struct Watch {
     stalls_at: Instant,
 }
 
+pub(crate) const VIEW_LAG_MAX_MS: u64 = 4000;
+
 impl Watch {
     /// Where volumes have classes, views lag by seconds while queries are answered.
     async fn lag(&mut self) {
@@ -392,7 +394,9 @@ impl Watch {
             && !context.are_faults_over()
             && self.stalls_at <= Instant::now()
         {
-            sleep(self.chance.millis(0..4000)).await;
+            let lag = self.chance.millis(0..VIEW_LAG_MAX_MS);
+            context.trace.note_text(&format!("a view on {:?} lags by {lag:?}", self.process.host));
+            sleep(lag).await;
             self.stalls_at = Instant::now() + self.chance.millis(1000..12_000);
         }
     }

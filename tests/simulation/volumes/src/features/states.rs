@@ -33,6 +33,7 @@ use crate::classes::COLD_AFTER_MS;
 use crate::cluster::{Client, Cluster, KEY};
 use crate::compaction::draw_aging;
 use crate::hosts::Layout;
+use crate::metadata::VIEW_LAG_MAX_MS;
 use crate::run::simulate_as;
 use crate::swarm::Swarm;
 use crate::{BLOCK_SIZE, Context};
@@ -240,7 +241,8 @@ impl Court {
 
     /// A full cluster may have purged the trash.
     async fn settle(&self) {
-        const QUIET: Duration = Duration::from_secs(4);
+        // A peer hears of a new ring after the lag of its view. It begins a census within a second, and needs less than another.
+        const QUIET: Duration = Duration::from_millis(VIEW_LAG_MAX_MS + 2000);
         let version = async || self.cluster.present_ring().await.map(|ring| ring.version);
         sleep(SETTLING.saturating_sub(QUIET)).await;
         // Healing changes the ring on its own, which is another event.
