@@ -42,7 +42,7 @@ impl Copies {
         elsewhere: &BTreeSet<PeerId>,
     ) -> Self {
         let Targets { peers: targets, is_being_written, .. } = targets;
-        // If the seal does not arrive, the writer moves to other peers, and the block counts.
+        // The seal is on its way. If it does not arrive, the writer moves to other peers, and the block counts.
         let is_open = |peer| replies.get(peer) == Some(&RemoteCopy::Unsealed { is_open: true });
         let awaits_seal = *is_being_written && targets.iter().any(is_open);
         let has = |peer: &PeerId| {
