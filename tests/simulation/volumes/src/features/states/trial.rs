@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_health::{Cause, Verdict};
 use torus_metadata::{Command, Gap, SnapshotId, Volume, VolumeState};
@@ -221,9 +221,25 @@ impl Court {
             }
             // The trial skips the ranges of a lost map.
             _ if is_out => has_lost_map(volume) || self.may_be_cautious(volume, verdict),
+            Outcome::Works if verdict.causes.contains(&Cause::NoSpace) => {
+                self.has_gained_space(subject).await?
+            }
             outcome => (*outcome == Outcome::NoSpace) == verdict.causes.contains(&Cause::NoSpace),
         };
         require(is_true, format!("the trial gives {outcome:?}"))
+    }
+
+    /// The trials open volumes, whose writers then collect garbage. If that makes room, the state must say so with the
+    /// next reports of the stores, which come each second.
+    async fn has_gained_space(&self, subject: &Subject) -> Checked<bool> {
+        for _ in 0..8 {
+            if !self.claim(subject).await?.1.causes.contains(&Cause::NoSpace) {
+                self.sometimes("a trial has made room");
+                return Ok(true);
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+        Ok(false)
     }
 
     /// The census is of whole blocks. So a volume may wait for one of which it needs only sound pages, only one piece, or
