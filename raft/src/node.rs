@@ -225,9 +225,15 @@ impl RaftNode {
     /// The current status, as this node sees it.
     pub fn status(&self) -> Status {
         let status = Status::of(&self.metrics(), &self.options.address);
-        let age = self.snapshots.age();
-        let snapshot_age_ms = age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        Status { snapshot_age_ms, is_full: self.space.is_low(), ..status }
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let vote_ms = millis(self.log.vote_sync());
+        Status {
+            snapshot_age_ms: self.snapshots.age().map(millis),
+            is_full: self.space.is_low(),
+            is_exhausted: self.space.is_exhausted(),
+            slow_vote_ms: (vote_ms > self.options.timing.vote_sync_max_ms()).then_some(vote_ms),
+            ..status
+        }
     }
 
     /// On the leader: the voters that answer its heartbeats too late, or not at all. They add nothing to its majority.

@@ -68,6 +68,14 @@ pub struct Timing {
     pub election_max_ms: u64,
 }
 
+impl Timing {
+    /// Longer syncs can make an election fail. The candidate stores its vote before it asks the others to store
+    /// theirs, and its election timeout runs meanwhile (openraft's `Engine::do_elect`).
+    pub(crate) fn vote_sync_max_ms(self) -> u64 {
+        self.election_min_ms / 2
+    }
+}
+
 impl Default for Timing {
     /// A failed leader is replaced after 1.0 to 1.3 s. A disk sync may take nearly 0.4 s, many times
     /// what a healthy disk needs, without causing an election. openraft gives a heartbeat one interval

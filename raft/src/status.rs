@@ -40,6 +40,10 @@ pub struct Status {
     pub snapshot_age_ms: Option<u64>,
     /// The file system of the log is too full for commands.
     pub is_full: bool,
+    /// It has no room even for the entries of a leader.
+    pub is_exhausted: bool,
+    /// Milliseconds that its disk needs to store a vote, if that can make an election fail.
+    pub slow_vote_ms: Option<u64>,
     /// On the leader: milliseconds since a quorum last acknowledged it. `None` on others, and on
     /// a leader that no quorum has acknowledged yet.
     pub quorum_acked_ms: Option<u64>,
@@ -88,6 +92,8 @@ impl Status {
             purged: index(&metrics.purged),
             snapshot_age_ms: None,
             is_full: false,
+            is_exhausted: false,
+            slow_vote_ms: None,
             members,
             joint: is_joint(membership),
             membership_committed: metrics.membership_config.log_id()

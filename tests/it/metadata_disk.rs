@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use torus_tests::{Cluster, ClusterOptions, Process, binary, free_port, run, tool, wait_until};
 
+use crate::failed_store::wait_for_status;
 use crate::refused::{FAILURE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(90);
@@ -124,9 +125,8 @@ fn a_daemon_that_starts_on_a_full_disk_asks_for_space_only() {
     });
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_leader_with_a_full_disk_hands_over() {
+/// Three voters, of which the first has the small disk.
+fn three_with_a_small_disk() -> (Cluster, SmallDisk) {
     let mut cluster = Cluster::bare("32MiB");
     let disk = SmallDisk::mount(cluster.folder().join("torusd-1"), "160m");
     for _ in 0..3 {
@@ -134,6 +134,39 @@ fn a_leader_with_a_full_disk_hands_over() {
     }
     cluster.form(&ClusterOptions { replication: 1, ..Default::default() });
     wait_for_three_voters(&cluster);
+    (cluster, disk)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn nobody_counts_on_a_peer_without_room_for_metadata() {
+    let (mut cluster, disk) = three_with_a_small_disk();
+    cluster.fill("before", 8, "b");
+    cluster.stop(0);
+    // That leaves enough to open the log, but not to add entries.
+    let filler = disk.0.join("filler");
+    std::fs::write(&filler, vec![1; 104 << 20]).unwrap();
+    cluster.create_volume("missed", "16MiB");
+    cluster.restart(0);
+    wait_for_status(&cluster, "counts as down until it can store metadata");
+    let verdict = cluster.ctl(&["peer", "ok-to-stop", &cluster.address(1)]);
+    let said = format!("{}{}", verdict.stdout, verdict.stderr);
+    assert!(verdict.code != 0 && said.contains("voters with free space"), "{verdict:?}");
+
+    cluster.kill9(1);
+    wait_for_status(&cluster, "too few voters have room for metadata");
+    cluster.wait_for_health(2);
+    std::fs::remove_file(filler).unwrap();
+    wait_for_a_change(&cluster);
+    cluster.restart(1);
+    cluster.wait_for_peers(3);
+    cluster.assert_filled("before", 8, "b");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_leader_with_a_full_disk_hands_over() {
+    let (cluster, disk) = three_with_a_small_disk();
     if cluster.leader() != 0 {
         cluster.ctl(&["member", "transfer-leader", &cluster.address(0)]).success();
     }

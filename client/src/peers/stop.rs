@@ -64,8 +64,10 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
     let left = voters.filter(|member| !stops(member.id)).count();
     let (_, _, needed) = group.votes();
     if left < needed {
+        let is_any_full = group.members.iter().any(|it| it.role.votes() && it.is_exhausted);
+        let with_room = if is_any_full { " with free space" } else { "" };
         reasons.push(format!(
-            "the metadata needs {}, and {left} would be left",
+            "the metadata needs {}{with_room}, and {left} would be left",
             count(needed, "running voter")
         ));
     }

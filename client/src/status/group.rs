@@ -65,6 +65,9 @@ pub struct Member {
     pub unsaved: Option<u64>,
     /// Its disk has no room for commands.
     pub is_full: bool,
+    /// It has no room even for the entries of a leader.
+    #[serde(skip)]
+    pub is_exhausted: bool,
     pub feature_level: Option<u32>,
     pub version: Option<String>,
     /// The clock of its host.
@@ -76,6 +79,9 @@ pub struct Member {
     /// It votes, but does not answer the leader in time.
     #[serde(skip)]
     pub is_late: bool,
+    /// See [`GroupStatus::slow_vote_ms`].
+    #[serde(skip)]
+    pub slow_vote_ms: Option<u64>,
     /// The certificates that it shows to browsers and NBD clients, by their names.
     #[serde(skip)]
     pub certificates: BTreeMap<String, Lifetime>,
@@ -175,9 +181,18 @@ impl Group {
         (voters, running, torus_metadata::majority(voters))
     }
 
-    /// Whether a leader reaches a majority. One that has lost it may go on calling itself the leader.
+    /// Whether a majority of the voters is running, but too few of them have room for the entries of a leader.
+    pub(crate) fn lacks_room(&self) -> bool {
+        let can_store = |it: &&Member| it.role.votes() && it.state.is_running() && !it.is_exhausted;
+        let (_, running, needed) = self.votes();
+        running >= needed && self.members.iter().filter(can_store).count() < needed
+    }
+
+    /// Whether a leader reaches a majority that can store its entries. One that has lost it may go on calling itself the leader.
     pub(crate) fn has_quorum(&self) -> bool {
-        self.leader.is_some() && self.quorum_acked_ms.is_none_or(|ms| ms <= SILENCE_MAX_MS)
+        self.leader.is_some()
+            && self.quorum_acked_ms.is_none_or(|ms| ms <= SILENCE_MAX_MS)
+            && !self.lacks_room()
     }
 
     /// How many voters may fail, or how many hosts if there are several, as a line of text.
@@ -190,13 +205,14 @@ impl Group {
         self.quorum_of(hosts.into_values().collect())
     }
 
-    /// The same if the hosts have these numbers of running voters.
+    /// The same if the hosts have these numbers of working votes.
     pub(crate) fn quorum_of(&self, hosts: Vec<usize>) -> String {
         let (voters, running, needed) = self.votes();
-        let health = match running.checked_sub(needed) {
-            None => format!("{running} up: no majority"),
-            Some(spare) if hosts.len() == 1 => may_fail(spare, None),
-            Some(_) => may_fail(spare_domains(hosts, needed), Some("host")),
+        let health = match hosts[..] {
+            _ if running < needed => format!("{running} up: no majority"),
+            _ if self.lacks_room() => format!("{running} up: no majority has free space"),
+            [working] => may_fail(working.saturating_sub(needed), None),
+            _ => may_fail(spare_domains(hosts, needed), Some("host")),
         };
         format!("Metadata  {}, {health}\n", count(voters, "voter"))
     }
@@ -205,7 +221,7 @@ impl Group {
 impl Member {
     /// Whether the leader can count on it for a majority.
     pub(crate) fn has_working_vote(&self) -> bool {
-        self.role.votes() && self.state.is_running() && !self.is_late
+        self.role.votes() && self.state.is_running() && !self.is_late && !self.is_exhausted
     }
 
     fn new(status: &GroupStatus, member: &GroupMember, answer: &MemberProbe) -> Self {
@@ -243,8 +259,10 @@ impl Member {
             lag: status.matched.get(&member.node).map(|it| status.last_log.saturating_sub(*it)),
             applied: own.map(|own| own.applied),
             snapshot_age_ms: own.and_then(|own| own.snapshot_age_ms),
+            slow_vote_ms: own.and_then(|own| own.slow_vote_ms),
             unsaved: own.map(|own| own.applied.saturating_sub(own.snapshot)),
             is_full: own.is_some_and(|own| own.is_full),
+            is_exhausted: own.is_some_and(|own| own.is_exhausted),
             feature_level: own.map(|own| own.known_level.0),
             version: own.map(|own| own.version.clone()).filter(|version| !version.is_empty()),
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),

@@ -289,7 +289,7 @@ impl Peers {
             used: storing().filter_map(|row| row.used).sum(),
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
             safety,
-            has_majority: running >= majority,
+            has_majority: running >= majority && !group.lacks_room(),
             free: Free::of(metadata, statuses),
             layouts: layouts(metadata, statuses),
             classes: classes(metadata, statuses),

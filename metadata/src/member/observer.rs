@@ -26,6 +26,11 @@ impl Observer {
         self.0.first_contact.get().is_some() && self.has_majority() == Some(true)
     }
 
+    /// Whether its disk has no room for the entries of the leader.
+    pub fn is_exhausted(&self) -> bool {
+        self.0.node().is_some_and(|node| node.status().is_exhausted)
+    }
+
     /// Whether the cluster has removed this daemon.
     pub fn is_removed(&self) -> bool {
         *self.0.is_removed.borrow()

@@ -160,6 +160,13 @@ pub struct GroupStatus {
     /// It saves a new client a query. Older versions do not say it.
     #[n(28)]
     pub global: Option<GlobalMetadata>,
+    /// Milliseconds that its disk needs to store a vote, if that can make an election fail.
+    #[n(29)]
+    pub slow_vote_ms: Option<u64>,
+    /// Its disk has no room even for the entries of a leader.
+    #[n(30)]
+    #[cbor(default)]
+    pub is_exhausted: bool,
 }
 
 impl GroupStatus {

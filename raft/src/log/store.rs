@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{SetOnce, oneshot};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::database::{
     COMMITTED, DIVERGED, Database, LANDMARKS, LOST, PURGED, VOTE, log_id, message,
@@ -28,6 +29,8 @@ use crate::wire::{self, proto, required};
 const TAIL_SIZE: usize = 512 << 10;
 /// How often the committed ID is written while no entry is appended.
 const COMMITTED_INTERVAL: Duration = Duration::from_secs(1);
+/// While elections fail because of slow disks, votes are stored more often than this.
+const RECENT_VOTE: Duration = Duration::from_secs(15);
 
 /// Two for each leader.
 const LANDMARKS_MAX: usize = 512;
@@ -52,6 +55,8 @@ struct Content {
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
+    /// When this process began and finished storing its last vote.
+    vote_sync: Option<Range<Instant>>,
     committed: Option<LogId>,
     /// `committed` has to be written, because it has changed, or because the log must not end with
     /// the last write. Queueing it at once would cost an extra write and a thread wake-up for each
@@ -90,6 +95,7 @@ impl Content {
                 last,
                 purged,
                 vote,
+                vote_sync: None,
                 committed,
                 committed_is_due,
                 lost,
@@ -123,6 +129,13 @@ impl LogStore {
 
     pub(crate) fn health(&self) -> Arc<Health> {
         self.0.writer.health().clone()
+    }
+
+    /// How long a vote takes to store, judging by a recent one and by the write in progress.
+    pub(crate) fn vote_sync(&self) -> Duration {
+        let last = self.0.state.lock().vote_sync.clone();
+        let recent = last.filter(|sync| sync.end.elapsed() < RECENT_VOTE);
+        recent.map_or(Duration::ZERO, |sync| sync.end - sync.start).max(self.health().busy_for())
     }
 
     /// The last entry that was purged.
@@ -402,8 +415,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let began = Instant::now();
         self.put(VOTE, proto::Vote::from(*vote).encode_to_vec()).await?;
-        self.0.state.lock().vote = Some(*vote);
+        let mut state = self.0.state.lock();
+        state.vote = Some(*vote);
+        state.vote_sync = Some(began..Instant::now());
         Ok(())
     }
 

@@ -29,6 +29,15 @@ fn start_quoted(cluster: &Cluster, message: &str, index: usize) -> Process {
     Process::start("torusd", &mut torusd, &cluster.folder().join(format!("quoted-{index}.log")))
 }
 
+fn inject_each(cluster: &mut Cluster, daemons: [usize; 2], what: &str) -> [Process; 2] {
+    daemons.map(|index| {
+        let fault = inject(cluster, index, None, what);
+        // Otherwise the next tracer would seem to be attached at once.
+        fs::remove_file(cluster.folder().join("strace.log")).unwrap();
+        fault
+    })
+}
+
 #[test]
 fn a_first_and_a_third_daemon_are_started() {
     let cluster = &mut start(&[1], 1);
@@ -67,6 +76,21 @@ fn a_majority_is_started_again() {
 }
 
 #[test]
+fn disks_that_are_too_slow_for_an_election_are_relieved() {
+    let cluster = &mut start(&[1, 1, 1], 3);
+    wait_for_status(cluster, "3 voters, 1 may fail");
+    let leader = cluster.leader();
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let faults = inject_each(cluster, others, "fdatasync,fsync:delay_enter=600000");
+    cluster.kill9(leader);
+    follow(cluster, "no-leader", "take other load off these disks", |cluster, _| {
+        drop(faults);
+        cluster.wait_for_health(1);
+        cluster.restart(leader);
+    });
+}
+
+#[test]
 fn votes_are_spread() {
     let cluster = &mut start_with_one_voter(&[1, 2, 3], 2);
     follow_command(cluster, "no-spare-voter", "member voters");
@@ -81,12 +105,7 @@ fn votes_are_spread() {
 #[test]
 fn an_interrupted_change_of_the_voters_is_finished() {
     let cluster = &mut start_with_one_voter(&[1, 1, 1], 1);
-    let faults = [1, 2].map(|index| {
-        let fault = inject(cluster, index, None, HANGING_SYNCS);
-        // Otherwise the next tracer would seem to be attached at once.
-        fs::remove_file(cluster.folder().join("strace.log")).unwrap();
-        fault
-    });
+    let faults = inject_each(cluster, [1, 2], HANGING_SYNCS);
     let change = cluster.ctl_begin(&["member", "voters", "3"]);
     follow(cluster, "voters-changing", "wait a few seconds", |_, _| drop((change, faults)));
     wait_for_status(cluster, "3 voters, 1 may fail");

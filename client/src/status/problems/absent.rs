@@ -86,7 +86,8 @@ fn of_all(
             None => (name_of(seen), seen.daemon.handle(), seen.state, seen.has_left),
         };
         let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
-        let resolves = group.members.iter().all(|it| it.resolves || !is_own(&it.address));
+        let member = group.members.iter().find(|it| is_own(&it.address));
+        let resolves = member.is_none_or(|it| it.resolves);
         let problem = match store {
             Some(_) if has_left && *state == State::Down => {
                 Some(of_left(&name, &handle, writes_wait))
@@ -95,6 +96,13 @@ fn of_all(
                 Some(ProblemCode::PeerUnreachable.problem(format!(
                     "{name} is up, but its name does not resolve on this host: check DNS or \
                      /etc/hosts"
+                )))
+            }
+            _ if matches!(state, State::Starting | State::Isolated)
+                && member.is_some_and(|it| it.is_exhausted) =>
+            {
+                Some(ProblemCode::PeerDown.problem(format!(
+                    "{name} counts as down until it can store metadata: free some space on its disk"
                 )))
             }
             _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),

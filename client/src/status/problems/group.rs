@@ -29,13 +29,22 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         }
     };
     if group.leader.is_none() {
-        let task = task("one is being elected; try again in a few seconds");
+        let task = task(&election_outlook(group));
         add(
             ProblemCode::NoLeader,
             format!("the metadata has no leader, so nothing can be changed: {task}"),
         );
     }
-    if let Some(ms) = group.quorum_acked_ms.filter(|_| !group.has_quorum()) {
+    if group.lacks_room() {
+        let or_start = if running < voters { ", or start the voters that are down" } else { "" };
+        add(
+            ProblemCode::NoQuorum,
+            format!(
+                "too few voters have room for metadata, so nothing can be changed: free some \
+                 space on the full metadata disks{or_start}"
+            ),
+        );
+    } else if let Some(ms) = group.quorum_acked_ms.filter(|_| !group.has_quorum()) {
         let task = task("check the network and the other peers");
         add(
             ProblemCode::NoQuorum,
@@ -70,6 +79,23 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     problems.extend(of_members(group));
     problems.extend(of_clocks(group));
     problems
+}
+
+/// What to expect of an election for which enough voters are up.
+fn election_outlook(group: &Group) -> String {
+    let voters = group.members.iter().filter(|member| member.role.votes());
+    let slow =
+        |member: &Member| Some(format!("{} ms on peer {}", member.slow_vote_ms?, daemon(member)));
+    let slow: Vec<_> = voters.filter_map(slow).collect();
+    let (_, running, needed) = group.votes();
+    if running >= needed + slow.len() {
+        return "one is being elected; try again in a few seconds".to_owned();
+    }
+    format!(
+        "disks may be too slow for an election, as a sync takes {}; if this persists, take other \
+         load off these disks",
+        slow.join(", ")
+    )
 }
 
 fn of_members(group: &Group) -> Vec<Problem> {

@@ -165,6 +165,36 @@ fn volumes_that_can_outgrow_the_peers_are_told() {
 }
 
 #[test]
+fn a_voter_without_room_for_entries_is_not_part_of_the_majority() {
+    let mut group = example(&[true, true, true]);
+    group.members[2].role = Role::Voter;
+    group.members[2].is_exhausted = true;
+    assert_eq!(find(&group, None), []);
+    assert_eq!(group.quorum(), "Metadata  3 voters, none may fail\n");
+    group.members[1].state = State::Down;
+    assert_eq!(group.quorum(), "Metadata  3 voters, 2 up: no majority has free space\n");
+    expect![[r#"
+        no-quorum: too few voters have room for metadata, so nothing can be changed: free some space on the full metadata disks, or start the voters that are down
+        peer-down: peer 2 (127.0.0.1:40002) is down: start it or check its network"#]]
+    .assert_eq(&lines(&find(&group, None)));
+}
+
+#[test]
+fn slow_disks_are_blamed_only_if_an_election_needs_them() {
+    let mut group = example(&[true, true, true]);
+    (group.leader, group.quorum_acked_ms) = (None, None);
+    group.members.iter_mut().for_each(|member| member.role = Role::Voter);
+    group.members[0].slow_vote_ms = Some(310);
+    let mut found = find(&group, None);
+    group.members[2].slow_vote_ms = Some(450);
+    found.extend(find(&group, None));
+    expect![[r#"
+        no-leader: the metadata has no leader, so nothing can be changed: one is being elected; try again in a few seconds
+        no-leader: the metadata has no leader, so nothing can be changed: disks may be too slow for an election, as a sync takes 310 ms on peer 1 (127.0.0.1:40001), 450 ms on peer 3 (127.0.0.1:40003); if this persists, take other load off these disks"#]]
+    .assert_eq(&lines(&found));
+}
+
+#[test]
 fn each_thing_that_is_wrong_with_the_group_has_a_line() {
     let mut group = example(&[true, true, true]);
     assert_eq!(find(&group, None), []);
