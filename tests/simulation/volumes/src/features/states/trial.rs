@@ -79,6 +79,11 @@ pub(super) fn has_lost_map(volume: &Volume) -> bool {
     volume.loss().is_some_and(|loss| loss.parts.iter().any(|part| part.is_map_lost))
 }
 
+fn has_lost_all_data(volume: &Volume) -> bool {
+    let mut maps = volume.snapshots.iter().map(|it| Some(it.id)).chain([None]);
+    maps.all(|of| lost_pages(volume, of).len() as u64 == PAGES)
+}
+
 pub(super) async fn in_time<T, E: std::error::Error>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Checked<T> {
@@ -253,6 +258,10 @@ impl Court {
         let is_excused = |cause: &Cause| match cause {
             Cause::Gap(Gap::IntactCopy | Gap::Pieces) => true,
             Cause::Gap(Gap::Blocks) => is_inexact,
+            // Only reads need the list of a forwarding, and the trial skips what is lost.
+            Cause::Gap(Gap::List) => {
+                !volume.compaction.forwardings.is_empty() && has_lost_all_data(volume)
+            }
             cause => cause.state() != VolumeState::Unavailable,
         };
         self.sometimes("a volume waited for a block that no read needed");
