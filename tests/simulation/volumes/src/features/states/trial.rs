@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_health::{Cause, Verdict};
 use torus_metadata::{Command, Gap, SnapshotId, Volume, VolumeState};
@@ -23,6 +23,8 @@ pub(super) const SIZE: u64 = PAGES * PAGE as u64;
 const PATIENCE: Duration = Duration::from_secs(14);
 /// A write is refused ten seconds after the peers have last gained space, which early cooling can take a few steps to do.
 const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+/// A write that waits for nothing takes a few milliseconds.
+const DELAY: Duration = Duration::from_millis(500);
 
 /// The number that fills each page.
 type Content = BTreeMap<u64, u64>;
@@ -40,6 +42,8 @@ pub(super) struct Subject {
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Works,
+    /// The write succeeds, but only after [`DELAY`] or more.
+    Delayed,
     NoSpace,
     Fails(String),
 }
@@ -218,6 +222,7 @@ impl Court {
             self.trash(volume.id).await?;
         }
         let is_out = verdict.causes.iter().any(|it| it.state() == VolumeState::Unavailable);
+        let is_full = verdict.causes.contains(&Cause::NoSpace);
         // Nobody tries which pages of a damaged block are left while peers are down.
         let is_vague = volume.census().is_some_and(|it| it.lost != 0) && !self.are_all_up();
         let is_true = match &outcome {
@@ -226,10 +231,10 @@ impl Court {
             }
             // The trial skips the ranges of a lost map.
             _ if is_out => has_lost_map(volume) || self.may_be_cautious(volume, verdict),
-            Outcome::Works if verdict.causes.contains(&Cause::NoSpace) => {
-                self.has_gained_space(subject).await?
-            }
-            outcome => (*outcome == Outcome::NoSpace) == verdict.causes.contains(&Cause::NoSpace),
+            Outcome::NoSpace => is_full,
+            // Writes to a full volume wait for garbage collection, and may use up at once what that has freed.
+            Outcome::Delayed => true,
+            Outcome::Works => !is_full || self.has_gained_space(subject).await?,
         };
         require(is_true, format!("the trial gives {outcome:?}"))
     }
@@ -278,11 +283,13 @@ impl Court {
         }
         let open = in_time(client.open(&subject.name)).await?;
         self.read(subject, volume, None, &open).await?;
+        let began = Instant::now();
         let written = timeout(WRITE_PATIENCE, subject.rewrite(&open, self.some_pages(2))).await;
+        let success = if began.elapsed() < DELAY { Outcome::Works } else { Outcome::Delayed };
         in_time(open.close()).await?;
         match written.map_err(|_| "a write waits")? {
             Err(Error::NoSpace) => Ok(Outcome::NoSpace),
-            written => written.map(|()| Outcome::Works).map_err(line),
+            written => written.map(|()| success).map_err(line),
         }
     }
 
