@@ -183,9 +183,8 @@ impl Group {
 
     /// Whether a majority of the voters is running, but too few of them have room for the entries of a leader.
     pub(crate) fn lacks_room(&self) -> bool {
-        let can_store = |it: &&Member| it.role.votes() && it.state.is_running() && !it.is_exhausted;
         let (_, running, needed) = self.votes();
-        running >= needed && self.members.iter().filter(can_store).count() < needed
+        running >= needed && self.members.iter().filter(|it| it.can_acknowledge()).count() < needed
     }
 
     /// Whether a leader reaches a majority that can store its entries. One that has lost it may go on calling itself the leader.
@@ -221,7 +220,12 @@ impl Group {
 impl Member {
     /// Whether the leader can count on it for a majority.
     pub(crate) fn has_working_vote(&self) -> bool {
-        self.role.votes() && self.state.is_running() && !self.is_late && !self.is_exhausted
+        self.can_acknowledge() && !self.is_late
+    }
+
+    /// Whether it is a running voter with room for the entries of a leader.
+    fn can_acknowledge(&self) -> bool {
+        self.role.votes() && self.state.is_running() && !self.is_exhausted
     }
 
     fn new(status: &GroupStatus, member: &GroupMember, answer: &MemberProbe) -> Self {

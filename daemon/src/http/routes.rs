@@ -78,18 +78,17 @@ async fn metrics(State(monitor): State<Arc<Monitor>>) -> Response {
 
 /// Like [`livez`], but also 503 without a majority.
 async fn healthz(monitor: State<Arc<Monitor>>) -> Response {
-    let is_cut_off = monitor.member.as_ref().and_then(Observer::has_majority) == Some(false);
-    let is_exhausted = monitor.member.as_ref().is_some_and(Observer::is_exhausted);
-    match livez(monitor).await {
-        own if own.status().is_success() && is_cut_off => {
-            let text = if is_exhausted {
+    let own = livez(monitor.clone()).await;
+    match &monitor.member {
+        Some(member) if own.status().is_success() && member.has_majority() == Some(false) => {
+            let text = if member.is_exhausted() {
                 "the metadata disk of this daemon is full; free some space there\n"
             } else {
                 "this daemon cannot reach a majority of the voters; see 'torusctl status'\n"
             };
             (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
         }
-        own => own,
+        _ => own,
     }
 }
 
