@@ -3,12 +3,13 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
 use torus_health::{Cause, Verdict};
 use torus_metadata::{Command, Gap, SnapshotId, Volume, VolumeState};
@@ -23,8 +24,8 @@ pub(super) const SIZE: u64 = PAGES * PAGE as u64;
 const PATIENCE: Duration = Duration::from_secs(14);
 /// A write is refused ten seconds after the peers have last gained space, which early cooling can take a few steps to do.
 const WRITE_PATIENCE: Duration = Duration::from_secs(30);
-/// A write that waits for nothing takes a few milliseconds.
-const DELAY: Duration = Duration::from_millis(500);
+/// How often the trial looks at the free space while its write is pending. A write that waits for nothing is done sooner.
+const LOOK: Duration = Duration::from_millis(100);
 
 /// The number that fills each page.
 type Content = BTreeMap<u64, u64>;
@@ -42,8 +43,8 @@ pub(super) struct Subject {
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Works,
-    /// The write succeeds, but only after [`DELAY`] or more.
-    Delayed,
+    /// The write succeeds after it has waited on full peers.
+    WaitsForSpace,
     NoSpace,
     Fails(String),
 }
@@ -233,7 +234,7 @@ impl Court {
             _ if is_out => has_lost_map(volume) || self.may_be_cautious(volume, verdict),
             Outcome::NoSpace => is_full,
             // Writes to a full volume wait for garbage collection, and may use up at once what that has freed.
-            Outcome::Delayed => true,
+            Outcome::WaitsForSpace => true,
             Outcome::Works => !is_full || self.has_gained_space(subject).await?,
         };
         require(is_true, format!("the trial gives {outcome:?}"))
@@ -283,9 +284,19 @@ impl Court {
         }
         let open = in_time(client.open(&subject.name)).await?;
         self.read(subject, volume, None, &open).await?;
-        let began = Instant::now();
-        let written = timeout(WRITE_PATIENCE, subject.rewrite(&open, self.some_pages(2))).await;
-        let success = if began.elapsed() < DELAY { Outcome::Works } else { Outcome::Delayed };
+        let mut success = Outcome::Works;
+        let written = timeout(WRITE_PATIENCE, async {
+            let mut write = pin!(subject.rewrite(&open, self.some_pages(2)));
+            loop {
+                if let Ok(written) = timeout(LOOK, &mut write).await {
+                    break written;
+                }
+                if client.services.pool.space(volume.id).free == 0 {
+                    success = Outcome::WaitsForSpace;
+                }
+            }
+        })
+        .await;
         in_time(open.close()).await?;
         match written.map_err(|_| "a write waits")? {
             Err(Error::NoSpace) => Ok(Outcome::NoSpace),
