@@ -41,6 +41,15 @@ pub fn failed(error: &Error) -> Failure {
     }
 }
 
+/// A command has failed. Without an answer, a leader may have stored it, and applies it once there is a majority.
+pub(crate) fn unconfirmed(error: &Error) -> Failure {
+    match error {
+        Error::Unavailable { .. } => Failure::from(error.clone())
+            .with_hint(format!("the change may still take effect; {NO_MAJORITY}")),
+        _ => failed(error),
+    }
+}
+
 /// A call to administer the Raft group has failed.
 pub(crate) fn denied(error: AdminError) -> Failure {
     let hint = match &error {
@@ -56,4 +65,18 @@ pub(crate) fn denied(error: AdminError) -> Failure {
         _ => return error.into(),
     };
     Failure::from(error).with_hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_change_without_an_answer_may_still_take_effect() {
+        let is_open = |failure: Failure| failure.line().contains("may still take effect");
+        let silent = Error::Unavailable { tried: "a:1".to_owned(), source: None };
+        assert!(is_open(unconfirmed(&silent)));
+        assert!(!is_open(failed(&silent)));
+        assert!(!is_open(unconfirmed(&Error::NoSpace { address: "a:1".to_owned() })));
+    }
 }

@@ -23,7 +23,7 @@ use torus_metadata::{
 use uuid::Uuid;
 
 use crate::address::Address;
-use crate::advice::{denied, failed, refused};
+use crate::advice::{denied, failed, refused, unconfirmed};
 use crate::connection::{Connection, Reached, admin_client, find_member};
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
@@ -296,7 +296,7 @@ impl Cluster {
         match self.client.execute(command).await {
             Ok(applied) => Ok(Ok(applied)),
             Err(Error::Refused(refusal)) => Ok(Err(refusal)),
-            Err(error) => Err(failed(&error)),
+            Err(error) => Err(unconfirmed(&error)),
         }
     }
 
@@ -368,6 +368,15 @@ impl Cluster {
         }
         Err(Failure::new(Code::Conflict, "the ring keeps changing")
             .with_hint("see 'torusctl ring get', and try again"))
+    }
+
+    /// A backup of the metadata, not yet verified. The leader is asked last: a member that is full or lags cannot make one.
+    pub async fn metadata_backup(&self) -> Result<Vec<u8>, Failure> {
+        let (_, status) = self.administer(self.admin.first_status()).await?;
+        let mut addresses: Vec<_> = self.addresses.iter().map(Address::to_string).collect();
+        let leader = status.leader().map(|leader| leader.address.clone());
+        addresses.extend(leader.filter(|leader| !addresses.contains(leader)));
+        self.administer(self.admin.at(addresses).backup()).await
     }
 
     /// Calls the administration of the daemons.

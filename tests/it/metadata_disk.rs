@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use torus_tests::{Cluster, ClusterOptions, Process, binary, free_port, run, tool, wait_until};
 
-use crate::failed_store::wait_for_status;
+use crate::failed_store::{wait_for_answer, wait_for_status};
 use crate::refused::{FAILURE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(90);
@@ -147,8 +147,12 @@ fn nobody_counts_on_a_peer_without_room_for_metadata() {
     let filler = disk.0.join("filler");
     std::fs::write(&filler, vec![1; 104 << 20]).unwrap();
     cluster.create_volume("missed", "16MiB");
-    cluster.restart(0);
+    let port = free_port();
+    cluster.restart_with(0, &["--http-address", &format!("127.0.0.1:{port}")]);
     wait_for_status(&cluster, "counts as down until it can store metadata");
+    wait_for_answer(port, "/healthz", "the metadata disk of this daemon is full");
+    let dump = run(&binary("torusctl"), ["-C", &cluster.address(0), "metadata", "dump"], BOUND);
+    assert!(dump.stdout.contains("missed"), "{dump:?}");
     let verdict = cluster.ctl(&["peer", "ok-to-stop", &cluster.address(1)]);
     let said = format!("{}{}", verdict.stdout, verdict.stderr);
     assert!(verdict.code != 0 && said.contains("voters with free space"), "{verdict:?}");

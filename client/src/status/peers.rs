@@ -41,6 +41,8 @@ pub struct Peers {
     pub layouts: Vec<LayoutSpace>,
     #[serde(skip)]
     pub(super) has_majority: bool,
+    #[serde(skip)]
+    pub(super) has_leader: bool,
 }
 
 /// One peer.
@@ -290,6 +292,7 @@ impl Peers {
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
             safety,
             has_majority: running >= majority && !group.lacks_room(),
+            has_leader: group.leader.is_some(),
             free: Free::of(metadata, statuses),
             layouts: layouts(metadata, statuses),
             classes: classes(metadata, statuses),

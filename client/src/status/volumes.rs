@@ -60,7 +60,7 @@ impl Store {
             self.peers.peers.iter().filter(holds).filter_map(|it| it.daemon.peer()).collect()
         };
         let mut situation = self.metadata.situation();
-        situation.is_stale &= !self.peers.has_majority;
+        situation.is_stale &= !(self.peers.has_majority && self.peers.has_leader);
         situation.up = rows(|row| row.state.is_running());
         situation.doubtful = rows(|row| row.state == State::Silent);
         situation.full =

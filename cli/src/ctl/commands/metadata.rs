@@ -37,7 +37,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MetadataCommand) -> Result<
         MetadataCommand::Dump { from } => {
             let backup = match from {
                 Some(path) => read(path)?.1,
-                None => Backup::decode(&cluster.administer(cluster.admin.backup()).await?)?,
+                None => Backup::decode(&cluster.metadata_backup().await?)?,
             };
             let json = to_json(dump(&backup));
             Ok(Report::new(format!("{json:#}\n"), json))
@@ -49,7 +49,7 @@ pub(super) async fn run(cluster: &Cluster, command: &MetadataCommand) -> Result<
 async fn backup(cluster: &Cluster, path: &Path, force: bool) -> Result<Report, Failure> {
     // Checked first: perhaps the file cannot be written at all.
     let place = OutputPath::check(path, force)?;
-    let bytes = cluster.administer(cluster.admin.backup()).await?;
+    let bytes = cluster.metadata_backup().await?;
     // A damaged backup must not be kept.
     let backup = Backup::decode(&bytes)?;
     place.write_whole(&bytes)?;

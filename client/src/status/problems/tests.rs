@@ -5,10 +5,11 @@ use strum::IntoEnumIterator;
 use torus_metadata::{Census, FeatureLevel, Findings, Gap, Healing, Presence, Revision, SessionId};
 
 use super::*;
-use crate::fixtures::{group as example, store, volume};
+use crate::fixtures::{group as example, store, up, volume};
 use crate::metadata::Metadata;
 use crate::status::peers::Peers;
 use crate::status::state::{Role, State};
+use crate::status::volumes::summary;
 
 /// Problems as `code: message`, one a line.
 fn lines(problems: &[Problem]) -> String {
@@ -177,6 +178,16 @@ fn a_voter_without_room_for_entries_is_not_part_of_the_majority() {
         no-quorum: too few voters have room for metadata, so nothing can be changed: free some space on the full metadata disks, or start the voters that are down
         peer-down: peer 2 (127.0.0.1:40002) is down: start it or check its network"#]]
     .assert_eq(&lines(&find(&group, None)));
+}
+
+#[test]
+fn volumes_are_not_called_healthy_while_no_leader_can_confirm_it() {
+    let (mut store, mut group) = (store(&[1, 2, 3], &[1, 2, 3]), example(&[true, true, true]));
+    store.metadata.is_stale = true;
+    assert_eq!(summary(&store.verdicts()), "2 volumes are healthy");
+    group.leader = None;
+    store.peers = Peers::new(&store.metadata, &group, &up(&[1, 2, 3]));
+    assert_eq!(summary(&store.verdicts()), "2 volumes are in an unknown state: myVolume, disk");
 }
 
 #[test]
@@ -417,7 +428,7 @@ fn a_leader_without_a_majority_does_not_know_who_is_there() {
         .peers
         .iter_mut()
         .for_each(|peer| peer.presence = Presence::Present(SessionId(1)));
-    store.peers = Peers::new(&store.metadata, &group, &crate::fixtures::up(&[1]));
+    store.peers = Peers::new(&store.metadata, &group, &up(&[1]));
     expect![[r#"
         no-quorum: the leader has not reached a majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
         peers-lost: writes need 2 hosts, and 1 is up: start peer 2 (b:40002), 3 (c:40003)
@@ -434,7 +445,7 @@ fn the_last_peer_names_the_way_out() {
     };
     group.members.truncate(1);
     store.metadata.ring.members.truncate(1);
-    let mut statuses = crate::fixtures::up(&[1]);
+    let mut statuses = up(&[1]);
     statuses.insert(store.metadata.peers[1].id, Err(torus_distributor::PeerError::NoReply));
     store.peers = Peers::new(&store.metadata, &group, &statuses);
     expect![[r#"
