@@ -181,6 +181,8 @@ async fn compare(
         (places_now(base, offset, length).await?, places_now(now, offset, length).await?);
     let (mut before, mut after) = (before.into_iter(), after.into_iter());
     let (mut left, mut right) = (before.next(), after.next());
+    // The volume may end within its last page.
+    let mut rest = u64::from(length);
     while let (Some((have, was)), Some((want, is))) = (&mut left, &mut right) {
         let count = (*have).min(*want);
         let change = match (was.map(|it| it.part(0, count)), is.map(|it| it.part(0, count))) {
@@ -188,7 +190,9 @@ async fn compare(
             (_, Some(_)) => Some(Change::Data),
             (_, None) => Some(Change::Zero),
         };
-        add(runs, u64::from(count) * u64::from(PAGE), change);
+        let bytes = rest.min(u64::from(count) * u64::from(PAGE));
+        add(runs, bytes, change);
+        rest -= bytes;
         for (pages, place) in [(&mut *have, was), (&mut *want, is)] {
             *pages -= count;
             *place = place.map(|it| it.part(count, *pages));
