@@ -9,10 +9,7 @@ use uuid::Uuid;
 
 use crate::Failure;
 use crate::name::shown;
-use crate::size::Bytes;
-
-/// Sizes of volumes are multiples of this, the largest block size that clients use.
-const SIZE_UNIT: u64 = 4096;
+use crate::size::{Bytes, Rounding};
 
 /// Checks the settings of a cluster.
 pub fn cluster(block_size: Bytes, replication: u32) -> Result<u32, Failure> {
@@ -35,9 +32,14 @@ pub fn voters(number: u32) -> Result<(), Failure> {
     checked.map(drop).map_err(|refusal| Failure::usage(refusal.to_string()))
 }
 
-/// Checks the name and the size of a volume; returns the size in bytes, rounded up.
+/// Checks the name and the size of a volume; returns the size in bytes, rounded up to 4 KiB.
 pub fn volume(name: &str, size: Bytes) -> Result<u64, Failure> {
-    let bytes = size.0.checked_next_multiple_of(SIZE_UNIT).unwrap_or(u64::MAX);
+    rounded_volume(name, size, Rounding::default())
+}
+
+/// The same with a choice of the unit.
+pub fn rounded_volume(name: &str, size: Bytes, rounding: Rounding) -> Result<u64, Failure> {
+    let bytes = size.0.checked_next_multiple_of(rounding.unit().into()).unwrap_or(u64::MAX);
     let create =
         Command::CreateVolume { name: name.to_owned(), size: bytes, spec: None, key: None };
     let created = initialised(512 << 10, 1).and_then(|mut state| state.apply(create).0);
@@ -51,11 +53,15 @@ pub fn volume(name: &str, size: Bytes) -> Result<u64, Failure> {
 }
 
 pub fn volume_size(size: Bytes) -> Result<u64, Failure> {
-    volume("any", size)
+    rounded_size(size, Rounding::default())
+}
+
+pub fn rounded_size(size: Bytes, rounding: Rounding) -> Result<u64, Failure> {
+    rounded_volume("any", size, rounding)
 }
 
 pub fn volume_name(name: &str) -> Result<(), Failure> {
-    volume(name, Bytes(SIZE_UNIT)).map(drop)
+    volume(name, Bytes(1)).map(drop)
 }
 
 pub fn snapshot_name(name: &str) -> Result<(), Failure> {
@@ -65,8 +71,7 @@ pub fn snapshot_name(name: &str) -> Result<(), Failure> {
 
 fn ask_for_snapshot(name: &str) -> Result<(), Refusal> {
     let mut state = initialised(512 << 10, 1)?;
-    let create =
-        Command::CreateVolume { name: "disk".to_owned(), size: SIZE_UNIT, spec: None, key: None };
+    let create = Command::CreateVolume { name: "disk".to_owned(), size: 1, spec: None, key: None };
     let Outcome::Volume(volume) = state.apply(create).0?.outcome else { return Ok(()) };
     let open = Command::OpenSession { owner: "torusctl".to_owned(), ttl_ms: 1000 };
     let Outcome::Session(session) = state.apply(open).0?.outcome else { return Ok(()) };
@@ -106,6 +111,8 @@ mod tests {
     fn sizes_are_rounded_up() {
         check("disk", "10GiB", expect!["10737418240"]);
         check("disk", "1B", expect!["4096"]);
+        let exact = |bytes| rounded_size(Bytes(bytes), Rounding::EXACT).unwrap();
+        assert_eq!([1, 4608, 4609].map(exact), [512, 4608, 5120]);
     }
 
     #[test]

@@ -24,6 +24,38 @@ pub enum SizeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bytes(pub u64);
 
+/// How the size of a volume is rounded up.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct Rounding {
+    /// Round the size up to whole sectors of 512 bytes, instead of 4 KiB.
+    #[arg(long)]
+    pub exact_size: bool,
+}
+
+impl Rounding {
+    pub const EXACT: Self = Self { exact_size: true };
+
+    /// For another size of a volume that has `size` now. One that has needed an exact size keeps needing it.
+    #[must_use]
+    pub fn after(self, size: u64) -> Self {
+        if is_odd(size) { Self::EXACT } else { self }
+    }
+
+    /// In bytes. 4 KiB is the largest block size that clients use.
+    pub(crate) fn unit(self) -> u32 {
+        if self.exact_size { 512 } else { 4096 }
+    }
+}
+
+/// The size of a volume as text; with its bytes, if it is no multiple of 4 KiB.
+pub fn of_volume(size: u64) -> String {
+    if is_odd(size) { format!("{} ({size} bytes)", Bytes(size)) } else { Bytes(size).to_string() }
+}
+
+fn is_odd(size: u64) -> bool {
+    !size.is_multiple_of(Rounding::default().unit().into())
+}
+
 /// The size of a store: a number of bytes, or a share of the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreSize {

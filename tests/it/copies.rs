@@ -10,6 +10,7 @@ mod refusals;
 mod repairs;
 mod restores;
 mod schedules;
+mod sectors;
 mod stores;
 mod together;
 

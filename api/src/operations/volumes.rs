@@ -6,6 +6,7 @@ use serde::Serialize;
 use torus_client::metadata::Metadata;
 use torus_client::name::{SnapshotName, Source};
 use torus_client::records::volumes::{ListedRecord, all_listed, shown};
+use torus_client::size::Rounding;
 use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::operations::{self, Creation, Origin, SettingsChange, Shrinking};
@@ -65,12 +66,18 @@ inputs! {
     struct VolumeCreation {
         name: Name,
         size: Size,
+        /// Round the size up to whole sectors of 512 bytes, instead of 4 KiB.
+        #[serde(default)]
+        exact_size: bool,
         settings: Option<Settings>,
         schedules: Option<Schedules>,
     }
 
     struct Resizing {
         size: Size,
+        /// Round the size up to whole sectors of 512 bytes, instead of 4 KiB.
+        #[serde(default)]
+        exact_size: bool,
         /// Allow a smaller size, if there is no data beyond it.
         #[serde(default)]
         shrink: bool,
@@ -153,7 +160,8 @@ async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Fai
 }
 
 async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeChange, Failure> {
-    let size = checks::volume(&body.name.0, body.size.bytes()?)?;
+    let rounding = Rounding { exact_size: body.exact_size };
+    let size = checks::rounded_volume(&body.name.0, body.size.bytes()?, rounding)?;
     let new = NewVolume { name: body.name.0, size, settings: body.settings.unwrap_or_default().0 };
     create_from(call, new, Origin::Empty(&Layers::default()), body.schedules).await
 }
@@ -190,7 +198,9 @@ async fn set(call: &Call, path: OfVolume, body: Settings) -> Result<VolumeChange
 }
 
 async fn resize(call: &Call, path: OfVolume, body: Resizing) -> Result<VolumeChange, Failure> {
-    let (size, before) = (checks::volume_size(body.size.bytes()?)?, path.find(call).await?);
+    let (size, before) = (body.size.bytes()?, path.find(call).await?);
+    let rounding = Rounding { exact_size: body.exact_size }.after(before.size);
+    let size = checks::rounded_size(size, rounding)?;
     let ring = call.cluster.ring().await?;
     let shrinking = if body.shrink { Shrinking::IfUnused } else { Shrinking::Refuse };
     let Warned { value: after, warnings } =

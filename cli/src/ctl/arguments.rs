@@ -37,7 +37,8 @@ use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
 pub(crate) use users::{AuditArguments, AuthorityCommand, CredentialsCommand};
 pub(crate) use volumes::{
-    CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand, VolumeFilter, VolumeOrder,
+    CloneVolume, CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand, VolumeFilter,
+    VolumeOrder,
 };
 
 use super::batch::LabelFilter;

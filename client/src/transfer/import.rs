@@ -29,7 +29,7 @@ use crate::backups::Fill;
 use crate::checks;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
-use crate::size::Bytes;
+use crate::size::{Bytes, Rounding};
 use crate::stream::{Chunk, Moment, StreamError};
 use crate::volumes::content::{IN_FLIGHT, Tally};
 use crate::volumes::layers::Layers;
@@ -52,6 +52,11 @@ pub struct Import {
     /// The size of the volume, rounded up to a multiple of 4 KiB [default: that of the image]
     #[arg(long)]
     pub size: Option<Bytes>,
+    #[command(flatten)]
+    pub rounding: Rounding,
+    /// The length of a raw image. If a pipe ends sooner or later, no volume is created.
+    #[arg(long, value_name = "SIZE")]
+    pub length: Option<Bytes>,
     /// The format of the file; raw imports any file as it is [default: detected]
     #[arg(long, value_enum)]
     pub format: Option<Format>,
@@ -66,6 +71,12 @@ pub struct Import {
     pub force: bool,
     #[command(flatten, next_help_heading = "Options for an address")]
     pub fill: Fill,
+}
+
+impl Import {
+    fn checked_size(&self, size: Bytes) -> Result<u64, Failure> {
+        checks::rounded_volume(&self.name, size, self.rounding)
+    }
 }
 
 /// The result of an import.
@@ -106,8 +117,9 @@ pub async fn run<C: Converter>(
     let import = Importer { cluster, arguments, observer, stop: &stop };
     match kind {
         Kind::Raw | Kind::Compressed { .. } | Kind::Archive(_) | Kind::NoDisk(_) => {
-            import.image(image).await
+            import.image(image.of_length(arguments.length.map(|it| it.0))?).await
         }
+        _ if arguments.length.is_some() => Err(Failure::usage("--length is only for raw images")),
         Kind::Disk(format) => import.disk(C::open(&arguments.file, format).await?).await,
         Kind::Stream => {
             let stream = stop.run_until_cancelled(image.stream()).await;
@@ -148,11 +160,12 @@ impl<'a> Importer<'a> {
     }
 
     async fn image(&self, image: Image) -> Result<Imported, Failure> {
-        let known = size_of(image.size, self.arguments.size).map_err(Failure::usage)?;
+        let known =
+            size_of(image.size.or(image.length), self.arguments.size).map_err(Failure::usage)?;
         checks::volume_name(&self.arguments.name)?;
-        let known = known.map(|size| checks::volume(&self.arguments.name, size)).transpose()?;
+        let known = known.map(|size| self.arguments.checked_size(size)).transpose()?;
         let new = self.create(known).await?;
-        let chunks = image.chunks(known);
+        let chunks = image.chunks(known, self.arguments.rounding);
         let work = async |volume: &Volume| match known {
             Some(size) => {
                 write(volume, chunks, size, self.observer).await.map(|tally| (size, tally))
@@ -165,7 +178,7 @@ impl<'a> Importer<'a> {
 
     async fn disk(&self, image: impl Converter) -> Result<Imported, Failure> {
         let size = size_of(Some(image.size()), self.arguments.size).map_err(Failure::usage)?;
-        let size = checks::volume(&self.arguments.name, size.unwrap_or(Bytes(image.size())))?;
+        let size = self.arguments.checked_size(size.unwrap_or(Bytes(image.size())))?;
         let new = self.create(Some(size)).await?;
         let work = async |name: &str| image.copy(self.cluster, name).await;
         let tally = new.fill_by_name(self.stop, work).await?;
@@ -179,7 +192,7 @@ impl<'a> Importer<'a> {
         }
         let header = stream.header().clone();
         let name = &self.cluster.volume_name(name).await?;
-        let size = checks::volume(name, Bytes(header.to.size))?;
+        let size = checks::rounded_volume(name, Bytes(header.to.size), Rounding::EXACT)?;
         let to = Moment { size, ..header.to.clone() };
         let work = async |volume: &Volume| write(volume, chunks(stream), size, self.observer).await;
         let snapshot = (!to.name.is_empty()).then_some(&to);

@@ -5,7 +5,7 @@ use std::slice;
 use std::time::Duration;
 
 use torus_metadata::{Command, Queries, Task, Volume, VolumeSetting};
-use torus_volume::change_secret;
+use torus_volume::{PAGE, change_secret};
 
 use super::opening::recover_left;
 use super::settings::row_of;
@@ -59,6 +59,10 @@ pub async fn resize(
 ) -> Result<(), Failure> {
     if size == volume.size {
         return Ok(());
+    }
+    // Writers look for data, and discard it, by whole pages.
+    if size < volume.size && !size.is_multiple_of(PAGE.into()) {
+        return Err(Failure::usage("a volume can shrink only to a multiple of 4 KiB"));
     }
     perform(
         cluster,

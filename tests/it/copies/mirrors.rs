@@ -4,7 +4,7 @@ use super::*;
 
 /// Waits until a side has all that was written before: the next two points may have been taken earlier.
 #[track_caller]
-fn catch_up(standby: &Cluster) {
+pub(super) fn catch_up(standby: &Cluster) {
     for _ in 0..3 {
         let before = json(standby, "mirror list")["mirrors"][0]["snapshot"].clone();
         wait_for(standby, "mirror list", |it| it["mirrors"][0]["snapshot"] != before);

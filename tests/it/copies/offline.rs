@@ -5,7 +5,7 @@ use torus_tests::{Outcome, binary, free_port, run, tool};
 use super::*;
 
 /// No daemon listens at the address of its cluster.
-fn offline(command: &str, nas: &Nas, rest: &str) -> Outcome {
+pub(super) fn offline(command: &str, nas: &Nas, rest: &str) -> Outcome {
     let line = format!(
         "-C 127.0.0.1:{} --json backup offline {command} {} {rest}",
         free_port(),

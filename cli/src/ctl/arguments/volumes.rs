@@ -7,7 +7,7 @@ use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand, ValueEnum};
 use torus_client::clock::duration;
 use torus_client::name::{SnapshotName, Source};
-use torus_client::size::Bytes;
+use torus_client::size::{Bytes, Rounding};
 use torus_client::transfer::export::Export;
 use torus_client::transfer::import::Import;
 use torus_client::volumes::layers::Layers;
@@ -161,6 +161,8 @@ pub(crate) enum VolumeCommand {
         #[arg(long)]
         discard: bool,
         #[command(flatten)]
+        rounding: Rounding,
+        #[command(flatten)]
         limit: RequestLimit,
         #[command(flatten)]
         batch: Batch,
@@ -174,16 +176,7 @@ pub(crate) enum VolumeCommand {
         new_key_file: Option<PathBuf>,
     },
     /// Create a volume from a snapshot or from a volume in use, at once and without copying.
-    Clone {
-        #[arg(value_name = "VOLUME[@SNAPSHOT]")]
-        source: Source,
-        #[arg(value_name = "NEW_NAME")]
-        name: String,
-        #[command(flatten)]
-        replication: Replication,
-        #[command(flatten)]
-        start: Start,
-    },
+    Clone(CloneVolume),
     /// Copy the data that a clone shares with its parent, so that the parent can be deleted.
     Flatten {
         /// Names, or patterns like 'test-*'.
@@ -324,7 +317,26 @@ pub(crate) struct CreateVolume {
     /// data is written.
     pub(crate) size: Bytes,
     #[command(flatten)]
+    pub(crate) rounding: Rounding,
+    #[command(flatten)]
     pub(crate) layers: Layers,
+    #[command(flatten)]
+    pub(crate) start: Start,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CloneVolume {
+    #[arg(value_name = "VOLUME[@SNAPSHOT]")]
+    pub(crate) source: Source,
+    #[arg(value_name = "NEW_NAME")]
+    pub(crate) name: String,
+    /// Make it at least this large, like 20GiB [default: as large as its source]
+    #[arg(long)]
+    pub(crate) size: Option<Bytes>,
+    #[command(flatten)]
+    pub(crate) rounding: Rounding,
+    #[command(flatten)]
+    pub(crate) replication: Replication,
     #[command(flatten)]
     pub(crate) start: Start,
 }

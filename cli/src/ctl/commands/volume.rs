@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
-use torus_client::size::Bytes;
+use torus_client::size::{self, Bytes};
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
 use torus_client::volumes::{changes, selection};
@@ -58,9 +58,10 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             );
             Ok(Report::new(text, VolumeResult::Renamed { renamed: &name, name: to }))
         }
-        VolumeCommand::Resize { words, discard, limit, batch } => {
+        VolumeCommand::Resize { words, discard, rounding, limit, batch } => {
             let (names, size) = names_and_size(words)?;
             let job = async |volume: &Volume| {
+                let size = checks::rounded_size(size, rounding.after(volume.size))?;
                 resize(cluster, volume, size, *discard, limit.timeout).await
             };
             batch.each("resize", names, &batch.volumes(cluster, names).await?, job).await
@@ -68,9 +69,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::SetKey { name, new_key_file } => {
             set_key(cluster, name, new_key_file.as_deref()).await
         }
-        VolumeCommand::Clone { source, name, replication, start } => {
-            create::clone(cluster, source, name, replication, start).await
-        }
+        VolumeCommand::Clone(clone) => create::clone(cluster, clone).await,
         VolumeCommand::Flatten { names, batch } => {
             let volumes = batch.volumes(cluster, names).await?;
             batch
@@ -130,12 +129,14 @@ async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> 
     Ok(report.with_changed(has_copied).with_warnings(warnings))
 }
 
-fn names_and_size(words: &[String]) -> Result<(&[String], u64), Failure> {
+fn names_and_size(words: &[String]) -> Result<(&[String], Bytes), Failure> {
     let Some((size, names @ [_, ..])) = words.split_last() else {
         return Err(Failure::usage("name the volume and its new size, like 'disk 20GiB'"));
     };
     selection::check_names(names)?;
-    Ok((names, checks::volume_size(size.parse().map_err(Failure::usage)?)?))
+    let size = size.parse().map_err(Failure::usage)?;
+    checks::volume_size(size)?;
+    Ok((names, size))
 }
 
 async fn resize(
@@ -151,8 +152,8 @@ async fn resize(
         operations::resize(cluster, volume, size, shrinking, limit, &Progress::idle()).await?;
     let text = format!(
         "Resized volume {name} from {} to {}. NBD clients see the new size when they reconnect.\n",
-        Bytes(former),
-        Bytes(size),
+        size::of_volume(former),
+        size::of_volume(size),
     );
     Ok(Report::new(text, VolumeResult::Resized { name, size, former_size: former })
         .with_changed(size != former)

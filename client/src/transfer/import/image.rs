@@ -17,6 +17,7 @@ use torus_blockstore::Size;
 use torus_volume::PAGE;
 
 use super::kind::{Archive, HEAD, Kind, NoDisk};
+use crate::size::Rounding;
 use crate::stream::{Chunk, StreamError, StreamReader};
 use crate::transfer::Format;
 use crate::transfer::output_file::is_standard;
@@ -54,6 +55,10 @@ pub(super) enum ImageError {
     Shrunk { size: u64 },
     #[error("the image is longer than {}; give a larger --size", Size(*.size))]
     Longer { size: u64 },
+    #[error("the image has {found} bytes instead of {expected}")]
+    Length { found: u64, expected: u64 },
+    #[error("the image has more than {expected} bytes")]
+    Excess { expected: u64 },
 }
 
 /// A stream from a file or a pipe.
@@ -65,6 +70,8 @@ pub(super) struct Image {
     file: File,
     /// `None` for a pipe.
     pub(super) size: Option<u64>,
+    /// The bytes that a pipe must deliver.
+    pub(super) length: Option<u64>,
     /// The first bytes, which cannot be read twice from a pipe.
     head: Vec<u8>,
 }
@@ -115,7 +122,17 @@ impl Image {
             Kind::Disk(format) if is_standard(path) || size.is_none() => {
                 Err(ImageError::NotSeekable { format: format.name })
             }
-            kind => Ok((kind, Self { file, size, head })),
+            kind => Ok((kind, Self { file, size, length: None, head })),
+        }
+    }
+
+    /// Demands this length. That of a pipe is checked while it is read.
+    pub(super) fn of_length(self, length: Option<u64>) -> Result<Self, ImageError> {
+        match self.size.zip(length) {
+            Some((found, expected)) if found != expected => {
+                Err(ImageError::Length { found, expected })
+            }
+            _ => Ok(Self { length, ..self }),
         }
     }
 
@@ -129,7 +146,11 @@ impl Image {
     /// The data of the image, in order, without ranges of zeroes. The image must not be longer than
     /// `size` bytes. `None`: it may have any length, and ranges of zeroes are included, so that the last
     /// chunk shows where it ends.
-    pub(super) fn chunks(self, size: Option<u64>) -> impl Stream<Item = Result<Chunk, ImageError>> {
+    pub(super) fn chunks(
+        self,
+        size: Option<u64>,
+        rounding: Rounding,
+    ) -> impl Stream<Item = Result<Chunk, ImageError>> {
         let (sender, receiver) = mpsc::channel(AHEAD);
         tokio::task::spawn_blocking(move || {
             let send = |chunk| match chunk {
@@ -137,7 +158,7 @@ impl Image {
                 // The receiver may have given up.
                 chunk => sender.blocking_send(Ok(chunk)).is_ok(),
             };
-            if let Err(error) = self.read(size.unwrap_or(u64::MAX), send) {
+            if let Err(error) = self.read(size.unwrap_or(u64::MAX), rounding, send) {
                 let _ = sender.blocking_send(Err(error));
             }
         });
@@ -145,10 +166,15 @@ impl Image {
     }
 
     /// Passes all chunks to `send`, until that returns `false`.
-    fn read(self, limit: u64, send: impl Fn(Chunk) -> bool) -> Result<(), ImageError> {
-        let Self { file, size, head } = self;
+    fn read(
+        self,
+        limit: u64,
+        rounding: Rounding,
+        send: impl Fn(Chunk) -> bool,
+    ) -> Result<(), ImageError> {
+        let Self { file, size, length: expected, head } = self;
         let mut pipe = Read::chain(Cursor::new(head), &file);
-        let end = size.map_or(limit, |size| size.min(limit));
+        let end = size.or(expected).map_or(limit, |size| size.min(limit));
         let mut at = 0;
         while at < end {
             if size.is_some() {
@@ -166,22 +192,25 @@ impl Image {
                 None => (&mut pipe).take(length).read_to_end(&mut data),
             };
             let read = read.map_err(ImageError::Read)? as u64;
-            // A volume has whole pages.
-            data.resize(data.len().next_multiple_of(PAGE as usize), 0);
+            data.resize(data.len().next_multiple_of(rounding.unit() as usize), 0);
             if !sift(at, &Bytes::from(data)).into_iter().all(&send) {
                 return Ok(());
             }
-            at += length;
-            match size {
-                Some(size) if read < length => return Err(ImageError::Shrunk { size }),
-                None if read < length => return Ok(()),
-                _ => {}
+            at += read;
+            match (size, expected) {
+                _ if read == length => {}
+                (Some(size), _) => return Err(ImageError::Shrunk { size }),
+                (None, Some(expected)) => return Err(ImageError::Length { found: at, expected }),
+                (None, None) => return Ok(()),
             }
         }
         match pipe.read(&mut [0]) {
             _ if size.is_some() => Ok(()),
             Ok(0) => Ok(()),
-            Ok(_) => Err(ImageError::Longer { size: limit }),
+            Ok(_) => Err(match expected {
+                Some(expected) => ImageError::Excess { expected },
+                None => ImageError::Longer { size: limit },
+            }),
             Err(error) => Err(ImageError::Read(error)),
         }
     }

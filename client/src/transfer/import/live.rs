@@ -35,6 +35,9 @@ pub async fn run(
             "--encrypt, --force and streams need a file or a pipe; download it with curl or nbdcopy",
         ));
     }
+    if arguments.length.is_some() {
+        return Err(Failure::usage("--length is only for a file or a pipe"));
+    }
     volume_key::check_unused()?;
     checks::volume_name(name)?;
     if !arguments.tiers.all().is_empty() {
@@ -65,7 +68,7 @@ pub async fn run(
         }
     }
     let size = size_of(Some(image.bytes), arguments.size).map_err(Failure::usage)?;
-    let size = checks::volume(name, size.unwrap_or(Bytes(image.bytes)))?;
+    let size = arguments.checked_size(size.unwrap_or(Bytes(image.bytes)))?;
     observer.found_size(size);
     let order = Order::Import {
         url: url.to_owned(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use torus_metadata::{Head, Snapshot, Volume as Metadata};
-use torus_volume::{OpenError, Volume};
+use torus_volume::{OpenError, PAGE, Volume};
 
 use super::fill::fill;
 use crate::cluster::{Cluster, wait_for};
@@ -54,6 +54,11 @@ impl<'a> Old<'a> {
         let opening = stop.run_until_cancelled(self.open(&connection, force));
         let volume = opening.await.ok_or_else(interrupted)??;
         let resize_and_work = async |volume: &Volume| {
+            // A resize discards only whole pages. The rest of the last one would come back when the volume grows.
+            let page_end = to.size.next_multiple_of(PAGE.into()).min(volume.size());
+            if page_end > to.size {
+                volume.write_zeroes(to.size, page_end - to.size, false).await?;
+            }
             if volume.size() != to.size {
                 volume.resize(to.size, true).await?;
             }

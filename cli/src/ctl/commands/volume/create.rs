@@ -10,13 +10,13 @@ use torus_client::volumes::settings::Replication;
 use torus_client::volumes::warning::Warned;
 use torus_client::{Failure, checks, records};
 
-use crate::ctl::arguments::{CreateVolume, Start};
+use crate::ctl::arguments::{CloneVolume, CreateVolume, Start};
 use crate::ctl::progress::Progress;
 use crate::report::Report;
 
 pub(super) async fn empty(cluster: &Cluster, arguments: &CreateVolume) -> Result<Report, Failure> {
-    let CreateVolume { name, size, layers, start } = arguments;
-    let size = checks::volume(name, *size)?;
+    let CreateVolume { name, size, rounding, layers, start } = arguments;
+    let size = checks::rounded_volume(name, *size, *rounding)?;
     let new = NewVolume { name: name.clone(), size, settings: start.settings.all() };
     let Warned { value, warnings } = create(cluster, new, Origin::Empty(layers), start).await?;
     if !value.is_new {
@@ -31,15 +31,12 @@ pub(super) async fn empty(cluster: &Cluster, arguments: &CreateVolume) -> Result
     Ok(report.with_changed(true).with_warnings(warnings).with_next_step(next))
 }
 
-pub(super) async fn clone(
-    cluster: &Cluster,
-    source: &Source,
-    name: &str,
-    Replication(copies): &Replication,
-    start: &Start,
-) -> Result<Report, Failure> {
+pub(super) async fn clone(cluster: &Cluster, arguments: &CloneVolume) -> Result<Report, Failure> {
+    let CloneVolume { source, name, size, rounding, replication: Replication(copies), start } =
+        arguments;
+    let size = size.map_or(Ok(0), |size| checks::rounded_size(size, *rounding))?;
     let settings = start.settings.all().into_iter().chain(copies.clone()).collect();
-    let new = NewVolume { name: name.to_owned(), size: 0, settings };
+    let new = NewVolume { name: name.clone(), size, settings };
     let Warned { value, warnings } = create(cluster, new, Origin::Clone(source), start).await?;
     if !value.is_new {
         return Ok(existing(cluster, &value).await?.with_warnings(warnings));

@@ -9,7 +9,7 @@ use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
 use torus_client::records::volumes::{ListedRecord, VolumeResult, all_listed, shown};
-use torus_client::size::Bytes;
+use torus_client::size::{self, Bytes};
 use torus_client::status::backups::BackupStatus;
 use torus_client::status::causes;
 use torus_client::status::volumes::Verdict;
@@ -139,7 +139,7 @@ fn state_lines(volume: &Volume, metadata: &Metadata) -> Vec<(&'static str, Strin
 fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure>) -> String {
     let mut lines = vec![
         ("Name", volume.name.clone()),
-        ("Size", Bytes(volume.size).to_string()),
+        ("Size", size::of_volume(volume.size)),
         ("Used", Bytes(metadata.used(volume)).to_string()),
         ("Replication", volume.copies(&metadata.ring).to_string()),
         ("In use by", cell(volume.user(), "nobody")),

@@ -25,7 +25,7 @@ fn pipe(bytes: Vec<u8>) -> Image {
     let mut file = File::from(std::os::fd::OwnedFd::from(reader));
     let mut head = Vec::new();
     (&mut file).take(HEAD).read_to_end(&mut head).unwrap();
-    Image { file, size: None, head }
+    Image { file, size: None, length: None, head }
 }
 
 fn open(path: &Path) -> Image {
@@ -40,7 +40,7 @@ async fn check(image: Image, size: u64, expected: Expect) {
 
 async fn check_chunks(image: Image, size: Option<u64>, expected: Expect) {
     let mut lines = Vec::new();
-    let mut chunks = Box::pin(image.chunks(size));
+    let mut chunks = Box::pin(image.chunks(size, Rounding::default()));
     while let Some(chunk) = chunks.next().await {
         lines.push(match chunk {
             Ok(Chunk::Data { offset, data }) => format!("{offset}+{}: {}", data.len(), data[0]),
@@ -115,6 +115,16 @@ async fn a_pipe_may_hold_too_much() {
     )
     .await;
     check(pipe(vec![1; 8192]), 8192, expect!["0+8192: 1"]).await;
+}
+
+#[tokio::test]
+async fn a_pipe_must_have_the_length_that_was_announced() {
+    let announced = |bytes| pipe(vec![1; bytes]).of_length(Some(5000)).unwrap();
+    check(announced(5000), 1 << 20, expect!["0+8192: 1"]).await;
+    check(announced(4999), 1 << 20, expect!["0+8192: 1\nthe image has 4999 bytes instead of 5000"])
+        .await;
+    check(announced(5001), 1 << 20, expect!["0+8192: 1\nthe image has more than 5000 bytes"]).await;
+    assert!(open(sparse(4999, &[]).path()).of_length(Some(5000)).is_err());
 }
 
 #[tokio::test]

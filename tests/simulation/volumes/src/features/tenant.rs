@@ -68,22 +68,28 @@ impl Session {
 
     /// A page that is not one number throughout reads as `u64::MAX`, which nobody writes.
     pub(super) async fn read(&self) -> Checked<Content> {
-        let length = u32::try_from(PAGES).unwrap_or(0) * PAGE;
+        let length = u32::try_from(self.device.size()).map_err(line)?;
         let pieces = timeout(REQUEST_TIMEOUT, self.device.read(0, length))
             .await
             .map_err(line)?
             .map_err(line)?;
         let bytes = pieces.into_iter().map(Piece::into_bytes).collect::<Vec<_>>().concat();
         Ok(std::array::from_fn(|at| {
-            let found = &bytes[at * PAGE as usize..][..PAGE as usize];
+            let found = bytes.chunks(PAGE as usize).nth(at).unwrap_or_default();
             let number = found.first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
-            if page(number) == found { number } else { u64::MAX }
+            if !found.is_empty() && self.page(at, number) == found { number } else { u64::MAX }
         }))
     }
 
     pub(super) async fn write(&self, at: usize, number: u64, fua: bool) -> Checked {
-        let write = self.device.write(at as u64 * u64::from(PAGE), page(number), fua);
+        let write = self.device.write(at as u64 * u64::from(PAGE), self.page(at, number), fua);
         timeout(REQUEST_TIMEOUT, write).await.map_err(line)?.map_err(line)
+    }
+
+    /// The volume may end within its last page.
+    fn page(&self, at: usize, number: u64) -> Bytes {
+        let rest = self.device.size().saturating_sub(at as u64 * u64::from(PAGE));
+        page(number).slice(..usize::try_from(rest.min(PAGE.into())).unwrap_or(0))
     }
 
     pub(super) async fn close(self) -> Checked {
@@ -184,9 +190,11 @@ impl<'a> Tenant<'a> {
     }
 
     pub(super) async fn create_volume(&mut self) -> Checked {
-        self.name = format!("disk-{}", self.unique());
-        let (size, key) =
-            (PAGES as u64 * u64::from(PAGE), self.world.context.swarm.encrypted.then_some(KEY));
+        let number = self.unique();
+        self.name = format!("disk-{number}");
+        // The last page has one to eight sectors.
+        let size = PAGES as u64 * u64::from(PAGE) - number % 8 * 512;
+        let key = self.world.context.swarm.encrypted.then_some(KEY);
         self.site
             .execute(Command::CreateVolume { name: self.name.clone(), size, spec: None, key })
             .await?;
