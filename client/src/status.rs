@@ -15,6 +15,7 @@ pub mod peers;
 pub(crate) mod problem;
 pub mod problems;
 pub mod redundancy;
+pub mod space;
 pub mod state;
 pub mod survival;
 pub mod volumes;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use torus_tests::{Cluster, ClusterOptions, History, Random, wait_until};
 
 use crate::load::Load;
@@ -120,6 +121,27 @@ fn nobody_is_advised_to_remove_a_peer_that_was_heard_just_now() {
     });
     cluster.resume(silent);
     cluster.wait_for_health(0);
+}
+
+#[test]
+fn the_used_space_does_not_grow_when_a_host_falls_silent() {
+    let mut cluster = Cluster::bare("256MiB");
+    (1..=4).for_each(|host| _ = cluster.add_daemon_on(host, &[]));
+    cluster.form(&ClusterOptions { replication: 2, ..ClusterOptions::default() });
+    cluster.fill("db", 16, "d");
+    wait_for_sessions(&cluster);
+    let space = |cluster: &Cluster, silent: u64, is_ready: &dyn Fn(&Value) -> bool| {
+        let space = wait_until("the space is known", BOUND, || {
+            let space = cluster.ctl_json(&["space"]);
+            if space["silent_peers"] == silent && is_ready(&space) { Ok(space) } else { Err(space) }
+        });
+        ["usable", "used", "free"].map(|field| space[field].as_u64().unwrap())
+    };
+    let [usable, used, free] = space(&cluster, 0, &|_| true);
+    assert!(used + free == usable && used >= 16 << 20, "{usable} {used} {free}");
+    cluster.pause((cluster.leader() + 1) % 4);
+    let after = space(&cluster, 1, &|space| space["free"].as_u64().unwrap() < free / 5 * 4);
+    assert!(after[0] == usable && after[1].abs_diff(used) < used / 2, "{after:?}, before {used}");
 }
 
 #[test]

@@ -28,13 +28,15 @@ pub(crate) use monitoring::{EventsArguments, IostatArguments, VolumeSettings};
 pub(crate) use notify::NotifyCommand;
 pub(crate) use peers::{MemberCommand, PeerCommand};
 pub(crate) use tokens::TokenCommand;
-use torus_blockstore::BlockSpec;
+use torus_blockstore::{BlockSpec, DiskClass};
 use torus_client::address::Address;
 use torus_client::clock::duration;
 use torus_client::credentials::SecurityArguments;
 use torus_client::peer_name::PeerName;
 use torus_client::size::Bytes;
+use torus_client::status::space::ClassChoice;
 use torus_client::volume_key::KeyArguments;
+use torus_client::volumes::settings::optional;
 pub(crate) use users::{AuditArguments, AuthorityCommand, CredentialsCommand};
 pub(crate) use volumes::{
     CloneVolume, CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand, VolumeFilter,
@@ -118,7 +120,7 @@ impl Command {
             Self::Client(command) | Self::Credentials(command) => {
                 matches!(command, CredentialsCommand::List { .. })
             }
-            Self::Audit(_) | Self::Events(_) => true,
+            Self::Audit(_) | Self::Events(_) | Self::Space(_) => true,
             Self::Authority(_)
             | Self::Disk(_)
             | Self::Scrub { .. }
@@ -148,6 +150,8 @@ pub(crate) enum Command {
     Status(StatusArguments),
     /// Check the cluster in scripts: exit code 0 healthy, 1 degraded, 2 unavailable
     Health,
+    /// Show the usable, used and free space; quick even while hosts are down
+    Space(SpaceArguments),
     /// Show the busiest volumes and the peers, and update the screen
     Top(LabelFilter),
     /// Print the requests, throughput and latency of volumes
@@ -267,6 +271,16 @@ pub(crate) struct StatusArguments {
     /// Print only problems; exit code 0 healthy, 1 degraded, 2 unavailable
     #[arg(long)]
     pub(crate) check: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SpaceArguments {
+    /// For volumes on peers of this class, like ssd, or on 'any' [default: as for new volumes]
+    #[arg(long, value_name = "CLASS", value_parser = optional::<DiskClass>)]
+    pub(crate) class: Option<ClassChoice>,
+    /// For volumes with this many copies [default: as set for the cluster]
+    #[arg(long, value_name = "COPIES")]
+    pub(crate) replication: Option<u32>,
 }
 
 #[derive(Debug, Args)]

@@ -18,6 +18,7 @@ mod recover;
 mod ring;
 mod scrub;
 mod snapshot;
+mod space;
 mod status;
 mod token;
 mod top;
@@ -136,6 +137,7 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
         Command::Top(labels) => {
             return top::run(cluster, labels, arguments.json).await.map(|()| None);
         }
+        Command::Space(options) => space::run(cluster, options).await,
         Command::Network => network::run(cluster).await,
         Command::Iostat(options) => {
             return iostat::run(cluster, options, arguments.json).await.map(|()| None);

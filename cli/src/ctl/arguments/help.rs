@@ -6,7 +6,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster", &["init", "peer", "disk", "cluster", "wait", "scrub"]),
     (
         "Monitoring",
-        &["status", "health", "top", "iostat", "network", "events", "notify", "watch", "login"],
+        &[
+            "status", "health", "space", "top", "iostat", "network", "events", "notify", "watch",
+            "login",
+        ],
     ),
     ("Security", &["token", "client", "credentials", "authority", "audit"]),
     ("Advanced", &["ring", "member", "metadata", "recover"]),

@@ -73,6 +73,7 @@ fn volumes(answers: &Answers) {
         "volume list
          iostat disk
          network
+         space
          peer blocks 1
          peer blocks 1 --with-places
          metadata dump",
