@@ -5,11 +5,10 @@ use v5.36;
 
 use Test::More;
 
-use Harness qw(io plugin refused timed torusctl);
+use Harness qw(io listed plugin refused timed torusctl);
 
 my $MIB = 1 << 20;
 sub allocate($vmid, $name = undef, $kib = 4096) { return plugin->alloc_image('pve', {}, $vmid, 'raw', $name, $kib) }
-sub listed(@filter) { return [map { $_->{volid} } plugin->list_images('pve', {}, @filter)->@*] }
 sub size($disk) { return scalar plugin->volume_size_info({}, 'pve', $disk) }
 
 my $host_version;
@@ -25,6 +24,7 @@ subtest storage => sub {
     ok(plugin->options->{$_}) for 'shared', keys plugin->properties->%*;
     plugin->on_add_hook('pve', my $config = {});
     ok($config->{shared});
+    is_deeply(\@PVE::Storage::Plugin::SHARED_STORAGE, ['torus']);    ## no critic (ProhibitPackageVars) - it is Proxmox's
     plugin->on_update_hook_full('pve', $config, { nodes => 'a' }, undef, {});
     refused(qr/always shared/, on_update_hook => 'pve', { shared => 0 });
     refused(qr/always shared/, on_update_hook_full => 'pve', $config, {}, ['shared'], {});
@@ -78,9 +78,14 @@ subtest names => sub {
         io('write -P 1 0 4k', $name);
         plugin->free_image('pve', {}, $name);
     }
+    my @trash = map { $_->{name} } torusctl(qw(volume list --deleted pve.vm-102-*))->{volumes}->@*;
+    is("@trash", 'pve.vm-102-cloudinit pve.vm-102-pvc-0b6e-41f2.raw', 'saved RAM and fleecing images skip the trash');
     io('read -P 0 0 4k', allocate(102, 'vm-102-cloudinit'));
     is(size(allocate(102, undef, $_)), $_ << 10, 'EFI variables have their exact size') for 128, 528;
-    is(size(allocate(102, undef, 5)), 8192);
+    is(size(my $odd = allocate(102, undef, 5)), 5 << 10);
+    plugin->volume_resize({}, 'pve', $odd, 7 << 10);
+    is(size($odd), 7 << 10);
+    io($_, $odd) for 'write -P 1 6k 1k', 'read -P 1 6k 1k';
     refused(qr/not a name/, free_image => 'pve', {}, $_) for 'vm-102-*', 'vm-102-a b', "vm-102-a\n", '--now', 'vm-1-a/vm-2-b';
     refused(qr/not a valid name/, volume_snapshot_delete => {}, 'pve', 'vm-102-disk-0', '*');
     refused(qr/must begin/, alloc_image => 'pve', {}, 10, 'raw', 'vm-102-other', 4);
@@ -133,6 +138,9 @@ subtest templates => sub {
     is_deeply(listed(105), ["pve:$base/vm-105-disk-0"]);
     io($_, $clone) for 'read -P 1 0 16M', 'write -P 2 0 4k';
     io('read -P 1 0 4k', $base);
+    plugin->volume_resize({}, 'pve', $base, (33 << 30) + 1024);
+    is(size(my $larger = plugin->clone_image({}, 'pve', $base, 105)), (33 << 30) + 1024);
+    plugin->free_image('pve', {}, $larger);
 
     is(plugin->rename_volume({}, 'pve', $clone, 106), "pve:$base/vm-106-disk-0");
     is(my $derived = plugin->create_base('pve', {}, "$base/vm-106-disk-0"), "$base/base-106-disk-0");

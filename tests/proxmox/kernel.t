@@ -77,7 +77,7 @@ subtest tpm => sub {
 
     my $large = plugin->alloc_image('pve', {}, 100, 'raw', undef, 8192);
     mapped($large);
-    ok(!is_shared($large));
+    ok(is_shared($large), 'other storages round TPM state up');
     plugin->unmap_volume('pve', {}, $large);
 };
 

@@ -11,7 +11,7 @@ use Time::HiRes qw(time);
 use PVE::Storage::Custom::Torus::Command qw(read_file retry run torusctl);
 use PVE::Storage::Custom::TorusPlugin;
 
-our @EXPORT_OK = qw(io plugin read_file refused retry run timed torusctl trusted);
+our @EXPORT_OK = qw(io listed plugin read_file refused retry run timed torusctl trusted);
 
 sub trusted($text) { return ($text =~ /(.*)/s)[0] }
 
@@ -19,6 +19,8 @@ $ENV{PATH} = trusted($ENV{PATH});    ## no critic (RequireLocalizedPunctuationVa
 $SIG{__WARN__} = sub($warning) { fail("warning: $warning") };    ## no critic (RequireLocalizedPunctuationVars) - likewise
 
 sub plugin() { return 'PVE::Storage::Custom::TorusPlugin' }
+
+sub listed(@filter) { return [map { $_->{volid} } plugin->list_images('pve', {}, @filter)->@*] }
 
 sub refused($message, $method, @arguments) {
     return like(eval { plugin->$method(@arguments); 'no error' } // $@, $message, "$method refuses: $message");

@@ -10,7 +10,7 @@ use v5.36;
 use List::Util qw(any max min);
 
 use PVE::Cluster;
-use PVE::Storage::Custom::Torus::Command qw(change torusctl torusctl_within);
+use PVE::Storage::Custom::Torus::Command qw(attempt torusctl torusctl_within transfer);
 use PVE::Storage::Custom::Torus::Kernel;
 use PVE::Storage::Custom::Torus::Qemu;
 
@@ -20,7 +20,16 @@ my $SOCKET = '/run/torus-vm.sock';
 # What linked clones are made of. Users of Proxmox cannot begin the name of a snapshot with an underscore.
 my $TEMPLATE = '_template';
 my $DISK = qr/(?:vm|base)-\d+-[\w.-]+/a;
-my $TPM_BYTES = 4 << 20;    # TPMSTATE_DISK_SIZE in qemu-server's Drive.pm
+# Saved RAM (__snapshot_save_vmstate in qemu-server's QemuConfig.pm), and the images that a backup needs while it runs
+# (allocate_fleecing_images in VZDump/QemuServer.pm).
+my $TRANSIENT = qr/\A vm-\d+- (?: state- | fleece-\d+\z )/ax;
+# The size of a disk in eight bytes, and then its content.
+my $STREAM = 'raw+size';
+# How long an activation waits. After a power failure, other hosts may boot much later than this one.
+my $START_SECONDS = 300;
+
+# Also for a storage that was written into storage.cfg, and has passed no hook (parse_config in PVE/Storage/Plugin.pm).
+push @PVE::Storage::Plugin::SHARED_STORAGE, 'torus';    ## no critic (ProhibitPackageVars) - Proxmox has no other way
 
 # ---- Names
 
@@ -84,7 +93,7 @@ sub options($class, @) {
     return { map { $_ => { optional => 1 } } qw(bwlimit content disable nodes shared), keys $class->properties->%* };
 }
 
-# Proxmox knows only of its own types that they are shared. It saves $config after this call (API2/Storage/Config.pm).
+# Hosts that still have version 0.2 of this plugin need the option. Proxmox saves $config after this call (API2/Storage/Config.pm).
 sub on_add_hook($class, $storage, $config, @) {
     $class->on_update_hook($storage, $config);
     $config->{shared} = 1;
@@ -106,16 +115,15 @@ sub activate_storage(@) {
     return 1;
 }
 
-# Each host polls its storages one after the other, so a slow answer delays them all. torusctl waits 2 s for a silent peer.
+# The options of torusctl for those of the storage. A home may be an IPv6 address in brackets, and torusctl checks all values.
+my sub settings($config, @names) {
+    return map { "--$_=$config->{qq(torus-$_)}" =~ /\A(.+)\z/s } grep { $config->{"torus-$_"} } @names;
+}
+
+# Each host polls its storages one after the other (storage_info in PVE/Storage.pm), so a slow answer delays them all.
 sub status($class, $storage, $config, @) {
-    my $status = torusctl_within(2.8, 'status');
-    die "the Torus cluster has no majority; see 'torusctl status'\n" if $status->{is_old};
-    my $wanted = $config->{'torus-class'} // 'any';
-    my ($space) = $wanted eq 'any' ? $status->{peers} : grep { $_->{name} eq $wanted } $status->{classes}->@*;
-    die "no peer has the class '$wanted'\n" if !$space;
-    my $copies = $status->{ring}{replication};
-    my ($total, $free) = map { int($_ * $copies / ($config->{'torus-replication'} // $copies)) } $space->@{qw(usable free)};
-    return ($total, $free, $total - $free, 1);
+    my $space = torusctl_within(2.8, 'space', settings($config, qw(class replication)));
+    return ($space->@{qw(usable free used)}, 1);
 }
 
 sub get_identity(@) { return torusctl('status')->{cluster} }
@@ -127,6 +135,7 @@ sub list_images($class, $storage, $config, $vmid = undef, $wanted = undef, @) {
     my $pattern = checked($storage) . ($vmid && !$wanted ? '.*-' . checked($vmid) . '-*' : '.*');
     for my $info (torusctl(qw(volume list), $pattern)->{volumes}->@*) {
         my ($disk) = $info->{name} =~ /\A \Q$storage\E \. ($DISK) \z/x or next;
+        next if $disk =~ /\.importing-[[:xdigit:]]{8}\z/;
         my $id = "$storage:" . join_name(template_of($storage, $info), $disk);
         next if $wanted ? !any { $_ eq $id } @$wanted : $vmid && $vmid != owner($disk);
         push @images, { volid => $id, vmid => owner($disk), format => 'raw', $info->%{qw(size used)} };
@@ -143,10 +152,9 @@ sub alloc_image($class, $storage, $config, $vmid, $format, $name, $kibibytes, @)
     die "Torus stores only raw disks, not $format\n" if $format ne 'raw';
     $name ||= $class->find_free_diskname($storage, $config, $vmid);
     die "the name '$name' must begin with vm-$vmid-\n" if index($name, "vm-$vmid-") != 0;
-    my @settings = map { ("--$_", checked($config->{"torus-$_"})) } grep { $config->{"torus-$_"} } qw(class replication);
-    # A host may be an IPv6 address in brackets, and torusctl checks it.
-    push @settings, map { "--home=$_" } ($config->{'torus-home'} // q{}) =~ /\A(.+)\z/s;
-    change(qw(volume create), volume($storage, $name), checked("${kibibytes}KiB"), @settings);
+    # QEMU moves a running disk only to one of the same size (blockdev_mirror in qemu-server's QemuServer/BlockJob.pm).
+    my @size = (checked("${kibibytes}KiB"), '--exact-size');
+    torusctl(qw(volume create), volume($storage, $name), @size, settings($config, qw(class home replication)));
     return $name;
 }
 
@@ -160,7 +168,7 @@ sub free_image($class, $storage, $config, $name, @) {
     my @snapshots = snapshots($volume);
     $class->unmap_volume($storage, $config, $name, $_) for undef, @snapshots;
     torusctl(qw(snapshot unprotect), "$volume\@$TEMPLATE") if any { $_ eq $TEMPLATE } @snapshots;
-    torusctl(qw(volume delete --when-unused), $volume);
+    torusctl(qw(volume delete), $name =~ $TRANSIENT ? qw(--now --force) : '--when-unused', $volume);
     return;
 }
 
@@ -176,7 +184,7 @@ sub volume_resize($class, $config, $storage, $name, $bytes, $pid = 0, $snapshot 
     die "a snapshot cannot be resized\n" if $snapshot;
     my $volume = volume($storage, $name);
     my @running = $pid ? PVE::Storage::Custom::Torus::Qemu::growable_disk($pid, $volume) : ();
-    change(qw(volume resize), $volume, checked("${bytes}B"));
+    torusctl(qw(volume resize --exact-size), $volume, checked("${bytes}B"));
     PVE::Storage::Custom::Torus::Qemu::grow(@running, $bytes) if @running;
     PVE::Storage::Custom::Torus::Kernel::await_size($volume, $bytes);
     return;
@@ -220,15 +228,20 @@ sub volume_snapshot_delete($class, $config, $storage, $name, $snapshot, @) {
     return;
 }
 
+# The snapshot of an earlier attempt may be outdated.
+my sub make_template($volume) {
+    my @cleanup = (any { $_ eq $TEMPLATE } snapshots($volume)) ? qw(unprotect delete) : ();
+    torusctl('snapshot', $_, "$volume\@$TEMPLATE") for @cleanup, qw(create protect);
+    return;
+}
+
 # The rename is last, so after a failure the disk is still where Proxmox expects it.
 sub create_base($class, $storage, $config, $name, @) {
     my ($template, $disk) = split_name($name);
     $disk =~ s/\Avm/base/ or die "$storage:$name is a template already\n";
     my $volume = volume($storage, $name);
     $class->unmap_volume($storage, $config, $name);
-    # The snapshot of an earlier attempt may be outdated.
-    my @cleanup = (any { $_ eq $TEMPLATE } snapshots($volume)) ? qw(unprotect delete) : ();
-    torusctl('snapshot', $_, "$volume\@$TEMPLATE") for @cleanup, qw(create protect);
+    make_template($volume);
     torusctl(qw(volume rename), $volume, volume($storage, $disk));
     return join_name($template, $disk);
 }
@@ -236,8 +249,62 @@ sub create_base($class, $storage, $config, $name, @) {
 sub clone_image($class, $config, $storage, $name, $vmid, $snapshot = undef, @) {
     die "only templates can have linked clones\n" if !$class->volume_has_feature($config, 'clone', $storage, $name, $snapshot);
     my $disk = $class->find_free_diskname($storage, $config, $vmid);
-    change(qw(volume clone), volume($storage, $name, $TEMPLATE), volume($storage, $disk));
+    # A template can be resized (resize_vm in qemu-server's API2/Qemu.pm), but its snapshot stays as it was.
+    my $bytes = torusctl(qw(volume list), volume($storage, $name))->{volumes}[0]{size};
+    torusctl(qw(volume clone --exact-size), "--size=${bytes}B", volume($storage, $name, $TEMPLATE), volume($storage, $disk));
     return join_name((split_name($name))[1], $disk);
+}
+
+# ---- Streams, for migrations to another storage or cluster (storage_migrate in PVE/Storage.pm)
+
+sub volume_import_formats($class, $config, $storage, $name, $snapshot = undef, $since = undef, $with_snapshots = 0, @) {
+    return $with_snapshots || defined($since) ? () : $STREAM;
+}
+
+sub volume_export_formats($class, @arguments) { return $class->volume_import_formats(@arguments) }
+
+my sub check_stream($format, $since, $with_snapshots) {
+    die "Torus transfers disks only as $STREAM, not as $format\n" if $format ne $STREAM;
+    die "Torus transfers disks only whole, and without their snapshots\n" if $with_snapshots || defined($since);
+    return;
+}
+
+my sub send_snapshot($handle, $snapshot) {
+    my $bytes = torusctl(qw(snapshot list), $snapshot)->{snapshots}[0]{size};
+    PVE::Storage::Plugin::write_common_header($handle, $bytes);
+    transfer(output => $handle, qw(volume export), $snapshot, '-');
+    return;
+}
+
+# TPM state and cloud-init disks are exported while their guest runs (scan_local_volumes in qemu-server's QemuMigrate.pm). So
+# this always sends a snapshot. One that a killed export has left is replaced.
+sub volume_export($class, $config, $storage, $handle, $name, $format, $snapshot, $since, $with_snapshots, @) {
+    check_stream($format, $since, $with_snapshots);
+    return send_snapshot($handle, volume($storage, $name, $snapshot)) if defined($snapshot);
+    my $temporary = volume($storage, $name, '_export');
+    my @delete = (qw(snapshot delete --when-unused --if-exists), $temporary);
+    torusctl(@delete);
+    torusctl(qw(snapshot create), $temporary);
+    my $error = eval { send_snapshot($handle, $temporary); 1 } ? undef : $@;
+    torusctl(@delete);
+    die $error if $error;    ## no critic (RequireCarping) - it has its line break
+    return;
+}
+
+# A linked clone arrives with all its data, so it has no template here.
+sub volume_import($class, $config, $storage, $handle, $name, $format, $snapshot, $since, $with_snapshots, $may_rename, @) {
+    check_stream($format, $since, $with_snapshots);
+    my ($disk, $vmid, $is_template) = ($class->parse_volname($name))[1, 2, 5];
+    if (any { $_->{volid} =~ m{[:/]\Q$disk\E\z} } $class->list_images($storage, $config, $vmid)->@*) {
+        die "$storage:$disk exists already\n" if !$may_rename;
+        $disk = $class->find_free_diskname($storage, $config, $vmid);
+        $disk =~ s/\Avm/base/ if $is_template;
+    }
+    my ($volume, $bytes) = (volume($storage, $disk), PVE::Storage::Plugin::read_common_header($handle));
+    my @import = (qw(volume import --format=raw --exact-size --length), checked("${bytes}B"));
+    transfer(input => $handle, @import, settings($config, qw(class home replication)), '-', $volume);
+    make_template($volume) if $is_template;
+    return "$storage:$disk";
 }
 
 # ---- Access
@@ -255,9 +322,23 @@ sub qemu_blockdev_options($class, $config, $storage, $name, $machine = undef, $o
     return { driver => 'nbd', export => $source, server => { path => $SOCKET, type => 'unix' }, 'reconnect-delay' => 300 };
 }
 
-# The server opens a volume when QEMU connects. This only fails early if there is none.
-sub activate_volume($class, $storage, $config, $name, @) {
-    snapshots(volume($storage, $name));
+# Every start of a guest passes here, also those by pve-ha-lrm, which would soon give up on it (vm_start_nolock in qemu-server's
+# QemuServer.pm, vm_start in pve-container's LXC.pm). The disks of one call share $cache, and with it the deadline.
+sub activate_volume($class, $storage, $config, $name, $snapshot = undef, $cache = undef, @) {
+    my $volume = volume($storage, $name);
+    my ($end, $said) = ($cache->{'torus-deadline'} //= time + $START_SECONDS, '');
+    while (1) {
+        my ($list, $failure) = attempt({ seconds => 15 }, qw(volume list), $volume);
+        my $info = $list && $list->{volumes}[0];
+        last if $info && $info->{state} ne 'unavailable';
+        my $reason = $failure ? $failure->{error} : "volume $volume is unavailable: $info->{state_reason}";
+        die "$reason\n" if $failure && (time >= $end || $failure->{code} !~ /\A(?:unavailable|timed-out)\z/);
+        print {*STDERR} "waiting for Torus: $reason\n" if $reason ne $said;
+        # The guest may not need the part that is unavailable.
+        last if time >= $end;
+        $said = $reason;
+        sleep(1);
+    }
     return 1;
 }
 
@@ -269,11 +350,11 @@ sub deactivate_volume($class, $storage, $config, $name, $snapshot = undef, @) {
 }
 
 # A virtual machine maps only its TPM state, and does so on both hosts of a migration (start_swtpm in qemu-server's
-# QemuServer.pm). The file system of a container must never be shared.
+# QemuServer.pm). Its size says nothing: other storages round it up, and a restore keeps that. The file system of a container
+# must never be shared.
 sub map_volume($class, $storage, $config, $name, $snapshot = undef, @) {
     my $guest = PVE::Cluster::get_vmlist()->{ids}{ ($class->parse_volname($name))[2] };
-    my $is_tpm = $guest && $guest->{type} eq 'qemu' && !$snapshot
-        && $class->volume_size_info($config, $storage, $name) <= $TPM_BYTES;
+    my $is_tpm = $guest && $guest->{type} eq 'qemu' && !$snapshot;
     return PVE::Storage::Custom::Torus::Kernel::attach(volume($storage, $name, $snapshot), $is_tpm);
 }
 
