@@ -3,6 +3,7 @@
 //! A call locks its name first, then its volumes in the order of their IDs.
 
 mod api;
+mod attributes;
 mod groups;
 mod lists;
 mod parameters;
@@ -15,6 +16,7 @@ use tonic::Status;
 use torus_blockstore::VolumeId;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
+use torus_client::volumes::warning::Warning;
 use torus_metadata::{FeatureLevel, Queries, Refusal, Volume};
 
 use crate::keyed_lock::KeyedLock;
@@ -35,6 +37,7 @@ serve_calls! {
     delete_volume(wire::Id) -> wire::Nothing = delete_volume;
     validate_volume_capabilities(wire::Validation) -> wire::Validated = validate;
     controller_expand_volume(wire::Expansion) -> wire::Expanded = expand;
+    controller_modify_volume(wire::Modification) -> wire::Nothing = modify;
     controller_get_volume(wire::Id) -> wire::VolumeEntry = get_volume;
     list_volumes(wire::Listing) -> wire::VolumePage = list_volumes;
     get_capacity(wire::CapacityQuery) -> wire::Capacity = capacity;
@@ -90,6 +93,13 @@ fn no_volume(id: impl std::fmt::Display) -> Status {
         "this controller has no volume {id}; if it was restored or created by hand, an admin \
          hands it over with 'torusctl kubernetes claims'"
     ))
+}
+
+/// No answer of the specification has room for them.
+fn log_warnings(volume: &Volume, warnings: Vec<Warning>) {
+    for Warning { code, text, .. } in warnings {
+        tracing::warn!(volume = volume.name, %code, "{text}");
+    }
 }
 
 /// What is to be deleted may be gone.

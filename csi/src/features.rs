@@ -26,6 +26,7 @@ pub fn of_controller() -> Features {
         11, // their condition
         12, // get one
         13, // tell one pod from all pods of a node
+        14, // modify volumes
     ])
 }
 

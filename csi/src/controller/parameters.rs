@@ -1,4 +1,4 @@
-//! The parameters of a storage class, and what the provisioner adds to them. Pure.
+//! The parameters of a storage class and of a VolumeAttributesClass, and what the provisioner adds to them. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -57,7 +57,12 @@ impl Parameters {
                 (_, Some("pvc/name")) => found.labels.extend(claim_name::labels(text)),
                 (_, Some("pvc/namespace")) => found.labels.push(label(NAMESPACE)),
                 (_, Some(_)) => {}
-                (_, None) => found.limits.push(setting(key, value)?),
+                (_, None) => found.limits.push(setting(key, value, |known| {
+                    format!(
+                        "there is no parameter {key:?}; a storage class can have replication, \
+                         {known}, encrypted, snapshots, backups, backupStore, at"
+                    )
+                })?),
             }
         }
         let Proposal { snapshots, backups, store, day_start } = &found.schedules;
@@ -78,17 +83,29 @@ impl Parameters {
     }
 }
 
+/// The settings that a VolumeAttributesClass asks for.
+pub(super) fn attributes(all: &BTreeMap<String, String>) -> Result<Vec<VolumeSetting>, Status> {
+    let parse = |(key, value): (&String, &String)| {
+        setting(key, value.trim(), |known| {
+            format!("{key:?} cannot be changed; a VolumeAttributesClass can have {known}")
+        })
+    };
+    // The resizer adds keys too, with `--extra-modify-metadata`.
+    all.iter().filter(|(key, _)| !key.starts_with(ADDED)).map(parse).collect()
+}
+
 fn schedule(key: &str, value: &str) -> Result<Option<Schedule>, Status> {
     Ok(explained(key, value, value.parse::<NewSchedule>())?.proposed())
 }
 
-fn setting(key: &str, value: &str) -> Result<VolumeSetting, Status> {
+/// `unknown` makes the message for a wrong key from the list of the right ones.
+fn setting(
+    key: &str,
+    value: &str,
+    unknown: impl FnOnce(String) -> String,
+) -> Result<VolumeSetting, Status> {
     let Some((_, parse)) = PARAMETERS.iter().find(|(name, _)| *name == key) else {
-        let known = PARAMETERS.map(|(name, _)| name).join(", ");
-        return Err(Status::invalid_argument(format!(
-            "there is no parameter {key:?}; a storage class can have replication, {known}, \
-             encrypted, snapshots, backups, backupStore, at"
-        )));
+        return Err(Status::invalid_argument(unknown(PARAMETERS.map(|(name, _)| name).join(", "))));
     };
     explained(key, value, parse(value))
 }

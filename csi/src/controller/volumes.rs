@@ -12,11 +12,11 @@ use torus_client::volumes::deletion;
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::operations::{self, Created, Creation, Origin};
 use torus_client::volumes::rules::too_few_hosts;
-use torus_client::volumes::warning::{Warned, Warning};
+use torus_client::volumes::warning::Warned;
 use torus_metadata::{Command, FeatureLevel, HomePolicy, Queries, Snapshot, Volume, VolumeSetting};
 
-use super::parameters::Parameters;
-use super::{Controller, deleted};
+use super::parameters::{Parameters, attributes};
+use super::{Controller, deleted, log_warnings};
 use crate::wire::source::Kind;
 use crate::{
     FileSystem, KEY, Sizes, TICKET, Usage, claims, missing, names, required, signed, wire,
@@ -40,11 +40,8 @@ impl Controller {
                 "ReadOnlyMany needs a dataSource: nobody could write the volume",
             ));
         }
-        if !request.mutable_parameters.is_empty() {
-            return Err(Status::invalid_argument(
-                "the driver has no mutable parameters; use a storage class",
-            ));
-        }
+        // They come last, and so win over those of the storage class.
+        parameters.limits.extend(attributes(&request.mutable_parameters)?);
         let source_id = source.map_or("", |(Kind::Snapshot(it) | Kind::Volume(it))| &it.id);
         let digest = names::digest(&format!(
             "{} readers={is_for_readers} source={source_id}",
@@ -122,9 +119,7 @@ impl Controller {
         let Warned { value: Created { volume, .. }, warnings } =
             operations::create(&self.cluster, creation, &()).await?;
         tracing::info!(volume = volume.name, "created");
-        for Warning { code, text, .. } in warnings {
-            tracing::warn!(volume = volume.name, %code, "{text}");
-        }
+        log_warnings(&volume, warnings);
         Ok(volume)
     }
 

@@ -63,6 +63,8 @@ impl FeatureLevel {
     pub const SYMPTOMS: Self = Self(10);
     /// From this level on, data becomes cold early when space is short, and the weights of the ring are corrected.
     pub const ROOM: Self = Self(10);
+    /// From this level on, the controller of the CSI driver may change the settings of its volumes.
+    pub const ATTRIBUTES: Self = Self(10);
     /// Stores keep an intent log.
     pub const INTENT_LOG: Self = Self(10);
 

@@ -310,6 +310,9 @@ fn sender(command: &Command) -> Sender<'_> {
         {
             Sender::User(*volume, Access::Write)
         }
+        Command::ChangeVolume { volume, settings } if settings.iter().all(is_attribute) => {
+            Sender::Controller(Some(*volume))
+        }
         Command::AskSeveralWriters { volumes, task: Task::Snapshot { .. } }
         | Command::AskWriters { volumes, task: Task::Snapshot { .. } } => Sender::SnapshotTaker(volumes),
         Command::WithdrawRequest { request } => Sender::Requester(*request),
@@ -458,6 +461,11 @@ fn limited(caller: &Caller) -> Option<&User> {
 fn is_of_nodes(volume: &Volume, id: SnapshotId) -> bool {
     let found = volume.snapshots.iter().find(|it| it.id == id && it.is_for_readers());
     found.is_some_and(|it| volume.tenancy.is_some() || it.name != Snapshot::FOR_READERS)
+}
+
+/// Whether a claim's VolumeAttributesClass can change it. Labels choose backup schedules, which only operators may change.
+fn is_attribute(setting: &VolumeSetting) -> bool {
+    !matches!(setting, VolumeSetting::Label(..) | VolumeSetting::Copies(_))
 }
 
 fn is_note_of_node(setting: &VolumeSetting) -> bool {

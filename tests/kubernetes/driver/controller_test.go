@@ -41,6 +41,36 @@ func TestRetriesThatOverlapGetTheSameAnswer(t *testing.T) {
 	}
 }
 
+func TestAttributesChangeWhileAVolumeIsInUse(t *testing.T) {
+	controller, node, raw := start(t, "controller"), start(t, "node"), capability("raw", oneNode)
+	asked := request("tuned", size, raw, nil)
+	asked.Parameters = map[string]string{"iops": "100", "burst": "2s"}
+	asked.MutableParameters = map[string]string{"iops": "9000"}
+	volume := must(controller.CreateVolume(background, asked)).Volume
+	t.Cleanup(func() { controller.delete(volume) })
+	settings := func() string {
+		return sh(t, "torusctl --json volume info tuned | jq -c '[.limits.iops, .limits.burst_ms, .compress, .home]'")
+	}
+	expect(t, settings(), `[9000,2000,false,"none"]`)
+	modify := func(attributes map[string]string) error {
+		_, err := controller.ControllerModifyVolume(background, &csi.ControllerModifyVolumeRequest{VolumeId: volume.VolumeId, MutableParameters: attributes})
+		return err
+	}
+
+	path, _ := node.mount(volume, raw)
+	for range 2 {
+		must(0, modify(map[string]string{"iops": "off", "compress": "true", "home": "follow"}))
+		expect(t, settings(), `[null,2000,true,"follow"]`)
+	}
+	sh(t, "yes | dd of="+path+" bs=1M count=4 iflag=fullblock conv=fsync,notrunc status=none")
+
+	// A refused class changes nothing, not even what is right in it.
+	for key, value := range map[string]string{"replication": "1", "bandwidth": "fast", "class": "tape"} {
+		refused(t, modify(map[string]string{"iops": "7", key: value}), codes.InvalidArgument, key)
+	}
+	expect(t, settings(), `[null,2000,true,"follow"]`)
+}
+
 func TestAKilledControllerLeavesNothingHalfDone(t *testing.T) {
 	controller, node, raw := start(t, "controller"), start(t, "node"), capability("raw", oneNode)
 	random, interrupted := rand.New(rand.NewSource(36)), 0

@@ -33,6 +33,7 @@ func TestSanity(t *testing.T) {
 	config.TargetPath, config.StagingPath = node.dir+"/target", node.dir+"/staging"
 	config.TestVolumeSize, config.TestVolumeExpandSize, config.TestVolumeAccessType = size, 2*size, *accessType
 	config.IdempotentCount = 3
+	config.TestVolumeMutableParameters = map[string]string{"iops": "5000"}
 	slow := grpc.WithTransportCredentials(slowHandshake{insecure.NewCredentials()})
 	config.DialOptions, config.ControllerDialOptions = append(config.DialOptions, slow), append(config.ControllerDialOptions, slow)
 	sanity.Test(t, config)

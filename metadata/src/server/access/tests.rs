@@ -246,6 +246,7 @@ fn provision(source: Option<(VolumeId, SnapshotId)>) -> Command {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of the commands")]
 fn a_controller_has_only_the_volumes_of_its_name() {
     let mut state = state();
     let duties = [
@@ -265,6 +266,7 @@ fn a_controller_has_only_the_volumes_of_its_name() {
     let tenancy = state.volumes[&volume(3)].tenancy.clone().unwrap();
     let evict = |id| Command::EvictWriter { volume: volume(id), epoch: Default::default() };
     let retire = |id| Command::RetireVolume { volume: volume(id), kept: [].into(), now_ms: 0 };
+    let set = |id, setting| Command::ChangeVolume { volume: volume(id), settings: vec![setting] };
     let commands = [
         ("create", provision(None)),
         ("clone its own", provision(Some((volume(3), SnapshotId(1))))),
@@ -273,6 +275,10 @@ fn a_controller_has_only_the_volumes_of_its_name() {
             "grow its own",
             Command::ResizeVolume { volume: volume(3), epoch: None, size: 2, request: None },
         ),
+        ("limit its own", set(3, VolumeSetting::Iops(1))),
+        ("limit disk", set(1, VolumeSetting::Iops(1))),
+        ("label its own", set(3, VolumeSetting::Label("namespace".into(), "other".into()))),
+        ("change its copies", set(3, VolumeSetting::Copies(Some(1)))),
         ("evict from its own", evict(3)),
         ("evict from disk", evict(1)),
         ("take disk", Command::SetTenancy { volume: volume(1), tenancy }),
@@ -294,6 +300,10 @@ fn a_controller_has_only_the_volumes_of_its_name() {
         clone its own: yes yes no no no
         clone disk: no no no no no
         grow its own: yes yes no no no
+        limit its own: yes yes no no no
+        limit disk: no no no no no
+        label its own: no no no no no
+        change its copies: no no no no no
         evict from its own: yes yes no no no
         evict from disk: no no no no no
         take disk: no no no no no
