@@ -7,6 +7,7 @@
 mod arguments;
 mod batch;
 mod commands;
+mod confirm;
 mod first_admin;
 mod polling;
 mod progress;

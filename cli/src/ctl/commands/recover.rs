@@ -4,7 +4,7 @@
 //! The new metadata is built beside the old one and replaces it in one step; the old one is kept.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,6 +20,7 @@ use torus_metadata::OfflineMember;
 use uuid::Uuid;
 
 use crate::ctl::arguments::RecoverArguments;
+use crate::ctl::confirm::confirm;
 use crate::report::Report;
 
 /// Nothing was changed.
@@ -36,8 +37,6 @@ enum RecoverError {
     NoBlocks { dir: PathBuf },
     #[error("the address of this daemon is not known any more; give it with --peer-address")]
     NoAddress,
-    #[error("nothing was changed: confirm with 'yes', or use --yes")]
-    NotConfirmed,
     #[error("cannot change {}", .path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -150,22 +149,6 @@ fn describe(member: &OfflineMember, changed_ms: u64, address: &str) -> String {
         count(member.unconfirmed(), "entry"),
         if others.is_empty() { "nobody".to_owned() } else { others.join(", ") },
     )
-}
-
-/// Shows what will be done, and asks.
-fn confirm(text: &str, yes: bool) -> Result<(), Failure> {
-    let mut to = io::stderr();
-    to.write_all(text.as_bytes())?;
-    if yes {
-        return Ok(());
-    }
-    if !io::stdin().is_terminal() {
-        return Err(Failure::usage(RecoverError::NotConfirmed));
-    }
-    write!(to, "Type 'yes' to continue: ")?;
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
-    if line.trim() == "yes" { Ok(()) } else { Err(RecoverError::NotConfirmed.into()) }
 }
 
 /// Moves `new` to `dir`, and what was there to `kept`.
