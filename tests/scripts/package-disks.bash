@@ -1,4 +1,4 @@
-# The boots of tests/scripts/package that give its host more disks. They run in the guest, where /dev/ubdb to /dev/ubde are empty.
+# The boots of tests/scripts/package that give its host more disks. They run in the guest, where /dev/ubdb to /dev/ubdf are empty.
 # shellcheck disable=SC2016,SC2034 # tests/scripts/package puts these texts and names into the scripts of the guest.
 
 second=/var/disk2
@@ -159,5 +159,56 @@ replace_disks() {
   torusctl disk remove 127.0.0.1:40003
   torusctl wait --healthy --timeout 2m
   checked_volume
-  echo "==> disks at the end: $(torusctl disk list | tail -n +2 | cut -d ' ' -f 1 | xargs)"
+  echo "==> disks at the end: $(torusctl disk list --json | jq -r '.disks[].data_dir' | xargs)"
+}
+
+# /dev/ubdf is blank, and /dev/ubdg has a partition.
+add_devices() {
+  booted
+  wait_until disks_up 2
+  mkfs.ext4 -q -L ledger /dev/ubdg1
+  unused() { torusctl disk list --json | jq -r '[.unused_devices[] | select(.content == []).device] | join(" ")'; }
+  [ "$(unused)" = /dev/ubdf ]
+  refused 'not a block device' torusctl disk add /dev/ubdz
+  refused 'in use as /' torusctl disk add /dev/ubda --wipe --yes
+  refused 'partition /dev/ubdg1 of 1.0 GiB with a signature of ext4 named "ledger"; if' torusctl disk add /dev/ubdg
+  refused 'nothing was changed' torusctl disk add /dev/ubdg --wipe
+  echo 'LABEL=ledger /opt ext4 noauto 0 0' >>/etc/fstab
+  refused 'remove that line first' torusctl disk add /dev/ubdg --wipe --yes
+  sed -i /ledger/d /etc/fstab
+  [ "$(blkid -p -o value -s LABEL /dev/ubdg1)" = ledger ]
+
+  refused 'does not fit' torusctl disk add /dev/ubdg --wipe --yes --size 2GiB
+  refused 'are free' torusctl disk add /dev/ubdf --size 100%
+  [ "$(unused)" = /dev/ubdf ]
+
+  (umask 077 && torusctl disk add /dev/ubdf --json) | tee /root/added
+  grep '"to_do": \[\]' /root/added
+  # As after an interruption. It must not be formatted again.
+  torusctl disk add /dev/ubdf --wipe --yes --json | diff - /root/added
+  [ -z "$(unused)" ]
+  torusctl wait --healthy --timeout 2m
+  disks_up 3
+}
+
+# The two devices have swapped their names.
+renamed_devices() {
+  booted
+  wait_until disks_up 3
+  [ "$(torusctl disk list --json | jq -r '.disks[] | select(.device == "/dev/ubdg").uuid')" = "$(jq -r .added.uuid /root/added)" ]
+  torusctl disk replace /dev/ubdg /dev/ubdf --wipe --yes
+  ! findmnt /dev/ubdg || exit 1
+  [ "$(grep -c torus-disks /etc/fstab)" = 1 ]
+  torusctl wait --healthy --timeout 2m
+  checked_volume
+}
+
+# The host boots without the new disk.
+missing_device() {
+  booted
+  wait_until disks_up 2
+  checked_volume
+  torusctl disk remove "$(echo /var/lib/torus-disks/*)" --force
+  ! grep torus-disks /etc/fstab || exit 1
+  torusctl wait --healthy --timeout 2m
 }

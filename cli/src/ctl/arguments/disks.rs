@@ -8,15 +8,16 @@ use torus_client::size::StoreSize;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
-    /// List the disks of this host, with their services and peers
+    /// List the disks of this host, with their services and peers, and its unused devices
     List,
     /// Store blocks on another disk of this host
     ///
-    /// Starts a daemon for the disk, now and at every boot, and adds it to the cluster. It gets a free
-    /// port, and the settings of /etc/torus/torusd.toml. Can be interrupted and repeated.
+    /// Formats and mounts the disk if it is a device. Starts a daemon for it, now and at every boot, and
+    /// adds it to the cluster. It gets a free port, and the settings of /etc/torus/torusd.toml. Can be
+    /// interrupted and repeated.
     Add {
-        /// An empty directory on the disk, usually where it is mounted
-        #[arg(value_name = "DIR")]
+        /// A blank device like /dev/sdb, or an empty directory on a mounted disk
+        #[arg(value_name = "DEVICE|DIR")]
         dir: PathBuf,
         #[command(flatten)]
         new: NewDisk,
@@ -26,11 +27,11 @@ pub(crate) enum DiskCommand {
     /// A disk that works serves its blocks until the new one has them. A failed disk needs --force,
     /// and the new one takes over its port.
     Replace {
-        /// The data directory of the old disk, or the ID or address of its peer
+        /// The data directory or the device of the old disk, or the ID or address of its peer
         #[arg(value_name = "OLD")]
         old: PathBuf,
-        /// An empty directory on the new disk [default: the directory of the old one]
-        #[arg(value_name = "DIR")]
+        /// A blank device, or an empty directory on the new disk [default: the directory of the old one]
+        #[arg(value_name = "DEVICE|DIR")]
         dir: Option<PathBuf>,
         #[command(flatten)]
         new: NewDisk,
@@ -42,7 +43,7 @@ pub(crate) enum DiskCommand {
     /// Moves its blocks to other peers, removes its peer from the cluster, and stops its service.
     /// Deletes nothing on the disk. Can be interrupted and repeated.
     Remove {
-        /// The data directory of the disk, or the ID or address of its peer
+        /// The data directory or the device of the disk, or the ID or address of its peer
         #[arg(value_name = "DISK")]
         disk: PathBuf,
         #[command(flatten)]
@@ -61,6 +62,12 @@ pub(crate) struct NewDisk {
     /// Accept a file system that the operating system or another peer uses too
     #[arg(long, requires = "size")]
     pub(crate) shared: bool,
+    /// Erase a device that has partitions or a file system, after asking
+    #[arg(long)]
+    pub(crate) wipe: bool,
+    /// Do not ask
+    #[arg(long, requires = "wipe")]
+    pub(crate) yes: bool,
     /// File with a token of 'torusctl token create', if no working disk of this host is in the cluster
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,

@@ -5,7 +5,10 @@
 mod access;
 mod add;
 mod config;
+mod devices;
 mod directory;
+mod format;
+mod fstab;
 mod host;
 mod leave;
 mod list;
@@ -21,6 +24,7 @@ use torus_client::cluster::Cluster;
 use torus_client::{Code, Failure};
 
 use self::access::Session;
+use self::format::Target;
 use self::host::Host;
 use crate::ctl::arguments::DiskCommand;
 use crate::report::Report;
@@ -34,17 +38,17 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
         DiskCommand::List => list::run(cluster).await,
         DiskCommand::Add { dir, new } => {
             let _lock = lock()?;
-            let dir = directory::resolve(dir)?;
+            let target = Target::of(dir, new)?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
-            add::run(&host, &session, &dir, new).await
+            target.use_for(new, async |dir| add::run(&host, &session, dir, new).await).await
         }
         DiskCommand::Replace { old, dir, new, loss } => {
             let _lock = lock()?;
-            let dir = dir.as_deref().map(directory::resolve).transpose()?;
+            let target = dir.as_deref().map(|dir| Target::of(dir, new)).transpose()?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
             let old = host.find(old)?;
-            let dir = dir.as_ref().unwrap_or(&old.dir);
-            leave::replace(&host, &session, old, dir, new, *loss).await
+            let target = target.unwrap_or_else(|| Target::Directory(old.dir.clone()));
+            leave::replace(&host, &session, old, &target, new, *loss).await
         }
         DiskCommand::Remove { disk, loss } => {
             let _lock = lock()?;

@@ -1,6 +1,6 @@
 //! `torusctl disk add`: sets up the daemon of a new disk.
 //!
-//! Everything is checked first. Then the directory is prepared, the service is configured and started, and its peer
+//! A device is a mounted directory by now. That is checked first. Then it is prepared, the service is configured and started, and its peer
 //! is added. From the configuration file, a repeated command knows that it only has to finish.
 
 use std::path::Path;
@@ -23,7 +23,7 @@ use super::host::{Disk, Host, is_member};
 use super::ports::{self, Ports};
 use super::records::DiskChange;
 use super::service::Service;
-use super::{cannot, list};
+use super::{cannot, devices, list};
 use crate::ctl::arguments::NewDisk;
 use crate::report::Report;
 
@@ -159,7 +159,8 @@ impl<'a> NewDaemon<'a> {
         // The service of a failed disk keeps restarting, and may have found the new one.
         self.service.stop()?;
         directory::prepare(dir, self.keys.as_deref())?;
-        self.service.configure(&config, &self.mount.point)
+        let drives = devices::drives_of(&self.host.devices, &self.mount.number);
+        self.service.configure(&config, &self.mount.point, &serde_json::to_string(&drives)?)
     }
 
     pub(super) async fn add_peer(&self) -> Result<(), Failure> {
@@ -236,6 +237,7 @@ fn check_place(
     let place = match others.iter().find(is_neighbour) {
         _ if is_shared => return Ok(()),
         _ if mount.number == root.number => "the root file system".to_owned(),
+        _ if mount.kind.ends_with("tmpfs") => "a file system in memory".to_owned(),
         Some(disk) => format!("the same file system as {}", disk.dir.display()),
         None => return Ok(()),
     };
@@ -315,16 +317,21 @@ mod tests {
         }
     }
 
-    /// The root file system is device 1, and a peer has /srv/a on device 2.
+    /// The root file system is device 1, device 0 is in memory, and a peer has /srv/a on device 2.
     #[track_caller]
     fn check(dir: &str, device: u8, is_shared: bool, expected: Expect) {
-        let mount =
-            |device| Mount { point: "/".into(), device: None, number: format!("8:{device}") };
+        let mount = |device| Mount {
+            point: "/".into(),
+            device: None,
+            number: format!("8:{device}"),
+            kind: if device == 0 { "tmpfs" } else { "ext4" }.to_owned(),
+        };
         let other = Disk {
             service: Service::First,
             config: Config::parse("").unwrap(),
             dir: "/srv/a".into(),
             mount: Some(mount(2)),
+            drives: Vec::new(),
             keys: None,
             identity: None,
             peer: None,
@@ -352,6 +359,14 @@ mod tests {
             false,
             expect![
                 "is on the same file system as /srv/a: mount the new disk there, or insist with --shared and --size"
+            ],
+        );
+        check(
+            "/run/b",
+            0,
+            false,
+            expect![
+                "is on a file system in memory: mount the new disk there, or insist with --shared and --size"
             ],
         );
         check("/srv/a/b", 3, true, expect!["overlaps the data directory /srv/a; name another"]);

@@ -40,6 +40,8 @@ pub(super) struct Mount {
     /// The same for all mounts and subvolumes of a file system.
     #[serde(rename = "maj:min")]
     pub(super) number: String,
+    #[serde(rename = "fstype")]
+    pub(super) kind: String,
 }
 
 /// The absolute path without symbolic links. Only its last component may be missing.
@@ -128,7 +130,8 @@ impl Mount {
         struct Found {
             filesystems: Vec<Mount>,
         }
-        let options = ["--json", "--output=TARGET,SOURCE,MAJ:MIN", "--target"].map(OsStr::new);
+        let options =
+            ["--json", "--output=TARGET,SOURCE,MAJ:MIN,FSTYPE", "--target"].map(OsStr::new);
         let json = service::run("findmnt", options.into_iter().chain([path.as_os_str()]))?;
         // The last one hides the others that have the same mount point.
         let mount = serde_json::from_str::<Found>(&json)?.filesystems.pop();

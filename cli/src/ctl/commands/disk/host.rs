@@ -14,19 +14,22 @@ use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::{Code, Failure};
 use torus_dial::{is_own_socket, small_file};
+use torus_host::output;
 
 use super::cannot;
 use super::config::Config;
+use super::devices::{self, Device, Drive};
 use super::directory::{self, Mount};
 use super::service::Service;
 
 /// A failed disk may never answer.
-const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Host {
     /// That of `torusd.service`, which new disks inherit.
     pub(super) config: Config,
     pub(super) disks: Vec<Disk>,
+    pub(super) devices: Vec<Device>,
 }
 
 pub(super) struct Disk {
@@ -36,6 +39,8 @@ pub(super) struct Disk {
     pub(super) dir: PathBuf,
     /// `None` if the directory is missing or does not answer.
     pub(super) mount: Option<Mount>,
+    /// Those that it is on, or was on when it was added.
+    pub(super) drives: Vec<Drive>,
     /// The keys of the cluster in the directory.
     pub(super) keys: Option<String>,
     /// The peer that the directory names.
@@ -51,8 +56,13 @@ impl Host {
         let added =
             local_daemons::ports().map_err(cannot("read", Path::new(local_daemons::CONFIG_DIR)))?;
         let services = [Service::First].into_iter().chain(added.into_iter().map(Service::Added));
+        // A disk can be removed without them.
+        let devices = devices::all().unwrap_or_else(|failure| {
+            output::print_error(&format!("warning: the drives are unknown: {}\n", failure.line()));
+            Vec::new()
+        });
         let disks = try_join_all(services.map(Disk::read)).await?;
-        Ok(Self { config: disks[0].config.clone(), disks })
+        Ok(Self { config: disks[0].config.clone(), disks, devices })
     }
 
     /// The daemons of this host, and those that they have joined.
@@ -74,6 +84,7 @@ impl Host {
             })?;
         }
         follow_identities(&mut self.disks, metadata);
+        self.disks.iter_mut().for_each(|disk| disk.find_drives(&self.devices));
         let is_member = self.disks[0].peer.as_ref().is_some_and(|peer| is_member(metadata, peer));
         let first = Service::First;
         let is_stopped = || first.state().map(|state| state == "inactive" || state == "failed");
@@ -104,18 +115,19 @@ impl Host {
         Ok(())
     }
 
-    /// The disk with this data directory, or whose peer has this name.
+    /// The disk with this data directory or device, or whose peer has this name.
     pub(super) fn find(&self, name: &Path) -> Result<&Disk, Failure> {
         // The directory of a failed disk may not be accessible.
         let dir = directory::resolve(name).or_else(|_| std::path::absolute(name)).ok();
         let peer_name = name.to_str().and_then(|name| name.parse::<PeerName>().ok());
-        let has_peer = |disk: &&Disk| {
+        let has_name = |disk: &&Disk| {
             disk.peer.as_ref().zip(peer_name.as_ref()).is_some_and(|(peer, name)| peer.is(name))
+                || dir.as_ref().is_some_and(|device| disk.is_on(device))
         };
         let by_dir = self.disks.iter().find(|disk| Some(&disk.dir) == dir.as_ref());
-        let mut by_peer = self.disks.iter().filter(has_peer);
-        let first = by_peer.next();
-        if by_dir.is_none() && by_peer.next().is_some() {
+        let mut by_name = self.disks.iter().filter(has_name);
+        let first = by_name.next();
+        if by_dir.is_none() && by_name.next().is_some() {
             return Err(Failure::new(
                 Code::Ambiguous,
                 format!("{} has several disks", name.display()),
@@ -157,7 +169,38 @@ impl Disk {
         let found = timeout(DISK_TIMEOUT, probe).await.unwrap_or(Ok(None))?;
         let (mount, keys, identity, dir) =
             found.unwrap_or_else(|| (None, None, None, config.data_dir()));
-        Ok(Self { service, config, dir, mount, keys, identity, peer: None, displaced: None })
+        let drives = service.drives().and_then(|json| serde_json::from_str(&json).ok());
+        let drives = drives.unwrap_or_default();
+        Ok(Self {
+            service,
+            config,
+            dir,
+            mount,
+            drives,
+            keys,
+            identity,
+            peer: None,
+            displaced: None,
+        })
+    }
+
+    /// Prefers what the kernel says to the record, but only for the peer's own data: a successor may be mounted in its place.
+    fn find_drives(&mut self, devices: &[Device]) {
+        let is_present =
+            self.identity.is_some() && self.identity == self.peer.as_ref().and_then(Daemon::peer);
+        let mount = self.mount.as_ref().filter(|_| is_present);
+        let drives = mount.map(|mount| devices::drives_of(devices, &mount.number));
+        if let Some(drives) = drives.filter(|drives| !drives.is_empty()) {
+            self.drives = drives;
+        }
+    }
+
+    fn is_on(&self, device: &Path) -> bool {
+        // If its file system is not mounted, the directory is on another one, usually that of the operating system.
+        let mount =
+            self.mount.as_ref().filter(|it| self.identity.is_some() || it.point == self.dir);
+        let source = mount.and_then(|mount| mount.device.as_ref());
+        source.is_some_and(|it| Path::new(it).canonicalize().is_ok_and(|it| it == device))
     }
 
     /// The address that the cluster knows, or else the configured one.
@@ -244,6 +287,7 @@ mod tests {
                 service: Service::Added(40000 + number),
                 dir: format!("/srv/disk{number}").into(),
                 mount: None,
+                drives: Vec::new(),
                 keys: None,
                 identity: identity.map(|number| peer(number).id),
                 peer: peer_of(&config, &metadata, |_| true).unwrap(),
@@ -253,7 +297,7 @@ mod tests {
         };
         let mut disks = vec![disk(1, identities[0]), disk(2, identities[1])];
         follow_identities(&mut disks, &metadata);
-        Host { config: disks[0].config.clone(), disks }
+        Host { config: disks[0].config.clone(), disks, devices: Vec::new() }
     }
 
     #[test]

@@ -11,10 +11,11 @@ use torus_metadata::NodeId;
 
 use super::access::Session;
 use super::add::NewDaemon;
+use super::format::Target;
 use super::host::{Disk, Host};
-use super::list;
 use super::records::DiskChange;
 use super::service::Service;
+use super::{fstab, list};
 use crate::ctl::arguments::{Loss, NewDisk};
 use crate::ctl::progress::Progress;
 use crate::report::Report;
@@ -28,6 +29,7 @@ pub(super) async fn remove(
     let is_up = is_up(session, disk, loss).await?;
     remove_peer(session, disk, loss).await?;
     let mut to_do = check_forgotten(session, disk, is_up).await?;
+    to_do.extend(unmount(disk, is_up)?);
     to_do.extend(remove_service(host, disk)?);
     Ok(report(disk, None, to_do, DiskChange::default()))
 }
@@ -36,19 +38,31 @@ pub(super) async fn replace(
     host: &Host,
     session: &Session,
     old: &Disk,
-    dir: &Path,
+    target: &Target,
     new: &NewDisk,
     loss: Loss,
 ) -> Result<Report, Failure> {
     let is_up = is_up(session, old, loss).await?;
-    let Some(peer) = old.peer.as_ref().filter(|_| is_up) else {
-        return replace_failed(host, session, old, dir, new, loss).await;
+    let replace = async |dir: &Path| match old.peer.as_ref().filter(|_| is_up) {
+        Some(peer) => replace_working(host, session, (old, peer), dir, new, loss).await,
+        None => replace_failed(host, session, old, dir, new, loss).await,
     };
+    target.use_for(new, replace).await
+}
+
+async fn replace_working(
+    host: &Host,
+    session: &Session,
+    (old, peer): (&Disk, &Daemon),
+    dir: &Path,
+    new: &NewDisk,
+    loss: Loss,
+) -> Result<Report, Failure> {
     if dir == old.dir {
         return Err(Failure::new(
             Code::WrongState,
             format!(
-                "peer {peer} in {} works: name the directory of the new disk; if this is the new disk, 'torusctl \
+                "peer {peer} in {} works: name the new disk; if this is the new disk, 'torusctl \
              disk add' finishes an interrupted replacement",
                 dir.display()
             ),
@@ -58,7 +72,8 @@ pub(super) async fn replace(
     plan.start().await?;
     let new = PeerName::Address(plan.address.clone());
     leave::replace(&session.cluster, &name_of(peer)?, &new, loss.into(), &Progress::idle()).await?;
-    let mut to_do = check_forgotten(session, old, is_up).await?;
+    let mut to_do = check_forgotten(session, old, true).await?;
+    to_do.extend(unmount(old, true)?);
     to_do.extend(remove_service(host, old)?);
     Ok(report(old, Some(dir), to_do, plan.report().await?))
 }
@@ -76,6 +91,9 @@ async fn replace_failed(
     let plan = NewDaemon::new(host, session, dir, new, Some(old)).await?;
     remove_peer(session, old, loss).await?;
     let mut to_do = check_forgotten(session, old, false).await?;
+    if dir != old.dir {
+        to_do.extend(unmount(old, false)?);
+    }
     // The new disk was added before, and has a service already.
     if plan.service != old.service {
         to_do.extend(remove_service(host, old)?);
@@ -85,10 +103,7 @@ async fn replace_failed(
         plan.add_peer().await
     };
     finish.await.map_err(|failure| {
-        let dir = dir.display();
-        failure.context(format!(
-            "the old disk has left the cluster, so continue with 'torusctl disk add' for {dir}"
-        ))
+        failure.context("the old disk has left the cluster, so continue with 'torusctl disk add'")
     })?;
     Ok(report(old, Some(dir), to_do, plan.report().await?))
 }
@@ -153,6 +168,17 @@ async fn check_forgotten(
     }
 }
 
+/// Releases a disk that `disk add` has mounted, and returns what is left to do. Its service is removed later, because a
+/// repeated command finds the disk by that.
+fn unmount(disk: &Disk, is_up: bool) -> Result<Option<String>, Failure> {
+    if !fstab::is_own(&disk.dir) {
+        return Ok(None);
+    }
+    disk.service.stop()?;
+    let failure = fstab::release(&disk.dir, !is_up).err();
+    Ok(failure.map(|failure| format!("unmount {} ({})", disk.dir.display(), failure.line())))
+}
+
 /// Returns what is left to do if the host no longer has the ports of `torusd.service`.
 fn remove_service(host: &Host, disk: &Disk) -> Result<Option<String>, Failure> {
     disk.service.remove()?;
@@ -173,13 +199,17 @@ fn report(
 ) -> Report {
     let dir = old.dir.display();
     if successor != Some(&old.dir) {
+        let place = if fstab::is_own(&old.dir) { "on it".to_owned() } else { format!("in {dir}") };
         to_do.push(format!(
             "keep the disk until the peer has left 'torusctl peer list' and the cluster is \
-             healthy; then erase what is left in {dir}, such as the key of the cluster"
+             healthy; then erase what is left {place}, such as the key of the cluster"
         ));
     }
     let peer = old.peer.as_ref().map(|peer| format!(", which was peer {peer}"));
-    let text = format!("Removed the disk in {dir}{}.\n{}", peer.unwrap_or_default(), added.text);
+    let serials = old.drives.iter().filter_map(|drive| drive.serial.as_ref());
+    let serials: String = serials.map(|it| format!(" Its serial number is {it}.")).collect();
+    let text =
+        format!("Removed the disk in {dir}{}.{serials}\n{}", peer.unwrap_or_default(), added.text);
     let to_do = [added.to_do, to_do].concat();
     DiskChange { text, added: added.added, removed: Some(list::record(old)), to_do }.into()
 }

@@ -1,5 +1,9 @@
-//! `torusctl disk list`: the disks of this host, also while the cluster does not answer.
+//! `torusctl disk list`: the disks and the unused devices of this host, also while the cluster does not answer.
 
+use futures::future::join_all;
+use nix::unistd::geteuid;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::size::Bytes;
@@ -8,11 +12,12 @@ use torus_client::status::peers::{Peers, share};
 use torus_client::{Code, Failure};
 
 use super::access;
-use super::host::{Disk, Host};
-use super::records::{DiskList, DiskRecord, Listed};
+use super::devices::{Device, Drive};
+use super::host::{DISK_TIMEOUT, Disk, Host};
+use super::records::{DiskList, DiskRecord, Listed, UnusedDevice};
 use crate::report::{Report, cell, table};
 
-const HEADING: [&str; 10] = [
+const HEADING: [&str; 12] = [
     "DIRECTORY",
     "DEVICE",
     "SERVICE",
@@ -23,6 +28,8 @@ const HEADING: [&str; 10] = [
     ">SIZE",
     ">USED",
     "HTTP",
+    "MODEL",
+    "SERIAL",
 ];
 
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
@@ -48,14 +55,47 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             cell(size.map(Bytes), "?"),
             cell(used.zip(size).map(|(used, size)| share(used, size)), "?"),
             cell(http_address(disk), "-"),
+            labels(&disk.drives, |drive| &drive.model),
+            labels(&disk.drives, |drive| &drive.serial),
         ]);
         disks.push(Listed { disk: record(disk), service_state, state, size, used });
     }
-    let text = match rows.is_empty() {
-        true => "This host has no disks. Add one with 'torusctl disk add DIR'.\n".to_owned(),
+    let mut text = match rows.is_empty() {
+        true => "This host has no disks. Add one with 'torusctl disk add DEVICE'.\n".to_owned(),
         false => table(&HEADING, rows),
     };
-    Ok(Report { failure: peers.err(), ..Report::new(text, DiskList { disks }) })
+    let unused_devices = if geteuid().is_root() { Some(unused(host.devices).await) } else { None };
+    if let Some(devices @ [_, ..]) = unused_devices.as_deref() {
+        let row = |UnusedDevice { device, size, drive, content }: &UnusedDevice| {
+            let [model, serial] = [&drive.model, &drive.serial].map(|it| cell(it.as_ref(), "?"));
+            let content = if content.is_empty() { "blank".to_owned() } else { content.join(", ") };
+            vec![device.clone(), Bytes(*size).to_string(), model, serial, content]
+        };
+        text += "\n";
+        text += &table(
+            &["UNUSED DEVICE", ">SIZE", "MODEL", "SERIAL", "CONTENT"],
+            devices.iter().map(row),
+        );
+    }
+    Ok(Report { failure: peers.err(), ..Report::new(text, DiskList { disks, unused_devices }) })
+}
+
+/// A device that hangs or cannot be read is of no use either, so it is left out.
+async fn unused(devices: Vec<Device>) -> Vec<UnusedDevice> {
+    let probe = async |device: Device| {
+        let probing = spawn_blocking(move || {
+            let content = device.is_unused().ok()?.then(|| device.content().ok())??;
+            let Device { path, size, drive, .. } = device;
+            Some(UnusedDevice { device: path.display().to_string(), size, drive, content })
+        });
+        timeout(DISK_TIMEOUT, probing).await.ok()?.ok()?
+    };
+    join_all(devices.into_iter().map(probe)).await.into_iter().flatten().collect()
+}
+
+fn labels(drives: &[Drive], label: fn(&Drive) -> &Option<String>) -> String {
+    let known = drives.iter().filter_map(|drive| label(drive).clone());
+    cell(known.reduce(|all, next| format!("{all}, {next}")), "?")
 }
 
 async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<Peers, Failure> {
@@ -80,6 +120,7 @@ pub(super) fn record(disk: &Disk) -> DiskRecord {
         uuid: peer.and_then(|peer| peer.uuid),
         address: disk.address().map(|address| address.to_string()),
         http_address: http_address(disk).map(|address| address.to_string()),
+        drives: disk.drives.clone(),
     }
 }
 

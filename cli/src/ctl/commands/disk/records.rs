@@ -3,6 +3,8 @@
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::devices::Drive;
+
 #[derive(Debug, Serialize)]
 pub(super) struct DiskRecord {
     pub(super) data_dir: String,
@@ -13,11 +15,24 @@ pub(super) struct DiskRecord {
     pub(super) uuid: Option<Uuid>,
     pub(super) address: Option<String>,
     pub(super) http_address: Option<String>,
+    pub(super) drives: Vec<Drive>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct DiskList {
     pub(super) disks: Vec<Listed>,
+    /// `None` unless the user is root: nobody else can read what is on a device.
+    pub(super) unused_devices: Option<Vec<UnusedDevice>>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct UnusedDevice {
+    pub(super) device: String,
+    pub(super) size: u64,
+    #[serde(flatten)]
+    pub(super) drive: Drive,
+    /// What only `--wipe` erases.
+    pub(super) content: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]

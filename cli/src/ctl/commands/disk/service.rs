@@ -21,6 +21,10 @@ const UNIT_DIRS: [&str; 4] = [
     "/etc/systemd/system",
 ];
 
+/// Begins the line of a drop-in that remembers the drives, as a failed one no longer says what it is. systemd ignores keys
+/// that begin with `X-` (systemd.unit(5)).
+const DRIVES: &str = "X-TorusDrives=";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Service {
     /// `torusd.service`.
@@ -63,13 +67,24 @@ impl Service {
         Ok(output("systemctl", ["is-enabled", &self.to_string()])?.status.success())
     }
 
-    /// Writes the files of the service, whose data directory is in the file system at `mount_point`.
-    pub(super) fn configure(self, config: &str, mount_point: &Path) -> Result<(), Failure> {
+    /// Writes the files of the service, whose data directory is in the file system at `mount_point`, on these drives.
+    pub(super) fn configure(
+        self,
+        config: &str,
+        mount_point: &Path,
+        drives: &str,
+    ) -> Result<(), Failure> {
         let arguments = ["--path".as_ref(), "--suffix=mount".as_ref(), mount_point.as_os_str()];
         let mount_unit = run("systemd-escape", arguments)?;
-        let drop_in = drop_in(&mount_point.to_string_lossy(), mount_unit.trim());
+        let drop_in = drop_in(&mount_point.to_string_lossy(), mount_unit.trim(), drives);
         write(&self.drop_in_file(), &drop_in).map_err(cannot("write", &self.drop_in_file()))?;
         write(&self.config_file(), config).map_err(cannot("write", &self.config_file()))
+    }
+
+    /// The drives that it was configured with, if they were recorded.
+    pub(super) fn drives(self) -> Option<String> {
+        let drop_in = fs::read_to_string(self.drop_in_file()).ok()?;
+        drop_in.lines().find_map(|line| line.strip_prefix(DRIVES)).map(str::to_owned)
     }
 
     /// Starts the service now and at every boot. Returns when the daemon listens.
@@ -130,34 +145,40 @@ impl fmt::Display for Service {
 /// (systemd.mount(5)), hence `After=`. The `+` runs the check outside of the service's mount namespace
 /// (systemd.service(5)). The `StateDirectory=` of `torusd.service` is reset, as it requires the mount of
 /// `/var/lib/torus` (systemd.exec(5), "Implicit Dependencies"), which may be the disk that has failed.
-fn drop_in(mount_point: &str, mount_unit: &str) -> String {
+fn drop_in(mount_point: &str, mount_unit: &str, drives: &str) -> String {
     // Escapes, specifiers and variables: systemd.service(5), "Command lines".
     let escaped = mount_point.replace('\\', r"\\").replace('"', "\\\"");
     let escaped = escaped.replace('%', "%%").replace('$', "$$");
     format!(
         "# Written by 'torusctl disk'. The daemon waits until its disk is mounted.\n\
-         [Unit]\nAfter={mount_unit}\n\n[Service]\nStateDirectory=\nExecStartPre=+mountpoint \"{escaped}\"\n"
+         [Unit]\nAfter={mount_unit}\n{DRIVES}{drives}\n\n\
+         [Service]\nStateDirectory=\nExecStartPre=+mountpoint \"{escaped}\"\n"
     )
 }
 
 /// Replaces a file atomically and durably. It keeps its owner and mode; everybody can read a new one.
-fn write(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write(path: &Path, text: impl AsRef<[u8]>) -> io::Result<()> {
     let former = fs::metadata(path).ok();
     let path = if former.is_some() { path.canonicalize()? } else { path.to_owned() };
     let dir = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    if !dir.exists() {
-        fs::create_dir(dir)?;
-        // Whatever the umask is.
-        fs::set_permissions(dir, Permissions::from_mode(0o755))?;
-    }
+    create_dir(dir)?;
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(text.as_ref())?;
     fchown(&file, former.as_ref().map(MetadataExt::uid), former.as_ref().map(MetadataExt::gid))?;
     let mode = former.map_or(Permissions::from_mode(0o644), |former| former.permissions());
     file.as_file().set_permissions(mode)?;
     file.as_file().sync_all()?;
     file.persist(&path)?;
     File::open(dir)?.sync_all()
+}
+
+/// Creates a directory if it is missing. Everybody can read it, whatever the umask is.
+pub(super) fn create_dir(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    fs::create_dir(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o755))
 }
 
 fn delete(path: &Path) -> Result<(), Failure> {
@@ -200,12 +221,13 @@ mod tests {
             # Written by 'torusctl disk'. The daemon waits until its disk is mounted.
             [Unit]
             After=srv-a.mount
+            X-TorusDrives=[]
 
             [Service]
             StateDirectory=
             ExecStartPre=+mountpoint "/srv/a \"b\" \\n %%i $${HOME}"
         "#]]
-        .assert_eq(&drop_in(r#"/srv/a "b" \n %i ${HOME}"#, "srv-a.mount"));
+        .assert_eq(&drop_in(r#"/srv/a "b" \n %i ${HOME}"#, "srv-a.mount", "[]"));
     }
 
     #[test]
