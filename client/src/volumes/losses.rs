@@ -146,7 +146,7 @@ pub async fn acknowledge(cluster: &Cluster, volume: &Volume) -> Result<bool, Fai
             Code::Conflict,
             "the volume has lost its map, so it cannot be used",
         )
-        .with_hint("restore a snapshot, or restore a backup and delete the volume"));
+        .with_hint("clone a snapshot or restore a backup, and delete the volume"));
     }
     if is_open {
         cluster.execute(Command::AcknowledgeLoss(volume.id)).await?;

@@ -32,7 +32,7 @@ fn advice(name: &str, left: &LossRecord) -> String {
     let has = |holds: fn(&LostRangeRecord) -> bool| left.ranges.iter().any(holds);
     if has(|it| it.snapshot.is_none() && it.lost.is_none()) {
         return format!(
-            "To do: restore a snapshot, or a backup that 'torusctl backup list {name}' shows, as the \
+            "To do: clone a snapshot, or restore a backup that 'torusctl backup list {name}' shows, as the \
              volume cannot be used without its map\n"
         );
     }
