@@ -67,7 +67,7 @@ pub struct Options {
     #[arg(
         long,
         env = "TORUS_NO_STORAGE",
-        conflicts_with_all = ["size", "auto_join", "zone", "dev"],
+        conflicts_with_all = ["size", "auto_join", "dev"],
         value_parser = clap::builder::BoolishValueParser::new()
     )]
     pub no_storage: bool,

@@ -144,6 +144,8 @@ pub enum ProblemCode {
     HomeLacksRoom,
     /// There are fast and slow disks, and some volumes use both for new data.
     MixedClasses,
+    /// Blocks have two copies, and there are hosts and space for three.
+    ThirdCopyPossible,
     /// A zone has more pieces of a block than may be lost.
     PiecesShareZone,
     /// Blocks are not coded or converted, as a peer is nearly full.

@@ -38,6 +38,15 @@ fn copies_are_fitted_to_the_peers_and_hosts() {
 }
 
 #[test]
+fn a_third_host_gets_a_third_copy() {
+    let cluster = &mut start(&[1, 2], 2);
+    cluster.fill("db", 1, "d");
+    assert_eq!(messages(&cluster.torusctl("--json health"), "third-copy-possible"), [""; 0]);
+    add_disk(cluster, 3, &["--class", "ssd"]);
+    follow_command(cluster, "third-copy-possible", "ring set-replication");
+}
+
+#[test]
 fn classes_are_chosen_and_get_disks() {
     let cluster = &mut start(&[1], 1);
     cluster.fill("db", 1, "d");

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use torus_blockstore::Layout;
 use torus_metadata::{NodeId, host_of, is_loopback};
 
+use super::volumes::are_all_up;
 use super::{Problem, ProblemCode};
 use crate::metadata::Metadata;
+use crate::peers::space::usable_in;
+use crate::size::Bytes;
 use crate::status::group::Group;
 use crate::status::hosts::{Hosts, Sharing, name};
 use crate::status::overview::Store;
@@ -19,9 +23,31 @@ pub(super) fn of_hosts(group: &Group, store: &Store) -> impl Iterator<Item = Pro
             "all hosts are one machine, so all copies and votes are lost with it: put daemons on other machines",
         )
     });
-    [of_placement(&store.metadata), of_votes(&hosts, group, &store.metadata), one_machine]
+    let votes = of_votes(&hosts, group, &store.metadata);
+    [of_placement(&store.metadata), votes, of_two_copies(&hosts, store), one_machine]
         .into_iter()
         .flatten()
+}
+
+/// A cluster that began with two hosts keeps two copies when it grows.
+fn of_two_copies(hosts: &Hosts<'_>, store: &Store) -> Option<Problem> {
+    let Store { metadata, peers, .. } = store;
+    let storing = hosts.storing().len();
+    let has_hosts = storing >= 3 && hosts.sharing(3).is_none();
+    // Whoever has chosen an erasure code has weighed space against safety.
+    let is_default = metadata.ring.replication == 2 && metadata.codings().is_empty();
+    if !is_default || !has_hosts || !are_all_up(store) {
+        return None;
+    }
+    let then = usable_in(metadata, &metadata.ring, &Layout::anywhere(3));
+    // From four fifths on, the trash is purged early.
+    (peers.used / 2 < then / 5 * 4).then(|| {
+        ProblemCode::ThirdCopyPossible.problem(format!(
+            "blocks have 2 copies, so only one is left while a host is down, and {storing} hosts \
+             could hold 3: run 'torusctl ring set-replication 3', which leaves {} usable",
+            Bytes(then)
+        ))
+    })
 }
 
 /// A ring that puts two copies on one host.

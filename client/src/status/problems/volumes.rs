@@ -100,7 +100,7 @@ fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> 
     })
 }
 
-fn are_all_up(store: &Store) -> bool {
+pub(super) fn are_all_up(store: &Store) -> bool {
     store.peers.peers.iter().all(|row| !row.member || row.is_up())
 }
 
