@@ -13,7 +13,8 @@ sub fails($how) { return timed("status $how", sub { refused(qr/torusctl space/, 
 
 my $disk = plugin->alloc_image('pve', {}, 300, 'raw', undef, 4096);
 kill(STOP => $daemons[0]);
-retry(60, sub { timed('status while one host hangs', sub { plugin->status('pve', {}) }) });
+retry(60, sub { timed('status when the leader begins to hang', sub { plugin->status('pve', {}) }) });
+timed('status while one host hangs', sub { plugin->status('pve', {}) });
 kill(STOP => $daemons[1]);
 retry(30, sub { die "status works without a majority\n" if eval { plugin->status('pve', {}) } });
 fails('without a majority');

@@ -4,6 +4,7 @@
 use v5.36;
 
 use File::Temp qw(tempfile);
+use IPC::Open2 qw(open2);
 use Test::More;
 
 use Harness qw(io listed plugin read_file refused torusctl);
@@ -45,11 +46,14 @@ is_deeply(listed(108), [qw(pve:vm-108-disk-0 pve:vm-108-disk-1)]);
 # A disk is exported while it is open, and after an export that was killed.
 plugin->volume_snapshot({}, 'pve', 'vm-108-disk-0', $_) for qw(before _export);
 plugin->volume_resize({}, 'pve', 'vm-108-disk-0', 4 * $MIB);
-open(my $user, '|-', qw(qemu-io -f raw), scalar plugin->path({}, 'vm-108-disk-0', 'pve')) or die "qemu-io: $!\n";
+my $user = open2(my $prompt, my $commands, qw(qemu-io -f raw), scalar plugin->path({}, 'vm-108-disk-0', 'pve'));
+ok(sysread($prompt, my $letter, 1), 'it has opened the disk');
 io('write -P 65 0 1k', 'vm-108-disk-0');
 is(substr(exported('vm-108-disk-0'), 0, 10), pack('Q<', 4 * $MIB) . 'AA');
-close($user);
+close($commands);
+waitpid($user, 0);
 ok(exported('vm-108-disk-0', 'before') eq $stream);
+refused(qr/no snapshot/, volume_export => {}, 'pve', undef, 'vm-108-disk-0', 'raw+size', 'never', undef, 0);
 is_deeply([map { $_->{name} } torusctl(qw(snapshot list pve.vm-108-disk-0))->{snapshots}->@*], ['before']);
 
 is(plugin->volume_import(arriving($stream, 'base-109-disk-0')), 'pve:base-109-disk-0');

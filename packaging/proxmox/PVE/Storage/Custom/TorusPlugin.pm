@@ -56,6 +56,11 @@ my sub volume($storage, $name, $snapshot = undef) {
     return checked("$storage." . (split_name($name))[1]) . (length($snapshot) ? '@' . checked($snapshot) : '');
 }
 
+# The only entry in a list of "volumes" or "snapshots". Unlike 'volume info', a list reads no blocks, so it is always quick.
+my sub listed($list, $kind, $name) {
+    return $list->{$kind}[0] // die 'there is no ' . ($kind =~ s/s\z//r) . " $name\n";
+}
+
 my sub template_of($storage, $info) {
     return ($info->{parent} // '') =~ /\A \Q$storage\E \. ($DISK) \@$TEMPLATE \z/x ? $1 : undef;
 }
@@ -250,8 +255,9 @@ sub clone_image($class, $config, $storage, $name, $vmid, $snapshot = undef, @) {
     die "only templates can have linked clones\n" if !$class->volume_has_feature($config, 'clone', $storage, $name, $snapshot);
     my $disk = $class->find_free_diskname($storage, $config, $vmid);
     # A template can be resized (resize_vm in qemu-server's API2/Qemu.pm), but its snapshot stays as it was.
-    my $bytes = torusctl(qw(volume list), volume($storage, $name))->{volumes}[0]{size};
-    torusctl(qw(volume clone --exact-size), "--size=${bytes}B", volume($storage, $name, $TEMPLATE), volume($storage, $disk));
+    my $template = volume($storage, $name);
+    my $bytes = listed(torusctl(qw(volume list), $template), volumes => $template)->{size};
+    torusctl(qw(volume clone --exact-size), "--size=${bytes}B", "$template\@$TEMPLATE", volume($storage, $disk));
     return join_name((split_name($name))[1], $disk);
 }
 
@@ -270,7 +276,7 @@ my sub check_stream($format, $since, $with_snapshots) {
 }
 
 my sub send_snapshot($handle, $snapshot) {
-    my $bytes = torusctl(qw(snapshot list), $snapshot)->{snapshots}[0]{size};
+    my $bytes = listed(torusctl(qw(snapshot list), $snapshot), snapshots => $snapshot)->{size};
     PVE::Storage::Plugin::write_common_header($handle, $bytes);
     transfer(output => $handle, qw(volume export), $snapshot, '-');
     return;
@@ -329,7 +335,7 @@ sub activate_volume($class, $storage, $config, $name, $snapshot = undef, $cache 
     my ($end, $said) = ($cache->{'torus-deadline'} //= time + $START_SECONDS, '');
     while (1) {
         my ($list, $failure) = attempt({ seconds => 15 }, qw(volume list), $volume);
-        my $info = $list && $list->{volumes}[0];
+        my $info = $list && listed($list, volumes => $volume);
         last if $info && $info->{state} ne 'unavailable';
         my $reason = $failure ? $failure->{error} : "volume $volume is unavailable: $info->{state_reason}";
         die "$reason\n" if $failure && (time >= $end || $failure->{code} !~ /\A(?:unavailable|timed-out)\z/);
