@@ -154,7 +154,6 @@ fn two_hosts_and_a_daemon_that_only_votes_survive_the_loss_of_any() {
     let mut command = Command::new(binary("torusd"));
     command.arg("--data-dir").arg(cluster.data_dir(7)).args(["--peer-address", &address]);
     command.args(["--no-storage", "--join", &cluster.address(0), "--token", &cluster.token()]);
-    command.args(["--zone", "cellar"]);
     let _voter = Process::start("torusd", &mut command, &cluster.folder().join("voter.log"));
     wait_until("it votes", BOUND, || {
         let status = cluster.ctl(&["status"]).success();
@@ -164,7 +163,6 @@ fn two_hosts_and_a_daemon_that_only_votes_survive_the_loss_of_any() {
     let peers = cluster.peers();
     let voter = peers.iter().find(|peer| peer["address"] == *address).unwrap();
     assert_eq!((&voter["member"], &voter["size"]), (&false.into(), &0.into()), "{voter}");
-    assert_eq!(voter["zone"], "cellar");
     assert!(cluster.ctl(&["peer", "list"]).success().stdout.contains("only votes"));
     let all = cluster.ctl(&["peer", "add", "--all-peers"]).success().stdout;
     assert!(all.contains("already"), "{all}");

@@ -182,10 +182,10 @@ add_devices() {
   refused 'are free' torusctl disk add /dev/ubdf --size 100%
   [ "$(unused)" = /dev/ubdf ]
 
-  (umask 077 && torusctl disk add /dev/ubdf --json) | tee /root/added
-  grep '"to_do": \[\]' /root/added
+  (umask 077 && torusctl disk add /dev/ubdf --json) | tee /var/added
+  grep '"to_do": \[\]' /var/added
   # As after an interruption. It must not be formatted again.
-  torusctl disk add /dev/ubdf --wipe --yes --json | diff - /root/added
+  torusctl disk add /dev/ubdf --wipe --yes --json | diff - /var/added
   [ -z "$(unused)" ]
   torusctl wait --healthy --timeout 2m
   disks_up 3
@@ -195,7 +195,7 @@ add_devices() {
 renamed_devices() {
   booted
   wait_until disks_up 3
-  [ "$(torusctl disk list --json | jq -r '.disks[] | select(.device == "/dev/ubdg").uuid')" = "$(jq -r .added.uuid /root/added)" ]
+  [ "$(torusctl disk list --json | jq -r '.disks[] | select(.device == "/dev/ubdg").uuid')" = "$(jq -r .added.uuid /var/added)" ]
   torusctl disk replace /dev/ubdg /dev/ubdf --wipe --yes
   ! findmnt /dev/ubdg || exit 1
   [ "$(grep -c torus-disks /etc/fstab)" = 1 ]

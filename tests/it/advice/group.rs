@@ -167,6 +167,22 @@ fn restored_metadata_finds_its_blocks_or_gives_them_up() {
 }
 
 #[test]
+fn a_tiebreaker_is_moved_out_of_the_zone_of_a_host() {
+    let cluster = &mut Cluster::bare("64MiB");
+    cluster.add_daemon_on(2, &["--zone", "cellar"]);
+    cluster.add_daemon_on(3, &["--zone", "attic"]);
+    cluster.form(&ClusterOptions { replication: 2, ..ClusterOptions::default() });
+    let join = format!("--join {} --token TOKEN", cluster.address(0));
+    let join = format!("{join} --peer-address 127.0.0.1:{}", free_port());
+    let line = |zone| format!("'torusd --no-storage --zone {zone} {join}'");
+    let mut tiebreaker = start_quoted(cluster, &line("cellar"), 2);
+    follow(cluster, "no-spare-voter", "zone cellar has 2 of 3 votes", |cluster, _| {
+        tiebreaker.stop(BOUND);
+        tiebreaker = start_quoted(cluster, &line("garage"), 2);
+    });
+}
+
+#[test]
 fn a_tiebreaker_gives_up_the_lead() {
     let cluster = &start(&[1, 1], 2);
     let line = format!("'torusd --no-storage --join {} --token TOKEN'", cluster.address(0));

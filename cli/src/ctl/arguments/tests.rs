@@ -30,7 +30,7 @@ fn the_seeds_commands_are_understood() {
     check(
         "volume create-block myVolume 10GiB",
         expect![[
-            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), layers: Layers { block_spec: None, replication: None, encrypt: false }, start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+            r#"Volume(Create(CreateVolume { name: "myVolume", size: Bytes(10737418240), rounding: Rounding { exact_size: false }, layers: Layers { block_spec: None, replication: None, encrypt: false }, start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
 }
@@ -124,7 +124,7 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume create-block disk 1GiB --replication 3 --block-spec crc",
         expect![[
-            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+            r#"Volume(Create(CreateVolume { name: "disk", size: Bytes(1073741824), rounding: Rounding { exact_size: false }, layers: Layers { block_spec: Some(BlockSpec([BlockLayer { kind: Crc, copies: None }, BlockLayer { kind: Base, copies: None }])), replication: Some(3), encrypt: false }, start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
     check(
@@ -137,19 +137,19 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume resize disk 20GiB --discard --timeout 5",
         expect![[
-            r#"Volume(Resize { words: ["disk", "20GiB"], discard: true, limit: RequestLimit { timeout: 5s }, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#
+            r#"Volume(Resize { words: ["disk", "20GiB"], discard: true, rounding: Rounding { exact_size: false }, limit: RequestLimit { timeout: 5s }, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#
         ]],
     );
     check(
         "volume clone disk@mon copy",
         expect![[
-            r#"Volume(Clone { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
+            r#"Volume(Clone(CloneVolume { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", size: None, rounding: Rounding { exact_size: false }, replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
     check(
         "volume clone disk copy",
         expect![[
-            r#"Volume(Clone { source: Volume("disk"), name: "copy", replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } })"#
+            r#"Volume(Clone(CloneVolume { source: Volume("disk"), name: "copy", size: None, rounding: Rounding { exact_size: false }, replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
     check(
@@ -161,13 +161,13 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume import disk.img disk --size 1GiB",
         expect![[
-            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression(None), tiers: Tiers([]), force: false, fill: Fill { wait: false, rate: None } } })"#
+            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "disk.img", name: "disk", size: Some(Bytes(1073741824)), rounding: Rounding { exact_size: false }, length: None, format: None, layers: Layers { block_spec: None, replication: None, encrypt: false }, compression: Compression(None), tiers: Tiers([]), force: false, fill: Fill { wait: false, rate: None } } })"#
         ]],
     );
     check(
         "volume import - disk --replication 2 --force",
         expect![[
-            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "-", name: "disk", size: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression(None), tiers: Tiers([]), force: true, fill: Fill { wait: false, rate: None } } })"#
+            r#"Volume(Import { existing: IfNotExists { if_not_exists: false }, import: Import { file: "-", name: "disk", size: None, rounding: Rounding { exact_size: false }, length: None, format: None, layers: Layers { block_spec: None, replication: Some(2), encrypt: false }, compression: Compression(None), tiers: Tiers([]), force: true, fill: Fill { wait: false, rate: None } } })"#
         ]],
     );
     check(

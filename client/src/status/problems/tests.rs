@@ -395,9 +395,9 @@ fn votes_that_share_a_host_are_a_problem() {
     check_hosts(
         2,
         "r/a* r/b s/c* s/d*",
-        expect![
-            "no-spare-voter: zone s has 2 of 3 votes, so no volume can be opened while it is down: add a third zone; if it is only to vote, start it with 'torusd --no-storage'"
-        ],
+        expect![[r#"
+            no-spare-voter: zone s has 2 of 3 votes, so no volume can be opened while it is down: add a third zone; if it is only to vote, start it with 'torusd --no-storage'
+            third-copy-possible: blocks have 2 copies, so only one is left while a host is down, and 4 hosts could hold 3: run 'torusctl ring set-replication 3', which leaves 25.3 GiB usable"#]],
     );
     check_hosts(
         3,
