@@ -1,7 +1,7 @@
 //! `torusctl disk add`: sets up the daemon of a new disk.
 //!
-//! A device is a mounted directory by now. That is checked first. Then it is prepared, the service is configured and started, and its peer
-//! is added. From the configuration file, a repeated command knows that it only has to finish.
+//! The directory is checked first; `format` has made one of a device. Then it is prepared, the service is configured and started,
+//! and its peer is added. From the configuration file, a repeated command knows that it only has to finish.
 
 use std::path::Path;
 use std::time::Duration;

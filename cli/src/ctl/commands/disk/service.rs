@@ -21,8 +21,8 @@ const UNIT_DIRS: [&str; 4] = [
     "/etc/systemd/system",
 ];
 
-/// Begins the line of a drop-in that remembers the drives, as a failed one no longer says what it is. systemd ignores keys
-/// that begin with `X-` (systemd.unit(5)).
+/// The key of a drop-in that records the drives, because a failed drive cannot report its model and serial number. systemd
+/// ignores keys that begin with `X-` (systemd.unit(5)).
 const DRIVES: &str = "X-TorusDrives=";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
