@@ -122,15 +122,16 @@ impl Judge {
         }
         self.period_began = Some(now);
         let mut active = Vec::from_iter(self.active(now));
-        active.sort_by_key(|(_, it)| it.writes.idle_for(now));
-        // Of many witnesses, one is always busy. So only two count: the most alike, and of those the last used.
+        active.sort_by_key(|(_, it)| Reverse(it.writes.last_answer()));
+        // Of many witnesses, one is always busy. So only two of each likeness count: the last to answer.
+        // A peer with only an open request may have times from before the load.
         let usual = |peer| {
             let with = |likeness| {
                 active
                     .iter()
                     .filter(move |(it, _)| *it != peer && alike(peer, *it) == Some(likeness))
             };
-            let best = with(Likeness::Same).chain(with(Likeness::Nearer)).take(2);
+            let best = with(Likeness::Same).take(2).chain(with(Likeness::Nearer).take(2));
             best.filter_map(|(_, it)| it.writes.usual(now)).max()
         };
         let usuals: Vec<_> = self.peers.keys().copied().map(usual).collect();

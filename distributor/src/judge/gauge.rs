@@ -110,6 +110,10 @@ impl Gauge {
         (count < ANSWERS_MAX).then(|| span.div_f64((count + 1) as f64).max(self.silence(now)))
     }
 
+    pub(super) fn last_answer(&self) -> Option<Instant> {
+        self.answers.back().copied()
+    }
+
     pub(super) fn idle_for(&self, now: Instant) -> Duration {
         match self.progress {
             None => Duration::MAX,

@@ -168,3 +168,25 @@ fn a_peer_that_has_never_answered_is_no_witness() {
     judge.sent(peer(2), Work::Bulk, now);
     assert_eq!(judge.find_slow(ONE_CLASS, now), []);
 }
+
+#[test]
+fn idle_peers_do_not_outweigh_a_loaded_witness() {
+    let fourth_is_local: Alike<'_> =
+        &|_, witness| Some(if witness == peer(4) { Likeness::Nearer } else { Likeness::Same });
+    for alike in [ONE_CLASS, fourth_is_local] {
+        let (mut judge, mut now) = (Judge::default(), Instant::now());
+        judge.find_slow(alike, now);
+        for (numbers, millis) in [([1, 2], 2), ([3, 4], 800)] {
+            for _ in 0..8 {
+                let tickets = numbers.map(|it| (peer(it), judge.sent(peer(it), Work::Flush, now)));
+                now += ms(millis);
+                tickets.into_iter().for_each(|(peer, ticket)| judge.answered(peer, ticket, now));
+            }
+        }
+        // The next block is theirs.
+        for number in [1, 2] {
+            judge.sent(peer(number), Work::Flush, now);
+        }
+        assert_eq!(judge.find_slow(alike, now + ms(10)), []);
+    }
+}
