@@ -1,15 +1,20 @@
 //! The space for new volumes, for programs that poll it. Unlike a status, it does not wait for silent peers.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use torus_blockstore::{DiskClass, Layout};
 use torus_distributor::Status;
 use torus_metadata::{Peer, Presence};
 
-use crate::cluster::{Cluster, STATUS_TIMEOUT};
+use crate::cluster::Cluster;
 use crate::metadata::Metadata;
 use crate::peers::probe::{Statuses, prompt_statuses};
 use crate::peers::space::{free, usable_in};
 use crate::{Code, Failure, checks};
+
+/// Long enough for an election.
+const TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// Sizes are in bytes of the volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -37,7 +42,8 @@ impl Space {
         copies: Option<u32>,
     ) -> Result<Self, Failure> {
         copies.map_or(Ok(()), checks::replication)?;
-        let metadata = read_metadata(cluster).await?;
+        cluster.reach().await?;
+        let metadata = Metadata::without_volumes(&cluster.with_deadline(TIMEOUT)).await?;
         let class = class.unwrap_or_else(|| metadata.defaults.classes.class.clone());
         if let Some(class) = &class
             && !metadata.peers.iter().any(|peer| peer.class() == Some(class))
@@ -83,19 +89,6 @@ impl Space {
             silent_peers: silent.len(),
         })
     }
-}
-
-/// A member passes a read on to a leader that has just died, and waits for longer than an election takes. So the first
-/// attempts are short.
-async fn read_metadata(cluster: &Cluster) -> Result<Metadata, Failure> {
-    cluster.reach().await?;
-    for _ in 0..3 {
-        match Metadata::without_volumes(&cluster.with_deadline(STATUS_TIMEOUT / 4)).await {
-            Err(failure) if failure.code() == Code::Unavailable => {}
-            read => return read,
-        }
-    }
-    Metadata::without_volumes(&cluster.with_deadline(STATUS_TIMEOUT)).await
 }
 
 /// The ring fills the peers of a class evenly. So a silent one is about as full as the others of its class, or else as all others.

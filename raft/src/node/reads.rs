@@ -113,5 +113,12 @@ async fn try_read_index(
         return Ok(None);
     };
     link.redirect(leader.node, &leader.address);
-    Ok(link.read_index(timeout).await)
+    // A leader that has died is replaced sooner than the attempt would time out.
+    let mut metrics = Watcher::of(raft);
+    let replaced = metrics.wait_for(|now| now.current_leader.is_some_and(|it| it != leader.node));
+    tokio::select! {
+        biased;
+        index = link.read_index(timeout) => Ok(index),
+        _ = replaced => Ok(None),
+    }
 }
