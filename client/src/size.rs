@@ -36,8 +36,7 @@ impl Rounding {
     pub const EXACT: Self = Self { exact_size: true };
 
     /// For another size of a volume that has `size` now. One that has needed an exact size keeps needing it.
-    #[must_use]
-    pub fn after(self, size: u64) -> Self {
+    pub(crate) fn after(self, size: u64) -> Self {
         if is_odd(size) { Self::EXACT } else { self }
     }
 

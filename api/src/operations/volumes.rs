@@ -199,13 +199,13 @@ async fn set(call: &Call, path: OfVolume, body: Settings) -> Result<VolumeChange
 
 async fn resize(call: &Call, path: OfVolume, body: Resizing) -> Result<VolumeChange, Failure> {
     let (size, before) = (body.size.bytes()?, path.find(call).await?);
-    let rounding = Rounding { exact_size: body.exact_size }.after(before.size);
-    let size = checks::rounded_size(size, rounding)?;
+    let rounding = Rounding { exact_size: body.exact_size };
     let ring = call.cluster.ring().await?;
     let shrinking = if body.shrink { Shrinking::IfUnused } else { Shrinking::Refuse };
     let Warned { value: after, warnings } =
-        operations::resize(&call.cluster, &before, size, shrinking, WRITER_TIMEOUT, call).await?;
-    Ok(VolumeChange::new(size != before.size, after, &ring, warnings))
+        operations::resize(&call.cluster, &before, size, rounding, shrinking, WRITER_TIMEOUT, call)
+            .await?;
+    Ok(VolumeChange::new(after.size != before.size, after, &ring, warnings))
 }
 
 async fn rename(call: &Call, path: OfVolume, body: Renaming) -> Result<VolumeChange, Failure> {

@@ -21,8 +21,8 @@ use crate::metadata::Metadata;
 use crate::name::Source;
 use crate::observer::Observer;
 use crate::peers::probe::{Statuses, statuses};
-use crate::size::Bytes;
-use crate::{Code, Failure};
+use crate::size::{Bytes, Rounding};
+use crate::{Code, Failure, checks};
 
 /// An operation that does nothing until it is awaited.
 pub type Operation<'a, T> = BoxFuture<'a, Result<Warned<T>, Failure>>;
@@ -237,12 +237,14 @@ pub enum Shrinking {
 pub fn resize<'a>(
     cluster: &'a Cluster,
     volume: &'a Volume,
-    size: u64,
+    size: Bytes,
+    rounding: Rounding,
     shrinking: Shrinking,
     limit: Duration,
     observer: &'a dyn Observer,
 ) -> Operation<'a, Volume> {
     Box::pin(async move {
+        let size = checks::rounded_size(size, rounding.after(volume.size))?;
         let warning = rules::shrunk(volume, size);
         if warning.is_some() && shrinking == Shrinking::Refuse {
             let (name, size) = (&volume.name, Bytes(volume.size));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
-use torus_client::size::{self, Bytes};
+use torus_client::size::{self, Bytes, Rounding};
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
 use torus_client::volumes::{changes, selection};
@@ -61,8 +61,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Resize { words, discard, rounding, limit, batch } => {
             let (names, size) = names_and_size(words)?;
             let job = async |volume: &Volume| {
-                let size = checks::rounded_size(size, rounding.after(volume.size))?;
-                resize(cluster, volume, size, *discard, limit.timeout).await
+                resize(cluster, volume, size, *rounding, *discard, limit.timeout).await
             };
             batch.each("resize", names, &batch.volumes(cluster, names).await?, job).await
         }
@@ -142,14 +141,17 @@ fn names_and_size(words: &[String]) -> Result<(&[String], Bytes), Failure> {
 async fn resize(
     cluster: &Cluster,
     volume: &Volume,
-    size: u64,
+    size: Bytes,
+    rounding: Rounding,
     discard: bool,
     limit: Duration,
 ) -> Result<Report, Failure> {
     let (name, former) = (&volume.name, volume.size);
     let shrinking = if discard { Shrinking::Discard } else { Shrinking::IfUnused };
     let resized =
-        operations::resize(cluster, volume, size, shrinking, limit, &Progress::idle()).await?;
+        operations::resize(cluster, volume, size, rounding, shrinking, limit, &Progress::idle())
+            .await?;
+    let size = resized.value.size;
     let text = format!(
         "Resized volume {name} from {} to {}. NBD clients see the new size when they reconnect.\n",
         size::of_volume(former),

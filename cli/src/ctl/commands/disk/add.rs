@@ -160,7 +160,7 @@ impl<'a> NewDaemon<'a> {
         self.service.stop()?;
         directory::prepare(dir, self.keys.as_deref())?;
         let drives = devices::drives_of(&self.host.devices, &self.mount.number);
-        self.service.configure(&config, &self.mount.point, &serde_json::to_string(&drives)?)
+        self.service.configure(&config, &self.mount.point, &drives)
     }
 
     pub(super) async fn add_peer(&self) -> Result<(), Failure> {

@@ -169,14 +169,12 @@ impl Disk {
         let found = timeout(DISK_TIMEOUT, probe).await.unwrap_or(Ok(None))?;
         let (mount, keys, identity, dir) =
             found.unwrap_or_else(|| (None, None, None, config.data_dir()));
-        let drives = service.drives().and_then(|json| serde_json::from_str(&json).ok());
-        let drives = drives.unwrap_or_default();
         Ok(Self {
             service,
             config,
             dir,
             mount,
-            drives,
+            drives: service.drives().unwrap_or_default(),
             keys,
             identity,
             peer: None,

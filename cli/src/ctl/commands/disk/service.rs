@@ -1,5 +1,6 @@
 //! The systemd service of a disk, and the files that configure it.
 
+use std::env;
 use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File, Permissions};
@@ -12,6 +13,7 @@ use torus_client::Failure;
 use torus_client::local_daemons;
 
 use super::cannot;
+use super::devices::Drive;
 
 /// Where systemd finds the units of packages (systemd.unit(5), "Unit File Load Path").
 const UNIT_DIRS: [&str; 4] = [
@@ -72,19 +74,20 @@ impl Service {
         self,
         config: &str,
         mount_point: &Path,
-        drives: &str,
+        drives: &[Drive],
     ) -> Result<(), Failure> {
+        let drives = serde_json::to_string(drives)?;
         let arguments = ["--path".as_ref(), "--suffix=mount".as_ref(), mount_point.as_os_str()];
         let mount_unit = run("systemd-escape", arguments)?;
-        let drop_in = drop_in(&mount_point.to_string_lossy(), mount_unit.trim(), drives);
+        let drop_in = drop_in(&mount_point.to_string_lossy(), mount_unit.trim(), &drives);
         write(&self.drop_in_file(), &drop_in).map_err(cannot("write", &self.drop_in_file()))?;
         write(&self.config_file(), config).map_err(cannot("write", &self.config_file()))
     }
 
     /// The drives that it was configured with, if they were recorded.
-    pub(super) fn drives(self) -> Option<String> {
+    pub(super) fn drives(self) -> Option<Vec<Drive>> {
         let drop_in = fs::read_to_string(self.drop_in_file()).ok()?;
-        drop_in.lines().find_map(|line| line.strip_prefix(DRIVES)).map(str::to_owned)
+        serde_json::from_str(drop_in.lines().find_map(|line| line.strip_prefix(DRIVES))?).ok()
     }
 
     /// Starts the service now and at every boot. Returns when the daemon listens.
@@ -206,7 +209,11 @@ pub(super) fn output(
     program: &str,
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
 ) -> Result<Output, Failure> {
-    Command::new(program).args(arguments).output().map_err(cannot("run", Path::new(program)))
+    // On Debian, the `PATH` of cron jobs and of `su` without a login lacks the tools for file systems.
+    let mut path = env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    path.push(":/usr/sbin:/sbin");
+    let output = Command::new(program).env("PATH", path).args(arguments).output();
+    output.map_err(cannot("run", Path::new(program)))
 }
 
 #[cfg(test)]
