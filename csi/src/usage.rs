@@ -68,6 +68,18 @@ impl Usage {
         Ok(Self { file_system, sharing })
     }
 
+    /// Whether a volume that is staged like this also serves `other`, which may ask for fewer mount options. kubelet stages it
+    /// once for all PersistentVolumes that have its handle.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let is_mount_included = match (&self.file_system, &other.file_system) {
+            (Some((kind, options)), Some((other_kind, wanted))) => {
+                kind == other_kind && wanted.iter().all(|it| options.contains(it))
+            }
+            (own, other) => own == other,
+        };
+        is_mount_included && self.sharing == other.sharing
+    }
+
     /// Checks all ways in which a volume is to be used. Returns whether it is for many readers.
     pub fn check_all(capabilities: &[Capability]) -> Result<bool, Status> {
         let mut readers = 0;

@@ -66,7 +66,7 @@ impl Node {
         usage: Usage,
     ) -> Result<Staged, Status> {
         let staged = match folder.read::<Staged>()? {
-            Some(staged) if staged.path == path && staged.usage == usage => staged,
+            Some(staged) if staged.path == path && staged.usage.includes(&usage) => staged,
             Some(_) => {
                 return Err(Status::already_exists(format!(
                     "volume {folder} is staged with different options or at a different path"

@@ -98,6 +98,22 @@ func TestALostStagingMountIsMadeAgain(t *testing.T) {
 	expect(t, sh(t, "cat "+path+"/file"), "there")
 }
 
+func TestASecondPersistentVolumeMayHaveFewerMountOptions(t *testing.T) {
+	controller, node := start(t, "controller"), start(t, "node")
+	with := func(options ...string) *csi.VolumeCapability {
+		use := capability("", oneNode)
+		use.GetMount().MountFlags = options
+		return use
+	}
+	volume := controller.create("twice", size, with(), nil)
+	path, _ := node.mount(volume, with("noatime"))
+	sh(t, "echo there >"+path+"/file")
+	refused(t, node.publish(volume, with("noexec"), path+"2"), codes.AlreadyExists, "different options")
+	must(0, node.publish(volume, with(), path+"2"))
+	expect(t, sh(t, "cat "+path+"2/file"), "there")
+	node.unpublish(volume, path+"2")
+}
+
 func TestMountsWithoutAPodGoAtTheStart(t *testing.T) {
 	controller, node, use := start(t, "controller"), start(t, "node"), capability("", oneNode)
 	kept, orphan := controller.create("kept", size, use, nil), controller.create("orphan", size, use, nil)
