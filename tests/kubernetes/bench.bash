@@ -6,7 +6,8 @@ cache=${CARGO_TARGET_DIR:?make sets it}/kubernetes
 [ -x "$cache/tools/bin/helm" ] || micromamba create -q -y -p "$cache/tools" -c conda-forge \
   kubernetes-{server,node,client}=1.34 kubernetes-helm etcd cni-plugins >&2
 # Without optimisation they build in half the time.
-CGO_ENABLED=0 GOBIN=$cache/bin go install -C tests/kubernetes/sidecars -gcflags=all='-N -l' -ldflags='-s -w' tool
+go_build() { CGO_ENABLED=0 GOBIN=$cache/bin go "$1" -C tests/kubernetes/sidecars -gcflags=all='-N -l' -ldflags='-s -w' "${@:2}"; } # VERB ARGUMENTS...
+go_build install tool
 export K8S_STATE=$folder/k8s CNI_BIN=$cache/tools/lib/cni PATH=$TORUS_BIN_DIR:$PATH:$cache/tools/bin
 export KUBECONFIG=$K8S_STATE/pki/admin XDG_CONFIG_HOME=$folder/config TORUS_CLUSTER=10.46.0.1:40001
 
@@ -27,29 +28,34 @@ within() { # SECONDS COMMAND...: as wait_for, for commands that are costly
 }
 
 end() {
-  local status=$?
+  local status=$? name
   if ((status)); then
     kubectl get pods,pvc --all-namespaces -o wide >&2 || true
     kubectl get events --all-namespaces --field-selector type=Warning 2>&1 | tail -n 20 >&2 || true
     tail -n 15 "$K8S_STATE"/node*/log/torus_*/*/*.log >&2 || true
   fi
-  [ -z "${pids[guest]:-}" ] || kill "${pids[guest]}" || true
+  for name in "${!pids[@]}"; do [[ $name != guest* ]] || kill "${pids[$name]}" || true; done
   cluster down || true
   finish $status
 }
 trap end EXIT
 
-image() { # NAME:TAG ENTRYPOINT PROGRAM
-  local root=$folder/root program=${3##*/}
-  install -D "$3" "$root/bin/$program"
-  [ "$program" != busybox ] || chroot "$root" /bin/busybox --install -s /bin
-  packaging/kubernetes/archive "$root" "$1" "$2" "$K8S_STATE/images/$program.tar"
+image() { # NAME:TAG ENTRYPOINT PROGRAM...: busybox comes first, and later programs replace its commands
+  local root=$folder/root name=${1##*/} program
+  mkdir -p "$root" && mkdir -m 1777 "$root/tmp"
+  for program in "${@:3}"; do
+    program=$(type -P "$program")
+    install -D --target-directory "$root/bin" "$program"
+    [ "${program##*/}" != busybox ] || chroot "$root" /bin/busybox --install -s /bin
+    { ldd "$program" 2>/dev/null || true; } | sed -n 's|^[^/]*\(/[^ ]*\).*|\1|p' | xargs --no-run-if-empty cp --parents --target-directory "$root"
+  done
+  packaging/kubernetes/archive "$root" "$1" "$2" "$K8S_STATE/images/${name/:/-}.tar"
   rm -r "$root"
 }
 
 mkdir -p "$K8S_STATE/images"
 cp "$CARGO_TARGET_DIR"/package/torus-*-image.tar "$K8S_STATE/images/torus.tar"
-image busybox:1.37 '/bin/sleep 2000000000' "$(command -v busybox)"
+image busybox:1.37 '/bin/sleep 2000000000' busybox
 for sidecar in provisioner resizer snapshotter; do
   version=$(go version -m "$cache/bin/csi-$sidecar" | awk '$1 == "mod" { print $3 }')
   name=$(grep -o "[^ ]*/csi-$sidecar:$version$" packaging/kubernetes/chart/values.yaml) || fail "the chart has another $sidecar"
@@ -85,12 +91,19 @@ inside() { kubectl exec "$1" -- sh -ec "$2"; } # POD SCRIPT
 torus_up() {
   local join=() n role
   for n in 1 2 3; do
-    start torusd$n control torusd --data-dir "$folder/torus$n" --size 1GiB --peer-address 10.46.0.1:4000$n --no-http --auto-join "${join[@]}"
+    start torusd$n control torusd --data-dir "$folder/torus$n" --size "${store_size:-1GiB}" --peer-address 10.46.0.1:4000$n --no-http --auto-join "${join[@]}"
     [ $n != 1 ] || torusctl init --unattended --replication 3 >/dev/null
     join=(--join 10.46.0.1:40001 --token-file "$folder/torus1/join-token")
   done
   torusctl wait --healthy --timeout 60s >/dev/null
   for role in controller node; do torusctl credentials create kubernetes-$role --role $role --output "$folder/$role.pem" >/dev/null; done
+}
+
+# Installs the chart for those daemons. Its nodes make loop devices, and XFS, which can grow without CAP_SYS_RESOURCE.
+install_driver() { # HELM-OPTIONS...
+  helm install torus packaging/kubernetes/chart --namespace torus --create-namespace --set "peers={$TORUS_CLUSTER}" \
+    --set-file "credentials.controller=$folder/controller.pem" --set-file "credentials.node=$folder/node.pem" \
+    --set node.attach=fuse --set-json 'storageClass.parameters={"csi.storage.k8s.io/fstype": "xfs"}' "$@" >/dev/null
 }
 
 # Runs the chart's driver on other nodes too, which make disks in another way.
