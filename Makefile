@@ -16,7 +16,7 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-selftest \
+	test-kubernetes-suite test-kubernetes-nfs test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
 
 build:
@@ -152,6 +152,14 @@ test-kubernetes: test-csi image
 	@tests/kubernetes/faults
 	@tests/kubernetes/daemons
 	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/kubernetes/second-day "$$old" $(LAST_RELEASE)
+
+test-kubernetes-suite: image
+	@tests/setup test-csi test-kubernetes
+	@tests/kubernetes/external '$(TESTS)'
+
+test-kubernetes-nfs: image
+	@tests/setup test-csi test-kernel test-kubernetes $@
+	@tests/kubernetes/nfs
 
 # `make bench NAME=threads` and `make bench-threads` run bench/threads. Each script begins with what it measures.
 NAME := compare
