@@ -8,10 +8,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use torus_client::Failure;
 use torus_client::size::Bytes;
 
+use super::records::Drive;
 use super::{cannot, fstab, service};
 
 /// A fifth of this holds the metadata and what the file system needs for itself.
@@ -40,13 +41,6 @@ pub(super) struct Device {
     /// Its partitions, and the devices that are built on it.
     #[serde(default)]
     children: Vec<Device>,
-}
-
-/// What the label of a drive says.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Drive {
-    pub(super) model: Option<String>,
-    pub(super) serial: Option<String>,
 }
 
 /// The whole disks of this host.

@@ -18,8 +18,9 @@ use torus_host::output;
 
 use super::cannot;
 use super::config::Config;
-use super::devices::{self, Device, Drive};
+use super::devices::{self, Device};
 use super::directory::{self, Mount};
+use super::records::Drive;
 use super::service::Service;
 
 /// A failed disk may never answer.

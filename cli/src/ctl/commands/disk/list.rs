@@ -12,9 +12,9 @@ use torus_client::status::peers::{Peers, share};
 use torus_client::{Code, Failure};
 
 use super::access;
-use super::devices::{Device, Drive};
+use super::devices::Device;
 use super::host::{DISK_TIMEOUT, Disk, Host};
-use super::records::{DiskList, DiskRecord, Listed, UnusedDevice};
+use super::records::{DiskList, DiskRecord, Drive, Listed, UnusedDevice};
 use crate::report::{Report, cell, table};
 
 const HEADING: [&str; 12] = [

@@ -1,9 +1,14 @@
 //! The results of `torusctl disk`, as programs get them.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::devices::Drive;
+/// What the label of a drive says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Drive {
+    pub(super) model: Option<String>,
+    pub(super) serial: Option<String>,
+}
 
 #[derive(Debug, Serialize)]
 pub(super) struct DiskRecord {

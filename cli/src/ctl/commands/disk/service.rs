@@ -13,7 +13,7 @@ use torus_client::Failure;
 use torus_client::local_daemons;
 
 use super::cannot;
-use super::devices::Drive;
+use super::records::Drive;
 
 /// Where systemd finds the units of packages (systemd.unit(5), "Unit File Load Path").
 const UNIT_DIRS: [&str; 4] = [
