@@ -76,7 +76,8 @@ async fn confirm(raft: &Raft, link: &mut Link, deadline: Instant) -> Result<(), 
         && !left.is_zero()
     {
         let leader = metrics.now().current_leader;
-        if let Some(index) = try_read_index(raft, link, left.min(ATTEMPT_TIMEOUT)).await? {
+        let timeout = left.min(ATTEMPT_TIMEOUT);
+        if let Some(index) = try_read_index(raft, &mut metrics, link, timeout).await? {
             let applied =
                 metrics.wait_for(|now| now.last_applied.is_some_and(|id| id.index >= index));
             let applied = tokio::time::timeout_at(deadline, applied).await;
@@ -94,8 +95,9 @@ async fn confirm(raft: &Raft, link: &mut Link, deadline: Instant) -> Result<(), 
 }
 
 /// One attempt to get the read index; `None` if no leader returned one.
-async fn try_read_index(
+pub(super) async fn try_read_index(
     raft: &Raft,
+    metrics: &mut Watcher,
     link: &mut Link,
     timeout: Duration,
 ) -> Result<Option<u64>, ReadError> {
@@ -114,7 +116,6 @@ async fn try_read_index(
     };
     link.redirect(leader.node, &leader.address);
     // A leader that has died is replaced sooner than the attempt would time out.
-    let mut metrics = Watcher::of(raft);
     let replaced = metrics.wait_for(|now| now.current_leader.is_some_and(|it| it != leader.node));
     tokio::select! {
         biased;

@@ -273,6 +273,25 @@ async fn a_read_on_a_follower_sees_every_write_that_returned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_stops_waiting_for_a_silent_leader_when_it_is_replaced() {
+    let [first, second, third] = three(1000).await;
+    second.node.linearize(TIMEOUT).await.unwrap();
+    let RaftNode { raft, network, .. } = &second.node;
+    let (mut metrics, mut link) = (crate::metrics::Watcher::of(raft), network.link(0, ""));
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    network.moved().insert(1, silent.local_addr().unwrap().to_string());
+
+    let read = super::reads::try_read_index(raft, &mut metrics, &mut link, TIMEOUT * 2);
+    let replace = async { (silent.accept().await.unwrap(), first.stop().await) };
+    let ended = tokio::time::timeout(TIMEOUT, futures::future::join(read, replace)).await;
+    let (index, _) = ended.expect("the read waits for the former leader");
+    assert_eq!(index.unwrap(), None);
+    for member in [second, third] {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_joins_after_compaction_gets_the_snapshot() {
     let first = Member::start(Start::Bootstrap, 20).await.unwrap();
     let long = "x".repeat(100_000);
