@@ -68,8 +68,12 @@ impl Usage {
         Ok(Self { file_system, sharing })
     }
 
-    /// Whether a volume that is staged like this also serves `other`, which may ask for fewer mount options. kubelet stages it
-    /// once for all PersistentVolumes that have its handle.
+    pub(crate) fn is_mounted_read_only(&self) -> bool {
+        self.file_system.iter().any(|(_, options)| options.iter().any(|it| it == "ro"))
+    }
+
+    /// Whether a volume that is staged like this also serves `other`, which may ask for fewer mount options, except for `ro`.
+    /// kubelet stages it once for all PersistentVolumes that have its handle.
     pub(crate) fn includes(&self, other: &Self) -> bool {
         let is_mount_included = match (&self.file_system, &other.file_system) {
             (Some((kind, options)), Some((other_kind, wanted))) => {
@@ -77,7 +81,9 @@ impl Usage {
             }
             (own, other) => own == other,
         };
-        is_mount_included && self.sharing == other.sharing
+        is_mount_included
+            && self.sharing == other.sharing
+            && self.is_mounted_read_only() == other.is_mounted_read_only()
     }
 
     /// Checks all ways in which a volume is to be used. Returns whether it is for many readers.
@@ -133,6 +139,18 @@ mod tests {
             name => Kind::Mount(Mount { file_system: name.to_owned(), flags: Vec::new() }),
         };
         Capability { kind: Some(kind), access: Some(Access { mode: mode.into() }) }
+    }
+
+    #[test]
+    fn a_second_use_may_lack_mount_options_but_cannot_write_to_a_read_only_mount() {
+        let usage = |options: &[&str]| Usage {
+            file_system: Some((FileSystem::Xfs, options.iter().map(|&it| it.into()).collect())),
+            sharing: Sharing::OneNode,
+        };
+        assert!(usage(&["noatime"]).includes(&usage(&[])));
+        assert!(usage(&["noatime", "ro"]).includes(&usage(&["ro"])));
+        assert!(!usage(&[]).includes(&usage(&["noatime"])));
+        assert!(!usage(&["ro"]).includes(&usage(&[])));
     }
 
     #[test]

@@ -127,7 +127,7 @@ impl Node {
             }
             return Ok(());
         };
-        let is_writable = !flags.iter().any(|flag| flag == "ro");
+        let is_writable = !usage.is_mounted_read_only();
         if !mounts::is_mounted(path)? {
             if !is_formatted && (is_interrupted || is_blank(meta, &volume).await?) {
                 format(meta, &volume, *kind, &device).await?;
