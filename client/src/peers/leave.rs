@@ -115,7 +115,7 @@ pub async fn replace(
     let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
     if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
         return Err(Failure::new(Code::WrongState, format!("peer {new} stores blocks already"))
-            .with_hint(format!("name one that does not, or run 'torusctl peer remove {old}'")));
+            .with_hint(format!("name a new one, or remove {old} without a replacement")));
     }
     exchange(cluster, &metadata, leaving, &joining, force, observer).await
 }

@@ -34,10 +34,10 @@ fn of_two_copies(hosts: &Hosts<'_>, store: &Store) -> Option<Problem> {
     let Store { metadata, peers, .. } = store;
     // Whoever has chosen an erasure code has weighed space against safety.
     let is_default = metadata.ring.replication == 2 && metadata.codings().is_empty();
-    if !is_default || !are_all_up(store) || hosts.sharing(3).is_some() {
+    let storing = hosts.storing().len();
+    if !is_default || storing < 3 || !are_all_up(store) || hosts.sharing(3).is_some() {
         return None;
     }
-    let storing = Some(hosts.storing().len()).filter(|count| *count >= 3)?;
     let then = usable_in(metadata, &metadata.ring, &Layout::anywhere(3));
     // From four fifths on, the trash is purged early.
     (peers.used / 2 < then / 5 * 4).then(|| {
