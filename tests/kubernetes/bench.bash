@@ -77,15 +77,16 @@ claim() { # NAME SIZE [FURTHER-FIELDS]
  spec: {storageClassName: ${class:-torus}, accessModes: [ReadWriteOnce], resources: {requests: {storage: $2}}, ${3:-}}}"
 }
 
-pod() { # NAME NODE [SCRIPT]: with the claim of the same name at /data
+pod() { # NAME NODE [SCRIPT]: with a claim at /data, by default that of the same name
   echo "---
-{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeName: $2, terminationGracePeriodSeconds: 1,
- volumes: [{name: data, persistentVolumeClaim: {claimName: $1}}],
- containers: [{name: main, image: 'busybox:1.37', command: [sh, -ec, '${3:-sleep 2000000000}'], volumeMounts: [{name: data, mountPath: /data}]}]}}"
+{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeName: $2, terminationGracePeriodSeconds: 1, restartPolicy: ${restart:-Always},
+ volumes: [{name: data, persistentVolumeClaim: {claimName: ${claim:-$1}}}],
+ containers: [{name: main, image: '${image:-busybox:1.37}', command: [sh, -ec, '${3:-sleep 2000000000}'], volumeMounts: [{name: data, mountPath: /data}]}]}}"
 }
 
 ready() { kubectl wait --for condition=Ready --timeout "${patience:-90s}" "$@" >/dev/null; }
 inside() { kubectl exec "$1" -- sh -ec "$2"; } # POD SCRIPT
+count() { test "$(torusctl --json volume list | jq '.volumes | length')" "$1" "$2"; } # -OPERATOR NUMBER: of volumes
 
 # Starts three daemons beside the control plane, and writes the credentials of the driver.
 torus_up() {
@@ -99,11 +100,13 @@ torus_up() {
   for role in controller node; do torusctl credentials create kubernetes-$role --role $role --output "$folder/$role.pem" >/dev/null; done
 }
 
-# Installs the chart for those daemons. Its nodes make loop devices, and XFS, which can grow without CAP_SYS_RESOURCE.
-install_driver() { # HELM-OPTIONS...
+# Installs the chart for those daemons, on the first two nodes. They make loop devices, and XFS, which can grow without CAP_SYS_RESOURCE.
+install_driver() {
+  kubectl label node node1 node2 attach=fuse >/dev/null
   helm install torus packaging/kubernetes/chart --namespace torus --create-namespace --set "peers={$TORUS_CLUSTER}" \
     --set-file "credentials.controller=$folder/controller.pem" --set-file "credentials.node=$folder/node.pem" \
-    --set node.attach=fuse --set-json 'storageClass.parameters={"csi.storage.k8s.io/fstype": "xfs"}' "$@" >/dev/null
+    --set node.nodeSelector.attach=fuse --set-json 'controller.nodeSelector={"kubernetes.io/hostname": "node1"}' \
+    --set node.attach=fuse --set-json 'storageClass.parameters={"csi.storage.k8s.io/fstype": "xfs"}' >/dev/null
 }
 
 # Runs the chart's driver on other nodes too, which make disks in another way.
