@@ -18,6 +18,15 @@ spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 1Gi}}
 ---
+# The server's list of clients has its own claim, so that a full share cannot keep a client off it.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: nfs-clients}
+spec:
+  storageClassName: torus-nfs
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 64Mi}}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: nfs}
@@ -27,7 +36,7 @@ data:
     NFSv4 {
       Minor_Versions = 1, 2; Only_Numeric_Owners = true;
       # The next server finds the clients here, and gives them time to reclaim their open files and locks.
-      RecoveryRoot = /volume/clients; Lease_Lifetime = 60; Grace_Period = 90;
+      RecoveryRoot = /clients; Lease_Lifetime = 60; Grace_Period = 90;
     }
     EXPORT {
       Export_Id = 1; Path = /volume/files; Pseudo = /files; Protocols = 4;
@@ -63,9 +72,12 @@ spec:
         # To open files by their handles (open_by_handle_at(2)).
         securityContext: {capabilities: {add: [DAC_READ_SEARCH]}}
         readinessProbe: {tcpSocket: {port: 2049}, periodSeconds: 2}
-        volumeMounts: [{name: volume, mountPath: /volume}, {name: config, mountPath: /config}]
+        # A pod without requests is evicted first.
+        resources: {requests: {cpu: 100m, memory: 256Mi}}
+        volumeMounts: [{name: volume, mountPath: /volume}, {name: clients, mountPath: /clients}, {name: config, mountPath: /config}]
       volumes:
       - {name: volume, persistentVolumeClaim: {claimName: nfs}}
+      - {name: clients, persistentVolumeClaim: {claimName: nfs-clients}}
       - {name: config, configMap: {name: nfs}}
 ---
 apiVersion: v1
