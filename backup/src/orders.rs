@@ -284,19 +284,31 @@ impl Order {
         decode("the order", bytes)
     }
 
-    /// Operators may give the others. These delete data, or decide where daemons connect to. A schedule deletes too.
-    pub fn needs_admin(&self) -> bool {
-        !matches!(
-            self,
+    /// Operators may give no order that deletes data, or decides where daemons connect to. A schedule deletes too.
+    pub fn needs(&self) -> Privilege {
+        match self {
+            Self::List(_) | Self::PlanRestore { .. } => Privilege::Viewer,
             Self::BackUp { .. }
-                | Self::Cancel { force: false, .. }
-                | Self::List(_)
-                | Self::PlanRestore { .. }
-                | Self::Repair { .. }
-                | Self::Verify(_)
-                | Self::Promote { force: false, .. }
-                | Self::Demote { discard: false, .. }
-        )
+            | Self::Cancel { force: false, .. }
+            | Self::Repair { .. }
+            | Self::Verify(_) => Privilege::VolumeOperator,
+            Self::Cancel { force: true, .. }
+            | Self::Delete(_)
+            | Self::Prune { .. }
+            | Self::Restore { .. }
+            | Self::SetSchedule { .. }
+            | Self::InheritSchedule { .. }
+            | Self::Propose { .. } => Privilege::VolumeAdmin,
+            Self::Promote { force: false, .. } | Self::Demote { discard: false, .. } => {
+                Privilege::Operator
+            }
+            _ => Privilege::Admin,
+        }
+    }
+
+    /// Whether an operator may not give it.
+    pub fn needs_admin(&self) -> bool {
+        matches!(self.needs(), Privilege::VolumeAdmin | Privilege::Admin)
     }
 }
 

@@ -41,7 +41,7 @@ pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Issue
     let duty = match role {
         RoleName::Controller => Some(Duty::Controller),
         RoleName::Node => Some(Duty::Node),
-        RoleName::Client | RoleName::Backup | RoleName::Operator | RoleName::Admin => None,
+        _ => None,
     };
     let role = match role {
         RoleName::Client | RoleName::Backup if volumes.is_empty() && quota.is_none() => {
@@ -62,6 +62,8 @@ pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Issue
         RoleName::Controller | RoleName::Node => Role::Client(BTreeMap::new()),
         RoleName::Operator => Role::Operator,
         RoleName::Admin => Role::Admin,
+        RoleName::Viewer => Role::Viewer,
+        RoleName::Automation => Role::Automation,
     };
     let user = User { name: user_name, role, backs_up, quota, duty };
     let path = output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.pem")));

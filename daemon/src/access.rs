@@ -320,7 +320,7 @@ impl Access {
             (Request::Redeem { .. }, _) => tickets::not_a_node(),
             (Request::Login, caller) => login::issue(
                 &self.authorities,
-                self.privileged(caller.as_ref(), Privilege::Operator),
+                self.privileged(caller.as_ref(), Privilege::Viewer),
             ),
             (Request::ApiToken { valid_ms }, caller) => login::issue_token(
                 &self.authorities,

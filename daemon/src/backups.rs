@@ -220,8 +220,7 @@ impl OrderServer {
             {
                 Privilege::Any
             }
-            _ if order.needs_admin() => Privilege::Admin,
-            _ => Privilege::Operator,
+            _ => order.needs(),
         };
         let checked = users.check(credentials.0, &credentials.1, needs);
         checked.map_err(|forbidden| Failure::new(Code::Forbidden, forbidden.to_string()))

@@ -18,12 +18,12 @@ const TOKEN: &str = "torus_";
 /// Of how many tokens the first use is remembered. Those that end first are forgotten.
 const TOKENS_MAX: usize = 1000;
 
-/// `operator`: the credentials of the caller, if it is an operator or an admin.
-pub(crate) fn issue(authorities: &Authorities, operator: Option<Uuid>) -> Answer {
-    match operator {
+/// `viewer`: the credentials of the caller, if it may see the whole cluster.
+pub(crate) fn issue(authorities: &Authorities, viewer: Option<Uuid>) -> Answer {
+    match viewer {
         Some(id) => Answer::Granted(sign(&authorities.all()[0], "", id, now_ms() + VALID_MS)),
         None => Answer::Refused(
-            "only an operator or an admin can see the page; for a token of the API, add --ttl"
+            "a client cannot see the page: only an operator, an admin or a viewer can; for a token of the API, add --ttl"
                 .to_owned(),
         ),
     }

@@ -6,7 +6,7 @@
 //! | identity | names in its certificate                                                              |
 //! |----------|---------------------------------------------------------------------------------------|
 //! | a peer   | `UUID.peer.torus` and `peer.torus`                                                    |
-//! | a user   | `UUID.NAME.ROLE.torus`, where the role is `admin`, `operator` or `client`             |
+//! | a user   | `UUID.NAME.ROLE.torus`, with the name of its [`Role`] in lower case                   |
 //! | a client | also `VOLUME.read.volume.torus` or `VOLUME.write.volume.torus` for each of its volumes |
 //! | a backup job | a client with `VOLUME.snapshots.volume.torus` too                                 |
 
@@ -15,7 +15,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use uuid::Uuid;
 
 /// The name that all peers share.
@@ -33,22 +33,57 @@ pub enum Identity {
 }
 
 /// A person or a program that uses the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    #[n(0)]
     pub name: Name,
-    #[n(1)]
     pub role: Role,
     /// The volumes whose snapshots a client may create and delete: it is a backup job.
-    #[n(2)]
-    #[cbor(default)]
     pub backs_up: BTreeSet<u64>,
     /// It changes, so only the metadata has it, and no certificate.
-    #[n(3)]
     pub quota: Option<Quota>,
     /// Only the metadata has it, like the quota.
-    #[n(4)]
     pub duty: Option<Duty>,
+}
+
+/// How a [`User`] is encoded. Version 0.2.0 could list no credentials if one had an unknown role. So it sees a client without volumes.
+#[derive(Encode, Decode)]
+struct EncodedUser {
+    #[n(0)]
+    name: Name,
+    #[n(1)]
+    role: Role,
+    #[n(2)]
+    #[cbor(default)]
+    backs_up: BTreeSet<u64>,
+    #[n(3)]
+    quota: Option<Quota>,
+    #[n(4)]
+    duty: Option<Duty>,
+    #[n(5)]
+    later_role: Option<Role>,
+}
+
+impl<C> Encode<C> for User {
+    fn encode<W: encode::Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        context: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        let Self { name, role, backs_up, quota, duty } = self.clone();
+        let (role, later_role) = match role {
+            Role::Viewer | Role::Automation => (Role::Client(BTreeMap::new()), Some(role)),
+            Role::Admin | Role::Operator | Role::Client(_) => (role, None),
+        };
+        EncodedUser { name, role, backs_up, quota, duty, later_role }.encode(encoder, context)
+    }
+}
+
+impl<'b, C> Decode<'b, C> for User {
+    fn decode(decoder: &mut Decoder<'b>, context: &mut C) -> Result<Self, decode::Error> {
+        let EncodedUser { name, role, backs_up, quota, duty, later_role } =
+            EncodedUser::decode(decoder, context)?;
+        Ok(Self { name, role: later_role.unwrap_or(role), backs_up, quota, duty })
+    }
 }
 
 /// The part that a client has in a CSI driver.
@@ -88,6 +123,12 @@ pub enum Role {
     /// Use these volumes, given by their IDs.
     #[n(2)]
     Client(#[n(0)] BTreeMap<u64, Access>),
+    /// See everything except the content of volumes, and change nothing.
+    #[n(3)]
+    Viewer,
+    /// Everything with volumes, their snapshots and their backups, and nothing with the cluster.
+    #[n(4)]
+    Automation,
 }
 
 /// How a volume may be used.
@@ -146,7 +187,8 @@ impl User {
     /// Whether the user may use the volume with this ID.
     pub fn may(&self, volume: u64, access: Access) -> bool {
         match &self.role {
-            Role::Admin | Role::Operator => true,
+            Role::Admin | Role::Operator | Role::Automation => true,
+            Role::Viewer => false,
             Role::Client(_) if self.has_created(volume) => true,
             Role::Client(volumes) => volumes.get(&volume).is_some_and(|given| *given >= access),
         }
@@ -159,6 +201,8 @@ impl Role {
             Self::Admin => "admin",
             Self::Operator => "operator",
             Self::Client(_) => "client",
+            Self::Viewer => "viewer",
+            Self::Automation => "automation",
         }
     }
 }
@@ -211,6 +255,8 @@ impl Identity {
                         "admin" => Role::Admin,
                         "operator" => Role::Operator,
                         "client" => Role::Client(BTreeMap::new()),
+                        "viewer" => Role::Viewer,
+                        "automation" => Role::Automation,
                         _ => return None,
                     };
                     let user = User::new(Name(name.to_owned()), role);
@@ -264,6 +310,21 @@ impl fmt::Display for Caller {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn older_programs_take_a_later_role_for_a_client_without_volumes() {
+        let user = |role| User::new(Name::from_text("a"), role);
+        let client = minicbor::to_vec(user(Role::Client(BTreeMap::new()))).unwrap();
+        assert_eq!(client, b"\x83\x61a\x82\x02\x81\xa0\x80");
+        for later in [Role::Viewer, Role::Automation].map(user) {
+            let bytes = minicbor::to_vec(&later).unwrap();
+            assert!(bytes[1..].starts_with(&client[1..]), "{bytes:x?}");
+            assert_eq!(minicbor::decode::<User>(&bytes).unwrap(), later);
+            let identity = Identity::User(Uuid::max(), later);
+            let names = identity.names();
+            assert_eq!(Identity::from_names(names.iter().map(String::as_str)), Some(identity));
+        }
+    }
     use expect_test::expect;
 
     #[test]

@@ -85,6 +85,7 @@ fn rights(user: &User, volumes: &[Volume]) -> String {
             });
             rights.chain(own).chain(duty).collect::<Vec<_>>().join(", ")
         }
-        Role::Admin | Role::Operator => "all".to_owned(),
+        Role::Admin | Role::Operator | Role::Automation => "all".to_owned(),
+        Role::Viewer => "none".to_owned(),
     }
 }

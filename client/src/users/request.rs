@@ -48,6 +48,10 @@ pub enum RoleName {
     Operator,
     /// Everything
     Admin,
+    /// See everything except the content of volumes, and change nothing
+    Viewer,
+    /// Create, use, back up, restore and delete all volumes, but change nothing else
+    Automation,
 }
 
 /// A volume that a client may use.

@@ -52,16 +52,16 @@ pub(super) async fn of_page(
     request: Request,
     next: Next,
 ) -> Response {
-    let is_operator = |access: &Access, request: &Request| {
+    let may_look = |access: &Access, request: &Request| {
         user_of(access, request)
-            .is_some_and(|(id, user)| access.users.check(id, &user, Privilege::Operator).is_ok())
+            .is_some_and(|(id, user)| access.users.check(id, &user, Privilege::Viewer).is_ok())
     };
     match access {
         _ if visitor.is_local(&request) => {}
         None => return (StatusCode::FORBIDDEN, NO_LOGINS).into_response(),
         Some(_) if !visitor.has_tls => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
         Some(access)
-            if request.uri().path().ends_with(".json") && !is_operator(&access, &request) =>
+            if request.uri().path().ends_with(".json") && !may_look(&access, &request) =>
         {
             let text = "Log in with the password that 'torusctl login' prints.\n";
             return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();

@@ -269,7 +269,7 @@ impl AdminService for Admin {
         let (core, caller) = (&self.0, caller(&request));
         match request.get_ref() {
             None => {
-                access::check(&core.replica.read().state, caller.as_ref(), Privilege::Operator)?
+                access::check(&core.replica.read().state, caller.as_ref(), Privilege::Viewer)?
             }
             Some((action, name)) => {
                 self.check(&request, Privilege::Admin)?;

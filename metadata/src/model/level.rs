@@ -16,11 +16,13 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones; the roles of viewers and of automation |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
 use std::fmt;
+
+use torus_dial::Role;
 
 use crate::model::command::Command;
 use crate::model::healing::Healing;
@@ -147,6 +149,9 @@ impl Command {
             | Self::OpenPeerSession { .. }
             | Self::CountAbsence { unknown_too: false, .. }
             | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
+            Self::AddCredentials(new) if matches!(new.user.role, Role::Viewer | Role::Automation) => {
+                FeatureLevel(10)
+            }
             Self::AddCredentials(new) if new.user.duty.is_some() => FeatureLevel(8),
             Self::AddCredentials(new) if new.user.quota.is_some() => FeatureLevel(6),
             Self::AddCredentials(new) if !new.user.backs_up.is_empty() => FeatureLevel(5),

@@ -5,6 +5,7 @@
 
 mod describe;
 mod hide;
+mod privilege;
 
 use std::slice;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use uuid::Uuid;
 
 use self::describe::describe;
 pub(crate) use self::hide::{hide_from_reply, hide_from_watch};
+pub use self::privilege::Privilege;
 use crate::clock::now_ms;
 use crate::model::{
     AuditEntry, Command, IssuedCredentials, Query, Report, SessionId, Snapshot, SnapshotId, Table,
@@ -102,18 +104,8 @@ impl ConnectedUser {
 
     /// Whether there are volumes that the user may not use.
     pub fn is_limited(&self) -> bool {
-        matches!(self.credentials.1.role, Role::Client(_))
+        !Privilege::VolumeOperator.is_held_by(&self.credentials.1)
     }
-}
-
-/// What a call needs that is not about a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Privilege {
-    Any,
-    Operator,
-    Admin,
-    /// Only daemons make this call.
-    Peer,
 }
 
 /// Why a user may not do something.
@@ -169,12 +161,7 @@ fn check_user(state: &State, id: Uuid, user: &User, needs: Privilege) -> Result<
     if is_revoked(state, id) {
         return Err(Forbidden::Revoked { user: user.to_string() });
     }
-    let given = match user.role {
-        Role::Admin => Privilege::Admin,
-        Role::Operator => Privilege::Operator,
-        Role::Client(_) => Privilege::Any,
-    };
-    if given >= needs { Ok(()) } else { Err(forbidden(user)) }
+    if needs.is_held_by(user) { Ok(()) } else { Err(forbidden(user)) }
 }
 
 /// Fails if the caller may not make this call. Else adds to the call who makes it.
@@ -237,15 +224,15 @@ fn is_revoked(state: &State, id: Uuid) -> bool {
     state.find_credentials(id).is_some_and(|known| known.is_revoked)
 }
 
-/// The owner of a session of a client, who may not end those of others.
+/// The owner of a session. Only operators may end those of others.
 fn own_session(user: &User, owner: &str) -> String {
     match user.role {
-        Role::Client(_) => format!("{user} {owner}"),
+        Role::Client(_) | Role::Viewer | Role::Automation => format!("{user} {owner}"),
         Role::Admin | Role::Operator => owner.to_owned(),
     }
 }
 
-/// Who may send a command.
+/// Who may send a command. Automation counts as an admin for commands about volumes.
 #[derive(Clone, Copy)]
 enum Sender<'a> {
     Everybody,
@@ -267,10 +254,7 @@ enum Sender<'a> {
     Controller(Option<VolumeId>),
     /// Admins, and the guest with these credentials.
     Holder(Uuid),
-    Operator,
-    Admin,
-    /// Only daemons.
-    Daemon,
+    With(Privilege),
 }
 
 /// The table of commands. It has no default, so that the compiler asks about each new one.
@@ -337,27 +321,27 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::RecordFindings(_)
         | Command::AcknowledgeLoss(_)
         | Command::MarkComplete(_)
-        | Command::ProtectSnapshot { is_protected: true, .. }
-        | Command::RemovePeer(_)
+        | Command::ProtectSnapshot { is_protected: true, .. } => Sender::With(Privilege::VolumeOperator),
+        Command::RemovePeer(_)
         | Command::SetRing(_)
         | Command::SetVotersMax(_)
         | Command::SetVolumeDefaults(_)
         | Command::SetClusterName(_)
         | Command::SetMaintenance { .. }
-        | Command::SetHealing(_) => Sender::Operator,
+        | Command::SetHealing(_) => Sender::With(Privilege::Operator),
         Command::PurgeVolume(_)
         | Command::ProtectSnapshot { is_protected: false, .. }
         | Command::RestoreSnapshot { .. }
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
         | Command::AskSeveralWriters { .. }
-        | Command::ForgetLostVolumes
+        | Command::ChangeVolumeKey { .. } => Sender::With(Privilege::VolumeAdmin),
+        Command::ForgetLostVolumes
         | Command::SetTenancy { .. }
         | Command::GiveUpPeer(_)
-        | Command::ChangeVolumeKey { .. }
         | Command::CreateToken(_)
         | Command::RevokeToken(_)
-        | Command::AddCredentials(_) => Sender::Admin,
-        Command::Transact(transaction) if transaction.of_receiver().is_some() => Sender::Admin,
+        | Command::AddCredentials(_) => Sender::With(Privilege::Admin),
+        Command::Transact(transaction) if transaction.of_receiver().is_some() => Sender::With(Privilege::Admin),
         Command::Init { .. }
         | Command::AllocateNode { .. }
         | Command::RegisterPeer(_)
@@ -382,16 +366,14 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::ReportStore(..)
         | Command::RecordSpace { .. }
         | Command::Transact(_)
-        | Command::RecordChange(_) => Sender::Daemon,
+        | Command::RecordChange(_) => Sender::With(Privilege::Peer),
     }
 }
 
 /// Whether a user may make a call.
 fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
-    let backs_up = |volume: &VolumeId| user.backs_up.contains(&volume.get());
-    let takes_snapshots =
-        |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
     match call {
+        Call::Execute(..) | Call::KeepAlive(..) if user.role == Role::Viewer => false,
         Call::KeepAlive(..) | Call::Activity | Call::Symptoms => true,
         Call::Query(query, _) => match query {
             Query::Cluster
@@ -411,7 +393,7 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::Credentials
             | Query::IncidentsAfter(_)
             | Query::Audit
-            | Query::AuditAfter(_) => !matches!(user.role, Role::Client(_)),
+            | Query::AuditAfter(_) => Privilege::Viewer.is_held_by(user),
         },
         Call::Execute(_, Command::RetireSnapshot { volume, snapshot }, _)
             if matches!(user.role, Role::Client(_))
@@ -420,41 +402,50 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
         {
             true
         }
-        Call::Execute(_, command, _) => match (sender(command), &user.role) {
-            (Sender::Daemon, _) => false,
-            (_, Role::Admin) => true,
-            (Sender::Admin, _) => false,
-            (Sender::Holder(revoked), _) => revoked == *id && user.duty == Some(Duty::Guest),
-            (Sender::BackupJob(volume), _) => backs_up(&volume) || user.has_created(volume.get()),
-            (Sender::CreatorOf(volume), _) => user.has_created(volume.get()),
-            (_, Role::Operator) | (Sender::Everybody, _) => true,
-            (Sender::Operator, Role::Client(_)) => false,
-            (Sender::Controller(volume), Role::Client(_)) => {
-                user.duty == Some(Duty::Controller)
-                    && volume.is_none_or(|it| user.has_created(it.get()))
-            }
-            (Sender::Creator, Role::Client(_)) => user.quota.is_some(),
-            (Sender::User(volume, access), Role::Client(_)) => user.may(volume.get(), access),
-            (Sender::SnapshotTaker(volumes), Role::Client(_)) => {
-                volumes.iter().all(takes_snapshots)
-            }
-            (Sender::Requester(id), Role::Client(_)) => {
-                let requests = state.volumes.values().flat_map(|volume| &volume.requests);
-                requests.filter(|it| it.id == id).all(|it| {
-                    matches!(it.task, Task::Snapshot { .. }) && it.group.iter().all(takes_snapshots)
-                })
-            }
-            (Sender::Owner(session), Role::Client(_)) => {
-                let owner = state.sessions.get(&session).map(|session| &*session.owner);
-                owner.is_none_or(|owner| owner.starts_with(&own_session(user, "")))
-            }
-        },
+        Call::Execute(_, command, _) => may_send(state, *id, user, sender(command)),
+    }
+}
+
+fn may_send(state: &State, id: Uuid, user: &User, sender: Sender<'_>) -> bool {
+    let has = |privilege: Privilege| privilege.is_held_by(user);
+    let backs_up = |volume: &VolumeId| user.backs_up.contains(&volume.get());
+    let takes_snapshots =
+        |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
+    match sender {
+        Sender::Everybody => true,
+        Sender::With(privilege) => has(privilege),
+        Sender::Holder(revoked) => {
+            has(Privilege::Admin) || (revoked == id && user.duty == Some(Duty::Guest))
+        }
+        Sender::BackupJob(volume) => {
+            has(Privilege::VolumeAdmin) || backs_up(&volume) || user.has_created(volume.get())
+        }
+        Sender::CreatorOf(volume) => has(Privilege::VolumeAdmin) || user.has_created(volume.get()),
+        Sender::Owner(session) => {
+            let owner = state.sessions.get(&session).map(|session| &*session.owner);
+            has(Privilege::Operator)
+                || owner.is_none_or(|owner| owner.starts_with(&own_session(user, "")))
+        }
+        _ if has(Privilege::VolumeOperator) => true,
+        Sender::Controller(volume) => {
+            user.duty == Some(Duty::Controller)
+                && volume.is_none_or(|it| user.has_created(it.get()))
+        }
+        Sender::Creator => user.quota.is_some(),
+        Sender::User(volume, access) => user.may(volume.get(), access),
+        Sender::SnapshotTaker(volumes) => volumes.iter().all(takes_snapshots),
+        Sender::Requester(id) => {
+            let requests = state.volumes.values().flat_map(|volume| &volume.requests);
+            requests.filter(|it| it.id == id).all(|it| {
+                matches!(it.task, Task::Snapshot { .. }) && it.group.iter().all(takes_snapshots)
+            })
+        }
     }
 }
 
 fn limited(caller: &Caller) -> Option<&User> {
     let user = caller.user.as_deref().map(|(_, user)| user);
-    user.filter(|user| matches!(user.role, Role::Client(_)))
+    user.filter(|user| !Privilege::VolumeOperator.is_held_by(user))
 }
 
 /// An admin may have given the plain name to a snapshot of a volume that Kubernetes does not manage.

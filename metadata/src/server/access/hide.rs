@@ -1,6 +1,7 @@
-//! What clients see of answers and watches: only their own volumes.
+//! What clients and viewers see of answers and watches. Clients see only their own volumes.
 
-use torus_dial::{Access, Caller, User};
+use torus_blockstore::VolumeId;
+use torus_dial::{Access, Caller, Role, User};
 use uuid::Uuid;
 
 use super::{controls, limited};
@@ -13,19 +14,19 @@ pub(super) fn hide(caller: &Caller, answer: &mut Answer) {
     let Some(user) = limited(caller) else { return };
     match answer {
         Answer::Volumes { volumes, trash, .. } => {
-            trash.clear();
+            trash.retain_mut(|volume| show(user, volume) && sees_all(user));
             volumes.retain_mut(|volume| show(user, volume));
         }
         Answer::VolumePage { volumes, .. } => volumes.retain_mut(|volume| show(user, volume)),
         Answer::Volume { volume, .. } => {
             volume.take_if(|volume| !show(user, volume));
         }
-        Answer::Sessions { sessions, .. } => sessions.clear(),
+        Answer::Sessions { sessions, .. } => sessions.retain(|_| sees_all(user)),
         Answer::Cluster { .. }
         | Answer::Ring { .. }
         | Answer::Peers { .. }
         | Answer::Group { .. }
-        // Such a user cannot ask for these.
+        // A client cannot ask for these.
         | Answer::Tokens { .. }
         | Answer::Credentials { .. }
         | Answer::Incidents { .. }
@@ -40,13 +41,13 @@ pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
     match (reply, limited(caller)) {
         (Reply::Answer(answer), _) => hide(caller, answer),
         (Reply::Activity(activity), Some(user)) => {
-            activity.volumes.retain(|id, _| user.may(id.get(), Access::Read))
+            activity.volumes.retain(|id, _| sees(user, *id))
         }
         (Reply::Response(Ok(Applied { outcome: Outcome::Volume(volume), .. })), Some(user)) => {
             show(user, volume);
         }
         (Reply::Symptoms(symptoms), Some(user)) => {
-            symptoms.complaints.retain(|it| user.may(it.volume.get(), Access::Read))
+            symptoms.complaints.retain(|it| sees(user, it.volume))
         }
         (Reply::Activity(_) | Reply::Symptoms(_), None)
         | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
@@ -60,8 +61,8 @@ pub(crate) fn hide_from_watch(caller: &Caller, item: &mut WatchItem) {
         WatchItem::Listed(answer) => hide(caller, answer),
         WatchItem::Events { events, .. } => events.retain_mut(|event| match event {
             Event::VolumeChanged(volume) => show(user, volume),
-            Event::VolumeDeleted(volume) => user.may(volume.get(), Access::Read),
-            Event::SessionOpened(_) | Event::SessionEnded(_) => false,
+            Event::VolumeDeleted(volume) => sees(user, *volume),
+            Event::SessionOpened(_) | Event::SessionEnded(_) => sees_all(user),
             Event::Initialised(_)
             | Event::PeerChanged(_)
             | Event::PeerRemoved(_)
@@ -73,10 +74,18 @@ pub(crate) fn hide_from_watch(caller: &Caller, item: &mut WatchItem) {
     }
 }
 
-/// Returns whether a client may see a volume. Removes its ticket, which gives the right to write it.
+/// Returns whether a user may see a volume. Removes its ticket, which gives the right to write it.
 fn show(user: &User, volume: &mut Volume) -> bool {
     if !controls(user, volume) {
         volume.tenancy.iter_mut().for_each(|tenancy| tenancy.ticket = Uuid::nil());
     }
-    user.may(volume.id.get(), Access::Read)
+    sees(user, volume.id)
+}
+
+fn sees(user: &User, volume: VolumeId) -> bool {
+    sees_all(user) || user.may(volume.get(), Access::Read)
+}
+
+fn sees_all(user: &User) -> bool {
+    user.role == Role::Viewer
 }

@@ -114,6 +114,25 @@ fn each_role_has_its_calls() {
 }
 
 #[test]
+fn a_viewer_changes_nothing_and_automation_changes_only_volumes() {
+    let calls = [
+        (Call::Query(Query::Audit, Freshness::Stale), [true, true]),
+        (Call::Query(Query::Record(Table::Secrets, "s".into()), Freshness::Stale), [false, false]),
+        (execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000 }), [false, true]),
+        (execute(fixtures::create("new")), [false, true]),
+        (execute(Command::DeleteVolume { volume: volume(1), force: true }), [false, true]),
+        (execute(Command::PurgeVolume(volume(1))), [false, true]),
+        (execute(Command::SetVotersMax(3)), [false, false]),
+        (execute(Command::RevokeCredentials(ID)), [false, false]),
+    ];
+    let state = state();
+    for (call, expected) in calls {
+        let allows = |role| authorize(&state, &caller(role), &mut call.clone()).is_ok();
+        assert_eq!([Role::Viewer, Role::Automation].map(allows), expected, "{call:?}");
+    }
+}
+
+#[test]
 fn clients_end_only_their_own_sessions() {
     let mut state = state();
     let client = caller(Role::Client(BTreeMap::new()));
