@@ -15,6 +15,7 @@ use clap::Args;
 use torus_backup::{Answer, Choice, Error, Manifest, Order, Schedule};
 use torus_metadata::{FeatureLevel, Queries};
 
+pub use self::key_files::Files;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
 use crate::volumes::selection::check_labels;
@@ -111,15 +112,25 @@ pub async fn restore(
     fill: &Fill,
     observer: &dyn Observer,
 ) -> Result<Answer, Failure> {
+    let answer = begin_restore(cluster, backups, name, fill.rate).await?;
+    cluster.await_fills(&answer.jobs, fill.wait, observer).await?;
+    Ok(answer)
+}
+
+/// Creates the volumes, which cannot be used yet. `rate` is in bytes per second.
+pub async fn begin_restore(
+    cluster: &Cluster,
+    backups: &Backups,
+    name: Option<&String>,
+    rate: Option<u64>,
+) -> Result<Answer, Failure> {
     name.into_iter().try_for_each(|name| checks::volume_name(name))?;
     let order = Order::Restore {
         choice: choice(cluster, backups).await?,
         name: name.cloned(),
-        rate: fill.rate.unwrap_or(0),
+        rate: rate.unwrap_or(0),
     };
-    let answer = cluster.order(order).await?;
-    cluster.await_fills(&answer.jobs, fill.wait, observer).await?;
-    Ok(answer)
+    cluster.order(order).await
 }
 
 /// The exact names of the chosen backups whose volumes the cluster lacks, and the names of the volumes that it has.
@@ -195,7 +206,12 @@ async fn without_ids(cluster: &Cluster, names: &[String]) -> Result<Vec<String>,
 }
 
 fn rate(text: &str) -> Result<u64, String> {
-    match bytes_per_second(text)? {
+    check_rate(bytes_per_second(text)?)
+}
+
+/// For the bytes per second of a store or a restore. 0 is no limit.
+pub fn check_rate(rate: u64) -> Result<u64, String> {
+    match rate {
         1..65_536 => Err("it must be at least 64KiB".to_owned()),
         rate => Ok(rate),
     }

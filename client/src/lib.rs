@@ -32,6 +32,7 @@ pub mod volume_key;
 // Operations.
 pub mod authority;
 pub mod backups;
+pub mod cluster_settings;
 pub mod notify;
 pub mod orders;
 pub mod peers;

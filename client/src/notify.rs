@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 use torus_backup::{Row, Value, insert};
 use torus_metadata::{FeatureLevel, Table};
 
-pub use self::channel::{Channel, ChannelOptions, Extras};
+pub use self::channel::{Channel, ChannelOptions, Extras, NewChannel};
 use self::ledger::{Ledger, News};
 pub use self::message::Message;
 use crate::cluster::{Cluster, wait_for};
@@ -139,6 +139,13 @@ pub async fn add(
     Ok(())
 }
 
+/// Tests a receiver that was just added, and removes it if that fails.
+pub async fn test_new(cluster: &Cluster, name: &str) -> Result<(), Failure> {
+    let Err(failure) = test(cluster, name, None).await else { return Ok(()) };
+    remove(cluster, name).await?;
+    Err(failure.context("the receiver was not added").with_hint("correct that, or add --no-test"))
+}
+
 /// Its secret goes with it.
 pub async fn remove(cluster: &Cluster, name: &str) -> Result<(), Failure> {
     let row = find(cluster, name).await?;
@@ -173,7 +180,7 @@ pub async fn test(
     receiver.failure.map_or(Ok(sender), |why| Err(Failure::failed(why)))
 }
 
-async fn find(cluster: &Cluster, name: &str) -> Result<Row<Receiver>, Failure> {
+pub async fn find(cluster: &Cluster, name: &str) -> Result<Row<Receiver>, Failure> {
     list(cluster).await?.into_iter().find(|it| it.key == name).ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no receiver {}", shown(name)))
             .with_hint("see 'torusctl notify list'")

@@ -11,6 +11,11 @@ pub trait Observer: Sync {
     /// A step has begun, or its description has changed.
     fn step(&self, _description: String) {}
 
+    /// The same for work of the peers, which continues if this program ends.
+    fn step_of_peers(&self, description: String) {
+        self.step(description);
+    }
+
     /// `done` of `total` bytes of this step were moved. The total may grow.
     fn advance(&self, _done: u64, _total: u64) {}
 

@@ -94,8 +94,8 @@ impl Cluster {
                     job.kind()
                 )));
             }
-            observer.step(format!(
-                "{}, which continues after Ctrl-C: {} copied",
+            observer.step_of_peers(format!(
+                "{}: {} copied",
                 job.kind(),
                 Bytes(job.bytes())
             ));

@@ -7,6 +7,7 @@ pub mod leave;
 pub mod maintenance;
 pub mod moving;
 pub mod network;
+pub mod placement;
 pub mod probe;
 pub mod rings;
 pub mod shares;

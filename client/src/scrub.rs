@@ -19,6 +19,7 @@ use crate::observer::Observer;
 use crate::peer_name::PeerName;
 use crate::peers::copies::{not_intact, verified};
 use crate::peers::probe::{data_path, statuses};
+use crate::records::peers::LostBlock;
 use crate::text::count;
 use crate::{Code, Failure};
 
@@ -49,6 +50,18 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    pub fn lost_blocks(&self, metadata: &Metadata) -> Vec<LostBlock> {
+        let describe = |block: &BlockRef| {
+            let known = metadata.volumes.iter().find(|volume| volume.id == block.volume);
+            LostBlock {
+                volume: known.map_or_else(|| format!("number {}", block.volume), |it| it.name.clone()),
+                block: block.to_string(),
+                offset: self.places.get(block).map(|(offset, _)| *offset),
+            }
+        };
+        self.lost.iter().map(describe).collect()
+    }
+
     /// Counts the copies that are still `damaged`. An `unreadable` block that is not lost is garbage: a peer has missed its deletion.
     fn count_remaining(
         &mut self,
@@ -72,6 +85,18 @@ impl Outcome {
 struct Found {
     verified: u64,
     damaged: BTreeSet<BlockRef>,
+}
+
+/// When each peer has last verified all its copies.
+pub async fn rounds(cluster: &Cluster) -> Result<Vec<(Daemon, Scrub)>, Failure> {
+    let (metadata, activity) = (Metadata::without_volumes(cluster).await?, cluster.activity().await?);
+    let scrub = |peer: &Peer| {
+        (Daemon::from(peer), activity.scrubs.get(&peer.id).copied().unwrap_or_default())
+    };
+    let mut peers: Vec<_> =
+        metadata.peers.iter().filter(|it| it.stores_blocks()).map(scrub).collect();
+    peers.sort_by_key(|(daemon, _)| daemon.id);
+    Ok(peers)
 }
 
 /// Scrubs these peers, or all that answer.

@@ -1,6 +1,7 @@
 //! Who may use the cluster: creates, lists and revokes credentials.
 
 mod request;
+pub mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -27,9 +28,12 @@ use crate::{Code, Failure};
 const NAME_RULE: &str =
     "use up to 63 of A-Z, a-z, 0-9, '-', '.', '_' and '@', with a letter or a digit at both ends";
 
-/// Creates credentials, and writes them to a new file.
-pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<IssuedRecord, Failure> {
-    let NewCredentials { name, volumes, max_size, role, ttl, output } = command;
+/// Checks a request, and describes its credentials. [`add`] makes them valid.
+pub async fn prepare(
+    cluster: &Cluster,
+    command: &NewCredentials,
+) -> Result<IssuedCredentials, Failure> {
+    let NewCredentials { name, volumes, max_size, role, ttl, .. } = command;
     let user_name = Name::parse(name).ok_or_else(|| {
         Failure::usage(format!("{} cannot be the name of a user: {NAME_RULE}", shown(name)))
     })?;
@@ -66,24 +70,18 @@ pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Issue
         RoleName::Automation => Role::Automation,
     };
     let user = User { name: user_name, role, backs_up, quota, duty };
-    let path = output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.pem")));
-    issue(cluster, user, *ttl, &path).await
+    let (id, created_ms) = (Uuid::new_v4(), now_ms());
+    let expires_ms = created_ms.saturating_add(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+    Ok(IssuedCredentials { id, user, created_ms, expires_ms, is_revoked: false, authority: None })
 }
 
-/// Writes new credentials to a file.
-async fn issue(
-    cluster: &Cluster,
-    user: User,
-    ttl: Duration,
-    path: &Path,
-) -> Result<IssuedRecord, Failure> {
+/// Creates credentials, and writes them to a new file.
+pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<IssuedRecord, Failure> {
+    let new = prepare(cluster, command).await?;
+    let default = PathBuf::from(format!("{}.pem", command.name));
+    let (id, path) = (new.id, command.output.as_ref().unwrap_or(&default));
     // Before anything is changed.
     let mut file = create_file(path)?;
-    let (id, created_ms) = (Uuid::new_v4(), now_ms());
-    let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-    let expires_ms = created_ms.saturating_add(ttl_ms);
-    let (is_revoked, authority) = (false, None);
-    let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
     let record = issued(&new, path);
     let issuing = async {
         add(cluster, new).await?;

@@ -68,6 +68,10 @@ impl Observer for Progress {
         self.bar.enable_steady_tick(TICK);
     }
 
+    fn step_of_peers(&self, description: String) {
+        self.step(description + "; it continues after Ctrl-C");
+    }
+
     fn advance(&self, done: u64, total: u64) {
         if total > self.bar.length().unwrap_or(0) {
             self.bar.set_style(style(BAR));

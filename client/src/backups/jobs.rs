@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use torus_backup::{Error, Job, Order, Row, Series, Work};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Queries, Volume};
@@ -34,20 +34,48 @@ pub struct Created {
     pub sent: Option<u64>,
 }
 
+/// Backups that the peers are making. Any program can [`finish`] waiting for them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Begun {
+    /// A revision from before them.
+    before: u64,
+    pub jobs: Vec<String>,
+}
+
 pub async fn create(
     cluster: &Cluster,
     volumes: &[Volume],
     options: Creation<'_>,
     observer: &dyn Observer,
 ) -> Result<Vec<Created>, Failure> {
-    let Creation { store, together, is_full, waits } = options;
+    let begun = begin(cluster, volumes, options).await?;
+    finish(cluster, volumes, options, &begun, observer).await
+}
+
+/// The first step of [`create`].
+pub async fn begin(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    Creation { store, together, is_full, .. }: Creation<'_>,
+) -> Result<Begun, Failure> {
     let (before, mut jobs) = (cluster.query(Queries::volumes).await?.revision.0, Vec::new());
     for volumes in selection::groups(volumes, together) {
         jobs.extend(
             cluster.order(Order::BackUp { volumes, store: store.to_owned(), is_full }).await?.jobs,
         );
     }
-    for key in &jobs {
+    Ok(Begun { before, jobs })
+}
+
+/// The second step of [`create`]. It changes nothing.
+pub async fn finish(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    Creation { store, waits, .. }: Creation<'_>,
+    Begun { before, jobs }: &Begun,
+    observer: &dyn Observer,
+) -> Result<Vec<Created>, Failure> {
+    for key in jobs {
         cluster
             .await_job(key, observer, async |job| {
                 Ok(!waits && matches!(job.work, Work::Backup { begun: Some(_), .. }))
@@ -62,7 +90,7 @@ pub async fn create(
             .iter()
             .filter(|it| it.value.volumes.contains(&volume.id) && jobs.contains(&it.key));
         let series = tables.get::<Series>(&Series::key(store, volume.id)).await?;
-        let last = series.and_then(|it| it.value.last).filter(|last| last.number > before);
+        let last = series.and_then(|it| it.value.last).filter(|last| last.number > *before);
         let (point, sent) = match (begun.map(|it| &it.value.work).next(), last) {
             (Some(Work::Backup { begun: Some(begun), .. }), _) => (begun.point.clone(), None),
             (_, Some(last)) => (last.point, Some(last.sent_bytes)),
@@ -114,20 +142,38 @@ pub async fn await_fill(
     filled: bool,
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
-    let volume = cluster.volume(name).await?;
-    if volume.feed.is_some() {
+    await_all_fills(cluster, &[name.to_owned()], filled, observer).await
+}
+
+/// As [`await_fill`], for several volumes.
+pub async fn await_all_fills(
+    cluster: &Cluster,
+    names: &[String],
+    filled: bool,
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let mut fed = BTreeSet::new();
+    for name in names {
+        let volume = cluster.volume(name).await?;
+        fed.extend(volume.feed.map(|_| volume.id));
+    }
+    if !fed.is_empty() {
         let jobs = cluster.tables().await?.all::<Job>().await?.into_iter();
         let own = jobs.filter(|it| {
-            matches!(it.value.work, Work::Fill { .. }) && it.value.volumes.contains(&volume.id)
+            matches!(it.value.work, Work::Fill { .. })
+                && it.value.volumes.iter().any(|id| fed.contains(id))
         });
         cluster.await_fills(&Vec::from_iter(own.map(|it| it.key)), filled, observer).await?;
     }
-    if cluster.volume(name).await?.is_incomplete {
-        return Err(Failure::new(
-            Code::Damaged,
-            format!("volume {name} exists, but its restore or import was cancelled"),
-        )
-        .with_hint("delete it first"));
+    for name in names {
+        let Volume { name, is_incomplete, .. } = cluster.volume(name).await?;
+        if is_incomplete {
+            return Err(Failure::new(
+                Code::Damaged,
+                format!("volume {name} exists, but its restore or import was cancelled"),
+            )
+            .with_hint("delete it first"));
+        }
     }
     Ok(())
 }

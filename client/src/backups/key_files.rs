@@ -1,8 +1,9 @@
 //! Reads the files with the secrets of a store, as people have them.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::path::Path;
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 
 use torus_dial::small_file;
 
@@ -17,11 +18,40 @@ const PLAIN_OPENSSH_KEY: &str = "b3BlbnNzaC1rZXktdjEAAAAABG5vbmU";
 /// The ID of an access key, its secret, and the token of a session.
 type S3Keys = (String, String, Option<String>);
 
+/// Where the files come from. By default, they are those of this host.
+#[derive(Default)]
+pub struct Files(Option<BTreeMap<PathBuf, String>>);
+
+impl Files {
+    /// Only those that are [given](Self::give). No file of this host is read.
+    pub fn given() -> Self {
+        Self(Some(BTreeMap::new()))
+    }
+
+    /// Returns the path that stands for this content. Errors call it `name`.
+    pub fn give(&mut self, name: &str, content: Option<String>) -> Option<PathBuf> {
+        self.0.get_or_insert_default().insert(name.into(), content?);
+        Some(name.into())
+    }
+
+    fn bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let Some(given) = &self.0 else { return small_file::read(path, FILE_MAX) };
+        Ok(given.get(path).ok_or(ErrorKind::NotFound)?.clone().into_bytes())
+    }
+}
+
+/// Without the secrets.
+impl fmt::Debug for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Files")
+    }
+}
+
 /// A text without what editors add: a passphrase may have to be typed again from paper.
-pub(super) fn read(path: &Path) -> Result<String, Failure> {
+pub(super) fn read(files: &Files, path: &Path) -> Result<String, Failure> {
     let unusable =
         || Failure::usage(format!("{} must contain UTF-8 text of up to 64 KiB", path.display()));
-    let bytes = small_file::read(path, FILE_MAX).map_err(|error| match error.kind() {
+    let bytes = files.bytes(path).map_err(|error| match error.kind() {
         ErrorKind::FileTooLarge => unusable(),
         _ => Failure::failed(format!("cannot read {}: {error}", path.display())),
     })?;
@@ -38,10 +68,10 @@ pub(super) fn read(path: &Path) -> Result<String, Failure> {
 }
 
 /// Only the certificates of a file: operators can read them in the metadata, and the file may have a private key too.
-pub(super) fn certificates(path: &Path) -> Result<String, Failure> {
+pub(super) fn certificates(files: &Files, path: &Path) -> Result<String, Failure> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
-    let text = read(path)?;
+    let text = read(files, path)?;
     let bodies = text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
     let found: String = bodies.map(|(body, _)| format!("{BEGIN}{body}{END}\n")).collect();
     let none =
@@ -49,8 +79,8 @@ pub(super) fn certificates(path: &Path) -> Result<String, Failure> {
     if found.is_empty() { Err(none()) } else { Ok(found) }
 }
 
-pub(super) fn ssh_key(path: &Path) -> Result<String, Failure> {
-    let key = read(path)?;
+pub(super) fn ssh_key(files: &Files, path: &Path) -> Result<String, Failure> {
+    let key = read(files, path)?;
     match flaw_of_ssh_key(&key) {
         Some(flaw) => Err(Failure::usage(format!("{} {flaw}", path.display()))),
         None => Ok(key),
@@ -77,8 +107,8 @@ fn flaw_of_ssh_key(key: &str) -> Option<&'static str> {
     }
 }
 
-pub(super) fn s3_keys(path: &Path, profile: Option<&str>) -> Result<S3Keys, Failure> {
-    let text = read(path)?;
+pub(super) fn s3_keys(files: &Files, path: &Path, profile: Option<&str>) -> Result<S3Keys, Failure> {
+    let text = read(files, path)?;
     of_csv(&text).map_or_else(|| of_profiles(&text, profile), Ok).map_err(Failure::usage)
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use torus_backup::{Secret, StoreSettings};
 
-use super::key_files;
+use super::key_files::{self, Files};
 use crate::Failure;
 use crate::clock::{moment, now_ms};
 
@@ -49,6 +49,9 @@ pub struct StoreAccess {
     /// File with the key of the SSH server, as ssh-keyscan prints it.
     #[arg(long, value_name = "FILE", requires = "ssh_key")]
     pub known_hosts: Option<PathBuf>,
+    /// Where these files and the passphrase are read from.
+    #[arg(skip)]
+    pub files: Files,
 }
 
 fn past(text: &str) -> Result<u64, &'static str> {
@@ -59,10 +62,6 @@ fn past(text: &str) -> Result<u64, &'static str> {
 
 pub(super) fn trimmed(url: &str) -> String {
     url.trim().trim_end_matches('/').to_owned()
-}
-
-pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Vec<u8>>, Failure> {
-    Ok(file.map(key_files::read).transpose()?.map(String::into_bytes))
 }
 
 /// Fails if options that only S3 has `are_given` for another store.
@@ -111,18 +110,20 @@ impl Location {
             "--as-of; for a directory, use the path of a snapshot of its file system",
         )?;
         self.access.apply(&mut settings)?;
-        Ok((settings, secret, passphrase(self.passphrase_file.as_deref())?))
+        Ok((settings, secret, self.access.passphrase(self.passphrase_file.as_deref())?))
     }
 }
 
 impl StoreAccess {
+    pub(super) fn passphrase(&self, file: Option<&Path>) -> Result<Option<Vec<u8>>, Failure> {
+        Ok(file.map(|it| key_files::read(&self.files, it)).transpose()?.map(String::into_bytes))
+    }
+
     pub(super) fn secret(&self) -> Result<Secret, Failure> {
-        let s3 = self
-            .s3_keys
-            .as_deref()
-            .map(|path| key_files::s3_keys(path, self.s3_profile.as_deref()));
-        let key = self.ssh_key.as_deref().map(key_files::ssh_key).transpose()?;
-        let hosts = self.known_hosts.as_deref().map(key_files::read).transpose()?;
+        let (files, profile) = (&self.files, self.s3_profile.as_deref());
+        let s3 = self.s3_keys.as_deref().map(|it| key_files::s3_keys(files, it, profile));
+        let key = self.ssh_key.as_deref().map(|it| key_files::ssh_key(files, it)).transpose()?;
+        let hosts = self.known_hosts.as_deref().map(|it| key_files::read(files, it)).transpose()?;
         Ok(Secret { s3: s3.transpose()?, ssh: key.zip(hosts), ..Secret::default() })
     }
 
@@ -138,7 +139,7 @@ impl StoreAccess {
     pub(super) fn apply(&self, settings: &mut StoreSettings) -> Result<(), Failure> {
         check_s3(settings, self.is_new(), "--s3-ca and --virtual-hosted")?;
         if let Some(path) = &self.s3_ca {
-            settings.authorities = Some(key_files::certificates(path)?);
+            settings.authorities = Some(key_files::certificates(&self.files, path)?);
         }
         settings.is_virtual_hosted = self.virtual_hosted.unwrap_or(settings.is_virtual_hosted);
         Ok(())

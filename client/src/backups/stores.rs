@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use torus_backup::{Answer, Choice, Order, StoreSettings};
 use torus_metadata::{FeatureLevel, Presence, Queries};
 
-use super::location::{Location, StoreAccess, check_s3, passphrase, trimmed};
+use super::location::{Location, StoreAccess, check_s3, trimmed};
 use super::rate;
 use crate::clock::duration;
 use crate::cluster::Cluster;
@@ -83,9 +83,12 @@ fn period(text: &str) -> Result<Duration, &'static str> {
     if text == "off" { Ok(Duration::ZERO) } else { duration(text) }
 }
 
-/// A typing error must not lock a bucket for decades.
 fn lock_period(text: &str) -> Result<Duration, &'static str> {
-    let period = period(text)?;
+    check_lock(period(text)?)
+}
+
+/// A typing error must not lock a bucket for decades.
+pub fn check_lock(period: Duration) -> Result<Duration, &'static str> {
     match period.as_secs() {
         0 | 60..=LOCK_MAX_SECONDS => Ok(period),
         _ => Err("write a time from 1m to 366days, or 'off'"),
@@ -135,7 +138,7 @@ pub async fn change(
             "add --rate, --s3-keys or --ssh-key, or another option of 'torusctl backup store set --help'",
         ));
     }
-    let (secret, passphrase) = (access.secret()?, passphrase(new_passphrase_file.as_deref())?);
+    let (secret, passphrase) = (access.secret()?, access.passphrase(new_passphrase_file.as_deref())?);
     let (name, mut warnings) = (cluster.store_name(Some(name)).await?, Vec::new());
     if is_new || passphrase.is_some() {
         cluster.require(CHECKS).await?;

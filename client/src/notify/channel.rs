@@ -1,24 +1,24 @@
 //! How a message reaches its receiver: by a webhook, by mail or through a program.
 
+mod options;
+
 use std::fmt;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args};
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use minicbor::{Decode, Encode};
-use reqwest::Url;
 use tokio::time::timeout;
 use torus_backup::Value;
-use torus_dial::small_file;
 use torus_metadata::Table;
 
+pub use self::options::{ChannelOptions, NewChannel};
 use super::Message;
 use super::format::Format;
 use super::webhook::{self, Service, origin};
@@ -74,134 +74,10 @@ pub struct Mail {
     login: Option<(String, String)>,
 }
 
-/// A channel as users write it.
-#[derive(Debug, Args)]
-#[command(group(ArgGroup::new("channel").args(["webhook", "mail", "command"]).required(true)))]
-pub struct ChannelOptions {
-    /// Post messages to this address.
-    #[arg(long, value_name = "URL", value_parser = webhook)]
-    webhook: Option<String>,
-    /// The service behind the webhook.
-    #[arg(long, default_value = "json", conflicts_with_all = ["mail", "command"])]
-    format: Format,
-    /// Send this header to the webhook; can be repeated.
-    #[arg(long, value_name = "NAME: VALUE", conflicts_with_all = ["mail", "command"])]
-    header: Vec<String>,
-    /// File with such headers, one in each line.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["mail", "command"])]
-    header_file: Option<PathBuf>,
-    /// File with the integration key for the format pagerduty.
-    #[arg(long, value_name = "FILE")]
-    routing_key_file: Option<PathBuf>,
-    /// Run this program of /etc/torus/notify, with the subject as its argument and the text as its input.
-    #[arg(long, value_name = "PROGRAM", value_parser = program)]
-    command: Option<String>,
-    /// Send mail to this address; can be repeated.
-    #[arg(long, value_name = "ADDRESS", requires = "smtp")]
-    mail: Vec<Mailbox>,
-    /// The mail server. Port 465 uses TLS, and all others STARTTLS [default port: 587]
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["webhook", "command"], value_parser = server)]
-    smtp: Option<(String, u16)>,
-    /// Use no TLS, as for a relay on each host.
-    #[arg(long, requires = "smtp", conflicts_with = "smtp_user")]
-    smtp_plain: bool,
-    /// Log in to the mail server as this user.
-    #[arg(long, value_name = "USER", requires_all = ["smtp", "smtp_password_file"])]
-    smtp_user: Option<String>,
-    /// File with the password of that user.
-    #[arg(long, value_name = "FILE", requires = "smtp_user")]
-    smtp_password_file: Option<PathBuf>,
-    /// The sender of mail [default: its first recipient]
-    #[arg(long, value_name = "ADDRESS", requires = "smtp")]
-    from: Option<Mailbox>,
-    /// Report only problems of at least this severity.
-    #[arg(long, default_value = "warning")]
-    severity: Severity,
-    /// Call this address every minute, so that its service notices when the cluster is down.
-    #[arg(long, value_name = "URL", value_parser = webhook)]
-    heartbeat: Option<String>,
-}
-
-fn webhook(text: &str) -> Result<String, &'static str> {
-    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    url.map(String::from).ok_or("write an address that begins with https:// or http://")
-}
-
 fn program(name: &str) -> Result<String, &'static str> {
     checks::volume_name(name).map(|()| name.to_owned()).map_err(
         |_| "put the program into /etc/torus/notify on every host, and write only its name",
     )
-}
-
-fn server(text: &str) -> Result<(String, u16), &'static str> {
-    let url = Url::parse(&format!("smtp://{}", text.trim()))
-        .ok()
-        .filter(|url| url.path().is_empty() && url.username().is_empty());
-    let server = url.and_then(|url| {
-        Some((url.host_str()?.trim_matches(['[', ']']).to_owned(), url.port().unwrap_or(587)))
-    });
-    server.ok_or("write a host and a port, like mail.example.org:587")
-}
-
-impl ChannelOptions {
-    pub fn read(&self) -> Result<Channel, Failure> {
-        let channel = self.channel()?;
-        let extras = Extras {
-            service: self.service()?,
-            severity: Some(self.severity).filter(|severity| *severity != Severity::Warning),
-            heartbeat: self.heartbeat.clone(),
-        };
-        if extras == Extras::default() {
-            return Ok(channel);
-        }
-        Ok(Channel::Extended(Box::new(channel), extras))
-    }
-
-    fn service(&self) -> Result<Service, Failure> {
-        let mut headers = self.header.clone();
-        if let Some(file) = &self.header_file {
-            let text = read_secret(file)?;
-            headers.extend(text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned));
-        }
-        let key = self.routing_key_file.as_deref().map(read_secret).transpose()?;
-        let routing_key = key.map(|key| key.trim().to_owned()).filter(|key| !key.is_empty());
-        if routing_key.is_some() != (self.format == Format::PagerDuty) {
-            return Err(Failure::usage(
-                "--format pagerduty needs a key in --routing-key-file, and no other format takes one",
-            ));
-        }
-        let service = Service { format: self.format, headers, routing_key };
-        service.header_map()?;
-        Ok(service)
-    }
-
-    fn channel(&self) -> Result<Channel, Failure> {
-        let Some(((host, port), from)) =
-            self.smtp.clone().zip(self.from.as_ref().or(self.mail.first()))
-        else {
-            let channel = self
-                .webhook
-                .clone()
-                .map(Channel::Webhook)
-                .or(self.command.clone().map(Channel::Command));
-            return channel.ok_or_else(|| Failure::usage("add --webhook, --mail or --command"));
-        };
-        let password = self.smtp_password_file.as_deref().map(read_secret).transpose()?;
-        Ok(Channel::Mail(Mail {
-            to: self.mail.iter().map(Mailbox::to_string).collect(),
-            from: from.to_string(),
-            host,
-            port,
-            is_plain: self.smtp_plain,
-            login: self.smtp_user.clone().zip(password),
-        }))
-    }
-}
-
-fn read_secret(file: &Path) -> Result<String, Failure> {
-    let text = small_file::read_text(file)
-        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
-    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 impl Value for Channel {

@@ -15,6 +15,8 @@ use crate::status::problem::Severity;
     Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, clap::ValueEnum, strum::Display,
 )]
 #[cbor(index_only)]
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
 #[value(rename_all = "lower")]
 #[strum(serialize_all = "lowercase")]
 pub(super) enum Format {

@@ -13,6 +13,8 @@ use crate::metadata::{Daemon, Metadata};
 use crate::peer_name::PeerName;
 use crate::status::hosts::Hosts;
 
+/// How long it lasts unless the user says so.
+pub const DEFAULT_TIME: Duration = Duration::from_secs(3600);
 const TIMES: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_health::bad_paths;
 use torus_metadata::{FeatureLevel, Passage, Presence, Queries, is_loopback};
@@ -15,7 +16,7 @@ use crate::status::problems::of_paths;
 const FIRST_PROBES: Duration = Duration::from_secs(8);
 
 /// The path from one host to another. One that is down has no figures.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct HostPath {
     pub from: String,
     pub to: String,

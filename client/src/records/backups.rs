@@ -60,7 +60,7 @@ pub enum BackupResult<'a> {
 }
 
 record! {
-    pub fn backup(manifest: &Manifest) -> BackupRecord {
+    pub fn backup(manifest: &Manifest) -> BackupRecord: serde::Deserialize {
         name: String = manifest.name(),
         volume: String = manifest.volume.name.clone(),
         created: String = utc(manifest.point.at_ms),

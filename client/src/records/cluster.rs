@@ -9,6 +9,7 @@ use super::{
 };
 use crate::clock::utc;
 use crate::declare::record;
+use crate::metadata::Metadata;
 
 /// The result of a command for the cluster or its metadata.
 #[derive(Debug, Serialize)]
@@ -68,6 +69,17 @@ record! {
         feature_level: u32 = backup.info.level.0,
         created_ms: u64 = backup.info.created_ms,
         created: String = utc(backup.info.created_ms),
+    }
+}
+
+record! {
+    /// What `torusctl cluster get` prints.
+    pub fn settings(metadata: &Metadata) -> AllSettingsRecord {
+        cluster_name: Option<String> = metadata.name.clone(),
+        maintenance_until_ms: torus_metadata::Maintenance = metadata.maintenance.clone(),
+        #[serde(flatten)]
+        others: super::ClusterSettingsRecord =
+            super::cluster_settings(&metadata.healing, &metadata.defaults),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The results of commands for peers, members and the ring, as programs get them.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_metadata::Scrub;
 use uuid::Uuid;
@@ -82,7 +83,7 @@ pub enum PeerResult<'a> {
 }
 
 /// A block without an intact copy.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct LostBlock {
     pub volume: String,
     pub block: String,
@@ -91,7 +92,7 @@ pub struct LostBlock {
 }
 
 /// The share of all copies that a peer has, before and after a change of the ring.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Share {
     pub uuid: Uuid,
     pub permille_now: u64,

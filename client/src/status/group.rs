@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 
 use futures::future::{join_all, join3};
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 use torus_dial::expiry::Lifetime;
@@ -21,7 +22,7 @@ use crate::text::may_fail;
 /// Milliseconds for which a healthy leader may have no answer from a majority.
 const SILENCE_MAX_MS: u64 = 3000;
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Group {
     pub cluster: String,
     /// Counts the groups that have continued with the metadata of the cluster.
@@ -47,11 +48,12 @@ pub struct Group {
     pub clock_ms: Option<u64>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Member {
     pub id: u64,
     pub address: String,
     pub role: Role,
+    #[schemars(with = "String")]
     pub state: State,
     /// Whether this host finds an address for its name.
     #[serde(skip)]

@@ -1,9 +1,10 @@
 //! How busy a volume is, as `top`, `iostat` and the web page show it.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_metadata::{Activity, Counters, Minute, Operation, Requests, Volume};
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Load<'a> {
     pub name: &'a str,
     pub in_use_by: Option<&'a str>,
@@ -27,7 +28,7 @@ pub struct Load<'a> {
 }
 
 /// Of one kind of request.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Rate {
     pub iops: f64,
     pub bytes_per_second: u64,
@@ -35,7 +36,7 @@ pub struct Rate {
     errors: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Sums {
     pub requests: u64,
     pub read_bytes: u64,

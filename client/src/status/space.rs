@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{DiskClass, Layout};
 use torus_distributor::Status;
@@ -17,7 +18,7 @@ use crate::{Code, Failure, checks};
 const TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// Sizes are in bytes of the volumes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Space {
     /// No more than there are peers.
     pub replication: u32,

@@ -1,10 +1,12 @@
 //! The options that describe new credentials.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use torus_dial::Access;
 use torus_metadata::Volume;
 
@@ -34,7 +36,8 @@ pub struct NewCredentials {
 }
 
 /// What credentials allow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum RoleName {
     /// Use the given volumes
     Client,
@@ -52,6 +55,19 @@ pub enum RoleName {
     Viewer,
     /// Create, use, back up, restore and delete all volumes, but change nothing else
     Automation,
+}
+
+/// The derived one would have a schema for each role, because of their comments.
+impl JsonSchema for RoleName {
+    fn schema_name() -> Cow<'static, str> {
+        "RoleName".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let values = Self::value_variants().iter().filter_map(Self::to_possible_value);
+        let names: Vec<_> = values.map(|it| it.get_name().to_owned()).collect();
+        json_schema!({ "type": "string", "enum": names })
+    }
 }
 
 /// A volume that a client may use.

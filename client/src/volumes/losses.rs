@@ -115,7 +115,7 @@ pub async fn repair(
         .with_hint(hint));
     }
     if !count.lost.is_empty() {
-        observer.step("fetching from backups, which continues after Ctrl-C".to_owned());
+        observer.step_of_peers("fetching from backups".to_owned());
         let answer =
             cluster.order(Order::Repair { volume: volume.id, lost: count.lost.to_bytes() }).await?;
         answer.warnings.iter().for_each(|warning| observer.warn(warning));

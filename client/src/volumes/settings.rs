@@ -14,7 +14,7 @@ pub use table::{
     ClassesRecord, DefaultsRecord, LimitsRecord, SettingsRecord, TABLE, classes, defaults, limits,
     record,
 };
-use torus_metadata::{Volume, VolumeDefaults, VolumeSetting};
+use torus_metadata::{Classes, Volume, VolumeDefaults, VolumeSetting};
 pub use values::{bytes_per_second, copies, optional, or_word};
 
 /// An array with one value for each row. Constants cannot use iterators.
@@ -76,6 +76,20 @@ pub fn columns(volumes: &[Volume]) -> Vec<Shown> {
     let is_used = |(_, value): &Shown| volumes.iter().any(|volume| value(volume).is_some());
     let rows = TABLE.iter().filter(|row| row.columns.iter().any(is_used));
     rows.flat_map(|row| row.columns).copied().collect()
+}
+
+/// What removes a setting from a volume with these labels, or from the defaults.
+pub fn removal<'a>(row: &Setting, labels: impl Iterator<Item = &'a String>) -> Vec<VolumeSetting> {
+    match row.field.json {
+        Json::Bool(setting) => vec![setting(false)],
+        Json::U32(setting) => vec![setting(0)],
+        Json::U64(setting) if setting(0) == VolumeSetting::ColdAfterMs(0) => {
+            vec![setting(Classes::default().period_ms())]
+        }
+        Json::U64(setting) | Json::Size(setting) => vec![setting(0)],
+        Json::Text => Vec::from_iter(row.off.clone()),
+        Json::Map(setting) => labels.map(|key| setting(key.clone(), String::new())).collect(),
+    }
 }
 
 /// Whether any setting differs.

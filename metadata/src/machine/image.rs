@@ -48,6 +48,8 @@ impl Image {
     /// For a backup: operators may make one, and its file may be kept anywhere.
     pub(crate) fn without_secrets(mut self) -> Self {
         self.state.tables.remove(&crate::model::Table::Secrets);
+        // The digest of a request would let them guess a passphrase in it.
+        self.state.tables.remove(&crate::model::Table::Requests);
         self
     }
 

@@ -1,54 +1,36 @@
 //! `torusctl cluster`: settings of the whole cluster.
 
-use std::time::Duration;
-
-use serde::Serialize;
 use torus_client::Failure;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
+use torus_client::cluster_settings::Change;
 use torus_client::metadata::Metadata;
 use torus_client::peers::maintenance;
 use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::volumes::settings::{NewDefault, describe_defaults};
-use torus_metadata::{Command, Healing, Maintenance};
+use torus_metadata::Healing;
 
 use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
 use crate::report::{Report, cell};
-
-const HOST_MAINTENANCE: Duration = Duration::from_secs(3600);
-
-#[derive(Serialize)]
-struct Settings<'a> {
-    cluster_name: Option<&'a str>,
-    maintenance_until_ms: &'a Maintenance,
-    #[serde(flatten)]
-    others: records::ClusterSettingsRecord,
-}
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
     let before = Metadata::without_volumes(cluster).await?;
     match command {
         ClusterCommand::Get => return Ok(report(&before)),
-        ClusterCommand::Set(setting) => {
-            cluster.execute(change(&before, setting)).await?;
-        }
+        ClusterCommand::Set(setting) => change(setting).apply(cluster, &before).await?,
         ClusterCommand::Maintenance { state: Switch::Off, time: Some(_), .. } => {
             return Err(Failure::usage("--for applies only to 'maintenance on'"));
         }
         ClusterCommand::Maintenance { state: Switch::On, host: Some(host), time } => {
-            maintenance::begin(cluster, &before, host, time.unwrap_or(HOST_MAINTENANCE)).await?;
+            maintenance::begin(cluster, &before, host, time.unwrap_or(maintenance::DEFAULT_TIME)).await?;
         }
         ClusterCommand::Maintenance { state: Switch::Off, host: Some(host), .. } => {
             maintenance::end(cluster, &before, Some(host)).await?;
         }
         ClusterCommand::Maintenance { state, host: None, .. } => {
-            let is_in_maintenance = *state == Switch::On;
-            let healing = Healing { is_in_maintenance, ..before.healing };
-            cluster.execute(Command::SetHealing(healing)).await?;
-            if !is_in_maintenance {
-                maintenance::end(cluster, &before, None).await?;
-            }
+            let maintenance = Some(*state == Switch::On);
+            Change { maintenance, ..Change::default() }.apply(cluster, &before).await?;
         }
     }
     let mut after = report(&Metadata::without_volumes(cluster).await?);
@@ -59,35 +41,22 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
     Ok(after.with_changed(has_changed))
 }
 
-fn change(metadata: &Metadata, setting: &Setting) -> Command {
-    let healing = metadata.healing;
+fn change(setting: &Setting) -> Change {
+    let mut change = Change::default();
     match setting {
-        Setting::Name { name } => Command::SetClusterName((!name.is_empty()).then(|| name.clone())),
-        Setting::HealAfter { time: HealAfter(ms) } => {
-            Command::SetHealing(Healing { after_ms: *ms, ..healing })
-        }
-        Setting::RebuildRate { rate: RebuildRate(rate) } => {
-            Command::SetHealing(Healing { rebuild_rate: *rate, ..healing })
-        }
-        Setting::MinRebuildRate { rate: RebuildRate(rate) } => {
-            let rebuild_rate_min = rate.or(healing.rebuild_rate_min.and(Some(0)));
-            Command::SetHealing(Healing { rebuild_rate_min, ..healing })
-        }
-        Setting::Balance { state } => {
-            Command::SetHealing(Healing { balance: Some(*state == Switch::On), ..healing })
-        }
-        Setting::SlowPeers { policy } => {
-            Command::SetHealing(Healing { slow_peers: Some((*policy).into()), ..healing })
-        }
-        Setting::OfNewVolumes(NewDefault(setting)) => {
-            let mut defaults = metadata.defaults.clone();
-            defaults.apply(setting.clone());
-            Command::SetVolumeDefaults(defaults)
-        }
+        Setting::Name { name } => change.name = Some((!name.is_empty()).then(|| name.clone())),
+        Setting::HealAfter { time: HealAfter(ms) } => change.heal_after_ms = Some(*ms),
+        Setting::RebuildRate { rate: RebuildRate(rate) } => change.rebuild_rate = Some(*rate),
+        Setting::MinRebuildRate { rate: RebuildRate(rate) } => change.min_rebuild_rate = Some(*rate),
+        Setting::Balance { state } => change.balance = Some(*state == Switch::On),
+        Setting::SlowPeers { policy } => change.slow_peers = Some((*policy).into()),
+        Setting::OfNewVolumes(NewDefault(setting)) => change.defaults.push(setting.clone()),
     }
+    change
 }
 
-fn report(Metadata { name, healing, maintenance, defaults, .. }: &Metadata) -> Report {
+fn report(metadata: &Metadata) -> Report {
+    let Metadata { name, healing, maintenance, defaults, .. } = metadata;
     let hosts: Vec<_> = maintenance
         .iter()
         .map(|(host, until_ms)| format!("{host} until {}", utc(*until_ms)))
@@ -123,10 +92,7 @@ fn report(Metadata { name, healing, maintenance, defaults, .. }: &Metadata) -> R
     let lines = lines.map(|(name, value)| (name.to_owned(), value)).into_iter();
     let lines = lines.chain(describe_defaults(defaults));
     let lines: String = lines.map(|(name, value)| format!("{name:18}{value}\n")).collect();
-    let others = records::cluster_settings(healing, defaults);
-    let settings =
-        Settings { cluster_name: name.as_deref(), maintenance_until_ms: maintenance, others };
-    Report::new(format!("{lines}\n{meaning}\n"), settings)
+    Report::new(format!("{lines}\n{meaning}\n"), records::cluster::settings(metadata))
 }
 
 #[cfg(test)]

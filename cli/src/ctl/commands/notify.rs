@@ -47,11 +47,8 @@ async fn add(
     tests: bool,
 ) -> Result<Report, Failure> {
     notify::add(cluster, name, channel, after).await?;
-    if tests && let Err(failure) = notify::test(cluster, name, None).await {
-        notify::remove(cluster, name).await?;
-        return Err(failure
-            .context("the receiver was not added")
-            .with_hint("correct that, or add --no-test"));
+    if tests {
+        notify::test_new(cluster, name).await?;
     }
     let tested = if tests { " A test message was sent." } else { "" };
     Ok(Report::new(

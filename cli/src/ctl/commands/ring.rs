@@ -5,13 +5,14 @@ mod placement;
 
 use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
-use torus_client::peers::rings::{check_classes, summary, with_replication, with_weights};
-use torus_client::peers::space::shortage_warning;
+use torus_client::peer_name::PeerName;
+use torus_client::peers::placement::{balance, plan, set_replication, set_weights};
+use torus_client::peers::rings::summary;
 use torus_client::size::Bytes;
-use torus_client::{Code, Failure, checks, records};
+use torus_client::{Failure, records};
 use torus_metadata::RingMember;
 
-use crate::ctl::arguments::RingCommand;
+use crate::ctl::arguments::{RingCommand, Weight};
 use crate::report::{Report, cell, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Report, Failure> {
@@ -21,34 +22,24 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             Ok(Report::new(describe(&metadata), records::ring(&metadata.ring)))
         }
         RingCommand::SetReplication { replication } => {
-            checks::replication(*replication)?;
-            let metadata = Metadata::read(cluster).await?;
-            check_classes(&metadata, *replication)?;
-            let before = metadata.ring;
-            let ring = cluster.change_ring(|ring| with_replication(ring, *replication)).await?;
+            let (ring, shortage) = set_replication(cluster, *replication).await?;
             let report = Report::new(format!("{}\n", summary(&ring)), records::ring(&ring));
-            Ok(report.with_warnings_in_text(shortage_warning(cluster, &before).await?))
+            Ok(report.with_warnings_in_text(shortage))
         }
         RingCommand::SetWeight { weights } => {
-            let mut metadata = Metadata::read(cluster).await?;
-            let weights = placement::in_blocks(&metadata, &metadata.ring, weights)?;
-            if let Some(peer) =
-                metadata.peers.iter().find(|it| weights.get(&it.id) > Some(&it.size_blocks))
-            {
-                let size = Bytes(peer.size_blocks * u64::from(metadata.global.block_size));
-                let peer = Daemon::from(peer);
-                return Err(Failure::new(Code::WrongState, format!("peer {peer} has only {size}"))
-                    .with_hint("restart it with a larger size"));
-            }
-            metadata.ring = cluster.change_ring(|ring| with_weights(ring, &weights)).await?;
+            let metadata = set_weights(cluster, &pairs(weights)).await?;
             Ok(Report::new(describe(&metadata), records::ring(&metadata.ring)))
         }
         RingCommand::Plan { add, remove, weight } => {
-            placement::plan(cluster, add, remove, weight).await
+            Ok(placement::report(&plan(cluster, add, remove, &pairs(weight)).await?))
         }
-        RingCommand::Balance { dry_run } => placement::balance(cluster, *dry_run).await,
+        RingCommand::Balance { dry_run } => Ok(placement::report(&balance(cluster, *dry_run).await?)),
         RingCommand::Explain { volume, offset } => explain::explain(cluster, volume, *offset).await,
     }
+}
+
+fn pairs(weights: &[Weight]) -> Vec<(PeerName, Bytes)> {
+    weights.iter().map(|Weight { peer, size }| (peer.clone(), *size)).collect()
 }
 
 fn describe(metadata: &Metadata) -> String {

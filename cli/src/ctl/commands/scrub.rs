@@ -1,6 +1,5 @@
 //! `torusctl scrub`.
 
-use torus_blockstore::BlockRef;
 use torus_client::Failure;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
@@ -10,7 +9,6 @@ use torus_client::records::peers::{LostBlock, PeerResult, scrub_round};
 use torus_client::scrub::{self, Outcome};
 use torus_client::size::Bytes;
 use torus_client::text::count;
-use torus_metadata::Peer;
 
 use crate::ctl::progress::Progress;
 use crate::report::{Report, cell, table};
@@ -33,13 +31,7 @@ pub(super) async fn run(
 
 /// When each peer has last verified all its copies.
 pub(super) async fn status(cluster: &Cluster) -> Result<Report, Failure> {
-    let (metadata, activity) = (Metadata::read(cluster).await?, cluster.activity().await?);
-    let scrub = |peer: &Peer| {
-        (Daemon::from(peer), activity.scrubs.get(&peer.id).copied().unwrap_or_default())
-    };
-    let mut peers: Vec<_> =
-        metadata.peers.iter().filter(|it| it.stores_blocks()).map(scrub).collect();
-    peers.sort_by_key(|(daemon, _)| daemon.id);
+    let peers = scrub::rounds(cluster).await?;
     let rows = peers.iter().map(|(daemon, it)| {
         vec![daemon.to_string(), cell(it.ended_ms.map(utc), "-"), cell(it.left_ms.map(span), "?")]
     });
@@ -53,10 +45,7 @@ pub(super) async fn status(cluster: &Cluster) -> Result<Report, Failure> {
 fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
     let Outcome { verified, damaged, garbage, unrepaired, lost, places, silent } = outcome;
     let left: usize = unrepaired.values().sum();
-    let volume = |block: &BlockRef| {
-        let known = metadata.volumes.iter().find(|volume| volume.id == block.volume);
-        known.map_or_else(|| format!("number {}", block.volume), |volume| volume.name.clone())
-    };
+    let lost_blocks = outcome.lost_blocks(metadata);
     let copies = |number: usize| count(number as u64, "copy");
     let mut text = format!("Verified {}: ", count(*verified, "copy"));
     text.push_str(&match (*damaged, lost.len()) {
@@ -75,12 +64,12 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
             count(lost as u64, "block")
         ),
     });
-    for block in lost.iter().take(NAMED) {
+    for (block, LostBlock { volume, .. }) in lost.iter().zip(&lost_blocks).take(NAMED) {
         let place = places
             .get(block)
             .map(|(offset, bytes)| format!(", {} from byte {offset} on", Bytes(*bytes)));
         let place = place.unwrap_or_default();
-        text.push_str(&format!("- volume {}{place}: {block}\n", volume(block)));
+        text.push_str(&format!("- volume {volume}{place}: {block}\n"));
     }
     if lost.len() > NAMED {
         text.push_str(&format!("- and {} more\n", lost.len() - NAMED));
@@ -106,15 +95,10 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
     text.extend(
         silent.iter().map(|peer| format!("Not verified, as it does not answer: peer {peer}\n")),
     );
-    let lost_block = |block| LostBlock {
-        volume: volume(block),
-        block: block.to_string(),
-        offset: places.get(block).map(|(offset, _)| *offset),
-    };
     let json = PeerResult::Scrubbed {
         verified_copies: *verified,
         damaged_copies: *damaged,
-        lost_blocks: lost.iter().map(lost_block).collect(),
+        lost_blocks,
         unrepaired_copies: left,
     };
     Report { exit_code: (!lost.is_empty() || left > 0).into(), ..Report::new(text, json) }
@@ -125,7 +109,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use expect_test::expect;
-    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex, PeerId, VolumeId};
+    use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, VolumeId};
     use torus_client::fixtures::{metadata, volume};
 
     use super::*;

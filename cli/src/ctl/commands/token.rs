@@ -3,9 +3,9 @@
 use torus_client::Failure;
 use torus_client::clock::{now_ms, span, utc};
 use torus_client::cluster::Cluster;
-use torus_client::credentials::token::{JoinToken, id_of};
 use torus_client::records::users::{UserResult, token};
-use torus_metadata::{Command, Queries, Token, TokenId};
+use torus_client::users::tokens;
+use torus_metadata::{Command, Token, TokenId};
 
 use crate::ctl::arguments::TokenCommand;
 use crate::report::{Report, table};
@@ -29,20 +29,14 @@ pub(super) async fn run(cluster: &Cluster, command: &TokenCommand) -> Result<Rep
 }
 
 async fn create(cluster: &Cluster, ttl_ms: u64, uses: u32) -> Result<Report, Failure> {
-    let authority = cluster.authority().await?;
-    let token = JoinToken::generate(authority);
-    let (id, created_ms) = (id_of(token.secret), now_ms());
-    let expires_ms = created_ms.saturating_add(ttl_ms);
-    cluster.execute(Command::CreateToken(Token { id, created_ms, expires_ms, uses })).await?;
+    let (token, Token { id, expires_ms, .. }) = tokens::create(cluster, ttl_ms, uses).await?;
     let json = UserResult::TokenCreated { token: token.to_string(), id: id.0, expires_ms, uses };
     // Only the token, so that scripts can pass it on.
     Ok(Report::new(format!("{token}\n"), json))
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {
-    let mut tokens = cluster.query(Queries::tokens).await?;
-    let now = now_ms();
-    tokens.retain(|token| token.expires_ms > now);
+    let (now, tokens) = (now_ms(), tokens::list(cluster).await?);
     let rows = tokens.iter().map(|token| {
         let expiry = format!("{} (in {})", utc(token.expires_ms), span(token.expires_ms - now));
         vec![token.id.0.to_string(), token.uses.to_string(), expiry]

@@ -16,12 +16,12 @@ const VALUE: &str = "value";
 pub struct Settings(Vec<VolumeSetting>);
 
 /// Where new and old data is stored, and how.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tiers(Vec<VolumeSetting>);
 
 /// Whether new data is compressed.
 #[derive(Clone, Copy, Debug)]
-pub struct Compression(Option<bool>);
+pub struct Compression(pub Option<bool>);
 
 /// Another number of copies, for a volume that has data.
 #[derive(Debug)]
