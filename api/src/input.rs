@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, from_value};
 use torus_client::Failure;
 use torus_client::backups::schedules::{NewSchedule, NewSchedules, day_start};
+use torus_client::peer_name::PeerName;
 use torus_client::size::Bytes;
-use torus_client::volumes::settings::{Json, Setting, TABLE};
+use torus_client::volumes::settings::{Json, Setting, TABLE, removal};
 use torus_metadata::VolumeSetting;
 
 /// Declares the parameters or the bodies of requests. A misspelt field is refused.
@@ -62,13 +63,83 @@ impl Size {
     }
 }
 
+/// A peer by its ID, UUID or address, or all peers of a host by its name.
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "a peer is a number or a text")]
+#[schemars(inline)]
+pub(crate) enum Peers {
+    Id(u64),
+    Name(String),
+}
+
+impl Peers {
+    pub(crate) fn name(&self) -> Result<PeerName, Failure> {
+        let text = match self {
+            Self::Id(id) => &id.to_string(),
+            Self::Name(name) => name,
+        };
+        // Only scripts for torusctl mean the peer at the default port.
+        Ok(match text.parse().map_err(Failure::usage)? {
+            PeerName::Host(address) => PeerName::WholeHost(address),
+            name => name,
+        })
+    }
+}
+
+/// A field of a change. It needs `#[serde(default)]`.
+#[derive(Default)]
+pub(crate) enum Patch<T> {
+    #[default]
+    Missing,
+    Null,
+    Value(T),
+}
+
+impl<T> Patch<T> {
+    /// `Some(None)` removes the setting.
+    pub(crate) fn given(self) -> Option<Option<T>> {
+        match self {
+            Self::Missing => None,
+            Self::Null => Some(None),
+            Self::Value(value) => Some(Some(value)),
+        }
+    }
+
+    /// With the value that stands for no setting.
+    pub(crate) fn or_reset(self, default: T) -> Option<T> {
+        self.given().map(|value| value.unwrap_or(default))
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Patch<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Option::deserialize(deserializer)?.map_or(Self::Null, Self::Value))
+    }
+}
+
+impl<T: JsonSchema> JsonSchema for Patch<T> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        Option::<T>::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        Option::<T>::json_schema(generator)
+    }
+}
+
 inputs! {
     #[derive(Default)]
     pub(crate) struct Schedules {
         /// Like `hourly:24 daily:7`, or `off`, or `default`.
-        snapshots: Option<String>,
+        #[serde(default)]
+        snapshots: Patch<String>,
         /// In the same form.
-        backups: Option<String>,
+        #[serde(default)]
+        backups: Patch<String>,
         /// By default, the only one.
         store: Option<String>,
         /// When days begin, like `02:30 Europe/Berlin`.
@@ -77,9 +148,12 @@ inputs! {
 }
 
 impl Schedules {
-    pub(crate) fn parse(self) -> Result<NewSchedules, Failure> {
-        let parse = |text: Option<String>| {
-            text.map(|it| it.parse::<NewSchedule>()).transpose().map_err(Failure::usage)
+    /// `null` is what a field with that value stands for.
+    pub(crate) fn parse(self, null: Option<&NewSchedule>) -> Result<NewSchedules, Failure> {
+        let parse = |field: Patch<String>| match field {
+            Patch::Missing => Ok(None),
+            Patch::Null => Ok(null.cloned()),
+            Patch::Value(text) => text.parse().map(Some).map_err(Failure::usage),
         };
         Ok(NewSchedules {
             day_start: self.at.as_deref().map(day_start).transpose().map_err(Failure::usage)?,
@@ -93,20 +167,37 @@ impl Schedules {
 /// The settings of a volume, with a field for each row of their table.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
-pub(crate) struct Settings(pub(crate) Vec<VolumeSetting>);
+pub(crate) struct Settings {
+    pub(crate) given: Vec<VolumeSetting>,
+    pub(crate) nulls: Vec<&'static Setting>,
+}
+
+impl Settings {
+    /// What is given, and the removal of what is null from a volume with these labels.
+    pub(crate) fn with_removals(self, labels: &BTreeMap<String, String>) -> Vec<VolumeSetting> {
+        let removals = self.nulls.into_iter().flat_map(|row| removal(row, labels.keys()));
+        removals.chain(self.given).collect()
+    }
+}
 
 impl TryFrom<Map<String, Value>> for Settings {
     type Error = String;
 
     fn try_from(mut fields: Map<String, Value>) -> Result<Self, String> {
-        let mut settings = Vec::new();
+        let mut settings = Self::default();
         for row in TABLE {
             let name = row.field.name;
-            if let Some(value) = fields.remove(name).filter(|value| !value.is_null()) {
-                settings.extend(read(row, value).map_err(|why| format!("`{name}`: {why}"))?);
+            match fields.remove(name) {
+                None => {}
+                Some(Value::Null) => settings.nulls.push(row),
+                Some(value) => {
+                    settings
+                        .given
+                        .extend(read(row, value).map_err(|why| format!("`{name}`: {why}"))?);
+                }
             }
         }
-        let Some(unknown) = fields.keys().next() else { return Ok(Self(settings)) };
+        let Some(unknown) = fields.keys().next() else { return Ok(settings) };
         let known: Vec<_> = TABLE.iter().map(|row| format!("`{}`", row.field.name)).collect();
         Err(format!("unknown field `{unknown}`, expected one of {}", known.join(", ")))
     }
@@ -122,8 +213,11 @@ fn read(row: &Setting, value: Value) -> Result<Vec<VolumeSetting>, Box<dyn Error
         }
         Json::Text => vec![(row.parse)(&from_value::<String>(value)?)?],
         Json::Map(setting) => {
-            let entries: BTreeMap<String, String> = from_value(value)?;
-            entries.into_iter().map(|(key, value)| setting(key, value)).collect()
+            let entries: BTreeMap<String, Option<String>> = from_value(value)?;
+            entries
+                .into_iter()
+                .map(|(key, value)| setting(key, value.unwrap_or_default()))
+                .collect()
         }
     })
 }
@@ -141,7 +235,9 @@ impl JsonSchema for Settings {
                 Json::U64(_) => generator.subschema_for::<Option<u64>>(),
                 Json::Size(_) => generator.subschema_for::<Option<Size>>(),
                 Json::Text => generator.subschema_for::<Option<String>>(),
-                Json::Map(_) => generator.subschema_for::<Option<BTreeMap<String, String>>>(),
+                Json::Map(_) => {
+                    generator.subschema_for::<Option<BTreeMap<String, Option<String>>>>()
+                }
             };
             if let Some(help) = row.field.help {
                 schema.insert("description".to_owned(), help.into());
@@ -150,7 +246,8 @@ impl JsonSchema for Settings {
         };
         let properties: Map<_, _> = TABLE.iter().map(property).collect();
         json_schema!({
-            "description": "The settings of a volume. Those that are missing or null stay as they are.",
+            "description": "The settings of a volume. Those that are missing stay as they are. So do those \
+                that are null, unless the type of the body is application/merge-patch+json.",
             "type": "object",
             "properties": properties,
             "additionalProperties": false,
@@ -165,7 +262,7 @@ mod tests {
     use super::*;
 
     fn read(body: Value) -> String {
-        let text = |Settings(all)| all.iter().map(|it| format!("{it}; ")).collect();
+        let text = |it: Settings| it.given.iter().map(|it| format!("{it}; ")).collect();
         from_value(body).map_or_else(|error| error.to_string(), text)
     }
 
@@ -179,6 +276,17 @@ mod tests {
             read(body),
             "5 IOPS; 1.0 MiB/s; label a=b; label c=; no compression; cold code 4+2; the cluster's replication; "
         );
+    }
+
+    #[test]
+    fn null_can_remove_every_setting() {
+        let nulls = TABLE.iter().map(|row| (row.field.name.to_owned(), Value::Null));
+        let settings = Settings::try_from(Map::from_iter(nulls)).unwrap();
+        assert!(settings.given.is_empty());
+        let removals = settings.with_removals(&[("a".to_owned(), "b".to_owned())].into());
+        assert_eq!(removals.len(), TABLE.len());
+        assert!(removals.contains(&VolumeSetting::Label("a".to_owned(), String::new())));
+        assert!(removals.contains(&VolumeSetting::ColdAfterMs(7 * 24 * 3_600_000)));
     }
 
     #[test]

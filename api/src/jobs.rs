@@ -1,130 +1,71 @@
 //! Every change is a job. It is recorded in the metadata before it begins, so any daemon can say how it has ended, and a
 //! repeated request finds it and does nothing.
 
+mod record;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use minicbor::{Decode, Encode};
 use parking_lot::Mutex;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_json::{Map, Value};
-use tokio::time::sleep;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 use torus_backup::{Row, Tables, insert};
 use torus_base::retry;
 use torus_client::clock::now_ms;
 use torus_client::{Code, Failure};
-use torus_metadata::Table;
+use torus_metadata::RecordEdit;
 use uuid::Uuid;
 
-use crate::reply::{Error, Reply};
+pub(crate) use self::record::{Job, JobState, Record};
+use crate::reply::Reply;
 
-const HEARTBEAT: Duration = Duration::from_secs(2);
-/// Without a heartbeat for this long, the daemon of a job counts as lost. A wrong clock changes only what is reported.
-const LOST_AFTER_MS: u64 = 120_000;
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 const KEPT_MS: u64 = 24 * 3_600_000;
 /// For each user.
 const KEPT_MAX: usize = 1000;
 /// How often a result is offered to metadata that does not answer.
 const SAVE_ATTEMPTS: u32 = 100;
 
-#[derive(Clone, Encode, Decode)]
-pub(crate) struct Record {
-    #[n(0)]
-    operation: String,
-    /// Of the parameters and the body.
-    #[n(1)]
-    fingerprint: String,
-    #[n(2)]
-    started_ms: u64,
-    #[n(3)]
-    updated_ms: u64,
-    #[n(4)]
-    progress: Option<String>,
-    #[n(5)]
-    reply: Option<Reply>,
+/// What a job has to tell its record.
+#[derive(Default)]
+pub(crate) struct Progress {
+    step: Mutex<Option<String>>,
+    task: Mutex<Option<String>>,
+    /// The next heartbeat is due now.
+    urgent: Notify,
 }
 
-impl torus_backup::Value for Record {
-    const TABLE: Table = Table::Requests;
-}
-
-/// A change that is in progress, or has ended.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Job {
-    id: Uuid,
-    operation: String,
-    state: JobState,
-    started_ms: u64,
-    /// What it was last doing.
-    progress: Option<String>,
-    /// What the operation returns, once it has succeeded.
-    result: Option<Map<String, Value>>,
-    error: Option<Error>,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-enum JobState {
-    Running,
-    Succeeded,
-    Failed,
-}
-
-impl Record {
-    pub(crate) fn new(operation: &str, fingerprint: Uuid) -> Self {
-        let (operation, fingerprint, started_ms) =
-            (operation.to_owned(), fingerprint.to_string(), now_ms());
-        Self {
-            operation,
-            fingerprint,
-            started_ms,
-            updated_ms: started_ms,
-            progress: None,
-            reply: None,
-        }
+impl Progress {
+    pub(crate) fn note(&self, step: String) {
+        *self.step.lock() = Some(step);
     }
 
-    /// `None` while it runs.
-    pub(crate) fn reply(&self) -> Option<Reply> {
-        let lost = || {
-            Failure::new(Code::Interrupted, "the daemon of this job has stopped or is cut off")
-                .with_hint(
-                    "check whether the change has taken effect, and if not, repeat it with a new \
-                     key",
-                )
-                .into()
-        };
-        self.reply.clone().or_else(|| (self.updated_ms + LOST_AFTER_MS < now_ms()).then(lost))
-    }
-
-    pub(crate) fn job(self, id: Uuid) -> Result<Job, Failure> {
-        let (state, result, error) = match self.reply() {
-            None => (JobState::Running, None, None),
-            Some(Reply { status: ..400, json }) => {
-                (JobState::Succeeded, serde_json::from_str(&json)?, None)
-            }
-            Some(Reply { json, .. }) => (JobState::Failed, None, serde_json::from_str(&json)?),
-        };
-        let Self { operation, started_ms, progress, .. } = self;
-        Ok(Job { id, operation, state, started_ms, progress, result, error })
+    pub(crate) fn note_task(&self, json: String) {
+        *self.task.lock() = Some(json);
+        self.urgent.notify_one();
     }
 }
 
 /// The jobs of one user. The key of each is `CREDENTIALS/ID`.
+#[derive(Clone)]
 pub(crate) struct Jobs {
     /// With the rights of the daemon.
     pub(crate) tables: Tables,
     pub(crate) user: Uuid,
 }
 
+/// The credentials and the ID of the job with this key. `None` for a [claim](Jobs::claim).
+pub(crate) fn parse_key(key: &str) -> Option<(Uuid, Uuid)> {
+    let (user, id) = key.split_once('/')?;
+    user.parse().ok().zip(id.parse().ok())
+}
+
 impl Jobs {
     /// Records a job. Returns `false` if an earlier request has done so.
     pub(crate) async fn begin(&self, id: Uuid, new: &Record) -> Result<bool, Failure> {
-        match self.tables.commit(vec![insert(&self.key(id), new)]).await.map_err(Failure::from) {
-            Err(failure) if failure.code() == Code::Conflict => {}
-            inserted => return inserted.map(|_| true),
+        if self.is_first(insert(&self.key(id), new)).await? {
+            return Ok(true);
         }
         let earlier = self.find(id).await?;
         if (&earlier.operation, &earlier.fingerprint) != (&new.operation, &new.fingerprint) {
@@ -134,30 +75,60 @@ impl Jobs {
         Ok(false)
     }
 
+    /// Makes an edit, unless another one of its record has come first.
+    pub(crate) async fn is_first(&self, edit: RecordEdit) -> Result<bool, Failure> {
+        match self.tables.commit(vec![edit]).await.map_err(Failure::from) {
+            Err(failure) if failure.code() == Code::Conflict => Ok(false),
+            committed => committed.map(|_| true),
+        }
+    }
+
+    /// Reserves a version of a thing until the job has ended or reached its task. Returns `false` if another job has it.
+    pub(crate) async fn claim(&self, id: Uuid, version: Uuid) -> Result<bool, Failure> {
+        // Older daemons take every row of the table for a job.
+        let claim = Record { fingerprint: self.key(id), updated_ms: now_ms(), ..Record::default() };
+        let key = format!("claims/{version}");
+        let Some(former) = self.tables.get::<Record>(&key).await? else {
+            return self.is_first(insert(&key, &claim)).await;
+        };
+        let holder = self.tables.get::<Record>(&former.value.fingerprint).await?;
+        let is_held =
+            holder.is_some_and(|it| it.value.reply().is_none() && it.value.task.is_none());
+        Ok(!is_held && self.is_first(Row { value: claim, ..former }.save()).await?)
+    }
+
+    /// Records the progress and the result of `work`. Drops it if the job is cancelled, or taken over after this `turn`.
     pub(crate) async fn run(
         &self,
-        id: Uuid,
-        progress: &Mutex<Option<String>>,
+        (id, turn): (Uuid, u32),
+        progress: &Progress,
         work: impl Future<Output = Reply>,
-    ) -> Reply {
+    ) -> Option<Reply> {
         let key = self.key(id);
         let save = async |reply: Option<&Reply>| {
             let change = |it: &mut Record| {
-                (it.updated_ms, it.progress, it.reply) =
-                    (now_ms(), progress.lock().clone(), reply.cloned())
+                if it.is_run_in(turn) {
+                    (it.updated_ms, it.progress) = (now_ms(), progress.step.lock().clone());
+                    it.task = progress.task.lock().clone().filter(|_| reply.is_none());
+                    it.reply = reply.map(Reply::without_secret);
+                }
             };
             self.tables.update(&key, change).await
         };
         let heartbeats = async {
             loop {
-                sleep(HEARTBEAT).await;
+                drop(timeout(HEARTBEAT, progress.urgent.notified()).await);
                 // The next one may succeed.
                 drop(save(None).await);
+                match self.find(id).await {
+                    Ok(now) if !now.is_run_in(turn) => return now.reply,
+                    _ => {}
+                }
             }
         };
         let reply = tokio::select! {
             reply = work => reply,
-            never = heartbeats => never,
+            reply = heartbeats => return reply,
         };
         let mut attempts = 1..SAVE_ATTEMPTS;
         if let Err(error) =
@@ -165,7 +136,19 @@ impl Jobs {
         {
             tracing::warn!(%error, job = %id, status = reply.status, "cannot record the result of a job");
         }
-        reply
+        Some(reply)
+    }
+
+    /// For a job whose task was cancelled. Its daemon may have taken that for a failure already.
+    pub(crate) async fn mark_cancelled(&self, id: Uuid) -> Result<(), Failure> {
+        let reply = Reply::from(Failure::new(Code::Interrupted, "the job was cancelled"));
+        let change = |it: &mut Record| {
+            if it.state() != JobState::Succeeded {
+                (it.reply, it.task, it.is_cancelled) = (Some(reply.clone()), None, true);
+                it.updated_ms = now_ms();
+            }
+        };
+        Ok(self.tables.update(&self.key(id), change).await?)
     }
 
     pub(crate) async fn find(&self, id: Uuid) -> Result<Record, Failure> {
@@ -174,6 +157,12 @@ impl Jobs {
                 .with_hint("jobs are kept for a day")
         };
         Ok(self.tables.get(&self.key(id)).await?.ok_or_else(missing)?.value)
+    }
+
+    /// Those of all users, each with its credentials and its ID.
+    pub(crate) async fn of_all(&self) -> Result<Vec<((Uuid, Uuid), Record)>, Failure> {
+        let rows = self.tables.all::<Record>().await?.into_iter();
+        Ok(rows.filter_map(|row| Some((parse_key(&row.key)?, row.value))).collect())
     }
 
     /// Forgets the old jobs of all users.
@@ -197,7 +186,7 @@ fn expired(mut rows: Vec<Row<Record>>, now_ms: u64) -> Vec<Row<Record>> {
     rows.retain(|row| {
         let count = counts.entry(row.key.split('/').next().map(str::to_owned)).or_insert(0);
         *count += 1;
-        *count > KEPT_MAX || row.value.updated_ms + KEPT_MS < now_ms
+        row.value.task.is_none() && (*count > KEPT_MAX || row.value.updated_ms + KEPT_MS < now_ms)
     });
     rows
 }
@@ -213,7 +202,7 @@ mod tests {
         let row = |user, number| Row {
             key: format!("{user}/{number}"),
             revision: Revision(number),
-            value: Record::new("any", Uuid::nil()),
+            value: Record { updated_ms: now_ms(), ..Record::default() },
         };
         let rows: Vec<_> =
             (1..=1001).map(|number| row("busy", number)).chain([row("quiet", 0)]).collect();
@@ -222,21 +211,5 @@ mod tests {
             ["busy/1"]
         );
         assert_eq!(expired(rows, now_ms() + 2 * KEPT_MS).len(), 1002);
-    }
-
-    #[test]
-    fn the_record_of_level_9_is_read() {
-        let record: Record =
-            minicbor::decode(b"\x86\x62op\x61f\x01\x02\x64half\x82\x18\xc8\x62{}").unwrap();
-        assert_eq!((&*record.fingerprint, record.updated_ms), ("f", 2));
-        let job = serde_json::to_string(&record.job(Uuid::nil()).unwrap()).unwrap();
-        assert!(job.ends_with(r#""op","state":"succeeded","started_ms":1,"progress":"half","result":{},"error":null}"#), "{job}");
-    }
-
-    #[test]
-    fn a_job_without_heartbeats_has_failed() {
-        let record = Record::new("any", Uuid::nil());
-        assert!(record.reply().is_none());
-        assert!(Record { updated_ms: 0, ..record }.reply().unwrap().json.contains("interrupted"));
     }
 }

@@ -3,6 +3,8 @@
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
+use torus_dial::{Access, Name, Role, User};
+use torus_metadata::Privilege;
 
 use crate::input::Empty;
 use crate::jobs::Job;
@@ -11,7 +13,7 @@ use crate::reply::Error;
 use crate::{PREFIX, operations};
 
 /// Generators of clients need each status by its number.
-const FAILURES: [u16; 12] = [400, 401, 403, 404, 409, 413, 422, 429, 500, 503, 504, 507];
+const FAILURES: [u16; 13] = [400, 401, 403, 404, 409, 412, 413, 422, 429, 500, 503, 504, 507];
 
 pub fn description() -> Value {
     let settings = SchemaSettings::draft2020_12()
@@ -20,9 +22,9 @@ pub fn description() -> Value {
         (settings.clone().into_generator(), settings.for_serialize().into_generator());
     let mut paths = json!({});
     for operation in operations::all() {
-        let method = operation.method.as_str().to_lowercase();
-        paths[format!("{PREFIX}{}", operation.path)][method] =
-            describe(&operation, &mut inputs, &mut outputs);
+        let method = operation.route.method.as_str().to_lowercase();
+        paths[format!("{PREFIX}{}", operation.route.path)][method] =
+            describe(operation, &mut inputs, &mut outputs);
     }
     let failure = content("The request has failed.", outputs.subschema_for::<Error>());
     let mut schemas = inputs.take_definitions(true);
@@ -55,15 +57,21 @@ fn describe(
     outputs: &mut SchemaGenerator,
 ) -> Value {
     let mut described = json!({
-        "operationId": operation.id,
-        "summary": operation.summary,
-        "tags": [operation.path.split('/').nth(1)],
+        "operationId": operation.route.id,
+        "summary": operation.route.summary,
+        "tags": [operation.route.path.split('/').nth(1)],
+        "x-commands": operation.route.commands,
+        "x-roles": roles(operation.route.needs),
         "parameters": parameters(operation, inputs),
         "responses": { "200": content("The result.", (operation.result)(outputs)) },
     });
     for status in FAILURES {
         described["responses"][status.to_string()] =
             json!({ "$ref": "#/components/responses/Failure" });
+    }
+    if operation.is_versioned {
+        let tag = json!({ "description": "For If-Match.", "schema": { "type": "string" } });
+        described["responses"]["200"]["headers"] = json!({ "ETag": tag });
     }
     if operation.is_change() {
         described["responses"]["202"] =
@@ -80,7 +88,7 @@ fn describe(
 fn parameters(operation: &Operation, inputs: &mut SchemaGenerator) -> Vec<Value> {
     let fields = (operation.parameters)(inputs).to_value();
     let fields = fields["properties"].as_object().into_iter().flatten().map(|(name, schema)| {
-        let is_in_path = operation.path.contains(&format!("{{{name}}}"));
+        let is_in_path = operation.route.path.contains(&format!("{{{name}}}"));
         json!({
             "name": name,
             "in": if is_in_path { "path" } else { "query" },
@@ -93,6 +101,7 @@ fn parameters(operation: &Operation, inputs: &mut SchemaGenerator) -> Vec<Value>
             "Idempotency-Key",
             "Any unique text. A repeated request with it gets the first result, and changes nothing.",
         ),
+        ("If-Match", "The change is made only if the thing on its path still has this ETag."),
         ("Prefer", "With `respond-async`, the job is returned at once."),
     ];
     let header = |(name, about)| {
@@ -100,6 +109,14 @@ fn parameters(operation: &Operation, inputs: &mut SchemaGenerator) -> Vec<Value>
         json!({ "name": name, "in": "header", "description": about, "schema": schema })
     };
     fields.chain(headers.into_iter().filter(|_| operation.is_change()).map(header)).collect()
+}
+
+/// Those that may call an operation. Some of its fields may need more, and a client has only its own volumes.
+fn roles(needs: Privilege) -> Vec<&'static str> {
+    let client = Role::Client([(1, Access::Write)].into());
+    let all = [Role::Admin, Role::Operator, Role::Automation, Role::Viewer, client];
+    let may = |role: &Role| needs.is_held_by(&User::new(Name::from_text("any"), role.clone()));
+    all.into_iter().filter(may).map(|role| role.name()).collect()
 }
 
 fn content(description: &str, schema: schemars::Schema) -> Value {

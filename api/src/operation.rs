@@ -5,41 +5,21 @@ use std::rc::Rc;
 use axum::body::Bytes;
 use axum::http::{Method, StatusCode};
 use futures::future::LocalBoxFuture;
-use parking_lot::Mutex;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use torus_client::Failure;
-use torus_client::cluster::Cluster;
-use torus_client::observer::Observer;
-use torus_dial::Caller;
+use torus_dial::fingerprint_of;
+use torus_metadata::Privilege;
 
-use crate::jobs::Jobs;
+use crate::call::Call;
 use crate::reply::Reply;
-
-/// What a handler works with.
-pub(crate) struct Call {
-    /// With the rights of the caller.
-    pub(crate) cluster: Cluster,
-    pub(crate) caller: Caller,
-    pub(crate) jobs: Jobs,
-    pub(crate) progress: Mutex<Option<String>>,
-}
-
-impl Observer for Call {
-    fn step(&self, description: String) {
-        *self.progress.lock() = Some(description);
-    }
-
-    fn warn(&self, warning: &str) {
-        self.step(warning.to_owned());
-    }
-}
+use crate::task::{Sequel, Task, finish};
 
 pub(crate) struct Input {
-    /// Those of the path and of the query, in the form of a query.
-    pub(crate) parameters: String,
+    /// Those of the path and of the query.
+    pub(crate) parameters: Vec<(String, String)>,
     pub(crate) body: Bytes,
 }
 
@@ -47,32 +27,108 @@ pub(crate) type Work = LocalBoxFuture<'static, Reply>;
 /// Checks the input. Nothing happens until the work is polled.
 type Prepare = dyn Fn(Rc<Call>, &Input) -> Result<Work, Failure> + Send + Sync;
 
-pub(crate) struct Operation {
+/// A thing that `If-Match` can name.
+pub(crate) trait Versioned {
+    /// Which thing it is, and all that users can change about it. What changes by itself, like its use, is left out.
+    fn version(&self) -> Value;
+}
+
+pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) path: &'static str,
     /// The name of its function in generated clients. It never changes.
     pub(crate) id: &'static str,
     pub(crate) summary: &'static str,
+    /// Those of `torusctl` that do the same.
+    pub(crate) commands: Vec<&'static str>,
+    /// Each step checks the caller again. This also refuses a request that has no step, or that needs the daemon's rights.
+    pub(crate) needs: Privilege,
+    /// Whether its result has the field `secret`, which no job keeps.
+    pub(crate) has_secret: bool,
+}
+
+pub(crate) struct Operation {
+    pub(crate) route: Route,
     pub(crate) parameters: fn(&mut SchemaGenerator) -> Schema,
     pub(crate) body: fn(&mut SchemaGenerator) -> Schema,
     pub(crate) result: fn(&mut SchemaGenerator) -> Schema,
     pub(crate) prepare: Box<Prepare>,
+    /// Whether its reply has an `ETag`, for the changes at and below its path.
+    pub(crate) is_versioned: bool,
+    pub(crate) sequel: Option<Sequel>,
 }
 
-impl Operation {
-    pub(crate) fn new<P, B, R>(
-        (method, path): (Method, &'static str),
-        id: &'static str,
-        summary: &'static str,
+/// Declares a function for each method. A change needs an admin unless its route says otherwise.
+macro_rules! methods {
+    ($($function:ident $method:ident $needs:ident),*) => {$(
+        pub(crate) fn $function(path: &'static str, id: &'static str, summary: &'static str) -> Route {
+            let (method, needs) = (Method::$method, Privilege::$needs);
+            Route { method, path, id, summary, commands: Vec::new(), needs, has_secret: false }
+        }
+    )*};
+}
+methods!(get GET Any, post POST Admin, put PUT Admin, patch PATCH Admin, delete DELETE Admin);
+
+/// What a handler takes, as parameters or as a body.
+pub(crate) trait Given: DeserializeOwned + JsonSchema + 'static {}
+impl<T: DeserializeOwned + JsonSchema + 'static> Given for T {}
+
+impl Route {
+    pub(crate) fn like(mut self, command: &'static str) -> Self {
+        self.commands.push(command);
+        self
+    }
+
+    pub(crate) fn needs(self, needs: Privilege) -> Self {
+        Self { needs, ..self }
+    }
+
+    pub(crate) fn with_secret(self) -> Self {
+        Self { has_secret: true, ..self }
+    }
+
+    pub(crate) fn calls<P: Given, B: Given, R: Serialize + JsonSchema>(
+        self,
         handler: impl AsyncFn(&Call, P, B) -> Result<R, Failure> + Copy + Send + Sync + 'static,
-    ) -> Self
-    where
-        P: DeserializeOwned + JsonSchema + 'static,
-        B: DeserializeOwned + JsonSchema + 'static,
-        R: Serialize + JsonSchema,
-    {
+    ) -> Operation {
+        self.with::<P, B, R>(async move |call, parameters, body| {
+            Ok(Reply::new(StatusCode::OK, handler(call, parameters, body).await?))
+        })
+    }
+
+    /// For a handler that returns one thing.
+    pub(crate) fn shows<P: Given, B: Given, R: Serialize + JsonSchema + Versioned>(
+        self,
+        handler: impl AsyncFn(&Call, P, B) -> Result<R, Failure> + Copy + Send + Sync + 'static,
+    ) -> Operation {
+        let path = self.path;
+        let operation = self.with::<P, B, R>(async move |call, parameters, body| {
+            let thing = handler(call, parameters, body).await?;
+            let version = Some(fingerprint_of(format!("{path} {}", thing.version()).as_bytes()));
+            Ok(Reply { version, ..Reply::new(StatusCode::OK, thing) })
+        });
+        Operation { is_versioned: true, ..operation }
+    }
+
+    /// For a handler that returns the long part of its work.
+    pub(crate) fn begins<P: Given, B: Given, T: Task>(
+        self,
+        handler: impl AsyncFn(&Call, P, B) -> Result<T, Failure> + Copy + Send + Sync + 'static,
+    ) -> Operation {
+        let operation = self.with::<P, B, T::Result>(async move |call, parameters, body| {
+            let task = handler(call, parameters, body).await?;
+            call.progress.note_task(serde_json::to_string(&task)?);
+            finish(call, &task).await
+        });
+        Operation { sequel: Some(Sequel::of::<T>()), ..operation }
+    }
+
+    fn with<P: Given, B: Given, R: JsonSchema>(
+        self,
+        handler: impl AsyncFn(&Call, P, B) -> Result<Reply, Failure> + Copy + Send + Sync + 'static,
+    ) -> Operation {
         let prepare = move |call: Rc<Call>, input: &Input| -> Result<Work, Failure> {
-            let parameters = serde_urlencoded::from_str(&input.parameters).map_err(|error| {
+            let parameters = serde_urlencoded::from_str(&input.query()?).map_err(|error| {
                 Failure::usage(format!("the path or the query is invalid: {error}"))
             })?;
             let body = input
@@ -80,31 +136,43 @@ impl Operation {
                 .and_then(serde_json::from_value)
                 .map_err(|error| Failure::usage(format!("the body is invalid: {error}")))?;
             Ok(Box::pin(async move {
-                handler(&call, parameters, body)
-                    .await
-                    .map_or_else(Reply::from, |result| Reply::new(StatusCode::OK, result))
+                handler(&call, parameters, body).await.unwrap_or_else(Reply::from)
             }))
         };
-        let (body, result) =
-            (SchemaGenerator::subschema_for::<B>, SchemaGenerator::subschema_for::<R>);
-        Self {
-            method,
-            path,
-            id,
-            summary,
+        Operation {
+            route: self,
             parameters: P::json_schema,
-            body,
-            result,
+            body: SchemaGenerator::subschema_for::<B>,
+            result: SchemaGenerator::subschema_for::<R>,
             prepare: Box::new(prepare),
+            is_versioned: false,
+            sequel: None,
         }
     }
+}
 
+impl Operation {
     pub(crate) fn is_change(&self) -> bool {
-        !self.method.is_safe()
+        !self.route.method.is_safe()
+    }
+
+    /// The names of its parameters and of the fields of its body, also of inner objects.
+    pub(crate) fn fields(&self) -> Vec<String> {
+        let mut generator = SchemaGenerator::default();
+        let own = [(self.parameters)(&mut generator), (self.body)(&mut generator)];
+        let inner = generator.take_definitions(false).into_iter().map(|(_, schema)| schema);
+        let names = |schema: Value| -> Vec<String> {
+            schema["properties"].as_object().into_iter().flat_map(Map::keys).cloned().collect()
+        };
+        own.into_iter().map(Schema::to_value).chain(inner).flat_map(names).collect()
     }
 }
 
 impl Input {
+    fn query(&self) -> Result<String, Failure> {
+        Ok(serde_urlencoded::to_string(&self.parameters)?)
+    }
+
     /// The body, which must be an object. None at all counts as an empty one.
     pub(crate) fn json(&self) -> serde_json::Result<Value> {
         let text = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);

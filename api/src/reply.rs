@@ -1,13 +1,15 @@
 //! The status and the JSON of a response.
 
 use axum::http::StatusCode;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use minicbor::{Decode, Encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use torus_client::records::to_json;
 use torus_client::{Code, Failure};
+use uuid::Uuid;
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Reply {
@@ -15,6 +17,9 @@ pub(crate) struct Reply {
     pub(crate) status: u16,
     #[n(1)]
     pub(crate) json: String,
+    /// Of the one thing that it shows.
+    #[cbor(skip)]
+    pub(crate) version: Option<Uuid>,
 }
 
 /// Why a request has failed.
@@ -30,8 +35,28 @@ pub(crate) struct Error {
 
 impl Reply {
     pub(crate) fn new(status: StatusCode, body: impl Serialize) -> Self {
-        Self { status: status.as_u16(), json: to_json(body).to_string() }
+        Self { status: status.as_u16(), json: to_json(body).to_string(), version: None }
     }
+
+    /// Changes the texts of its error, if it is one.
+    pub(crate) fn with_error(self, reword: impl Fn(&str) -> String) -> Self {
+        let error = (self.status >= 400).then(|| serde_json::from_str(&self.json).ok());
+        let Some(Error { code, error, hint }) = error.flatten() else { return self };
+        let error = Error { code, error: reword(&error), hint: hint.as_deref().map(&reword) };
+        Self { json: to_json(error).to_string(), ..self }
+    }
+
+    /// What the metadata may keep.
+    pub(crate) fn without_secret(&self) -> Self {
+        let mut json: Value = serde_json::from_str(&self.json).unwrap_or_default();
+        json.get_mut("secret").map(Value::take);
+        Self { json: json.to_string(), ..self.clone() }
+    }
+}
+
+/// The `ETag` of a version.
+pub(crate) fn tag(version: Uuid) -> String {
+    format!("\"{}\"", version.simple())
 }
 
 impl From<Failure> for Reply {
@@ -41,7 +66,7 @@ impl From<Failure> for Reply {
             error: failure.line(),
             hint: failure.hint().map(str::to_owned),
         };
-        Self { status: failure.code().http(), json: to_json(error).to_string() }
+        Self { status: failure.code().http(), json: to_json(error).to_string(), version: None }
     }
 }
 
@@ -55,6 +80,7 @@ impl IntoResponse for Reply {
         (
             StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
             headers,
+            self.version.map(|version| [(ETAG, tag(version))]),
             self.json + "\n",
         )
             .into_response()

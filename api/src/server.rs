@@ -8,47 +8,46 @@ use std::time::Duration;
 use axum::body::to_bytes;
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request};
-use axum::http::header::{LOCATION, RETRY_AFTER};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_TYPE, IF_MATCH, LOCATION, RETRY_AFTER};
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use axum::{Extension, Router};
+use futures::future::OptionFuture;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::LocalPoolHandle;
-use torus_backup::Tables;
-use torus_client::address::Address;
-use torus_client::cluster::{Cluster, wait_for};
+use torus_client::cluster::wait_for;
 use torus_client::{Code, Failure};
-use torus_dial::{Caller, Dial, fingerprint_of};
-use torus_metadata::{FeatureLevel, MetadataService};
+use torus_dial::{Caller, fingerprint_of};
+use torus_metadata::FeatureLevel;
 use uuid::Uuid;
 
-use crate::jobs::{Jobs, Record};
+use crate::PREFIX;
+use crate::backend::{Backend, user_of};
+use crate::call::Call;
+use crate::jobs::Record;
 use crate::limits::Limits;
-use crate::operation::{Call, Input, Operation};
+use crate::operation::{Input, Operation};
+use crate::operations::{self, in_own_words};
+use crate::precondition::Precondition;
 use crate::reply::{Reply, refusal};
-use crate::{PREFIX, operations};
+use crate::takeover::Takeover;
 
 const BODY_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A change that takes longer is answered with its job.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Only the response has a secret, so it waits for longer than the metadata does.
+const SECRET_PATIENCE: Duration = Duration::from_secs(120);
+const MERGE_PATCH: &str = "application/merge-patch+json";
 /// Changes between two searches for old jobs.
 const PRUNE_EVERY: u64 = 64;
 
-/// What the API needs of its daemon.
-pub struct Backend {
-    pub address: Address,
-    /// With the rights of the daemon.
-    pub metadata: Arc<dyn MetadataService>,
-    /// Connects to the daemon as this caller.
-    pub dial: Box<dyn Fn(Caller) -> Dial + Send + Sync>,
-}
-
 struct Server {
-    backend: Backend,
+    backend: Arc<Backend>,
     limits: Limits,
     thread: LocalPoolHandle,
     changes: AtomicU64,
@@ -56,9 +55,9 @@ struct Server {
 
 /// A request within the limits.
 struct Admitted {
-    operation: Arc<Operation>,
+    operation: &'static Operation,
     caller: Caller,
-    headers: HeaderMap,
+    head: Parts,
     input: Input,
     permit: OwnedSemaphorePermit,
 }
@@ -66,18 +65,20 @@ struct Admitted {
 /// The routes below [`PREFIX`]. Each request needs a [`Caller`] as an extension.
 pub fn routes(backend: Backend) -> Result<Router, Failure> {
     let server = Arc::new(Server {
-        backend,
+        backend: Arc::new(backend),
         limits: Limits::new(),
         thread: LocalPoolHandle::new(1),
         changes: AtomicU64::new(0),
     });
+    let backend = Arc::clone(&server.backend);
+    server.thread.spawn_pinned(async move || {
+        let Some(secure) = &backend.secure else { return };
+        secure.workers.drive(Takeover::new(&backend, secure)).await;
+    });
     let mut router = Router::new();
-    for operation in operations::all().map(Arc::new) {
-        let (server, path, method) = (
-            Arc::clone(&server),
-            operation.path,
-            MethodFilter::try_from(operation.method.clone())?,
-        );
+    for operation in operations::all() {
+        let (server, path) = (Arc::clone(&server), operation.route.path);
+        let method = MethodFilter::try_from(operation.route.method.clone())?;
         let handler = move |Extension(caller), path, request| async move {
             server.receive(operation, caller, path, request).await.map_err(Reply::from)
         };
@@ -91,15 +92,10 @@ pub fn routes(backend: Backend) -> Result<Router, Failure> {
         }))
 }
 
-/// The ID of the credentials. An insecure cluster has none.
-fn user_of(caller: &Caller) -> Uuid {
-    caller.user.as_ref().map_or(Uuid::nil(), |user| user.0)
-}
-
 impl Server {
     async fn receive(
         self: Arc<Self>,
-        operation: Arc<Operation>,
+        operation: &'static Operation,
         caller: Caller,
         path: Result<RawPathParams, RawPathParamsRejection>,
         request: Request,
@@ -120,40 +116,46 @@ impl Server {
                 "a body can have up to 64 KiB, which must arrive within 10 s",
             ));
         };
-        let path = serde_urlencoded::to_string(Vec::from_iter(&path.map_err(Failure::usage)?))?;
-        let input =
-            Input { parameters: format!("{path}&{}", head.uri.query().unwrap_or_default()), body };
-        let request = Admitted { operation, caller, headers: head.headers, input, permit };
+        let path = path.map_err(Failure::usage)?;
+        let query: Vec<_> = serde_urlencoded::from_str(head.uri.query().unwrap_or_default())?;
+        let path = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let input = Input { parameters: path.chain(query).collect(), body };
+        let request = Admitted { operation, caller, head, input, permit };
         self.thread.clone().spawn_pinned(|| self.answer(request)).await?
     }
 
     async fn answer(self: Arc<Self>, request: Admitted) -> Result<Response, Failure> {
-        let Admitted { operation, caller, headers, input, permit } = request;
-        let call = Rc::new(self.call(caller));
+        let Admitted { operation, caller, head, input, permit } = request;
+        let is_merge_patch = header(&head, CONTENT_TYPE.as_str()).starts_with(MERGE_PATCH);
+        let call = Rc::new(Call { is_merge_patch, ..self.backend.call(caller) });
+        call.require(operation.route.needs)?;
         let work = (operation.prepare)(Rc::clone(&call), &input)?;
+        let work = async move { in_own_words(work.await, operation) };
         if !operation.is_change() {
             return Ok(work.await.into_response());
         }
         call.cluster.require(FeatureLevel::API).await?;
-        let key = headers.get("idempotency-key").filter(|key| !key.is_empty());
+        let key = head.headers.get("idempotency-key").filter(|key| !key.is_empty());
         let id = key.map_or_else(Uuid::new_v4, |key| fingerprint_of(key.as_bytes()));
-        // RFC 7240, section 4.1.
-        let is_async = headers
-            .get("prefer")
-            .and_then(|it| it.to_str().ok())
-            .is_some_and(|it| it.split(',').any(|it| it.trim() == "respond-async"));
-        let patience = if is_async { Duration::ZERO } else { PATIENCE };
-        let mut record = Record::new(
-            operation.id,
-            fingerprint_of(format!("{} {}", input.parameters, input.json()?).as_bytes()),
-        );
+        let (patience, mut record) =
+            (patience(operation, &head), record(operation, &call, &head, &input)?);
         let reply = if call.jobs.begin(id, &record).await? {
             self.prune_now_and_then(Rc::clone(&call));
-            let running =
-                spawn_local(
-                    async move { (call.jobs.run(id, &call.progress, work).await, permit).0 },
-                );
-            timeout(patience, running).await.ok().transpose()?
+            let tags =
+                head.headers.contains_key(IF_MATCH).then(|| header(&head, IF_MATCH.as_str()));
+            let condition =
+                tags.map(|it| Precondition::new(it, operation, &input, operations::all()));
+            let running = spawn_local(async move {
+                let checked = async {
+                    match OptionFuture::from(condition.as_ref().map(|it| it.check(&call, id))).await
+                    {
+                        Some(Err(refusal)) => in_own_words(refusal, operation),
+                        _ => work.await,
+                    }
+                };
+                (call.jobs.run((id, 0), &call.progress, checked).await, permit).0
+            });
+            timeout(patience, running).await.ok().transpose()?.flatten()
         } else {
             wait_for(patience, async || {
                 record = call.jobs.find(id).await?;
@@ -171,17 +173,6 @@ impl Server {
         })
     }
 
-    fn call(&self, caller: Caller) -> Call {
-        let Backend { address, metadata, dial } = &self.backend;
-        let jobs = Jobs { tables: Tables(Arc::clone(metadata)), user: user_of(&caller) };
-        Call {
-            cluster: Cluster::on_behalf(address, dial(caller.clone())),
-            caller,
-            jobs,
-            progress: None.into(),
-        }
-    }
-
     fn prune_now_and_then(&self, call: Rc<Call>) {
         if self.changes.fetch_add(1, Ordering::Relaxed).is_multiple_of(PRUNE_EVERY) {
             spawn_local(async move {
@@ -191,4 +182,35 @@ impl Server {
             });
         }
     }
+}
+
+/// The values of all lines with this name, as one list.
+fn header(head: &Parts, name: &str) -> String {
+    let values = head.headers.get_all(name).iter().map(|it| String::from_utf8_lossy(it.as_bytes()));
+    values.collect::<Vec<_>>().join(",")
+}
+
+/// How long a request waits for the end of its job.
+fn patience(operation: &Operation, head: &Parts) -> Duration {
+    // RFC 7240, section 4.1.
+    let is_async = header(head, "prefer").split(',').any(|it| it.trim() == "respond-async");
+    match is_async {
+        _ if operation.route.has_secret => SECRET_PATIENCE,
+        true => Duration::ZERO,
+        false => PATIENCE,
+    }
+}
+
+fn record(
+    operation: &Operation,
+    call: &Call,
+    head: &Parts,
+    input: &Input,
+) -> Result<Record, Failure> {
+    // A repeated request may reach version 0.2.0, which must get the same digest.
+    let query = head.uri.query().unwrap_or_default();
+    let in_path = &input.parameters[..operation.route.path.matches('{').count()];
+    let text = format!("{}&{query} {}", serde_urlencoded::to_string(in_path)?, input.json()?);
+    let request = format!("{} {}", head.method, head.uri.path());
+    Ok(Record::new(operation.route.id, fingerprint_of(text.as_bytes()), &call.caller, request))
 }

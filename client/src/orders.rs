@@ -94,11 +94,7 @@ impl Cluster {
                     job.kind()
                 )));
             }
-            observer.step_of_peers(format!(
-                "{}: {} copied",
-                job.kind(),
-                Bytes(job.bytes())
-            ));
+            observer.step_of_peers(format!("{}: {} copied", job.kind(), Bytes(job.bytes())));
             sleep(POLL).await;
         }
         Ok(())

@@ -54,7 +54,8 @@ impl Outcome {
         let describe = |block: &BlockRef| {
             let known = metadata.volumes.iter().find(|volume| volume.id == block.volume);
             LostBlock {
-                volume: known.map_or_else(|| format!("number {}", block.volume), |it| it.name.clone()),
+                volume: known
+                    .map_or_else(|| format!("number {}", block.volume), |it| it.name.clone()),
                 block: block.to_string(),
                 offset: self.places.get(block).map(|(offset, _)| *offset),
             }
@@ -89,7 +90,8 @@ struct Found {
 
 /// When each peer has last verified all its copies.
 pub async fn rounds(cluster: &Cluster) -> Result<Vec<(Daemon, Scrub)>, Failure> {
-    let (metadata, activity) = (Metadata::without_volumes(cluster).await?, cluster.activity().await?);
+    let (metadata, activity) =
+        (Metadata::without_volumes(cluster).await?, cluster.activity().await?);
     let scrub = |peer: &Peer| {
         (Daemon::from(peer), activity.scrubs.get(&peer.id).copied().unwrap_or_default())
     };

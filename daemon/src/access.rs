@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
@@ -236,6 +237,24 @@ pub(crate) struct Access {
     first_secret: Mutex<Option<Uuid>>,
 }
 
+impl torus_api::Credentials for Access {
+    fn owner(&self, id: Uuid) -> Option<User> {
+        self.users.owner(id)
+    }
+
+    fn sign(&self, id: Uuid, valid_ms: u64) -> BoxFuture<'_, Result<(String, String), Failure>> {
+        let granted = |answer| match answer {
+            Answer::Granted(text) => Ok(text),
+            Answer::Refused(why) => Err(Failure::new(Code::Forbidden, why)),
+            Answer::Later(why) => Err(Failure::new(Code::Unavailable, why)),
+        };
+        Box::pin(async move {
+            let file = granted(self.issue(id).await)?;
+            Ok((file, granted(login::issue_token(&self.authorities, Some(id), valid_ms))?))
+        })
+    }
+}
+
 impl Access {
     /// `dir` is the data directory.
     pub(crate) fn new(
@@ -318,10 +337,9 @@ impl Access {
                 }
             }
             (Request::Redeem { .. }, _) => tickets::not_a_node(),
-            (Request::Login, caller) => login::issue(
-                &self.authorities,
-                self.privileged(caller.as_ref(), Privilege::Viewer),
-            ),
+            (Request::Login, caller) => {
+                login::issue(&self.authorities, self.privileged(caller.as_ref(), Privilege::Viewer))
+            }
             (Request::ApiToken { valid_ms }, caller) => login::issue_token(
                 &self.authorities,
                 self.privileged(caller.as_ref(), Privilege::Any),

@@ -75,7 +75,7 @@ pub(crate) async fn serve(
     let routes = backups::start(routes, &address, &storage, None, &stop)?;
     let monitor = Monitor::start(&address, &storage, None, options, &stop)?;
     if let Some(http) = http {
-        let api = http::api(&address, Arc::clone(&metadata), &routes, calls, &stop)?;
+        let api = http::api(&address, Arc::clone(&metadata), None, &routes, calls, &stop)?;
         calls.spawn(http::serve(http, monitor, api, None, stop.clone()));
     }
     // There is no Raft group, so connections of members are closed.

@@ -20,12 +20,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use torus_api::Backend;
+use torus_api::{Backend, Secure};
 use torus_client::Failure;
 use torus_client::address::{Address, loopback_behind, warn_of_loopback};
 use torus_client::certificates::{Certificates, File};
 use torus_dial::{Socket, WebTls};
-use torus_metadata::MetadataService;
+use torus_metadata::{Member, MetadataService};
 
 use self::guards::Visitor;
 use crate::access::Access;
@@ -104,12 +104,18 @@ fn tls(directory: PathBuf) -> Result<WebTls, Failure> {
 pub(crate) fn api(
     address: &Address,
     metadata: Arc<dyn MetadataService>,
+    secure: Option<(&Member, &Arc<Access>)>,
     services: &Routes,
     calls: &Handle,
     stop: &CancellationToken,
 ) -> Result<Router, Failure> {
     let dial = Box::new(listen::in_process(services.clone(), calls, stop.clone()));
-    torus_api::routes(Backend { address: address.clone(), metadata, dial })
+    let secure = secure.map(|(member, access)| Secure {
+        credentials: Arc::clone(access) as _,
+        local: Arc::new(member.client().stale()),
+        workers: member.workers().clone(),
+    });
+    torus_api::routes(Backend { address: address.clone(), metadata, dial, secure })
 }
 
 /// Serves until `stop`. `access`: `None` in an insecure cluster.

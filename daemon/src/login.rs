@@ -23,7 +23,7 @@ pub(crate) fn issue(authorities: &Authorities, viewer: Option<Uuid>) -> Answer {
     match viewer {
         Some(id) => Answer::Granted(sign(&authorities.all()[0], "", id, now_ms() + VALID_MS)),
         None => Answer::Refused(
-            "a client cannot see the page: only an operator, an admin or a viewer can; for a token of the API, add --ttl"
+            "only an operator or an admin, or a viewer, can see the page; for a token of the API, add --ttl"
                 .to_owned(),
         ),
     }

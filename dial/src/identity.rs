@@ -196,7 +196,7 @@ impl User {
 }
 
 impl Role {
-    fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Admin => "admin",
             Self::Operator => "operator",

@@ -1,5 +1,7 @@
 //! The HTTP API: roles, the audit trail, repeated requests and limits. `make test-api` uses all operations with a generated client.
 
+mod automation;
+
 use std::time::Duration;
 
 use expect_test::expect_file;

@@ -9,6 +9,7 @@ mod configuration;
 mod errors;
 mod help;
 mod json;
+mod routes;
 
 use std::time::Duration;
 

@@ -1,80 +1,67 @@
-//! Backups, their schedules and their stores.
+//! Lists, makes, verifies and deletes backups.
 
-use axum::http::Method;
 use schemars::JsonSchema;
-use serde::Serialize;
-use torus_backup::{Answer, StoreSettings};
-use torus_client::backups::jobs::{self, Created, Creation};
-use torus_client::backups::schedules::{Groups, NewSchedules};
-use torus_client::backups::{self, Backups, Fill, Names};
-use torus_client::records::backups::{BackupRecord, StoreRecord, backup, store};
-use torus_client::records::status::{self, BackupsRecord};
-use torus_client::status::backups::BackupStatus;
-use torus_client::volumes::operations::set_schedule;
-use torus_client::volumes::rules::ignored;
-use torus_client::volumes::warning::WarningsRecord;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use torus_backup::{Answer, Schedule};
+use torus_client::backups::jobs::{self, Begun, Created, Creation};
+use torus_client::backups::{self, Backups, Names};
+use torus_client::records::backups::{BackupRecord, backup};
 use torus_client::{Code, Failure};
+use torus_metadata::Privilege::{Viewer, VolumeAdmin, VolumeOperator};
 
-use super::volumes::OfVolume;
-use crate::input::{Empty, Name, Schedules, inputs};
-use crate::operation::{Call, Operation};
+use super::jobs::Cancellation;
+use super::peers::Warnings;
+use super::stores::OfStore;
+use super::volumes::{OfVolume, by_id};
+use crate::call::Call;
+use crate::input::{Empty, Name, inputs};
+use crate::operation::{self, Operation, Versioned, get, post};
+use crate::paging::{Page, filters};
+use crate::task::Task;
+
+const ONE: &str = "/backups/{volume}/{backup}";
 
 pub(super) fn all() -> Vec<Operation> {
     vec![
-        Operation::new((Method::GET, "/stores"), "list_stores", "List the backup stores", stores),
-        Operation::new(
-            (Method::GET, "/backups"),
-            "list_backups",
-            "List the backups in a store",
-            list,
-        ),
-        Operation::new(
-            (Method::POST, "/backups/{volume}"),
-            "create_backup",
-            "Back up a volume",
-            create,
-        ),
-        Operation::new(
-            (Method::DELETE, "/backups/{volume}/{backup}"),
-            "delete_backup",
-            "Delete a backup for good",
-            delete,
-        ),
-        Operation::new(
-            (Method::POST, "/backups/{volume}/{backup}/verify"),
-            "verify_backup",
-            "Read and check a backup",
-            verify,
-        ),
-        Operation::new(
-            (Method::POST, "/backups/{volume}/{backup}/restore"),
-            "restore_backup",
-            "Create a volume from a backup",
-            restore,
-        ),
-        Operation::new(
-            (Method::GET, "/volumes/{volume}/schedules"),
-            "get_schedules",
-            "Show the schedules, last backups and running jobs of a volume",
-            schedules,
-        ),
-        Operation::new(
-            (Method::PATCH, "/volumes/{volume}/schedules"),
-            "set_schedules",
-            "Change the schedules of a volume",
-            set_schedules,
-        ),
+        get("/backups", "list_backups", "List the backups in a store")
+            .like("backup list")
+            .needs(Viewer)
+            .calls(list),
+        post("/backups/{volume}", "create_backup", "Back up a volume")
+            .like("backup create")
+            .needs(VolumeOperator)
+            .begins(create),
+        get(ONE, "get_backup", "Show a backup").needs(Viewer).shows(show),
+        operation::delete(ONE, "delete_backup", "Delete a backup for good")
+            .like("backup delete")
+            .needs(VolumeAdmin)
+            .calls(delete),
+        post("/backups/{volume}/{backup}/verify", "verify_backup", "Read and check a backup")
+            .like("backup verify")
+            .needs(VolumeOperator)
+            .begins(verify),
+        post(
+            "/stores/{store}/prune",
+            "prune_backups",
+            "Delete the backups that a schedule does not keep, and garbage",
+        )
+        .like("backup prune")
+        .needs(VolumeAdmin)
+        .calls(prune),
+        post(
+            "/volumes/{volume}/cancel",
+            "cancel_transfer",
+            "Stop the backup, restore or import of a volume",
+        )
+        .like("backup cancel")
+        .needs(VolumeOperator)
+        .calls(cancel),
     ]
 }
 
 inputs! {
-    struct Filter {
-        volume: Option<Name>,
-        /// By default, the only one.
-        store: Option<String>,
-    }
-
-    struct OfBackup {
+    pub(super) struct OfBackup {
         volume: Name,
         /// The part of its name after the `@`.
         backup: Name,
@@ -92,89 +79,148 @@ inputs! {
         full: bool,
     }
 
-    struct Restoring {
-        /// Of the new volume; by default, the name in the backup.
-        name: Option<Name>,
-        /// End only when all data is copied, and not as soon as the volume can be used.
+    struct Pruning {
+        /// Names or patterns; by default, all volumes.
         #[serde(default)]
-        wait: bool,
+        volumes: Vec<String>,
+        /// Like `daily:7 weekly:4`; by default, only garbage is deleted.
+        keep: Option<String>,
+        #[serde(default)]
+        dry_run: bool,
     }
 }
 
-#[derive(Serialize, JsonSchema)]
-struct Stores {
-    stores: Vec<StoreRecord>,
+filters! {
+    struct Filter {
+        volume: Option<Name>,
+        /// By default, the only one.
+        store: Option<String>,
+        /// Only those that this cluster has made.
+        origin: Option<Name>,
+    }
 }
 
-#[derive(Serialize, JsonSchema)]
-struct BackupList {
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub(super) struct BackupList {
     backups: Vec<BackupRecord>,
     warnings: Vec<String>,
+    /// The value of `after` for the next page. The last page lacks it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
 }
 
-/// The schedules of a volume after a change.
 #[derive(Serialize, JsonSchema)]
-struct ScheduleChange {
-    #[serde(flatten)]
-    status: BackupsRecord,
-    #[serde(flatten)]
-    warnings: WarningsRecord,
+struct BackupNames {
+    backups: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl From<Answer> for BackupList {
     fn from(answer: Answer) -> Self {
-        Self { backups: answer.backups.iter().map(backup).collect(), warnings: answer.warnings }
+        let backups = answer.backups.iter().map(backup).collect();
+        Self { backups, warnings: answer.warnings, next: None }
     }
 }
 
 impl From<OfBackup> for Backups {
     fn from(OfBackup { volume, backup, store, origin }: OfBackup) -> Self {
-        Self {
-            chosen: Names {
-                names: vec![format!("{}@{}", volume.0, backup.0)],
-                origin: origin.map(|it| it.0),
-            },
-            store,
-            label: Vec::new(),
-        }
+        chosen(vec![format!("{}@{}", volume.0, backup.0)], store, origin.map(|it| it.0))
     }
 }
 
-async fn stores(call: &Call, _: Empty, _: Empty) -> Result<Stores, Failure> {
-    Ok(Stores {
-        stores: call
-            .cluster
-            .tables()
-            .await?
-            .all::<StoreSettings>()
-            .await?
-            .iter()
-            .map(store)
-            .collect(),
-    })
+impl Versioned for BackupRecord {
+    fn version(&self) -> Value {
+        json!([self.origin, self.name])
+    }
 }
 
-async fn list(
-    call: &Call,
-    Filter { volume, store }: Filter,
-    _: Empty,
-) -> Result<BackupList, Failure> {
-    let chosen = Names { names: volume.into_iter().map(|it| it.0).collect(), origin: None };
-    Ok(backups::list(&call.cluster, &Backups { label: Vec::new(), chosen, store }).await?.into())
+pub(super) fn chosen(names: Vec<String>, store: Option<String>, origin: Option<String>) -> Backups {
+    Backups { chosen: Names { names, origin }, store, label: Vec::new() }
 }
 
-async fn create(call: &Call, path: OfVolume, body: BackupCreation) -> Result<Created, Failure> {
-    let store = &call.cluster.store_name(body.store.as_ref()).await?;
-    let options = Creation { store, together: false, is_full: body.full, waits: true };
-    Ok(jobs::create(&call.cluster, &[path.find(call).await?], options, call).await?.remove(0))
+async fn list(call: &Call, filter: Filter, _: Empty) -> Result<BackupList, Failure> {
+    let origin = filter.origin.as_ref().map(|it| it.0.clone());
+    let read = async |names| {
+        backups::list(&call.cluster, &chosen(names, filter.store.clone(), origin.clone())).await
+    };
+    let answer = match read(filter.volume.iter().map(|it| it.0.clone()).collect()).await {
+        // It is the volume that has no backups, unless the store is missing.
+        Err(failure) if failure.code() == Code::NotFound && filter.volume.is_some() => {
+            Answer { backups: Vec::new(), ..read(Vec::new()).await? }
+        }
+        answer => answer?,
+    };
+    let BackupList { backups, warnings, .. } = answer.into();
+    let key = |it: &BackupRecord| format!("{},{}", it.name, it.origin);
+    let Page { items, next } = filter.paging().cut(backups, key)?;
+    Ok(BackupList { backups: items, warnings, next })
+}
+
+async fn show(call: &Call, path: OfBackup, _: Empty) -> Result<BackupRecord, Failure> {
+    match &backups::list(&call.cluster, &path.into()).await?.backups[..] {
+        [one] => Ok(backup(one)),
+        [] => Err(Failure::new(Code::NotFound, "there is no such backup")),
+        _ => Err(Failure::new(Code::Ambiguous, "several backups have this name")
+            .with_hint("choose one with `origin`")),
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct BackingUp {
+    volume: String,
+    store: String,
+    begun: Begun,
+}
+
+fn options(store: &str, is_full: bool) -> Creation<'_> {
+    Creation { store, together: false, is_full, waits: true }
+}
+
+async fn create(call: &Call, path: OfVolume, body: BackupCreation) -> Result<BackingUp, Failure> {
+    let store = call.cluster.store_name(body.store.as_ref()).await?;
+    let volumes = [path.find(call).await?];
+    let begun = jobs::begin(&call.cluster, &volumes, options(&store, body.full)).await?;
+    Ok(BackingUp { volume: by_id(&volumes[0]), store, begun })
+}
+
+impl Task for BackingUp {
+    type Result = Created;
+
+    async fn finish(&self, call: &Call) -> Result<Created, Failure> {
+        let (volumes, options) =
+            ([call.cluster.volume(&self.volume).await?], options(&self.store, false));
+        Ok(jobs::finish(&call.cluster, &volumes, options, &self.begun, call).await?.remove(0))
+    }
+
+    async fn cancel(&self, call: &Call, _: bool) -> Result<(), Failure> {
+        let volume = call.cluster.volume(&self.volume).await?;
+        jobs::cancel(&call.cluster, volume.id, false).await.map(drop)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Verifying {
+    names: Vec<String>,
+    store: Option<String>,
+    origin: Option<String>,
+}
+
+async fn verify(_: &Call, path: OfBackup, _: Empty) -> Result<Verifying, Failure> {
+    let Backups { chosen: Names { names, origin }, store, .. } = path.into();
+    Ok(Verifying { names, store, origin })
+}
+
+impl Task for Verifying {
+    type Result = BackupList;
+
+    async fn finish(&self, call: &Call) -> Result<BackupList, Failure> {
+        let wanted = chosen(self.names.clone(), self.store.clone(), self.origin.clone());
+        without_warnings(backups::verify(&call.cluster, &wanted).await?, Code::Damaged)
+    }
 }
 
 async fn delete(call: &Call, path: OfBackup, _: Empty) -> Result<BackupList, Failure> {
     without_warnings(backups::delete(&call.cluster, &path.into()).await?, Code::Failed)
-}
-
-async fn verify(call: &Call, path: OfBackup, _: Empty) -> Result<BackupList, Failure> {
-    without_warnings(backups::verify(&call.cluster, &path.into()).await?, Code::Damaged)
 }
 
 fn without_warnings(answer: Answer, code: Code) -> Result<BackupList, Failure> {
@@ -185,35 +231,15 @@ fn without_warnings(answer: Answer, code: Code) -> Result<BackupList, Failure> {
     }
 }
 
-async fn restore(call: &Call, path: OfBackup, body: Restoring) -> Result<BackupList, Failure> {
-    let (name, fill) = (body.name.map(|it| it.0), Fill { wait: body.wait, rate: None });
-    Ok(backups::restore(&call.cluster, &path.into(), name.as_ref(), &fill, call).await?.into())
+async fn prune(call: &Call, path: OfStore, body: Pruning) -> Result<BackupNames, Failure> {
+    let keep = body.keep.map(|it| it.parse::<Schedule>()).transpose().map_err(Failure::usage)?;
+    let wanted = chosen(body.volumes, Some(path.store.0), None);
+    let answer = backups::prune(&call.cluster, &wanted, keep, body.dry_run).await?;
+    let backups = answer.backups.iter().map(|it| it.name()).collect();
+    Ok(BackupNames { backups, warnings: answer.warnings })
 }
 
-async fn schedules(call: &Call, path: OfVolume, _: Empty) -> Result<BackupsRecord, Failure> {
-    Ok(status::backups(&BackupStatus::read(&call.cluster, &[path.find(call).await?]).await?))
-}
-
-async fn set_schedules(
-    call: &Call,
-    path: OfVolume,
-    body: Schedules,
-) -> Result<ScheduleChange, Failure> {
-    let (cluster, volumes) = (&call.cluster, [path.find(call).await?]);
-    let given = body.parse()?;
-    let mut warnings = Vec::from_iter(ignored(&given));
-    let NewSchedules { snapshots, backups, store, day_start } = given;
-    let mut wanted = Vec::from_iter(snapshots.map(|new| (None, new)));
-    if let Some(new) = backups {
-        wanted.insert(0, (Some(cluster.store_name(store.as_ref()).await?), new));
-    }
-    if wanted.is_empty() {
-        return Err(Failure::usage("the body needs 'snapshots' or 'backups'"));
-    }
-    for (store, new) in wanted {
-        let groups = Groups::plan(cluster, &volumes, store, false).await?;
-        let set = set_schedule(cluster, &groups, volumes[0].id, &new, day_start.as_ref()).await?;
-        warnings.extend(set.warnings);
-    }
-    Ok(ScheduleChange { status: schedules(call, path, Empty {}).await?, warnings: warnings.into() })
+async fn cancel(call: &Call, path: OfVolume, body: Cancellation) -> Result<Warnings, Failure> {
+    let volume = path.find(call).await?;
+    Ok(Warnings { warnings: jobs::cancel(&call.cluster, volume.id, body.force).await? })
 }

@@ -1,170 +1,151 @@
-//! Health, events and peers, and the caller with its jobs.
+//! The settings of the cluster, and the maintenance of its hosts.
 
-use axum::http::Method;
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::{Value, json};
 use torus_client::Failure;
-use torus_client::advice::failed;
-use torus_client::peer_name::PeerName;
-use torus_client::peers::{add, leave, stop};
-use torus_client::records::status::{self, HealthRecord, StoreRecord};
-use torus_client::status::events::{Event, Events};
-use torus_client::status::overview::Overview;
-use torus_client::status::peers::Row;
-use torus_client::status::problems::{Severity, problems};
-use torus_metadata::{FeatureLevel, NodeId};
-use uuid::Uuid;
+use torus_client::cluster_settings::Change;
+use torus_client::metadata::Metadata;
+use torus_client::peers::maintenance;
+use torus_client::records::cluster::{AllSettingsRecord, settings};
+use torus_client::volumes::settings::{TABLE, row_of};
+use torus_metadata::Privilege::Operator;
+use torus_metadata::{Group, SlowPeers, VolumeSetting};
 
-use crate::input::{Empty, inputs};
-use crate::jobs::Job;
-use crate::operation::{Call, Operation};
+use super::peers::OfPeers;
+use crate::call::Call;
+use crate::input::{Empty, Patch, Settings, Size, inputs};
+use crate::operation::{Operation, Versioned, delete, get, patch, put};
+
+const MAINTENANCE: &str = "/peers/{peer}/maintenance";
 
 pub(super) fn all() -> Vec<Operation> {
     vec![
-        Operation::new(
-            (Method::GET, "/health"),
-            "get_health",
-            "Show the health and the problems; works without a majority",
-            health,
-        ),
-        Operation::new(
-            (Method::GET, "/status"),
-            "get_status",
-            "Show space, hosts, copies and backups",
-            status,
-        ),
-        Operation::new(
-            (Method::GET, "/events"),
-            "list_events",
-            "List events and changes, the oldest first",
-            events,
-        ),
-        Operation::new((Method::GET, "/peers"), "list_peers", "List the peers", peers),
-        Operation::new(
-            (Method::GET, "/peers/{peer}/ok-to-stop"),
-            "ok_to_stop",
-            "Say whether a peer can be stopped now",
-            ok_to_stop,
-        ),
-        Operation::new(
-            (Method::POST, "/peers/{peer}/drain"),
-            "drain_peer",
-            "Move all blocks of a peer to others",
-            drain,
-        ),
-        Operation::new(
-            (Method::POST, "/peers/{peer}/add"),
-            "add_peer",
-            "Store blocks on a peer that has joined or was drained",
-            add,
-        ),
-        Operation::new((Method::GET, "/user"), "get_user", "Show whose token this is", user),
-        Operation::new((Method::GET, "/jobs/{job}"), "get_job", "Show a job of this user", job),
+        get("/cluster", "get_cluster", "Show the settings of the cluster")
+            .like("cluster get")
+            .shows(show),
+        patch("/cluster", "set_cluster", "Change settings of the cluster")
+            .like("cluster set")
+            .like("member voters")
+            .needs(Operator)
+            .calls(set),
+        put(
+            MAINTENANCE,
+            "begin_maintenance",
+            "Keep the blocks of a host in place, and send no warnings about it",
+        )
+        .like("cluster maintenance on")
+        .needs(Operator)
+        .calls(begin),
+        delete(MAINTENANCE, "end_maintenance", "End the maintenance of a host")
+            .like("cluster maintenance off")
+            .needs(Operator)
+            .calls(end),
     ]
 }
 
 inputs! {
-    struct Filter {
+    /// A field that is missing stays as it is, and null removes a setting.
+    struct ClusterChange {
         #[serde(default)]
-        since_ms: u64,
-        /// Only events that are at least this severe.
-        severity: Option<Severity>,
+        cluster_name: Patch<String>,
+        /// How long a peer may be absent before its blocks are copied to others; null is for ever.
+        #[serde(default)]
+        heal_after_ms: Patch<u64>,
+        /// The most bytes per second that each peer copies to others.
+        #[serde(default)]
+        rebuild_rate: Patch<Size>,
+        /// What it copies even if that slows down clients.
+        #[serde(default)]
+        min_rebuild_rate: Patch<Size>,
+        #[serde(default)]
+        balance: Patch<bool>,
+        /// `skip` or `wait`.
+        #[serde(default)]
+        slow_peers: Patch<String>,
+        /// For all hosts, and without an end.
+        #[serde(default)]
+        maintenance: Patch<bool>,
+        #[serde(default)]
+        voters_max: Patch<u32>,
+        /// What new volumes get. Limits, labels and `replication` have no defaults here.
+        defaults: Option<Settings>,
     }
 
-    struct OfPeer {
-        peer: u64,
-    }
-
-    struct OfJob {
-        job: Uuid,
+    struct Maintenance {
+        /// How long it lasts; by default, an hour.
+        for_ms: Option<u64>,
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Status {
+struct ClusterSettings {
     #[serde(flatten)]
-    health: HealthRecord,
-    #[serde(flatten)]
-    store: StoreRecord,
+    settings: AllSettingsRecord,
+    voters_max: u32,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct EventList {
-    events: Vec<Event>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Peers {
-    peers: Vec<Row>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Verdict {
-    ok_to_stop: bool,
-    reasons: Vec<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Warnings {
-    warnings: Vec<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct User {
-    /// The role and the name, like `operator/ann`.
-    user: String,
-}
-
-impl OfPeer {
-    /// Never an address: the daemon would invite whoever listens there, with its own rights.
-    fn names(&self) -> [PeerName; 1] {
-        [PeerName::Id(NodeId(self.peer))]
+impl Versioned for ClusterSettings {
+    fn version(&self) -> Value {
+        json!(self)
     }
 }
 
-async fn health(call: &Call, _: Empty, _: Empty) -> Result<HealthRecord, Failure> {
-    Ok(status::health(&problems(&Overview::read(&call.cluster).await?)))
+async fn show(call: &Call, _: Empty, _: Empty) -> Result<ClusterSettings, Failure> {
+    let metadata = Metadata::without_volumes(&call.cluster).await?;
+    Ok(ClusterSettings { settings: settings(&metadata), voters_max: metadata.group.voters_max })
 }
 
-async fn status(call: &Call, _: Empty, _: Empty) -> Result<Status, Failure> {
-    let overview = Overview::read(&call.cluster).await?;
-    Ok(Status {
-        health: status::health(&problems(&overview)),
-        store: status::store(&overview, overview.known()?),
-    })
+async fn set(call: &Call, _: Empty, body: ClusterChange) -> Result<ClusterSettings, Failure> {
+    let policy = |name: String| {
+        let found = [SlowPeers::Skip, SlowPeers::Wait].into_iter().find(|it| it.name() == name);
+        found.ok_or_else(|| Failure::usage("`slow_peers` is skip or wait"))
+    };
+    let slow_peers = body.slow_peers.or_reset(SlowPeers::default().name().to_owned());
+    let change = Change {
+        name: body.cluster_name.given(),
+        heal_after_ms: body.heal_after_ms.given(),
+        rebuild_rate: rate(body.rebuild_rate)?,
+        min_rebuild_rate: rate(body.min_rebuild_rate)?,
+        balance: body.balance.or_reset(true),
+        slow_peers: slow_peers.map(policy).transpose()?,
+        maintenance: body.maintenance.or_reset(false),
+        defaults: defaults(body.defaults.unwrap_or_default())?,
+        voters_max: body.voters_max.or_reset(Group::VOTERS_MAX),
+    };
+    change.apply(&call.cluster, &Metadata::without_volumes(&call.cluster).await?).await?;
+    show(call, Empty {}, Empty {}).await
 }
 
-async fn events(call: &Call, filter: Filter, _: Empty) -> Result<EventList, Failure> {
-    let mut events =
-        Events::default().next(&*call.cluster.meta()).await.map_err(|error| failed(&error))?;
-    events.retain(|it| it.at_ms >= filter.since_ms && Some(it.severity) >= filter.severity);
-    Ok(EventList { events })
+fn rate(field: Patch<Size>) -> Result<Option<Option<u64>>, Failure> {
+    let bytes = |size: Size| match size.bytes()?.0 {
+        0 => Err(Failure::usage("a rate is at least 1 byte per second, or null")),
+        bytes => Ok(bytes),
+    };
+    field.given().map(|size| size.map(bytes).transpose()).transpose()
 }
 
-async fn peers(call: &Call, _: Empty, _: Empty) -> Result<Peers, Failure> {
-    Ok(Peers { peers: Overview::read(&call.cluster).await?.known()?.peers.peers.clone() })
+fn defaults(settings: Settings) -> Result<Vec<VolumeSetting>, Failure> {
+    let all = settings.with_removals(&Default::default());
+    if all.iter().all(|it| row_of(it).default.is_some()) {
+        return Ok(all);
+    }
+    let rows = TABLE.iter().filter(|row| row.default.is_some());
+    let names: Vec<_> = rows.map(|row| format!("`{}`", row.field.name)).collect();
+    Err(Failure::usage(format!("`defaults` can have only {}", names.join(", "))))
 }
 
-async fn ok_to_stop(call: &Call, path: OfPeer, _: Empty) -> Result<Verdict, Failure> {
-    let reasons = stop::check(&call.cluster, &path.names()).await?.reasons;
-    Ok(Verdict { ok_to_stop: reasons.is_empty(), reasons })
+async fn begin(call: &Call, path: OfPeers, body: Maintenance) -> Result<ClusterSettings, Failure> {
+    let time = body.for_ms.map_or(maintenance::DEFAULT_TIME, Duration::from_millis);
+    let metadata = Metadata::without_volumes(&call.cluster).await?;
+    maintenance::begin(&call.cluster, &metadata, &path.peer.name()?, time).await?;
+    show(call, Empty {}, Empty {}).await
 }
 
-async fn drain(call: &Call, path: OfPeer, _: Empty) -> Result<Empty, Failure> {
-    leave::drain(&call.cluster, &path.names(), true, call).await.map(|_| Empty {})
-}
-
-async fn add(call: &Call, path: OfPeer, _: Empty) -> Result<Warnings, Failure> {
-    Ok(Warnings {
-        warnings: Vec::from_iter(add::named(&call.cluster, &path.names()).await?.shortage),
-    })
-}
-
-async fn user(call: &Call, _: Empty, _: Empty) -> Result<User, Failure> {
-    Ok(User { user: call.caller.to_string() })
-}
-
-async fn job(call: &Call, OfJob { job }: OfJob, _: Empty) -> Result<Job, Failure> {
-    call.cluster.require(FeatureLevel::API).await?;
-    call.jobs.find(job).await?.job(job)
+async fn end(call: &Call, path: OfPeers, _: Empty) -> Result<ClusterSettings, Failure> {
+    let metadata = Metadata::without_volumes(&call.cluster).await?;
+    maintenance::end(&call.cluster, &metadata, Some(&path.peer.name()?)).await?;
+    show(call, Empty {}, Empty {}).await
 }

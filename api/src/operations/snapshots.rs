@@ -1,52 +1,51 @@
 //! Takes, protects, restores and deletes snapshots.
 
-use axum::http::Method;
-use schemars::JsonSchema;
-use serde::Serialize;
+use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_client::name::SnapshotName;
 use torus_client::records::{self, SnapshotRecord};
 use torus_client::volumes::operations::delete_snapshot;
-use torus_client::volumes::snapshots;
 use torus_client::volumes::warning::WarningsRecord;
+use torus_client::volumes::{selection, snapshots};
+use torus_metadata::Privilege::{VolumeAdmin, VolumeOperator, Writer};
 
 use super::WRITER_TIMEOUT;
 use super::volumes::OfVolume;
+use crate::call::Call;
 use crate::input::{Empty, Name, inputs};
-use crate::operation::{Call, Operation};
+use crate::operation::{self, Operation, Versioned, get, patch, post};
+use crate::paging::{filters, lists};
+
+const ALL: &str = "/volumes/{volume}/snapshots";
+const ONE: &str = "/volumes/{volume}/snapshots/{snapshot}";
 
 pub(super) fn all() -> Vec<Operation> {
     vec![
-        Operation::new(
-            (Method::GET, "/volumes/{volume}/snapshots"),
-            "list_snapshots",
-            "List the snapshots of a volume",
-            list,
-        ),
-        Operation::new(
-            (Method::POST, "/volumes/{volume}/snapshots"),
-            "create_snapshot",
-            "Take a snapshot",
-            create,
-        ),
-        Operation::new(
-            (Method::PATCH, "/volumes/{volume}/snapshots/{snapshot}"),
-            "protect_snapshot",
-            "Protect a snapshot against deletion, or end that",
-            protect,
-        ),
-        Operation::new(
-            (Method::DELETE, "/volumes/{volume}/snapshots/{snapshot}"),
-            "delete_snapshot",
-            "Delete a snapshot for good",
-            delete,
-        ),
-        Operation::new(
-            (Method::POST, "/volumes/{volume}/snapshots/{snapshot}/restore"),
+        get(ALL, "list_snapshots", "List the snapshots of a volume")
+            .like("snapshot list")
+            .calls(list),
+        post(ALL, "create_snapshot", "Take a snapshot")
+            .like("snapshot create")
+            .needs(Writer)
+            .calls(create),
+        get(ONE, "get_snapshot", "Show a snapshot").shows(show),
+        patch(ONE, "protect_snapshot", "Protect a snapshot against deletion, or end that")
+            .like("snapshot protect")
+            .like("snapshot unprotect")
+            .needs(VolumeOperator)
+            .calls(protect),
+        operation::delete(ONE, "delete_snapshot", "Delete a snapshot for good")
+            .like("snapshot delete")
+            .needs(Writer)
+            .calls(delete),
+        post(
+            "/volumes/{volume}/snapshots/{snapshot}/restore",
             "restore_snapshot",
             "Reset a volume to a snapshot; later writes are lost",
-            restore,
-        ),
+        )
+        .like("snapshot restore")
+        .needs(VolumeAdmin)
+        .calls(restore),
     ]
 }
 
@@ -54,6 +53,14 @@ inputs! {
     struct OfSnapshot {
         volume: Name,
         snapshot: Name,
+    }
+
+    struct Deletion {
+        volume: Name,
+        snapshot: Name,
+        /// Delete it even while it is being read.
+        #[serde(default)]
+        force: bool,
     }
 
     struct SnapshotCreation {
@@ -68,9 +75,22 @@ inputs! {
     }
 }
 
-#[derive(Serialize, JsonSchema)]
-struct Snapshots {
-    snapshots: Vec<SnapshotRecord>,
+filters! {
+    struct Filter {
+        volume: Name,
+        /// Only snapshots whose names match, like `daily-*`.
+        name: Option<String>,
+    }
+}
+
+lists! {
+    Snapshots { snapshots: SnapshotRecord }
+}
+
+impl Versioned for SnapshotRecord {
+    fn version(&self) -> Value {
+        json!([self.id, self.created_ms, self.name, self.protected])
+    }
 }
 
 impl OfSnapshot {
@@ -82,9 +102,17 @@ impl OfSnapshot {
     }
 }
 
-async fn list(call: &Call, path: OfVolume, _: Empty) -> Result<Snapshots, Failure> {
-    let (volume, all) = (path.find(call).await?, call.cluster.volumes().await?);
-    Ok(Snapshots { snapshots: records::volume(&volume, &all).snapshots })
+async fn list(call: &Call, filter: Filter, _: Empty) -> Result<Snapshots, Failure> {
+    let (volume, all) =
+        (call.cluster.volume(&filter.volume.0).await?, call.cluster.volumes().await?);
+    let mut found = records::volume(&volume, &all).snapshots;
+    found.retain(|it| filter.name.iter().all(|pattern| selection::matches(pattern, &it.name)));
+    Ok(filter.paging().cut(found, |it| it.id)?.into())
+}
+
+async fn show(call: &Call, path: OfSnapshot, _: Empty) -> Result<SnapshotRecord, Failure> {
+    let (volume, snapshot) = snapshots::find(&call.cluster, &path.name(call).await?).await?;
+    Ok(records::snapshot(&volume, &snapshot, &call.cluster.volumes().await?))
 }
 
 async fn create(
@@ -106,10 +134,11 @@ async fn protect(call: &Call, path: OfSnapshot, body: Protection) -> Result<Empt
     snapshots::protect(&call.cluster, &volume, &snapshot, body.protected).await.map(|()| Empty {})
 }
 
-async fn delete(call: &Call, path: OfSnapshot, _: Empty) -> Result<WarningsRecord, Failure> {
+async fn delete(call: &Call, path: Deletion, _: Empty) -> Result<WarningsRecord, Failure> {
+    let (force, path) = (path.force, OfSnapshot { volume: path.volume, snapshot: path.snapshot });
     let (volume, snapshot) = snapshots::find(&call.cluster, &path.name(call).await?).await?;
     let trash = call.cluster.trash().await?;
-    let deleted = delete_snapshot(&call.cluster, (&volume, &snapshot), false, &trash).await?;
+    let deleted = delete_snapshot(&call.cluster, (&volume, &snapshot), force, &trash).await?;
     snapshots::reclaim(&call.cluster, &volume.name).await.map(|_| deleted.warnings.into())
 }
 

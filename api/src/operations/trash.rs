@@ -1,35 +1,41 @@
 //! Deletes volumes, and brings them back.
 
-use axum::http::Method;
 use torus_client::metadata::Metadata;
+use torus_client::records::volumes::{ListedRecord, listed};
 use torus_client::volumes::{deletion, operations};
 use torus_client::{Failure, checks};
+use torus_metadata::Privilege::{VolumeAdmin, VolumeOperator, Writer};
 
-use super::volumes::{OfVolume, VolumeChange, Volumes};
+use super::volumes::{OfVolume, VolumeChange, list_trash};
+use crate::call::Call;
 use crate::input::{Empty, Name, inputs};
-use crate::operation::{Call, Operation};
+use crate::operation::{self, Operation, get, post};
 
 pub(super) fn all() -> Vec<Operation> {
     vec![
-        Operation::new(
-            (Method::DELETE, "/volumes/{volume}"),
-            "delete_volume",
-            "Move a volume to the trash",
-            delete,
-        ),
-        Operation::new((Method::GET, "/trash"), "list_trash", "List the deleted volumes", list),
-        Operation::new(
-            (Method::POST, "/trash/{volume}/undelete"),
+        operation::delete("/volumes/{volume}", "delete_volume", "Move a volume to the trash")
+            .like("volume delete")
+            .needs(Writer)
+            .calls(delete),
+        list_trash(),
+        get("/trash/{volume}", "get_deleted_volume", "Show the last deleted volume of this name")
+            .shows(show),
+        post(
+            "/trash/{volume}/undelete",
             "undelete_volume",
             "Bring back the last volume of this name",
-            undelete,
-        ),
-        Operation::new(
-            (Method::DELETE, "/trash/{volume}"),
+        )
+        .like("volume undelete")
+        .needs(VolumeOperator)
+        .calls(undelete),
+        operation::delete(
+            "/trash/{volume}",
             "purge_volume",
             "Delete the volumes of this name for good",
-            purge,
-        ),
+        )
+        .like("volume purge")
+        .needs(VolumeAdmin)
+        .calls(purge),
     ]
 }
 
@@ -52,8 +58,9 @@ async fn delete(call: &Call, path: Deletion, _: Empty) -> Result<Empty, Failure>
     deletion::delete(&call.cluster, &volume, path.force, false).await.map(|_| Empty {})
 }
 
-async fn list(call: &Call, _: Empty, _: Empty) -> Result<Volumes, Failure> {
-    Ok(Volumes::of(&deletion::deleted(&call.cluster).await?, &Metadata::read(&call.cluster).await?))
+async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Failure> {
+    let volume = &deletion::find_deleted(&call.cluster, &[path.volume.0], None).await?[0];
+    Ok(listed(volume, &Metadata::read(&call.cluster).await?))
 }
 
 async fn undelete(call: &Call, path: OfVolume, body: Undeletion) -> Result<VolumeChange, Failure> {

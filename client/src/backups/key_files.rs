@@ -107,7 +107,11 @@ fn flaw_of_ssh_key(key: &str) -> Option<&'static str> {
     }
 }
 
-pub(super) fn s3_keys(files: &Files, path: &Path, profile: Option<&str>) -> Result<S3Keys, Failure> {
+pub(super) fn s3_keys(
+    files: &Files,
+    path: &Path,
+    profile: Option<&str>,
+) -> Result<S3Keys, Failure> {
     let text = read(files, path)?;
     of_csv(&text).map_or_else(|| of_profiles(&text, profile), Ok).map_err(Failure::usage)
 }

@@ -88,7 +88,21 @@ pub async fn demote(
     discard: bool,
     observer: &dyn Observer,
 ) -> Result<Demoted, Failure> {
-    cluster.order(Order::Demote { name: name.to_owned(), discard }).await?;
+    begin_demotion(cluster, name, discard).await?;
+    await_demotion(cluster, name, observer).await
+}
+
+/// The first step of [`demote`].
+pub async fn begin_demotion(cluster: &Cluster, name: &str, discard: bool) -> Result<(), Failure> {
+    cluster.order(Order::Demote { name: name.to_owned(), discard }).await.map(drop)
+}
+
+/// The second step of [`demote`]. It changes nothing.
+pub async fn await_demotion(
+    cluster: &Cluster,
+    name: &str,
+    observer: &dyn Observer,
+) -> Result<Demoted, Failure> {
     let has_arrived =
         |it: Mirror| !matches!(&it.role, Role::Demoted(last) if it.common.as_ref() != Some(last));
     let is_done = async |_: &_| find(cluster, name).await.map(has_arrived);

@@ -138,7 +138,8 @@ pub async fn change(
             "add --rate, --s3-keys or --ssh-key, or another option of 'torusctl backup store set --help'",
         ));
     }
-    let (secret, passphrase) = (access.secret()?, access.passphrase(new_passphrase_file.as_deref())?);
+    let (secret, passphrase) =
+        (access.secret()?, access.passphrase(new_passphrase_file.as_deref())?);
     let (name, mut warnings) = (cluster.store_name(Some(name)).await?, Vec::new());
     if is_new || passphrase.is_some() {
         cluster.require(CHECKS).await?;

@@ -87,6 +87,20 @@ pub async fn drain(
     Ok(Drained { peers: leaving, ring })
 }
 
+/// Waits until peers that were drained are empty. It changes nothing.
+pub async fn await_drain(
+    cluster: &Cluster,
+    names: &[PeerName],
+    observer: &dyn Observer,
+) -> Result<(), Failure> {
+    let metadata = Metadata::read(cluster).await?;
+    let leaving = metadata.find_all(names)?;
+    if ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id)) {
+        return Err(Failure::new(Code::Conflict, "a peer was added again while it was drained"));
+    }
+    wait_until_empty(cluster, &metadata, &leaving, metadata.ring.version, observer).await
+}
+
 /// Moves the blocks of peers to others, and removes the peers from the cluster.
 pub async fn remove(
     cluster: &Cluster,

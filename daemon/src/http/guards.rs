@@ -60,9 +60,7 @@ pub(super) async fn of_page(
         _ if visitor.is_local(&request) => {}
         None => return (StatusCode::FORBIDDEN, NO_LOGINS).into_response(),
         Some(_) if !visitor.has_tls => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
-        Some(access)
-            if request.uri().path().ends_with(".json") && !may_look(&access, &request) =>
-        {
+        Some(access) if request.uri().path().ends_with(".json") && !may_look(&access, &request) => {
             let text = "Log in with the password that 'torusctl login' prints.\n";
             return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();
         }

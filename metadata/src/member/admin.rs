@@ -268,9 +268,7 @@ impl AdminService for Admin {
     async fn workers(&self, request: Request<WorkersRequest>) -> Answer<WorkersReply> {
         let (core, caller) = (&self.0, caller(&request));
         match request.get_ref() {
-            None => {
-                access::check(&core.replica.read().state, caller.as_ref(), Privilege::Viewer)?
-            }
+            None => access::check(&core.replica.read().state, caller.as_ref(), Privilege::Viewer)?,
             Some((action, name)) => {
                 self.check(&request, Privilege::Admin)?;
                 // Before the action, as the caller may not wait for its end.

@@ -149,7 +149,9 @@ impl Command {
             | Self::OpenPeerSession { .. }
             | Self::CountAbsence { unknown_too: false, .. }
             | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
-            Self::AddCredentials(new) if matches!(new.user.role, Role::Viewer | Role::Automation) => {
+            Self::AddCredentials(new)
+                if matches!(new.user.role, Role::Viewer | Role::Automation) =>
+            {
                 FeatureLevel(10)
             }
             Self::AddCredentials(new) if new.user.duty.is_some() => FeatureLevel(8),

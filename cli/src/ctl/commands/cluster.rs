@@ -23,7 +23,8 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
             return Err(Failure::usage("--for applies only to 'maintenance on'"));
         }
         ClusterCommand::Maintenance { state: Switch::On, host: Some(host), time } => {
-            maintenance::begin(cluster, &before, host, time.unwrap_or(maintenance::DEFAULT_TIME)).await?;
+            maintenance::begin(cluster, &before, host, time.unwrap_or(maintenance::DEFAULT_TIME))
+                .await?;
         }
         ClusterCommand::Maintenance { state: Switch::Off, host: Some(host), .. } => {
             maintenance::end(cluster, &before, Some(host)).await?;
@@ -47,7 +48,9 @@ fn change(setting: &Setting) -> Change {
         Setting::Name { name } => change.name = Some((!name.is_empty()).then(|| name.clone())),
         Setting::HealAfter { time: HealAfter(ms) } => change.heal_after_ms = Some(*ms),
         Setting::RebuildRate { rate: RebuildRate(rate) } => change.rebuild_rate = Some(*rate),
-        Setting::MinRebuildRate { rate: RebuildRate(rate) } => change.min_rebuild_rate = Some(*rate),
+        Setting::MinRebuildRate { rate: RebuildRate(rate) } => {
+            change.min_rebuild_rate = Some(*rate)
+        }
         Setting::Balance { state } => change.balance = Some(*state == Switch::On),
         Setting::SlowPeers { policy } => change.slow_peers = Some((*policy).into()),
         Setting::OfNewVolumes(NewDefault(setting)) => change.defaults.push(setting.clone()),

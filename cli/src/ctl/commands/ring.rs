@@ -33,7 +33,9 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
         RingCommand::Plan { add, remove, weight } => {
             Ok(placement::report(&plan(cluster, add, remove, &pairs(weight)).await?))
         }
-        RingCommand::Balance { dry_run } => Ok(placement::report(&balance(cluster, *dry_run).await?)),
+        RingCommand::Balance { dry_run } => {
+            Ok(placement::report(&balance(cluster, *dry_run).await?))
+        }
         RingCommand::Explain { volume, offset } => explain::explain(cluster, volume, *offset).await,
     }
 }

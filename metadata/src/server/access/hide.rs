@@ -40,9 +40,7 @@ pub(super) fn hide(caller: &Caller, answer: &mut Answer) {
 pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
     match (reply, limited(caller)) {
         (Reply::Answer(answer), _) => hide(caller, answer),
-        (Reply::Activity(activity), Some(user)) => {
-            activity.volumes.retain(|id, _| sees(user, *id))
-        }
+        (Reply::Activity(activity), Some(user)) => activity.volumes.retain(|id, _| sees(user, *id)),
         (Reply::Response(Ok(Applied { outcome: Outcome::Volume(volume), .. })), Some(user)) => {
             show(user, volume);
         }
