@@ -16,9 +16,17 @@ pub fn utc(ms: u64) -> String {
     format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms.min(LAST))).to_string()
 }
 
-/// A time span, like 3m 20s.
+/// A time span, like 3m 20s or 45days.
 pub fn span(ms: u64) -> String {
-    format_duration(Duration::from_secs(ms / 1000)).to_string()
+    const DAY: u64 = 24 * 3600;
+    // The formatter's months and years have fractions of days.
+    const YEAR: u64 = DAY * 1461 / 4;
+    let plain = |seconds| format_duration(Duration::from_secs(seconds)).to_string();
+    match ms / 1000 {
+        seconds if seconds < 2 * DAY || seconds.is_multiple_of(YEAR) => plain(seconds),
+        seconds if seconds.is_multiple_of(DAY) => format!("{}days", seconds / DAY),
+        seconds => format!("{}days {}", seconds / DAY, plain(seconds % DAY)),
+    }
 }
 
 /// The time since then, like 3m 20s.
@@ -71,6 +79,13 @@ fn moment_in(text: &str, local: TimeZone) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_span_is_shown_as_it_was_typed() {
+        for text in ["3m 20s", "1day 2h", "45days", "400days 1h", "10years"] {
+            assert_eq!(span(duration(text).unwrap().as_secs() * 1000), text);
+        }
+    }
 
     #[test]
     fn a_moment_is_the_end_of_what_is_written() {

@@ -47,9 +47,22 @@ pub fn some_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
     }
 }
 
+/// A key that puts `node2` before `node10`.
+pub(crate) fn natural_order(text: &str) -> Vec<(usize, &[u8])> {
+    let runs = text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() && next.is_ascii_digit());
+    runs.map(|run| (run.len(), run)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_in_names_are_sorted_by_their_value() {
+        let mut names = ["node10", "node2", "10.0.0.11", "10.0.0.9", "db"];
+        names.sort_by_key(|name| natural_order(name));
+        assert_eq!(names, ["db", "node2", "node10", "10.0.0.9", "10.0.0.11"]);
+    }
 
     #[test]
     fn nouns_are_counted() {

@@ -334,6 +334,7 @@ pub(crate) enum WatchKind {
 #[derive(Debug, Subcommand)]
 pub(crate) enum RingCommand {
     /// Show the ring
+    #[command(alias = "show")]
     Get,
     /// Set how many copies of each block there are
     SetReplication {

@@ -16,7 +16,7 @@ use crate::peers::probe::Statuses;
 use crate::peers::space::Free;
 use crate::size::Bytes;
 use crate::status::state::{Role, State};
-use crate::text::{count, percent};
+use crate::text::{count, natural_order, percent};
 
 /// All peers.
 #[derive(Debug, Serialize)]
@@ -324,6 +324,9 @@ impl Peers {
                 None => hosts.push(vec![row]),
             }
         }
+        hosts.sort_by_key(|rows| {
+            (rows[0].host.is_none(), rows[0].host.as_deref().map(natural_order))
+        });
         hosts
     }
 

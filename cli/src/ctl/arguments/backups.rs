@@ -86,6 +86,7 @@ pub(crate) enum BackupCommand {
         names: Vec<String>,
     },
     /// List the backups in a store.
+    #[command(alias = "ls")]
     List(Backups),
     /// Read backups completely, and check them.
     Verify(Backups),
@@ -108,6 +109,7 @@ pub(crate) enum BackupCommand {
         dry_run: bool,
     },
     /// Delete backups. All others stay complete. This cannot be undone.
+    #[command(alias = "rm")]
     Delete {
         #[command(flatten)]
         backups: Backups,
@@ -154,6 +156,7 @@ pub(crate) enum BackupCommand {
 #[command(after_help = OFFLINE_EXAMPLES)]
 pub(crate) enum OfflineCommand {
     /// List the backups in a store.
+    #[command(alias = "ls")]
     List(offline::Backups),
     /// Read backups completely, and check them.
     Verify(offline::Backups),
@@ -175,6 +178,7 @@ pub(crate) enum OfflineCommand {
         sockets: Sockets,
     },
     /// Delete backups. All others stay complete. This cannot be undone.
+    #[command(alias = "rm")]
     Delete(offline::Backups),
     /// Free the space that no backup needs, and delete old backups with --keep.
     Prune {
@@ -247,8 +251,10 @@ pub(crate) enum StoreCommand {
         change: StoreChange,
     },
     /// List the stores.
+    #[command(alias = "ls")]
     List,
     /// Forget a store. Its backups stay in it.
+    #[command(alias = "rm")]
     Remove {
         /// Its name or its URL.
         #[arg(value_name = "STORE")]
@@ -304,6 +310,7 @@ pub(crate) enum MirrorCommand {
         existing: IfNotExists,
     },
     /// List the mirrors with their roles and the age of their copies.
+    #[command(alias = "ls")]
     List {
         /// Names of mirrors or of their volumes, or patterns like 'db-*' [default: all]
         #[arg(value_name = "MIRROR|VOLUME")]
@@ -324,6 +331,7 @@ pub(crate) enum MirrorCommand {
         force: bool,
     },
     /// End a mirror on this side. Its volumes stay, and can be written.
+    #[command(alias = "rm")]
     Remove {
         /// The name of the mirror, or all its volumes as for 'mirror add'.
         #[arg(value_name = "MIRROR|VOLUME", required = true)]

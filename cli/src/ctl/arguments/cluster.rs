@@ -12,6 +12,7 @@ use torus_client::volumes::settings::NewDefault;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show the settings of the cluster
+    #[command(alias = "show")]
     Get,
     /// Change a setting
     #[command(subcommand)]

@@ -9,6 +9,7 @@ use torus_client::size::StoreSize;
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
     /// List the disks of this host, with their services and peers, and its unused devices
+    #[command(alias = "ls")]
     List,
     /// Store blocks on another disk of this host
     ///
@@ -42,6 +43,7 @@ pub(crate) enum DiskCommand {
     ///
     /// Moves its blocks to other peers, removes its peer from the cluster, and stops its service.
     /// Deletes nothing on the disk. Can be interrupted and repeated.
+    #[command(alias = "rm")]
     Remove {
         /// The data directory or the device of the disk, or the ID or address of its peer
         #[arg(value_name = "DISK")]

@@ -35,6 +35,7 @@ pub(crate) enum NotifyCommand {
         existing: IfNotExists,
     },
     /// List the receivers, and how their last messages went.
+    #[command(alias = "ls")]
     List,
     /// Send a test message.
     Test {
@@ -44,6 +45,7 @@ pub(crate) enum NotifyCommand {
         from: Option<PeerName>,
     },
     /// Remove a receiver.
+    #[command(alias = "rm")]
     Remove {
         name: String,
         #[command(flatten)]

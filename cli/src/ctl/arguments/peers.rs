@@ -11,6 +11,7 @@ use crate::ctl::repeat::IfExists;
 #[derive(Debug, Subcommand)]
 pub(crate) enum PeerCommand {
     /// List the peers: state, vote, used space, disk
+    #[command(alias = "ls")]
     List,
     /// Change what a peer logs, until it is restarted
     LogLevel {
@@ -43,6 +44,7 @@ pub(crate) enum PeerCommand {
     ///
     /// Moves their blocks to other peers, then removes them from the cluster. Can be interrupted
     /// and repeated.
+    #[command(alias = "rm")]
     Remove {
         #[arg(value_name = "PEER", required = true)]
         peers: Vec<PeerName>,
@@ -116,10 +118,12 @@ pub(crate) enum PeerCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members of the Raft group
+    #[command(alias = "ls")]
     List,
     /// Show the state of the Raft group: leader, log, majority
     Status,
     /// Remove a member from the Raft group only; its blocks stay where they are
+    #[command(alias = "rm")]
     Remove {
         #[arg(value_name = "PEER")]
         member: PeerName,

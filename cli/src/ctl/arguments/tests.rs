@@ -321,3 +321,12 @@ fn commands_on_all_metadata_are_understood() {
     );
     check("recover --yes", expect!["error: the following required arguments were not provided:"]);
 }
+
+#[test]
+fn the_usual_short_names_work() {
+    for line in ["volume ls", "volume show db", "volume rm db", "backup store rm nas", "ring show"]
+    {
+        let words = ["torusctl"].into_iter().chain(line.split(' '));
+        assert!(Arguments::try_parse_from(words).is_ok(), "{line}");
+    }
+}

@@ -21,6 +21,7 @@ pub(crate) enum TokenCommand {
         uses: u32,
     },
     /// List the tokens that are valid
+    #[command(alias = "ls")]
     List,
     /// Make a token invalid
     Revoke {

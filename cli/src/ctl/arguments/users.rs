@@ -34,6 +34,7 @@ pub(crate) enum CredentialsCommand {
         existing: IfNotExists,
     },
     /// List the credentials that are valid
+    #[command(alias = "ls")]
     List {
         /// Only those of this user, or with this ID
         #[arg(value_name = "NAME|ID")]

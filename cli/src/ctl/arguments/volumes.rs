@@ -63,14 +63,17 @@ pub(crate) enum VolumeCommand {
     #[command(alias = "create-block", after_help = CREATE_EXAMPLES)]
     Create(CreateVolume),
     /// List the volumes with their size, use and users.
+    #[command(alias = "ls")]
     List(VolumeFilter),
     /// Show one volume in detail.
+    #[command(alias = "show")]
     Info {
         /// Its name, or its ID like id:42.
         #[arg(value_name = "VOLUME")]
         name: String,
     },
     /// Delete volumes. They can be brought back for a week, unless their space is needed.
+    #[command(alias = "rm")]
     Delete {
         /// Names, or patterns like 'test-*'.
         #[arg(
@@ -216,6 +219,7 @@ pub(crate) enum SnapshotCommand {
         existing: IfNotExists,
     },
     /// List snapshots. For all volumes or a pattern, also show the space per copy that deleting each would free.
+    #[command(alias = "ls")]
     List {
         /// Names, or patterns like 'db-*' or '*@monday' [default: all]
         #[arg(value_name = "VOLUME[@SNAPSHOT]")]
@@ -243,6 +247,7 @@ pub(crate) enum SnapshotCommand {
         batch: Batch,
     },
     /// Delete snapshots. This cannot be undone.
+    #[command(alias = "rm")]
     Delete {
         /// Names, or patterns like 'disk@night-*'.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]

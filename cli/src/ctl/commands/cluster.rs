@@ -34,7 +34,11 @@ pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<R
             Change { maintenance, ..Change::default() }.apply(cluster, &before).await?;
         }
     }
-    let mut after = report(&Metadata::without_volumes(cluster).await?);
+    let now = Metadata::without_volumes(cluster).await?;
+    let mut after = report(&now);
+    if matches!(command, ClusterCommand::Maintenance { .. }) {
+        after.text = maintenance_text(&now);
+    }
     let has_changed = after.json != report(&before).json;
     if !has_changed {
         after.text += "Nothing was changed.\n";
@@ -58,17 +62,39 @@ fn change(setting: &Setting) -> Change {
     change
 }
 
-fn report(metadata: &Metadata) -> Report {
-    let Metadata { name, healing, maintenance, defaults, .. } = metadata;
+fn in_maintenance(Metadata { healing, maintenance, .. }: &Metadata) -> String {
     let hosts: Vec<_> = maintenance
         .iter()
         .map(|(host, until_ms)| format!("{host} until {}", utc(*until_ms)))
         .collect();
-    let in_maintenance = match healing.is_in_maintenance {
+    match healing.is_in_maintenance {
         true => "on".to_owned(),
         false if hosts.is_empty() => "off".to_owned(),
         false => hosts.join(", "),
-    };
+    }
+}
+
+fn meaning(Metadata { healing, maintenance, .. }: &Metadata) -> &'static str {
+    match healing {
+        Healing { is_in_maintenance: true, .. } => {
+            "Blocks of absent peers stay where they are until 'torusctl cluster maintenance off'."
+        }
+        Healing { after_ms: None, .. } => {
+            "Blocks of absent peers are copied to others only by 'torusctl peer remove --force'."
+        }
+        _ if !maintenance.is_empty() => {
+            "Hosts in maintenance keep their blocks, and their warnings are not sent."
+        }
+        _ => "Blocks of peers that are absent for longer than heal-after are copied to others.",
+    }
+}
+
+fn maintenance_text(metadata: &Metadata) -> String {
+    format!("Maintenance: {}. {}\n", in_maintenance(metadata), meaning(metadata))
+}
+
+fn report(metadata: &Metadata) -> Report {
+    let Metadata { name, healing, defaults, .. } = metadata;
     let rate =
         |rate: Option<u64>| rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate)));
     let lines = [
@@ -78,20 +104,9 @@ fn report(metadata: &Metadata) -> Report {
         ("min-rebuild-rate", rate(healing.rebuild_rate_min)),
         ("slow-peers", healing.slow_peers.unwrap_or_default().name().to_owned()),
         ("balance", if healing.balances() { "on" } else { "off" }.to_owned()),
-        ("maintenance", in_maintenance),
+        ("maintenance", in_maintenance(metadata)),
     ];
-    let meaning = match healing {
-        Healing { is_in_maintenance: true, .. } => {
-            "Blocks of absent peers stay where they are until 'torusctl cluster maintenance off'."
-        }
-        Healing { after_ms: None, .. } => {
-            "Blocks of absent peers are copied to others only by 'torusctl peer remove --force'."
-        }
-        _ if !hosts.is_empty() => {
-            "Hosts in maintenance keep their blocks, and their warnings are not sent."
-        }
-        _ => "Blocks of peers that are absent for longer than heal-after are copied to others.",
-    };
+    let meaning = meaning(metadata);
     let lines = lines.map(|(name, value)| (name.to_owned(), value)).into_iter();
     let lines = lines.chain(describe_defaults(defaults));
     let lines: String = lines.map(|(name, value)| format!("{name:18}{value}\n")).collect();

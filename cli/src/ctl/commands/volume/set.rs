@@ -29,7 +29,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         (given.time.start(cluster).await?, plan(cluster, settings, &volumes).await?);
     let changes: Vec<_> =
         settings.settings.all().into_iter().chain(settings.replication.0.clone()).collect();
-    let change = SettingsChange::prepare(cluster, changes.clone()).await?;
+    let change = SettingsChange::prepare(cluster, changes).await?;
     let job = async |before: &Volume| {
         let Warned { value: volume, mut warnings } =
             change.apply(cluster, before).await.map_err(|it| {
@@ -43,9 +43,11 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
             true => format!("Changed volume {}.", volume.name),
             false => format!("Volume {} is unchanged.", volume.name),
         };
-        if !changes.is_empty() {
-            for (name, value) in settings::describe(&volume) {
-                text += &format!(" {name}: {}.", cell(value, "none"));
+        for ((name, now), (_, was)) in
+            settings::describe(&volume).into_iter().zip(settings::describe(before))
+        {
+            if now != was {
+                text += &format!(" {name}: {}.", cell(now, "none"));
             }
         }
         if let Some(ring) = change.ring().filter(|_| settings.replication.0.is_some()) {
