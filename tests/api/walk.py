@@ -1,4 +1,4 @@
-"""walk.py URL TOKEN: calls every operation with the generated client."""
+"""walk.py URL TOKEN: calls the operations on volumes, backups and peers with the generated client."""
 
 import sys
 import time
@@ -99,7 +99,7 @@ def backups() -> None:
     [backup] = expect(models.BackupList, list_backups.sync(client=client, volume="db")).backups
     name = backup.name.split("@")[1]
     done(verify_backup.sync("db", name, client=client))
-    done(restore_backup.sync("db", name, client=client, body=models.Restoring("restored", wait=True)))
+    done(restore_backup.sync("db", name, client=client, body=models.Restoring(name="restored", wait=True)))
     assert volume("restored").compress
     done(delete_backup.sync("db", name, client=client))
     assert not expect(models.BackupList, list_backups.sync(client=client)).backups
@@ -120,6 +120,7 @@ def cluster() -> None:
     assert expect(models.Status, get_status.sync(client=client)).ring.peers == 3
 
 
-for part in volumes_and_snapshots, trash, backups, cluster:
-    part()
-    print(f"{part.__name__}: ok")
+if __name__ == "__main__":
+    for part in volumes_and_snapshots, trash, backups, cluster:
+        part()
+        print(f"{part.__name__}: ok")

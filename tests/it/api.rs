@@ -64,7 +64,7 @@ fn callers_have_the_rights_of_their_credentials() {
         (&[ann], "POST /volumes/db/snapshots/s/restore", 403),
         (&[ann], r#"PATCH /volumes/db/schedules {"snapshots": "daily:1"}"#, 403),
         (&[ann], "DELETE /volumes/db?force=true", 403),
-        (&[ann], "DELETE /trash/*", 400),
+        (&[ann], "POST /trash/*/undelete", 400),
         (&[job], "GET /volumes/db", 404),
         (&[job], "GET /events", 403),
         (&[job], r#"POST /volumes {"name": "own", "size": "16MiB"}"#, 403),
