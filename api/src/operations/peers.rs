@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
-use torus_client::peers::leave::{self, Force};
+use torus_client::peers::leave::{self, Departure, Force};
 use torus_client::peers::{add, stop};
 use torus_client::status::group::Group;
 use torus_client::status::overview::Overview;
@@ -128,7 +128,7 @@ pub(super) struct Warnings {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Removed {
+pub(crate) struct Removed {
     /// Those that stay in the list, because the log of a volume may end on them.
     still_listed: Vec<Daemon>,
     warnings: Vec<String>,
@@ -146,8 +146,9 @@ async fn handles(call: &Call, peers: &input::Peers) -> Result<Vec<String>, Failu
     Ok(found.iter().map(Daemon::handle).collect())
 }
 
-async fn only_handle(call: &Call, peer: &input::Peers) -> Result<String, Failure> {
-    Ok(Metadata::without_volumes(&call.cluster).await?.find(&peer.name()?)?.handle())
+async fn only_name(call: &Call, peer: &input::Peers) -> Result<PeerName, Failure> {
+    let found = Metadata::without_volumes(&call.cluster).await?.find(&peer.name()?)?;
+    found.handle().parse().map_err(Failure::usage)
 }
 
 fn names(handles: &[String]) -> Result<Vec<PeerName>, Failure> {
@@ -208,54 +209,47 @@ impl Task for Draining {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-struct Removing {
-    peers: Vec<String>,
-    /// It takes the place of the only one.
-    new: Option<String>,
-    force: bool,
-    lose_data: bool,
-}
-
-impl Removing {
-    /// The metadata refuses to give up a peer only after the ring has changed.
-    fn check(self, call: &Call) -> Result<Self, Failure> {
-        match (self.force, self.lose_data) {
-            (false, true) => Err(Failure::usage("`lose_data` needs `force`")),
-            (true, true) => call.require(Admin).map(|()| self),
-            (_, false) => Ok(self),
-        }
+/// The metadata refuses to give up a peer only after the ring has changed.
+fn force(call: &Call, force: bool, lose_data: bool) -> Result<Force, Failure> {
+    match (force, lose_data) {
+        (false, true) => return Err(Failure::usage("`lose_data` needs `force`")),
+        (true, true) => call.require(Admin)?,
+        (_, false) => {}
     }
+    Ok(Force::of(force, lose_data))
 }
 
-async fn remove(call: &Call, path: Removal, _: Empty) -> Result<Removing, Failure> {
-    let Removal { peer, force, lose_data } = path;
-    Removing { peers: handles(call, &peer).await?, new: None, force, lose_data }.check(call)
+/// The Raft group is changed with the rights of the daemon, so that entry does not name the caller.
+async fn audited(call: &Call, departure: Departure) -> Departure {
+    call.audit(format!("remove peer {}", departure.peers.join(", "))).await;
+    departure
 }
 
-async fn replace(call: &Call, path: OfPeers, body: Replacement) -> Result<Removing, Failure> {
-    let Replacement { new, force, lose_data } = body;
-    let (old, new) = (only_handle(call, &path.peer).await?, only_handle(call, &new).await?);
-    Removing { peers: vec![old], new: Some(new), force, lose_data }.check(call)
+async fn remove(call: &Call, path: Removal, _: Empty) -> Result<Departure, Failure> {
+    let force = force(call, path.force, path.lose_data)?;
+    let peers = names(&handles(call, &path.peer).await?)?;
+    Ok(audited(call, Departure::of_removal(&call.cluster, &peers, force).await?).await)
 }
 
-impl Task for Removing {
+async fn replace(call: &Call, path: OfPeers, body: Replacement) -> Result<Departure, Failure> {
+    let force = force(call, body.force, body.lose_data)?;
+    let (old, new) = (only_name(call, &path.peer).await?, only_name(call, &body.new).await?);
+    Ok(audited(call, Departure::of_replacement(&call.cluster, &old, &new, force).await?).await)
+}
+
+impl Task for Departure {
     type Result = Removed;
 
     async fn finish(&self, call: &Call) -> Result<Removed, Failure> {
-        let (cluster, force) = (&call.cluster, Force::of(self.force, self.lose_data));
-        let (known, mut left) = (Metadata::without_volumes(cluster).await?, names(&self.peers)?);
-        // An earlier attempt may have removed some.
-        left.retain(|name| known.find(name).is_ok());
-        let removed = match (&left[..], &names(self.new.as_slice())?[..]) {
-            ([], _) => return Ok(Removed { still_listed: Vec::new(), warnings: Vec::new() }),
-            ([old], [new]) => leave::replace(cluster, old, new, force, call).await?,
-            _ => leave::remove(cluster, &left, force, call).await?,
-        };
-        Ok(Removed {
-            still_listed: removed.still_listed,
-            warnings: Vec::from_iter(removed.shortage),
-        })
+        let leave::Removed { still_listed, shortage, .. } =
+            self.complete(&call.cluster, call).await?;
+        let needed = still_listed.iter().map(|daemon| {
+            format!(
+                "peer {daemon} may have the last writes to some volumes: keep its daemon and its disk \
+                 until all volumes that were open have been written or closed, and then remove it again"
+            )
+        });
+        Ok(Removed { warnings: needed.chain(shortage).collect(), still_listed })
     }
 }
 

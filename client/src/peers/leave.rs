@@ -6,11 +6,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use torus_blockstore::PeerId;
 use torus_metadata::{Command, Peer, Refusal, Ring};
+use uuid::Uuid;
 
 use super::add;
-use super::moving::{check, ids, remaining, settle_volumes, wait_until_empty};
+use super::moving::{added_again, check, ids, remaining, settle_volumes, wait_until_empty};
 use crate::address::Address;
 use crate::advice::refused;
 use crate::census::Inquiry;
@@ -96,7 +98,7 @@ pub async fn await_drain(
     let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_all(names)?;
     if ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id)) {
-        return Err(Failure::new(Code::Conflict, "a peer was added again while it was drained"));
+        return Err(added_again());
     }
     wait_until_empty(cluster, &metadata, &leaving, metadata.ring.version, observer).await
 }
@@ -108,9 +110,7 @@ pub async fn remove(
     force: Force,
     observer: &dyn Observer,
 ) -> Result<Removed, Failure> {
-    let metadata = Metadata::read(cluster).await?;
-    let leaving = metadata.find_to_change(names)?;
-    exchange(cluster, &metadata, leaving, &[], force, observer).await
+    Departure::of_removal(cluster, names, force).await?.complete(cluster, observer).await
 }
 
 /// Like [`remove`], but `new` takes the place of `old` in the same step.
@@ -121,90 +121,156 @@ pub async fn replace(
     force: Force,
     observer: &dyn Observer,
 ) -> Result<Removed, Failure> {
-    let leaving = Metadata::read(cluster).await?.find_to_change(std::slice::from_ref(old))?;
-    let (metadata, joining) = add::find(cluster, std::slice::from_ref(new)).await?;
-    let is_old = |peer: &Peer| ids(&leaving).contains(&peer.id);
-    // If the command is repeated, the new peer is in the ring already, and the old one no longer is.
-    let old_is_in_ring = ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id));
-    let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
-    if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
-        return Err(Failure::new(Code::WrongState, format!("peer {new} stores blocks already"))
-            .with_hint(format!("name a new one, or remove {old} without a replacement")));
-    }
-    exchange(cluster, &metadata, leaving, &joining, force, observer).await
+    Departure::of_replacement(cluster, old, new, force).await?.complete(cluster, observer).await
 }
 
-/// Removes peers, and adds others to the ring in the same step.
-async fn exchange(
-    cluster: &Cluster,
-    metadata: &Metadata,
-    leaving: Vec<Daemon>,
-    joining: &[Peer],
-    force: Force,
-    observer: &dyn Observer,
-) -> Result<Removed, Failure> {
+/// Peers that have left the ring, and are yet to leave the cluster. All decisions were made then, so a later attempt to
+/// complete it gives up nothing more. Jobs of the API keep its JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Departure {
+    /// Their handles.
+    pub peers: Vec<String>,
+    /// Those that were up, and must be emptied.
+    up: Vec<Uuid>,
+    /// Those that were down, and whose last copies are given up.
+    lost: Vec<Uuid>,
+    #[serde(skip)]
+    former_ring: Option<Ring>,
+}
+
+impl Departure {
+    /// The first step of [`remove`].
+    pub async fn of_removal(
+        cluster: &Cluster,
+        names: &[PeerName],
+        force: Force,
+    ) -> Result<Self, Failure> {
+        let metadata = Metadata::read(cluster).await?;
+        Self::begin(cluster, &metadata, &metadata.find_to_change(names)?, &[], force).await
+    }
+
+    /// The first step of [`replace`].
+    pub async fn of_replacement(
+        cluster: &Cluster,
+        old: &PeerName,
+        new: &PeerName,
+        force: Force,
+    ) -> Result<Self, Failure> {
+        let leaving = Metadata::read(cluster).await?.find_to_change(std::slice::from_ref(old))?;
+        let (metadata, joining) = add::find(cluster, std::slice::from_ref(new)).await?;
+        let is_old = |peer: &Peer| ids(&leaving).contains(&peer.id);
+        // If the command is repeated, the new peer is in the ring already, and the old one no longer is.
+        let old_is_in_ring = ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id));
+        let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
+        if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
+            return Err(Failure::new(
+                Code::WrongState,
+                format!("peer {new} stores blocks already"),
+            )
+            .with_hint(format!("name a new one, or remove {old} without a replacement")));
+        }
+        Self::begin(cluster, &metadata, &leaving, &joining, force).await
+    }
+
+    /// Takes peers out of the ring, and adds others in the same step.
+    async fn begin(
+        cluster: &Cluster,
+        metadata: &Metadata,
+        leaving: &[Daemon],
+        joining: &[Peer],
+        force: Force,
+    ) -> Result<Self, Failure> {
+        let staying = staying(metadata, leaving);
+        let is_last =
+            !metadata.ring.members.is_empty() && remaining(metadata, leaving, joining) == 0;
+        if staying.is_empty() || is_last {
+            return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
+                .with_hint("add another one first"));
+        }
+        let statuses = statuses(metadata).await;
+        // From here on, the peers that leave are not asked any more.
+        let others = cluster.at(&staying);
+        let asked = ids(leaving).into_iter().filter(|id| statuses.contains_key(id));
+        let (up, down): (Vec<_>, Vec<_>) = asked.partition(|id| statuses[id].is_ok());
+        match force {
+            Force::No => check(metadata, leaving, joining, &statuses)?,
+            Force::LoseCopies if !down.is_empty() => check_copies(&others, metadata, &down).await?,
+            Force::LoseCopies | Force::LoseData => {}
+        }
+        // Even with force, a running peer is emptied first. It never would be of a copy that has no other place.
+        if let Some(after) = change(&metadata.ring, joining, &ids(leaving)) {
+            super::moving::check_homes(metadata, &after, &statuses)?;
+        }
+        others.change_ring(|ring| change(ring, joining, &ids(leaving))).await?;
+        Ok(Self {
+            peers: leaving.iter().map(Daemon::handle).collect(),
+            up: up.iter().map(|id| id.0).collect(),
+            lost: down.iter().filter(|_| force == Force::LoseData).map(|id| id.0).collect(),
+            former_ring: Some(metadata.ring.clone()),
+        })
+    }
+
+    /// Waits until the peers are empty, and removes them. It never changes the ring, and can be repeated.
+    pub async fn complete(
+        &self,
+        cluster: &Cluster,
+        observer: &dyn Observer,
+    ) -> Result<Removed, Failure> {
+        let metadata = Metadata::read(cluster).await?;
+        // An earlier attempt may have removed some.
+        let known = self.peers.iter().filter_map(|it| metadata.find(&it.parse().ok()?).ok());
+        let (leaving, ring): (Vec<_>, _) = (known.collect(), &metadata.ring);
+        if ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id)) {
+            return Err(added_again());
+        }
+        let staying = staying(&metadata, &leaving);
+        let others = cluster.at(&staying);
+        let was_up = |it: &&Daemon| it.peer().is_some_and(|id| self.up.contains(&id.0));
+        let up: Vec<Daemon> = leaving.iter().filter(was_up).cloned().collect();
+        wait_until_empty(&others, &metadata, &up, ring.version, observer).await?;
+        let mut listed = Vec::new();
+        for daemon in &leaving {
+            let id = daemon.peer();
+            let lost = id.filter(|id| self.lost.contains(&id.0));
+            if lost.is_some() {
+                // The group learns new commands only when all of its members answer.
+                leave_group(&others, &metadata, daemon).await?;
+            }
+            let is_forgotten = match (lost, id) {
+                (Some(id), _) => give_up(&others, id).await?,
+                (None, Some(id)) => forget(&others, id, ring).await?,
+                (None, None) => true,
+            };
+            if !is_forgotten {
+                listed.push(daemon.clone());
+            }
+            if lost.is_none() {
+                leave_group(&others, &metadata, daemon).await?;
+            }
+        }
+        if !self.lost.is_empty() {
+            record_cut_logs(&others).await.unwrap_or_else(|failure| observer.warn(&failure.line()));
+        }
+        let is_leaving = |address: &Address| {
+            leaving.iter().any(|daemon| daemon.address.as_deref() == Some(address.as_str()))
+        };
+        let must_change_address = cluster.addresses.iter().all(is_leaving);
+        Ok(Removed {
+            peers: leaving,
+            still_listed: listed,
+            is_running: !up.is_empty(),
+            ring: ring.clone(),
+            other_address: staying.into_iter().next().filter(|_| must_change_address),
+            shortage: shortage_warning(&others, self.former_ring.as_ref().unwrap_or(ring)).await?,
+        })
+    }
+}
+
+/// The addresses of the other members.
+fn staying(metadata: &Metadata, leaving: &[Daemon]) -> Vec<Address> {
     let members = metadata.group.members.iter();
     let staying = members.filter(|member| leaving.iter().all(|it| it.id != Some(member.node.0)));
-    let staying: Vec<Address> = staying.filter_map(|member| member.address.parse().ok()).collect();
-    let is_last = !metadata.ring.members.is_empty() && remaining(metadata, &leaving, joining) == 0;
-    if staying.is_empty() || is_last {
-        return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
-            .with_hint("add another one first"));
-    }
-    let statuses = statuses(metadata).await;
-    // From here on, the peers that leave are not asked any more.
-    let others = cluster.at(&staying);
-    let is_down = |id: &PeerId| matches!(statuses.get(id), Some(Err(_)));
-    let down: Vec<PeerId> = ids(&leaving).into_iter().filter(is_down).collect();
-    match force {
-        Force::No => check(metadata, &leaving, joining, &statuses)?,
-        Force::LoseCopies if !down.is_empty() => check_copies(&others, metadata, &down).await?,
-        Force::LoseCopies | Force::LoseData => {}
-    }
-    // Even with force, a running peer is emptied first. It never would be of a copy that has no other place.
-    if let Some(after) = change(&metadata.ring, joining, &ids(&leaving)) {
-        super::moving::check_homes(metadata, &after, &statuses)?;
-    }
-    let ring = others.change_ring(|ring| change(ring, joining, &ids(&leaving))).await?;
-    let answers =
-        |it: &&Daemon| it.peer().is_some_and(|id| matches!(statuses.get(&id), Some(Ok(_))));
-    let up: Vec<Daemon> = leaving.iter().filter(answers).cloned().collect();
-    wait_until_empty(&others, metadata, &up, ring.version, observer).await?;
-    let mut listed = Vec::new();
-    for daemon in &leaving {
-        let id = daemon.peer();
-        let lost = id.filter(|id| force == Force::LoseData && down.contains(id));
-        if lost.is_some() {
-            // The group learns new commands only when all of its members answer.
-            leave_group(&others, metadata, daemon).await?;
-        }
-        let is_forgotten = match (lost, id) {
-            (Some(id), _) => give_up(&others, id).await?,
-            (None, Some(id)) => forget(&others, id, &ring).await?,
-            (None, None) => true,
-        };
-        if !is_forgotten {
-            listed.push(daemon.clone());
-        }
-        if lost.is_none() {
-            leave_group(&others, metadata, daemon).await?;
-        }
-    }
-    if force == Force::LoseData && !down.is_empty() {
-        record_cut_logs(&others).await.unwrap_or_else(|failure| observer.warn(&failure.line()));
-    }
-    let is_leaving = |address: &Address| {
-        leaving.iter().any(|daemon| daemon.address.as_deref() == Some(address.as_str()))
-    };
-    let must_change_address = cluster.addresses.iter().all(is_leaving);
-    Ok(Removed {
-        peers: leaving,
-        still_listed: listed,
-        is_running: !up.is_empty(),
-        ring,
-        other_address: staying.into_iter().next().filter(|_| must_change_address),
-        shortage: shortage_warning(&others, &metadata.ring).await?,
-    })
+    staying.filter_map(|member| member.address.parse().ok()).collect()
 }
 
 /// Once such a volume is recovered, nothing shows any more that its log went on.

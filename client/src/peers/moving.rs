@@ -246,6 +246,10 @@ async fn follow_move(
     observer.step(format!("moving blocks of peer {}", names(leaving.to_vec())));
     let (mut total, mut last, mut answered, mut moved) = (0, u64::MAX, now(), now());
     loop {
+        let members = cluster.ring().await?.members;
+        if members.iter().any(|it| metadata.peers.iter().any(|peer| peer.id == it.peer)) {
+            return Err(added_again());
+        }
         let is_settled = settle_volumes(cluster, ring).await?;
         if let Some(left) = blocks_left(&statuses(&metadata).await, ring) {
             answered = now();
@@ -277,6 +281,10 @@ async fn follow_move(
             ));
         }
     }
+}
+
+pub(super) fn added_again() -> Failure {
+    Failure::new(Code::Conflict, "a peer was added again while its blocks were moved to others")
 }
 
 /// Blocks that the peers still have; `None` while one of them does not answer.
