@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio_util::sync::CancellationToken;
 use torus_backup::Tables;
 use torus_base::Workers;
 use torus_client::address::Address;
@@ -21,6 +22,7 @@ pub struct Backend {
     pub dial: Box<dyn Fn(Caller) -> Dial + Send + Sync>,
     /// `None` in an insecure cluster, whose API changes nothing.
     pub secure: Option<Secure>,
+    pub stop: CancellationToken,
 }
 
 /// What changes need.
@@ -48,6 +50,7 @@ impl Backend {
             caller,
             credentials: self.secure.as_ref().map(|it| Arc::clone(&it.credentials)),
             progress: Progress::default(),
+            stop: self.stop.clone(),
             is_merge_patch: false,
         }
     }

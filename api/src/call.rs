@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
@@ -29,6 +30,8 @@ pub(crate) struct Call {
     pub(crate) credentials: Option<Arc<dyn Credentials>>,
     pub(crate) jobs: Jobs,
     pub(crate) progress: Progress,
+    /// Of the daemon.
+    pub(crate) stop: CancellationToken,
     /// Whether the body is a JSON Merge Patch (RFC 7396).
     pub(crate) is_merge_patch: bool,
 }
@@ -47,8 +50,7 @@ impl Call {
 
     /// Names the caller in the audit trail, for a change that the daemon has made with its own rights.
     pub(crate) async fn audit(&self, change: String) {
-        let (user, host) = (self.caller.to_string(), self.caller.address.to_string());
-        let entry = AuditEntry { at_ms: now_ms(), user, host, change };
+        let entry = AuditEntry::by(&self.caller, now_ms(), change);
         if let Err(error) = self.jobs.tables.0.execute(Command::RecordChange(entry.clone())).await {
             tracing::warn!(%error, user = entry.user, change = entry.change, "cannot add to the audit trail");
         }

@@ -5,6 +5,8 @@ mod record;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,6 +36,7 @@ pub(crate) struct Progress {
     task: Mutex<Option<String>>,
     /// The next heartbeat is due now.
     urgent: Notify,
+    is_given_up: AtomicBool,
 }
 
 impl Progress {
@@ -44,6 +47,12 @@ impl Progress {
     pub(crate) fn note_task(&self, json: String) {
         *self.task.lock() = Some(json);
         self.urgent.notify_one();
+    }
+
+    /// Ends the heartbeats once the record has the task, so that a takeover follows.
+    pub(crate) async fn give_up<T>(&self) -> T {
+        self.is_given_up.store(true, Ordering::Relaxed);
+        pending().await
     }
 }
 
@@ -118,8 +127,11 @@ impl Jobs {
         let heartbeats = async {
             loop {
                 drop(timeout(HEARTBEAT, progress.urgent.notified()).await);
-                // The next one may succeed.
-                drop(save(None).await);
+                let is_last = progress.is_given_up.load(Ordering::Relaxed);
+                // After a failure, the next one may succeed.
+                if save(None).await.is_ok() && is_last {
+                    return None;
+                }
                 match self.find(id).await {
                     Ok(now) if !now.is_run_in(turn) => return now.reply,
                     _ => {}
@@ -148,7 +160,12 @@ impl Jobs {
                 it.updated_ms = now_ms();
             }
         };
-        Ok(self.tables.update(&self.key(id), change).await?)
+        self.tables.update(&self.key(id), change).await?;
+        match self.find(id).await?.state() {
+            JobState::Succeeded => Err(Failure::new(Code::WrongState, "this job has just ended")
+                .with_hint("check its result: the cancellation may have undone it")),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) async fn find(&self, id: Uuid) -> Result<Record, Failure> {

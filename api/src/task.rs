@@ -14,7 +14,7 @@ use torus_client::{Code, Failure};
 use crate::call::Call;
 use crate::reply::Reply;
 
-/// How often a task begins anew because something did not answer.
+/// How often a task begins anew because a peer did not answer.
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -56,20 +56,24 @@ pub(crate) fn not_cancellable() -> Failure {
     Failure::new(Code::WrongState, "this job cannot be cancelled").with_hint("wait for its end")
 }
 
-/// The peers go on while the metadata does not answer or this daemon stops, so that is no failure of the task.
+/// The peers go on while this daemon stops or gets no answer from the metadata. So that is no failure of the task: it is left to
+/// a takeover, which may be by this daemon.
 pub(crate) async fn finish(call: &Call, task: &impl Task) -> Result<Reply, Failure> {
     let is_silence = |failure: &Failure| failure.code() == Code::Unavailable;
     let mut attempts = 1..ATTEMPTS;
-    loop {
-        match task.finish(call).await {
-            Err(failure) if is_silence(&failure) && attempts.next().is_some() => {
+    while let Some(result) = call.stop.run_until_cancelled(task.finish(call)).await {
+        match result {
+            _ if call.stop.is_cancelled() => break,
+            Err(failure) if is_silence(&failure) => {
                 call.step(format!("waiting: {}", failure.line()));
+                if call.cluster.ring().await.as_ref().is_err_and(is_silence) {
+                    break;
+                }
+                attempts.next().ok_or(failure)?;
             }
             result => return Ok(Reply::new(StatusCode::OK, result?)),
         }
         sleep(PAUSE).await;
-        while call.cluster.ring().await.as_ref().is_err_and(is_silence) {
-            sleep(PAUSE).await;
-        }
     }
+    call.progress.give_up().await
 }

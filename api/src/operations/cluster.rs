@@ -16,7 +16,7 @@ use torus_metadata::{Group, SlowPeers, VolumeSetting};
 
 use super::peers::OfPeers;
 use crate::call::Call;
-use crate::input::{Empty, Patch, Settings, Size, inputs};
+use crate::input::{Empty, NotNull, Patch, Settings, Size, inputs};
 use crate::operation::{Operation, Versioned, delete, get, patch, put};
 
 const MAINTENANCE: &str = "/peers/{peer}/maintenance";
@@ -71,7 +71,8 @@ inputs! {
         #[serde(default)]
         voters_max: Patch<u32>,
         /// What new volumes get. Limits, labels and `replication` have no defaults here.
-        defaults: Option<Settings>,
+        #[serde(default)]
+        defaults: NotNull<Settings>,
     }
 
     struct Maintenance {
@@ -112,7 +113,7 @@ async fn set(call: &Call, _: Empty, body: ClusterChange) -> Result<ClusterSettin
         balance: body.balance.or_reset(true),
         slow_peers: slow_peers.map(policy).transpose()?,
         maintenance: body.maintenance.or_reset(false),
-        defaults: defaults(body.defaults.unwrap_or_default())?,
+        defaults: defaults(body.defaults.0.unwrap_or_default())?,
         voters_max: body.voters_max.or_reset(Group::VOTERS_MAX),
     };
     change.apply(&call.cluster, &Metadata::without_volumes(&call.cluster).await?).await?;

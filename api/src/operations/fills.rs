@@ -4,13 +4,14 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use torus_backup::Manifest;
-use torus_client::Failure;
 use torus_client::backups::{self, Fill, jobs};
 use torus_client::size::Rounding;
 use torus_client::transfer::Format;
 use torus_client::transfer::import::{Import, live};
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::settings::{Compression, Tiers};
+use torus_client::{Code, Failure};
+use torus_metadata::Feed;
 use torus_metadata::Privilege::VolumeAdmin;
 
 use super::backups::{BackupList, OfBackup, chosen};
@@ -41,6 +42,7 @@ pub(super) fn all() -> Vec<Operation> {
         .begins(restore_many),
         post("/imports", "import_volume", "Create a volume from a raw image at an address")
             .like("volume import")
+            .takes_secret()
             .begins(import),
     ]
 }
@@ -130,6 +132,13 @@ impl<R: Clone + Serialize + DeserializeOwned + JsonSchema + 'static> Task for Fi
     async fn cancel(&self, call: &Call, force: bool) -> Result<(), Failure> {
         let mut volumes = call.cluster.volumes().await?;
         volumes.retain(|it| it.feed.is_some() && self.volumes.contains(&by_id(it)));
+        if let Some(empty) = volumes.iter().find(|it| it.feed == Some(Feed::Preparing)) {
+            let why = format!("volume {} has no data yet", empty.name);
+            return Err(
+                Failure::new(Code::WrongState, why).with_hint("delete it, which ends this job")
+            );
+        }
+        jobs::check_no_other_backup(&call.cluster, &volumes, &[]).await?;
         for volume in jobs::cancellable(&call.cluster, volumes).await? {
             jobs::cancel(&call.cluster, volume.id, force).await?;
         }

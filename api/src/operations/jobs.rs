@@ -36,6 +36,8 @@ pub(super) fn all() -> Vec<Operation> {
 inputs! {
     struct OfJob {
         job: Uuid,
+        /// Whose job it is, like `operator/ann`; by default, the caller's. Two users who send the same key get the same ID.
+        user: Option<String>,
     }
 
     pub(super) struct Cancellation {
@@ -59,16 +61,27 @@ lists! {
     JobList { jobs: Job }
 }
 
-/// The caller's job with this ID, or with the privilege that of another user.
-async fn find(call: &Call, id: Uuid, for_others: Privilege) -> Result<(Jobs, Record), Failure> {
-    call.cluster.require(FeatureLevel::API).await?;
-    match call.jobs.find(id).await {
-        Err(missing) if missing.code() == Code::NotFound && call.require(for_others).is_ok() => {
-            let found = call.jobs.of_all().await?.into_iter().find(|((_, it), _)| *it == id);
-            let ((user, _), record) = found.ok_or(missing)?;
-            Ok((Jobs { user, ..call.jobs.clone() }, record))
+impl OfJob {
+    async fn find(&self, call: &Call, for_others: Privilege) -> Result<(Jobs, Record), Failure> {
+        call.cluster.require(FeatureLevel::API).await?;
+        let Some(name) = &self.user else {
+            return Ok((call.jobs.clone(), call.jobs.find(self.job).await?));
+        };
+        let (mut found, may_all) = (call.jobs.of_all().await?, call.require(for_others));
+        found.retain(|((user, id), it)| {
+            (*id, it.user.as_ref()) == (self.job, Some(name))
+                && (may_all.is_ok() || *user == call.jobs.user)
+        });
+        match found.pop() {
+            Some(((user, _), record)) if found.is_empty() => {
+                Ok((Jobs { user, ..call.jobs.clone() }, record))
+            }
+            Some(_) => {
+                Err(Failure::new(Code::Ambiguous, "this user has several jobs with this ID")
+                    .with_hint("use the credentials that have begun it, and leave out `user`"))
+            }
+            None => may_all.and(Err(Failure::new(Code::NotFound, "this user has no such job"))),
         }
-        own => Ok((call.jobs.clone(), own?)),
     }
 }
 
@@ -86,12 +99,12 @@ async fn list(call: &Call, filter: Filter, _: Empty) -> Result<JobList, Failure>
     Ok(filter.paging().cut(jobs?, |it| timed(it.started_ms, it.id))?.into())
 }
 
-async fn show(call: &Call, OfJob { job }: OfJob, _: Empty) -> Result<Job, Failure> {
-    find(call, job, Viewer).await?.1.job(job)
+async fn show(call: &Call, path: OfJob, _: Empty) -> Result<Job, Failure> {
+    path.find(call, Viewer).await?.1.job(path.job)
 }
 
-async fn cancel(call: &Call, OfJob { job }: OfJob, body: Cancellation) -> Result<Empty, Failure> {
-    let (jobs, record) = find(call, job, Admin).await?;
+async fn cancel(call: &Call, path: OfJob, body: Cancellation) -> Result<Empty, Failure> {
+    let ((jobs, record), job) = (path.find(call, Admin).await?, path.job);
     let sequel = super::named(&record.operation).and_then(|it| it.sequel.as_ref());
     let sequel = sequel.ok_or_else(not_cancellable)?;
     let task = wait_for(BEGIN_TIMEOUT, async || match jobs.find(job).await? {

@@ -1,5 +1,7 @@
 //! The audit trail: what users have changed. Entries are numbered from 1.
 
+use torus_dial::Caller;
+
 use super::{Change, State};
 use crate::model::{Answer, AuditEntry, FeatureLevel, Refusal};
 
@@ -57,6 +59,11 @@ impl State {
 }
 
 impl AuditEntry {
+    /// A change that a daemon has made for a caller.
+    pub fn by(caller: &Caller, at_ms: u64, change: String) -> Self {
+        Self { at_ms, user: caller.to_string(), host: caller.address.to_string(), change }
+    }
+
     /// Bytes of text.
     pub(crate) fn size(&self) -> usize {
         self.user.len() + self.host.len() + self.change.len()
