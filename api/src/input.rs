@@ -131,6 +131,35 @@ impl<T: JsonSchema> JsonSchema for Patch<T> {
     }
 }
 
+/// A field of a change that cannot be removed. It needs `#[serde(default)]`.
+pub(crate) struct NotNull<T>(pub(crate) Option<T>);
+
+impl<T: JsonSchema> JsonSchema for NotNull<T> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        T::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        generator.subschema_for::<T>()
+    }
+}
+
+impl<T> Default for NotNull<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for NotNull<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(deserializer).map(|value| Self(Some(value)))
+    }
+}
+
 inputs! {
     #[derive(Default)]
     pub(crate) struct Schedules {

@@ -79,8 +79,12 @@ fn describe(
     }
     let body = (operation.body)(inputs);
     if body != inputs.subschema_for::<Empty>() {
+        // No body counts as an empty one.
+        let name = body.get("$ref").and_then(|it| it.as_str()?.rsplit('/').next());
+        let is_required =
+            name.and_then(|it| inputs.definitions().get(it)?.get("required")).is_some();
         described["requestBody"] = content("At most 64 KiB.", body);
-        described["requestBody"]["required"] = true.into();
+        described["requestBody"]["required"] = is_required.into();
     }
     described
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use torus_client::Failure;
 use torus_dial::fingerprint_of;
-use torus_metadata::Privilege;
+use torus_metadata::{FeatureLevel, Privilege};
 
 use crate::call::Call;
 use crate::reply::Reply;
@@ -45,6 +45,8 @@ pub(crate) struct Route {
     pub(crate) needs: Privilege,
     /// Whether its result has the field `secret`, which no job keeps.
     pub(crate) has_secret: bool,
+    /// What a change needs of the cluster before it is recorded.
+    pub(crate) level: FeatureLevel,
 }
 
 pub(crate) struct Operation {
@@ -53,7 +55,7 @@ pub(crate) struct Operation {
     pub(crate) body: fn(&mut SchemaGenerator) -> Schema,
     pub(crate) result: fn(&mut SchemaGenerator) -> Schema,
     pub(crate) prepare: Box<Prepare>,
-    /// Whether its reply has an `ETag`, for the changes at and below its path.
+    /// Whether its reply has an `ETag`, for the changes of its thing.
     pub(crate) is_versioned: bool,
     pub(crate) sequel: Option<Sequel>,
 }
@@ -62,8 +64,8 @@ pub(crate) struct Operation {
 macro_rules! methods {
     ($($function:ident $method:ident $needs:ident),*) => {$(
         pub(crate) fn $function(path: &'static str, id: &'static str, summary: &'static str) -> Route {
-            let (method, needs) = (Method::$method, Privilege::$needs);
-            Route { method, path, id, summary, commands: Vec::new(), needs, has_secret: false }
+            let (method, needs, level) = (Method::$method, Privilege::$needs, FeatureLevel::API);
+            Route { method, path, id, summary, commands: Vec::new(), needs, has_secret: false, level }
         }
     )*};
 }
@@ -81,6 +83,11 @@ impl Route {
 
     pub(crate) fn needs(self, needs: Privilege) -> Self {
         Self { needs, ..self }
+    }
+
+    /// Its job has a digest of the body, which version 0.2.0 would put into backups of the metadata.
+    pub(crate) fn takes_secret(self) -> Self {
+        Self { level: FeatureLevel::CONSOLE, ..self }
     }
 
     pub(crate) fn with_secret(self) -> Self {
@@ -132,8 +139,7 @@ impl Route {
                 Failure::usage(format!("the path or the query is invalid: {error}"))
             })?;
             let body = input
-                .json()
-                .and_then(serde_json::from_value)
+                .body()
                 .map_err(|error| Failure::usage(format!("the body is invalid: {error}")))?;
             Ok(Box::pin(async move {
                 handler(&call, parameters, body).await.unwrap_or_else(Reply::from)
@@ -171,6 +177,18 @@ impl Operation {
 impl Input {
     fn query(&self) -> Result<String, Failure> {
         Ok(serde_urlencoded::to_string(&self.parameters)?)
+    }
+
+    fn body<B: Given>(&self) -> serde_json::Result<B> {
+        let json = self.json()?;
+        // serde would take a list for the fields of an object, in their order.
+        for (name, _) in json.as_object().into_iter().flatten().filter(|(_, it)| it.is_array()) {
+            let schema = B::json_schema(&mut SchemaGenerator::default()).to_value();
+            if schema["properties"].get(name).is_some_and(|it| it["type"] != "array") {
+                return Err(serde::de::Error::custom(format!("`{name}` cannot be a list")));
+            }
+        }
+        serde_json::from_value(json)
     }
 
     /// The body, which must be an object. None at all counts as an empty one.

@@ -38,9 +38,9 @@ impl Precondition {
 
     /// Of the jobs that name the same version, one at a time gets past this.
     pub(crate) async fn check(&self, call: &Rc<Call>, job: Uuid) -> Result<(), Reply> {
-        // Each change finds out by itself whether its thing exists.
         if self.tags.trim() == "*" {
-            return Ok(());
+            // A collection always exists.
+            return if self.reader.is_some() { self.version(call).await.map(drop) } else { Ok(()) };
         }
         let version = self.matching_version(call).await?;
         if !call.jobs.claim(job, version).await? {
@@ -53,11 +53,15 @@ impl Precondition {
         }
     }
 
-    async fn matching_version(&self, call: &Rc<Call>) -> Result<Uuid, Reply> {
+    async fn version(&self, call: &Rc<Call>) -> Result<Uuid, Reply> {
         let (reader, input) =
             self.reader.as_ref().ok_or_else(|| failed("this path has no ETag"))?;
         let reply = (reader.prepare)(Rc::clone(call), input)?.await;
-        let version = reply.version.ok_or(reply)?;
+        reply.version.ok_or(reply)
+    }
+
+    async fn matching_version(&self, call: &Rc<Call>) -> Result<Uuid, Reply> {
+        let version = self.version(call).await?;
         match self.tags.split(',').any(|it| it.trim() == tag(version)) {
             true => Ok(version),
             false => Err(failed("it has changed")),

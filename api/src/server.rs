@@ -22,7 +22,6 @@ use tokio_util::task::LocalPoolHandle;
 use torus_client::cluster::wait_for;
 use torus_client::{Code, Failure};
 use torus_dial::{Caller, fingerprint_of};
-use torus_metadata::FeatureLevel;
 use uuid::Uuid;
 
 use crate::PREFIX;
@@ -126,7 +125,8 @@ impl Server {
 
     async fn answer(self: Arc<Self>, request: Admitted) -> Result<Response, Failure> {
         let Admitted { operation, caller, head, input, permit } = request;
-        let is_merge_patch = header(&head, CONTENT_TYPE.as_str()).starts_with(MERGE_PATCH);
+        let media_type = header(&head, CONTENT_TYPE.as_str()).to_ascii_lowercase();
+        let is_merge_patch = media_type.starts_with(MERGE_PATCH);
         let call = Rc::new(Call { is_merge_patch, ..self.backend.call(caller) });
         call.require(operation.route.needs)?;
         let work = (operation.prepare)(Rc::clone(&call), &input)?;
@@ -134,7 +134,7 @@ impl Server {
         if !operation.is_change() {
             return Ok(work.await.into_response());
         }
-        call.cluster.require(FeatureLevel::API).await?;
+        call.cluster.require(operation.route.level).await?;
         let key = head.headers.get("idempotency-key").filter(|key| !key.is_empty());
         let id = key.map_or_else(Uuid::new_v4, |key| fingerprint_of(key.as_bytes()));
         let (patience, mut record) =

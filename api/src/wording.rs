@@ -13,6 +13,8 @@ const RENAMED: [(&str, &str); 4] = [
 
 /// Replaces each option that has a field in `own`, and each command that has a route.
 pub(crate) fn reword(text: &str, own: &Operation, all: &[Operation]) -> String {
+    let has_raw = own.fields().iter().any(|it| it == "raw");
+    let text = if has_raw { &text.replace("--format raw", "--raw") } else { text };
     let mut parts = text.split(PROGRAM);
     let mut reworded = with_fields(parts.next().unwrap_or_default(), own);
     for part in parts {
@@ -23,13 +25,16 @@ pub(crate) fn reword(text: &str, own: &Operation, all: &[Operation]) -> String {
     reworded
 }
 
+/// The options of other programs are in quotes, and stay.
 fn with_fields(text: &str, operation: &Operation) -> String {
+    let mut is_quoted = false;
     let reword = |word: &str| {
         let option = word.trim_end_matches(|it: char| it.is_ascii_punctuation());
-        field(option, operation).map(|field| field + &word[option.len()..])
+        let field = field(option, operation).filter(|_| !is_quoted);
+        is_quoted = (is_quoted || word.starts_with('\'')) && !word[option.len()..].contains('\'');
+        field.map_or_else(|| word.to_owned(), |field| field + &word[option.len()..])
     };
-    let words = text.split(' ').map(|word| reword(word).unwrap_or_else(|| word.to_owned()));
-    words.collect::<Vec<_>>().join(" ")
+    text.split(' ').map(reword).collect::<Vec<_>>().join(" ")
 }
 
 /// The field for an option like `--lock-for`, in backquotes.

@@ -1,6 +1,7 @@
 //! The HTTP API: roles, the audit trail, repeated requests and limits. `make test-api` uses all operations with a generated client.
 
 mod automation;
+mod operations;
 
 use std::time::Duration;
 
@@ -27,6 +28,28 @@ fn send(port: u16, headers: &[&str], request: &str) -> (u16, Value) {
     let output = run(&tool("curl"), arguments, BOUND).success().stdout;
     let (json, status) = output.rsplit_once('\n').unwrap();
     (status.parse().unwrap(), serde_json::from_str(json).unwrap())
+}
+
+/// Sends a request that must succeed, and waits for its job if it has one.
+fn done(port: u16, header: &str, request: &str) -> Value {
+    match send(port, &[header], request) {
+        (200, result) => result,
+        (202, job) => await_job(port, header, &job, "succeeded")["result"].take(),
+        refused => panic!("{request}: {refused:?}"),
+    }
+}
+
+fn job_path(job: &Value) -> String {
+    format!("/jobs/{}", job["id"].as_str().unwrap())
+}
+
+fn await_job(port: u16, header: &str, job: &Value, state: &str) -> Value {
+    wait_until("the job ends", BOUND, || {
+        match send(port, &[header], &format!("GET {}", job_path(job))).1 {
+            now if now["state"] == state => Ok(now),
+            now => Err(now),
+        }
+    })
 }
 
 /// The header of a new user.

@@ -1,5 +1,9 @@
 //! Takes, protects, restores and deletes snapshots.
 
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_client::name::SnapshotName;
@@ -7,7 +11,7 @@ use torus_client::records::{self, SnapshotRecord};
 use torus_client::volumes::operations::delete_snapshot;
 use torus_client::volumes::warning::WarningsRecord;
 use torus_client::volumes::{selection, snapshots};
-use torus_metadata::Privilege::{VolumeAdmin, VolumeOperator, Writer};
+use torus_metadata::Privilege::{Deleter, VolumeAdmin, VolumeOperator, Writer};
 
 use super::WRITER_TIMEOUT;
 use super::volumes::OfVolume;
@@ -36,7 +40,7 @@ pub(super) fn all() -> Vec<Operation> {
             .calls(protect),
         operation::delete(ONE, "delete_snapshot", "Delete a snapshot for good")
             .like("snapshot delete")
-            .needs(Writer)
+            .needs(Deleter)
             .calls(delete),
         post(
             "/volumes/{volume}/snapshots/{snapshot}/restore",
@@ -80,11 +84,23 @@ filters! {
         volume: Name,
         /// Only snapshots whose names match, like `daily-*`.
         name: Option<String>,
+        /// Fill in `frees`, which may take 20 s.
+        #[serde(default)]
+        measure: bool,
     }
 }
 
 lists! {
-    Snapshots { snapshots: SnapshotRecord }
+    Snapshots { snapshots: ListedSnapshot }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ListedSnapshot {
+    #[serde(flatten)]
+    snapshot: SnapshotRecord,
+    /// The bytes of one copy that only this snapshot needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frees: Option<u64>,
 }
 
 impl Versioned for SnapshotRecord {
@@ -107,7 +123,16 @@ async fn list(call: &Call, filter: Filter, _: Empty) -> Result<Snapshots, Failur
         (call.cluster.volume(&filter.volume.0).await?, call.cluster.volumes().await?);
     let mut found = records::volume(&volume, &all).snapshots;
     found.retain(|it| filter.name.iter().all(|pattern| selection::matches(pattern, &it.name)));
-    Ok(filter.paging().cut(found, |it| it.id)?.into())
+    let mut own = BTreeMap::new();
+    if filter.measure {
+        let connection = call.cluster.connect_for_blocks().await?;
+        let usage = snapshots::snapshot_space(&connection.services, &volume).await?;
+        own.extend(usage.own.into_iter().map(|(id, bytes)| (id.0, bytes)));
+    }
+    let found = found
+        .into_iter()
+        .map(|snapshot| ListedSnapshot { frees: own.get(&snapshot.id).copied(), snapshot });
+    Ok(filter.paging().cut(found, |it| it.snapshot.id)?.into())
 }
 
 async fn show(call: &Call, path: OfSnapshot, _: Empty) -> Result<SnapshotRecord, Failure> {

@@ -4,7 +4,7 @@ use torus_client::metadata::Metadata;
 use torus_client::records::volumes::{ListedRecord, listed};
 use torus_client::volumes::{deletion, operations};
 use torus_client::{Failure, checks};
-use torus_metadata::Privilege::{VolumeAdmin, VolumeOperator, Writer};
+use torus_metadata::Privilege::{Deleter, VolumeAdmin, VolumeOperator};
 
 use super::volumes::{OfVolume, VolumeChange, list_trash};
 use crate::call::Call;
@@ -15,7 +15,7 @@ pub(super) fn all() -> Vec<Operation> {
     vec![
         operation::delete("/volumes/{volume}", "delete_volume", "Move a volume to the trash")
             .like("volume delete")
-            .needs(Writer)
+            .needs(Deleter)
             .calls(delete),
         list_trash(),
         get("/trash/{volume}", "get_deleted_volume", "Show the last deleted volume of this name")

@@ -105,6 +105,8 @@ lists! {
 struct User {
     /// The role and the name, like `operator/ann`.
     user: String,
+    /// The IDs of the operations that its role may call. Some of them need more for certain fields or volumes.
+    operations: Vec<&'static str>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -144,7 +146,8 @@ impl Versioned for TokenRecord {
 }
 
 async fn caller(call: &Call, _: Empty, _: Empty) -> Result<User, Failure> {
-    Ok(User { user: call.caller.to_string() })
+    let allowed = super::all().iter().filter(|it| call.require(it.route.needs).is_ok());
+    Ok(User { user: call.caller.to_string(), operations: allowed.map(|it| it.route.id).collect() })
 }
 
 async fn records(call: &Call, name: Option<&str>) -> Result<Vec<CredentialsRecord>, Failure> {

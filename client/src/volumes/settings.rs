@@ -92,6 +92,11 @@ pub fn removal<'a>(row: &Setting, labels: impl Iterator<Item = &'a String>) -> V
     }
 }
 
+/// The value of an option that removes its setting, if that is not `off`.
+pub fn removing_word(row: &Setting) -> Option<String> {
+    removal(row, [].iter()).first().map(|it| table::find(it).1).filter(|it| it != "0")
+}
+
 /// Whether any setting differs.
 pub fn differ(one: &Volume, other: &Volume) -> bool {
     one.block_spec != other.block_spec || json!(record(one)) != json!(record(other))

@@ -153,7 +153,7 @@ impl Admin {
     fn check<T: Debug>(&self, request: &Request<T>, needs: Privilege) -> Result<(), Status> {
         let caller = caller(request);
         access::check(&self.0.replica.read().state, caller.as_ref(), needs)?;
-        if let Some(caller) = caller.filter(|_| needs > Privilege::Any) {
+        if let Some(caller) = caller.filter(|_| needs != Privilege::Any) {
             let (change, host) = (request.get_ref(), caller.address);
             tracing::info!(user = %caller, %host, ?change, "administration");
         }

@@ -329,6 +329,13 @@ pub struct ProtectedKey {
     pub encrypted: [u8; 48],
 }
 
+impl ProtectedKey {
+    /// Leaves nothing against which a passphrase could be tried.
+    pub fn conceal(&mut self) {
+        (self.salt, self.encrypted) = ([0; 16], [0; 48]);
+    }
+}
+
 /// A volume as it was at one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Snapshot {

@@ -6,28 +6,6 @@ use serde_json::json;
 
 use super::*;
 
-/// Sends a request that must succeed, and waits for its job if it has one.
-fn done(port: u16, header: &str, request: &str) -> Value {
-    match send(port, &[header], request) {
-        (200, result) => result,
-        (202, job) => await_job(port, header, &job, "succeeded")["result"].take(),
-        refused => panic!("{request}: {refused:?}"),
-    }
-}
-
-fn job_path(job: &Value) -> String {
-    format!("/jobs/{}", job["id"].as_str().unwrap())
-}
-
-fn await_job(port: u16, header: &str, job: &Value, state: &str) -> Value {
-    wait_until("the job ends", BOUND, || {
-        match send(port, &[header], &format!("GET {}", job_path(job))).1 {
-            now if now["state"] == state => Ok(now),
-            now => Err(now),
-        }
-    })
-}
-
 fn tag_of(port: u16, header: &str, path: &str) -> String {
     let url = format!("http://127.0.0.1:{port}/api/v1{path}");
     let arguments = ["--noproxy", "*", "-si", "-H", header, &url];
@@ -124,6 +102,12 @@ fn lists_have_pages_and_changes_touch_only_what_they_name() {
         (&json!("lab"), &Value::Null)
     );
 
+    for wrong in
+        [r#"PATCH /cluster {"defaults": null}"#, r#"POST /stores {"url": "", "settings": []}"#]
+    {
+        assert!(send(port, &[root], wrong).1.to_string().contains("the body is invalid"));
+    }
+
     let tag = &*tag_of(port, root, "/volumes/db");
     let change =
         |iops| send(port, &[root, tag], &format!(r#"PATCH /volumes/db {{"iops": {iops}}}"#)).0;
@@ -165,7 +149,11 @@ fn a_backup_outlives_the_daemon_of_its_job_and_can_be_cancelled() {
         })
     };
     let job = begin(doomed);
-    done(port, root, &format!("POST {}/cancel", job_path(&job)));
+    let (other, path) = (&*login(&cluster, "ann", "--role operator"), job_path(&job));
+    assert_eq!(send(port, &[other], &format!("GET {path}")).0, 404);
+    assert_eq!(send(port, &[other], &format!("GET {path}?user=admin/boss")).0, 200);
+    assert_eq!(send(port, &[other], &format!("POST {path}/cancel?user=admin/boss")).0, 403);
+    done(port, root, &format!("POST {path}/cancel"));
     assert_eq!(await_job(port, root, &job, "failed")["cancelled"], true);
     assert_eq!(done(port, root, "GET /volumes/db/schedules")["jobs"], json!([]));
 

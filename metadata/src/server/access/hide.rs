@@ -5,7 +5,7 @@ use torus_dial::{Access, Caller, Role, User};
 use uuid::Uuid;
 
 use super::{controls, limited};
-use crate::model::{Answer, Applied, Event, Outcome, Volume};
+use crate::model::{Answer, Applied, Event, Outcome, ProtectedKey, Volume};
 use crate::rpc::Reply;
 use crate::service::WatchItem;
 
@@ -72,10 +72,13 @@ pub(crate) fn hide_from_watch(caller: &Caller, item: &mut WatchItem) {
     }
 }
 
-/// Returns whether a user may see a volume. Removes its ticket, which gives the right to write it.
+/// Returns whether a user may see a volume. Removes its ticket, which gives the right to write it, and for a viewer its key.
 fn show(user: &User, volume: &mut Volume) -> bool {
     if !controls(user, volume) {
         volume.tenancy.iter_mut().for_each(|tenancy| tenancy.ticket = Uuid::nil());
+    }
+    if sees_all(user) {
+        volume.key.iter_mut().for_each(ProtectedKey::conceal);
     }
     sees(user, volume.id)
 }

@@ -2,12 +2,14 @@
 
 use torus_dial::{Access, Duty, Role, User};
 
-/// What a call needs that is not about a volume.
+/// What a call needs that is not about a volume. Their order means nothing: only [`is_held_by`](Self::is_held_by) decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Privilege {
     Any,
     /// To change anything at all. Only the metadata knows the quota and the duty of a client, which count for this.
     Writer,
+    /// To delete any data at all.
+    Deleter,
     /// To see the whole cluster.
     Viewer,
     /// To create and change all volumes.
@@ -25,7 +27,7 @@ impl Privilege {
         match (self, &user.role) {
             (Self::Peer, _) => false,
             (Self::Any, _) | (_, Role::Admin) => true,
-            (Self::Writer, Role::Client(volumes)) => {
+            (Self::Writer | Self::Deleter, Role::Client(volumes)) => {
                 volumes.values().any(|access| *access == Access::Write)
                     || !user.backs_up.is_empty()
                     || user.quota.is_some()
@@ -34,7 +36,7 @@ impl Privilege {
             (_, Role::Client(_)) | (Self::Admin, _) => false,
             (_, Role::Viewer) => self == Self::Viewer,
             (_, Role::Automation) => self != Self::Operator,
-            (_, Role::Operator) => self != Self::VolumeAdmin,
+            (_, Role::Operator) => !matches!(self, Self::Deleter | Self::VolumeAdmin),
         }
     }
 }

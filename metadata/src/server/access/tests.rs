@@ -133,6 +133,20 @@ fn a_viewer_changes_nothing_and_automation_changes_only_volumes() {
 }
 
 #[test]
+fn a_viewer_gets_no_key_against_which_to_try_passphrases() {
+    let state = state();
+    let is_shown = |role| {
+        let mut answer = state.answer(&Query::VolumeByName("disk".to_owned()));
+        let Answer::Volume { volume: Some(volume), .. } = &mut answer else { panic!() };
+        volume.key = Some(fixtures::key(9));
+        hide(&caller(role), &mut answer);
+        let Answer::Volume { volume: Some(volume), .. } = answer else { panic!() };
+        volume.key.unwrap() == fixtures::key(9)
+    };
+    assert_eq!([Role::Viewer, Role::Operator].map(is_shown), [false, true]);
+}
+
+#[test]
 fn clients_end_only_their_own_sessions() {
     let mut state = state();
     let client = caller(Role::Client(BTreeMap::new()));
