@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use torus_health::bad_paths;
-use torus_metadata::{FeatureLevel, Passage, Presence, Queries, is_loopback};
+use torus_metadata::{FeatureLevel, Passage, Peer, Presence, Queries, Symptoms, is_loopback};
 
 use crate::Failure;
 use crate::cluster::{Cluster, wait_for};
@@ -28,6 +28,10 @@ pub struct HostPath {
 
 pub async fn paths(cluster: &Cluster) -> Result<Vec<HostPath>, Failure> {
     let (peers, symptoms) = tokio::try_join!(cluster.query(Queries::peers), cluster.symptoms())?;
+    Ok(paths_of(&peers, &symptoms))
+}
+
+pub fn paths_of(peers: &[Peer], symptoms: &Symptoms) -> Vec<HostPath> {
     let hosts: BTreeMap<_, _> = peers.iter().map(|it| (it.id, it.host())).collect();
     let by_hosts = symptoms
         .paths
@@ -52,7 +56,7 @@ pub async fn paths(cluster: &Cluster) -> Result<Vec<HostPath>, Failure> {
             packet_bytes: passing.map(|it| it.packet_bytes),
         }
     });
-    Ok(rows.collect())
+    rows.collect()
 }
 
 /// What is wrong with the paths between the running hosts. It waits for their first probes.

@@ -32,6 +32,9 @@ pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Fai
     };
     let stopping = store.metadata.find_all(peers)?;
     let mut reasons = too_few(&group, &store, &stopping);
+    if reasons.is_empty() {
+        reasons.extend(cut_apart(&group, &store, &stopping));
+    }
     // A single copy whose home is down cannot be looked at, and is unavailable in any case.
     let situation = store.situation();
     let has_no_home_up = |it: &Volume| {
@@ -51,6 +54,16 @@ pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Fai
         ));
     }
     Ok(Verdict { peers: stopping, reasons })
+}
+
+/// Two hosts that cannot reach each other work together only through a third. Without that, one of them must be dispensable.
+fn cut_apart(group: &Group, store: &Store, stopping: &[Daemon]) -> Option<String> {
+    let is_needed = |host: &String| {
+        let own = store.metadata.daemons().into_iter().filter(|it| it.host() == Some(host));
+        !too_few(group, store, &Vec::from_iter(own.chain(stopping.to_vec()))).is_empty()
+    };
+    let [one, other] = store.cuts().into_iter().find(|hosts| hosts.iter().all(is_needed))?;
+    Some(format!("hosts {one} and {other} would both be needed, and cannot reach each other"))
 }
 
 /// Reasons that follow from the number of peers and hosts that would be left.
@@ -101,9 +114,11 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
+    use torus_metadata::{Passage, Path};
 
     use super::*;
     use crate::fixtures::{cluster, group, store};
+    use crate::status::hosts::Hosts;
 
     /// Peers 1 to 3 have two copies of each block, and 1 and 2 vote.
     #[track_caller]
@@ -142,6 +157,31 @@ mod tests {
             too_few(&group, &store, &stopping),
             ["volumes need 2 hosts, and 1 would be left"]
         );
+    }
+
+    #[test]
+    fn the_hosts_that_are_left_must_reach_each_other() {
+        let check = |peers, stopping: &str| {
+            let Overview { group, store: Some(mut store), .. } = cluster(3, peers) else {
+                panic!()
+            };
+            let [from, to] = [1, 2].map(|at| store.metadata.peers[at].id);
+            let path = Path {
+                to,
+                passage: Passage::Down,
+                lasting_ms: 600_000,
+                round_trip_micros: 0,
+                loss_permille: 0,
+                packet_bytes: 0,
+            };
+            store.symptoms.paths.push((from, path));
+            let stopping = store.metadata.find_all(&[stopping.parse().unwrap()]).unwrap();
+            let may_fail = Hosts::of(&store.metadata).may_fail(&group, &store);
+            (cut_apart(&group, &store, &stopping).is_some(), may_fail)
+        };
+        assert_eq!(check("a* b* c*", "a"), (true, 0));
+        assert_eq!(check("a* b* c*", "b"), (false, 0));
+        assert_eq!(check("a* b* c* d* e*", "a"), (false, 1));
     }
 
     #[test]

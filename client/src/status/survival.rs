@@ -172,7 +172,9 @@ impl<'a> Hosts<'a> {
     /// How many more hosts may fail, whichever they are, while all volumes can be opened, read and written.
     pub fn may_fail(&self, group: &'a Group, store: &Store) -> usize {
         let (_, _, majority) = group.votes();
-        let votes = spare_domains(self.working_votes(group), majority);
+        // Of two hosts that cannot reach each other, only one may be a part of the majority that is left.
+        let cut = usize::from(!store.cuts().is_empty());
+        let votes = spare_domains(self.working_votes(group), majority).saturating_sub(cut);
         let (survivals, new) =
             (Survivals::new(self.metadata, &store.peers.reliable()), Metadata::new_volume());
         let all = store.verdicts().into_iter().chain([(&new, store.verdict_on_new())]);
