@@ -64,6 +64,9 @@ pub struct Manifest {
     /// Only in answers: the present name of its volume, if the cluster still backs that up to this series.
     #[n(10)]
     pub current_name: Option<String>,
+    /// Only in answers: the bytes of the pages that no other backup needs, before compression.
+    #[n(11)]
+    pub frees: Option<u64>,
 }
 
 impl Description {
@@ -182,6 +185,7 @@ pub(crate) mod tests {
             group: words[4].chars().map(String::from).collect(),
             plans: BTreeMap::new(),
             current_name: words.get(6).map(|it| (*it).to_owned()),
+            frees: None,
         }
     }
 }

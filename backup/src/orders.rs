@@ -234,6 +234,9 @@ pub enum Order {
         #[cbor(n(1), with = "minicbor::bytes")]
         lost: Vec<u8>,
     },
+    /// Like `List`, and says what deleting each backup would free. Needs level 10.
+    #[n(25)]
+    Measure(#[n(0)] Choice),
 }
 
 /// The schedules of a storage class. An empty one exempts the volume from the defaults.
@@ -288,7 +291,7 @@ impl Order {
     /// Operators may give no order that deletes data, or decides where daemons connect to. A schedule deletes too.
     pub fn needs(&self) -> Privilege {
         match self {
-            Self::List(_) | Self::PlanRestore { .. } => Privilege::Viewer,
+            Self::List(_) | Self::Measure(_) | Self::PlanRestore { .. } => Privilege::Viewer,
             Self::BackUp { .. }
             | Self::Cancel { force: false, .. }
             | Self::Repair { .. }
@@ -408,6 +411,7 @@ impl Agent {
                 answer.warnings = self.cancel(*volume, *force).await?
             }
             Order::List(choice) => answer = self.list(choice).await?.answer,
+            Order::Measure(choice) => answer = self.measure(choice).await?,
             Order::Repair { volume, lost } => answer = self.repair(*volume, lost).await?,
             Order::Verify(choice) => answer = self.verify(choice).await?,
             Order::Delete(choice) => answer = self.delete(choice).await?,

@@ -68,6 +68,11 @@ impl Pack {
         self.ranges.iter().cloned().flatten().zip(0..u16::MAX)
     }
 
+    /// Of all its pages, before compression.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.ranges.iter().map(|it| (it.end - it.start) * u64::from(PAGE)).sum()
+    }
+
     /// The pages that count, with their positions.
     pub(crate) fn live(&self) -> impl Iterator<Item = (u64, u16)> + '_ {
         self.pages().filter(|(_, at)| self.dead.binary_search(at).is_err())

@@ -281,6 +281,33 @@ impl Folder<'_> {
         Ok(objects)
     }
 
+    /// By the number of each backup, the bytes of the pages in the packs that no other one needs. It reads all segments.
+    pub(crate) async fn own_bytes(self) -> Result<BTreeMap<u64, u64>> {
+        /// The owner of an object is the only backup that needs it.
+        fn claim<K: Ord>(owners: &mut BTreeMap<K, Option<u64>>, object: K, by: Option<u64>) {
+            let owner = owners.entry(object).or_insert(by);
+            *owner = owner.filter(|_| *owner == by);
+        }
+        let (mut own, mut segments, mut packs) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        for backup in self.backups().await? {
+            own.insert(backup.number, 0);
+            for segment in self.root(backup.root).await? {
+                claim(&mut segments, segment, Some(backup.number));
+            }
+        }
+        let mut segments = stream::iter(segments)
+            .map(async |((number, id), owner)| self.segment(number, id).await.map(|it| (it, owner)))
+            .buffer_unordered(IN_FLIGHT);
+        while let Some((segment, owner)) = segments.try_next().await? {
+            segment.packs.iter().for_each(|it| claim(&mut packs, (it.id, it.bytes()), owner));
+        }
+        for (owner, bytes) in packs.into_iter().filter_map(|((_, bytes), it)| Some((it?, bytes))) {
+            *own.entry(owner).or_default() += bytes;
+        }
+        Ok(own)
+    }
+
     /// Deletes the objects that nothing needs.
     pub(crate) async fn collect(self, own: &OwnJobs) -> Result<()> {
         let (needed, open_from) = retry_on_conflict(async || {

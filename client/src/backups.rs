@@ -85,6 +85,12 @@ pub async fn list(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failur
     cluster.order(Order::List(choice(cluster, backups).await?)).await
 }
 
+/// Like [`list`], with the space that deleting each would free.
+pub async fn measure(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
+    cluster.require(torus_metadata::FeatureLevel::CONSOLE).await?;
+    cluster.order(Order::Measure(choice(cluster, backups).await?)).await
+}
+
 /// Reads backups completely. The answer has a warning for each damaged one.
 pub async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
     cluster.order(Order::Verify(choice(cluster, backups).await?)).await

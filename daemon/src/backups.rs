@@ -22,7 +22,7 @@ use torus_client::cluster::Cluster;
 use torus_client::connection::{Connection, owner};
 use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
-use torus_dial::{Access, Caller, Duty};
+use torus_dial::{Access, Caller, Duty, Role};
 use torus_health::Examiner;
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
@@ -177,18 +177,19 @@ impl OrderServer {
         let done = async {
             let order = Order::from_bytes(&body).map_err(failure)?;
             self.admit(caller.as_ref(), &order).await?;
-            let done = tokio::select! {
+            let only_reads = matches!(order, Order::Verify(_) | Order::Measure(_));
+            let mut done = tokio::select! {
                 done = self.agent.execute(&order) => done.map_err(failure)?,
                 // Changes are completed even if the caller has gone.
-                () = answer.closed(), if matches!(order, Order::Verify(_)) => return Ok(Answer::default()),
+                () = answer.closed(), if only_reads => return Ok(Answer::default()),
             };
+            let user = caller.as_ref().and_then(|it| it.user.as_deref());
+            if user.is_some_and(|(_, user)| user.role == Role::Viewer) {
+                let keys = done.backups.iter_mut().filter_map(|it| it.volume.key.as_mut());
+                keys.for_each(torus_metadata::ProtectedKey::conceal);
+            }
             if let Some((caller, change)) = caller.zip(self.agent.describe(&order, &done).await) {
-                let entry = AuditEntry {
-                    at_ms: now_ms(),
-                    user: caller.to_string(),
-                    host: caller.address.to_string(),
-                    change,
-                };
+                let entry = AuditEntry::by(&caller, now_ms(), change);
                 if let Err(error) = self.metadata.execute(Command::RecordChange(entry)).await {
                     tracing::warn!(%error, "cannot add an order to the audit trail");
                 }

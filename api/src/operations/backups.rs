@@ -12,7 +12,7 @@ use torus_metadata::Privilege::{Viewer, VolumeAdmin, VolumeOperator};
 
 use super::jobs::Cancellation;
 use super::peers::Warnings;
-use super::stores::OfStore;
+use super::stores::{self, OfStore};
 use super::volumes::{OfVolume, by_id};
 use crate::call::Call;
 use crate::input::{Empty, Name, inputs};
@@ -97,6 +97,9 @@ filters! {
         store: Option<String>,
         /// Only those that this cluster has made.
         origin: Option<Name>,
+        /// Fill in `frees`. That reads the index of every backup of these volumes from the store.
+        #[serde(default)]
+        measure: bool,
     }
 }
 
@@ -140,13 +143,17 @@ pub(super) fn chosen(names: Vec<String>, store: Option<String>, origin: Option<S
 
 async fn list(call: &Call, filter: Filter, _: Empty) -> Result<BackupList, Failure> {
     let origin = filter.origin.as_ref().map(|it| it.0.clone());
-    let read = async |names| {
-        backups::list(&call.cluster, &chosen(names, filter.store.clone(), origin.clone())).await
+    let names = filter.volume.iter().map(|it| it.0.clone()).collect();
+    let wanted = chosen(names, filter.store.clone(), origin);
+    let answer = match filter.measure {
+        true => backups::measure(&call.cluster, &wanted).await,
+        false => backups::list(&call.cluster, &wanted).await,
     };
-    let answer = match read(filter.volume.iter().map(|it| it.0.clone()).collect()).await {
+    let answer = match answer {
         // It is the volume that has no backups, unless the store is missing.
         Err(failure) if failure.code() == Code::NotFound && filter.volume.is_some() => {
-            Answer { backups: Vec::new(), ..read(Vec::new()).await? }
+            let store = call.cluster.store_name(filter.store.as_ref()).await?;
+            stores::find(call, &store).await.map(|_| Answer::default())?
         }
         answer => answer?,
     };
@@ -193,8 +200,9 @@ impl Task for BackingUp {
     }
 
     async fn cancel(&self, call: &Call, _: bool) -> Result<(), Failure> {
-        let volume = call.cluster.volume(&self.volume).await?;
-        jobs::cancel(&call.cluster, volume.id, false).await.map(drop)
+        let volumes = [call.cluster.volume(&self.volume).await?];
+        jobs::check_no_other_backup(&call.cluster, &volumes, &self.begun.jobs).await?;
+        jobs::cancel(&call.cluster, volumes[0].id, false).await.map(drop)
     }
 }
 

@@ -15,7 +15,7 @@ use torus_client::records::backups::{StoreRecord, store};
 use torus_metadata::Privilege::Viewer;
 
 use crate::call::Call;
-use crate::input::{Empty, Name, Patch, Size, inputs};
+use crate::input::{Empty, Name, NotNull, Patch, Size, inputs};
 use crate::operation::{Operation, Versioned, delete, get, patch, post};
 use crate::paging::{filters, lists};
 
@@ -27,10 +27,12 @@ pub(super) fn all() -> Vec<Operation> {
             .calls(list),
         post("/stores", "add_store", "Add a backup store, which may have backups already")
             .like("backup store add")
+            .takes_secret()
             .calls(add),
         get("/stores/{store}", "get_store", "Show a backup store").needs(Viewer).shows(show),
         patch("/stores/{store}", "set_store", "Change a backup store")
             .like("backup store set")
+            .takes_secret()
             .calls(set),
         delete("/stores/{store}", "remove_store", "Remove a store; its backups stay in it")
             .like("backup store remove")
@@ -62,28 +64,40 @@ inputs! {
     /// What is missing stays as it is.
     struct StorePatch {
         /// The store has moved to this address, with all its content.
-        url: Option<String>,
-        new_passphrase: Option<String>,
-        access: Option<StoreKeys>,
-        settings: Option<StoreUse>,
+        #[serde(default)]
+        url: NotNull<String>,
+        #[serde(default)]
+        new_passphrase: NotNull<String>,
+        #[serde(default)]
+        access: NotNull<StoreKeys>,
+        #[serde(default)]
+        settings: NotNull<StoreUse>,
     }
 
     /// How the peers reach a store.
     #[derive(Default)]
     struct StoreKeys {
         /// The S3 server, like `https://HOST:PORT`.
-        endpoint: Option<String>,
-        region: Option<String>,
+        #[serde(default)]
+        endpoint: NotNull<String>,
+        #[serde(default)]
+        region: NotNull<String>,
         /// The lines `aws_access_key_id=…` and `aws_secret_access_key=…`, or the CSV of the AWS console.
-        s3_keys: Option<String>,
-        s3_profile: Option<String>,
+        #[serde(default)]
+        s3_keys: NotNull<String>,
+        #[serde(default)]
+        s3_profile: NotNull<String>,
         /// The certificates that the S3 server's must come from, in PEM.
-        s3_ca: Option<String>,
-        virtual_hosted: Option<bool>,
+        #[serde(default)]
+        s3_ca: NotNull<String>,
+        #[serde(default)]
+        virtual_hosted: NotNull<bool>,
         /// A private key that has no passphrase.
-        ssh_key: Option<String>,
+        #[serde(default)]
+        ssh_key: NotNull<String>,
         /// The key of the SSH server, as ssh-keyscan prints it.
-        known_hosts: Option<String>,
+        #[serde(default)]
+        known_hosts: NotNull<String>,
     }
 
     /// How the cluster uses a store. Null removes a setting.
@@ -99,7 +113,8 @@ inputs! {
         lock_for_ms: Patch<u64>,
         #[serde(default)]
         append_only: Patch<bool>,
-        s3_checksums: Option<bool>,
+        #[serde(default)]
+        s3_checksums: Patch<bool>,
     }
 }
 
@@ -128,20 +143,22 @@ impl Versioned for StoreRecord {
 }
 
 impl StoreKeys {
-    fn access(self) -> Result<StoreAccess, Failure> {
-        if self.ssh_key.is_some() != self.known_hosts.is_some() {
+    /// With the endpoint and the region.
+    fn access(self) -> Result<(Option<String>, Option<String>, StoreAccess), Failure> {
+        if self.ssh_key.0.is_some() != self.known_hosts.0.is_some() {
             return Err(Failure::usage("`ssh_key` and `known_hosts` need each other"));
         }
         let mut files = Files::given();
-        Ok(StoreAccess {
-            s3_keys: files.give("`s3_keys`", self.s3_keys),
-            s3_profile: self.s3_profile,
-            s3_ca: files.give("`s3_ca`", self.s3_ca),
-            virtual_hosted: self.virtual_hosted,
-            ssh_key: files.give("`ssh_key`", self.ssh_key),
-            known_hosts: files.give("`known_hosts`", self.known_hosts),
+        let access = StoreAccess {
+            s3_keys: files.give("`s3_keys`", self.s3_keys.0),
+            s3_profile: self.s3_profile.0,
+            s3_ca: files.give("`s3_ca`", self.s3_ca.0),
+            virtual_hosted: self.virtual_hosted.0,
+            ssh_key: files.give("`ssh_key`", self.ssh_key.0),
+            known_hosts: files.give("`known_hosts`", self.known_hosts.0),
             files,
-        })
+        };
+        Ok((self.endpoint.0, self.region.0, access))
     }
 }
 
@@ -150,7 +167,7 @@ impl StoreUse {
         let period = |field: Patch<u64>| field.or_reset(0).map(Duration::from_millis);
         let lock_for = period(self.lock_for_ms).map(check_lock).transpose();
         Ok(StoreOptions {
-            s3_checksums: self.s3_checksums,
+            s3_checksums: self.s3_checksums.or_reset(true),
             rate: rate(self.bytes_per_second.or_reset(Size::Bytes(0)))?,
             verify_every: period(self.verify_every_ms),
             lock_for: lock_for.map_err(|_| {
@@ -167,7 +184,7 @@ pub(super) fn rate(size: Option<Size>) -> Result<Option<u64>, Failure> {
     size.map(|size| check_rate(size.bytes()?.0).map_err(invalid)).transpose()
 }
 
-async fn find(call: &Call, name: &str) -> Result<StoreRecord, Failure> {
+pub(super) async fn find(call: &Call, name: &str) -> Result<StoreRecord, Failure> {
     let row = call.cluster.tables().await?.get::<StoreSettings>(name).await?;
     Ok(store(&row.ok_or_else(|| Error::NoSuchStore { name: name.to_owned() })?))
 }
@@ -185,8 +202,7 @@ async fn add(call: &Call, _: Empty, body: StoreCreation) -> Result<ChangedStore,
     if body.as_of_ms > Some(now_ms()) {
         return Err(Failure::usage("`as_of_ms` is in the future"));
     }
-    let mut keys = body.access.unwrap_or_default();
-    let (endpoint, region, mut access) = (keys.endpoint.take(), keys.region.take(), keys.access()?);
+    let (endpoint, region, mut access) = body.access.unwrap_or_default().access()?;
     let passphrase_file = access.files.give("`passphrase`", body.passphrase);
     let new = NewStore {
         location: Location {
@@ -209,12 +225,11 @@ async fn add(call: &Call, _: Empty, body: StoreCreation) -> Result<ChangedStore,
 }
 
 async fn set(call: &Call, path: OfStore, body: StorePatch) -> Result<ChangedStore, Failure> {
-    let mut keys = body.access.unwrap_or_default();
-    let (endpoint, region, mut access) = (keys.endpoint.take(), keys.region.take(), keys.access()?);
-    let new_passphrase_file = access.files.give("`new_passphrase`", body.new_passphrase);
-    let options = body.settings.unwrap_or_default().options()?;
+    let (endpoint, region, mut access) = body.access.0.unwrap_or_default().access()?;
+    let new_passphrase_file = access.files.give("`new_passphrase`", body.new_passphrase.0);
+    let options = body.settings.0.unwrap_or_default().options()?;
     let change =
-        StoreChange { url: body.url, endpoint, region, new_passphrase_file, access, options };
+        StoreChange { url: body.url.0, endpoint, region, new_passphrase_file, access, options };
     let (name, warnings) = stores::change(&call.cluster, &path.store.0, &change).await?;
     Ok(ChangedStore { store: find(call, &name).await?, created: false, warnings })
 }

@@ -281,6 +281,7 @@ impl Backup<'_> {
                 .map(|it| (it.key.clone(), it.value.clone()))
                 .collect(),
             current_name: None,
+            frees: None,
         })
     }
 

@@ -33,6 +33,19 @@ impl Agent {
         Ok(Listed { store, names, answer })
     }
 
+    pub(super) async fn measure(&self, choice: &Choice) -> Result<Answer> {
+        let Listed { store, mut answer, .. } = self.list(choice).await?;
+        let mut own = BTreeMap::new();
+        for name in by_folder(&answer.backups).into_keys() {
+            let bytes = store.folder(&name).own_bytes().await?;
+            own.insert(name, bytes);
+        }
+        for backup in &mut answer.backups {
+            backup.frees = own.get(&backup.folder).and_then(|it| it.get(&backup.number)).copied();
+        }
+        Ok(answer)
+    }
+
     /// The series that this cluster adds to in a store, by their folders. A copy of the store has these folders too.
     pub(super) async fn own_series(&self, store: &Store) -> Result<BTreeMap<String, Row<Series>>> {
         let mut names = self.tables.all::<StoreSettings>().await?;

@@ -75,6 +75,7 @@ impl Agent {
                 format!("give volume {} its first schedules", self.names(&[*volume]).await)
             }
             Order::List(_)
+            | Order::Measure(_)
             | Order::Propose { volume: None, .. }
             | Order::Verify(_)
             | Order::PlanRestore { .. }

@@ -109,3 +109,14 @@ fn collections_are_rarer_among_many_backups() {
     assert_eq!(due(31), 6400);
     assert!((90..110).contains(&due(1024)), "{}", due(1024));
 }
+
+#[tokio::test]
+async fn a_backup_frees_only_what_no_other_needs() {
+    let store = Store::in_memory(Box::new(InMemory::new())).await;
+    let folder = store.folder("a");
+    // Without a backup 3, the last one shares nothing.
+    for number in [1, 2, 4] {
+        folder.end(&send(folder, number).await).await.unwrap();
+    }
+    assert_eq!(folder.own_bytes().await.unwrap(), [(1, 0), (2, 4096), (4, 4096)].into());
+}

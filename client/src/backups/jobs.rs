@@ -178,6 +178,22 @@ pub async fn await_all_fills(
     Ok(())
 }
 
+/// Fails if these volumes have a backup in progress besides those with the keys `own`: [`cancel`] would stop that.
+pub async fn check_no_other_backup(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    own: &[String],
+) -> Result<(), Failure> {
+    let mut others = cluster.tables().await?.all::<Job>().await?;
+    others.retain(|it| matches!(it.value.work, Work::Backup { .. }) && !own.contains(&it.key));
+    let is_busy = |volume: &&Volume| others.iter().any(|it| it.value.volumes.contains(&volume.id));
+    let Some(Volume { name, .. }) = volumes.iter().find(is_busy) else { return Ok(()) };
+    Err(Failure::new(Code::WrongState, format!("another backup of volume {name} is in progress"))
+        .with_hint(format!(
+            "wait for it, or stop all its backups with 'torusctl backup cancel {name}'"
+        )))
+}
+
 /// One of these volumes for each job. It skips those without a job, as their backups may have ended already.
 pub async fn cancellable(
     cluster: &Cluster,

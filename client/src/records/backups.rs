@@ -70,7 +70,12 @@ record! {
         encrypted: bool = manifest.volume.key.is_some(),
         scheduled: bool = manifest.is_scheduled,
         origin: Uuid = manifest.cluster,
+        /// The same for all backups of one volume, whatever its names were.
+        series: String = manifest.series().to_owned(),
         current_volume: Option<String> = manifest.current_name.clone(),
+        /// The bytes that only this backup needs, before compression. Only if that was asked for.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        frees: Option<u64> = manifest.frees,
     }
 }
 
