@@ -11,6 +11,8 @@ mod webhook;
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
+use schemars::JsonSchema;
+use serde::Serialize;
 use torus_backup::{Row, Value, insert};
 use torus_metadata::{FeatureLevel, Table};
 
@@ -26,6 +28,8 @@ use crate::status::group::Group;
 use crate::{Code, Failure, checks};
 
 const RECEIVERS_MAX: usize = 16;
+/// The messages that are remembered for each.
+const SENT_MAX: usize = 10;
 /// Another message may be on its way before a test message.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -54,6 +58,28 @@ pub struct Receiver {
     pub lacks_secret: bool,
     #[n(7)]
     pub relay: Option<Relay>,
+    /// The last messages, the oldest first.
+    #[n(8)]
+    #[cbor(default)]
+    pub sent: Vec<Sent>,
+}
+
+/// A message that was delivered.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, JsonSchema)]
+pub struct Sent {
+    #[n(0)]
+    pub at_ms: u64,
+    #[n(1)]
+    pub headline: String,
+}
+
+impl Receiver {
+    /// A second call with the same messages changes nothing.
+    pub fn remember(&mut self, sent: &[Sent]) {
+        self.sent.retain(|it| !sent.contains(it));
+        self.sent.extend_from_slice(sent);
+        self.sent.drain(..self.sent.len().saturating_sub(SENT_MAX));
+    }
 }
 
 /// A message that the leader could not deliver, and that another peer tries.
@@ -86,6 +112,7 @@ record! {
         after_ms: u64 = row.value.after_ms,
         delivered_ms: Option<u64> = row.value.delivered_ms,
         error: Option<String> = row.value.failure.clone(),
+        sent: Vec<Sent> = row.value.sent.clone(),
     }
 }
 

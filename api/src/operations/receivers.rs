@@ -23,6 +23,7 @@ pub(super) fn all() -> Vec<Operation> {
             .calls(list),
         post("/receivers", "add_receiver", "Add a receiver, if a test message reaches it")
             .like("notify add")
+            .takes_secret()
             .calls(add),
         get("/receivers/{receiver}", "get_receiver", "Show a receiver").needs(Viewer).shows(show),
         delete("/receivers/{receiver}", "remove_receiver", "Remove a receiver")

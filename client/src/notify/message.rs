@@ -41,20 +41,11 @@ impl Message {
         severity: Severity,
         news: News,
     ) -> Self {
-        let headline = match (news.began.first(), news.ended.first(), news.open.first()) {
-            (Some(first), ..) => what(first),
-            (_, Some(first), _) => format!("resolved: {}", what(first)),
-            (.., Some(first)) => format!("still open: {}", what(first)),
-            _ => "this is a test message".to_owned(),
-        };
         let health = severity.health();
         let name = cluster_name.clone().unwrap_or_else(|| format!("{:.8}", cluster.to_string()));
         // One full or damaged volume is critical, but the cluster still serves the others.
         let state = if severity == Severity::Critical { "in a critical state" } else { health };
-        let mut subject = format!("Torus {name} is {state}; {headline}");
-        if news.changes() > 1 {
-            subject += &format!(" (and {} more)", news.changes() - 1);
-        }
+        let subject = format!("Torus {name} is {state}; {}", news.headline());
         let is_worse = |entry: &Entry| news.replaced.iter().any(|told| told.key() == entry.key());
         let (worse, new): (Vec<_>, Vec<_>) = news.began.iter().cloned().partition(is_worse);
         let text = [
@@ -69,6 +60,21 @@ impl Message {
             ),
         ];
         Self { subject, text: text.concat(), cluster, cluster_name, health, at_ms, news }
+    }
+}
+
+impl News {
+    pub fn headline(&self) -> String {
+        let first = match (self.began.first(), self.ended.first(), self.open.first()) {
+            (Some(first), ..) => what(first),
+            (_, Some(first), _) => format!("resolved: {}", what(first)),
+            (.., Some(first)) => format!("still open: {}", what(first)),
+            _ => "this is a test message".to_owned(),
+        };
+        match self.changes() {
+            0 | 1 => first,
+            all => format!("{first} (and {} more)", all - 1),
+        }
     }
 }
 

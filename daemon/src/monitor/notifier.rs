@@ -17,7 +17,7 @@ use torus_base::{Panic, Run, Setback, Worker, catch_panic};
 use torus_client::clock::now_ms;
 use torus_client::cluster::STATUS_TIMEOUT;
 use torus_client::notify::ledger::{Ledger, News, Sightings};
-use torus_client::notify::{Channel, Message, Receiver};
+use torus_client::notify::{Channel, Message, Receiver, Sent};
 use torus_client::status::problems::{Problem, ProblemCode, Severity};
 use torus_client::status::state::State;
 use torus_metadata::{Client, FeatureLevel, Observer, Queries, Revision};
@@ -56,6 +56,8 @@ struct Outbox {
     unsaved: Option<(Ledger, Ledger)>,
     /// How the last attempt has ended, until the metadata knows.
     outcome: Option<Result<u64, String>>,
+    /// What was delivered, until the metadata knows.
+    sent: Vec<Sent>,
     has_tested: bool,
     last_message: Option<Instant>,
     last_heartbeat: Option<Instant>,
@@ -255,12 +257,17 @@ impl Notifier {
         }
         let Some((news, after)) = next else { return };
         outbox.last_message = Some(Instant::now());
+        // Reminders would push out the news.
+        let headline = (!news.began.is_empty() || !news.ended.is_empty()).then(|| news.headline());
         let outcome = match self.send(&row.key, Severity::of(&problems), news.clone()).await {
             Err(why) => self.relay(&row.key, outbox, sample, news).await.ok_or(why),
             delivered => delivered,
         };
         match outcome {
-            Ok(_) => (outbox.unsaved, outbox.failed) = (Some((before, after)), None),
+            Ok(at_ms) => {
+                outbox.sent.extend(headline.map(|headline| Sent { at_ms, headline }));
+                (outbox.unsaved, outbox.failed) = (Some((before, after)), None);
+            }
             Err(_) => {
                 let pause = outbox.failed.map_or(RETRY, |(_, last)| RETRY_MAX.min(2 * last));
                 outbox.failed = Some((Instant::now(), pause));
@@ -290,9 +297,10 @@ impl Notifier {
             && !outbox.has_tested
             && let Some(sample) = self.monitor.sample(TICK).await
         {
-            outbox.outcome =
-                Some(self.send(&row.key, Severity::of(&sample.problems), News::default()).await);
-            (outbox.has_tested, outbox.failed) = (true, None);
+            let (news, severity) = (News::default(), Severity::of(&sample.problems));
+            let (headline, outcome) = (news.headline(), self.send(&row.key, severity, news).await);
+            outbox.sent.extend(outcome.clone().map(|at_ms| Sent { at_ms, headline }));
+            (outbox.outcome, outbox.has_tested, outbox.failed) = (Some(outcome), true, None);
         }
     }
 
@@ -333,13 +341,17 @@ impl Notifier {
             if !outbox.has_tested {
                 receiver.relay = None;
             }
+            receiver.remember(&outbox.sent);
             let Some(outcome) = &outbox.outcome else { return };
             receiver.failure = outcome.clone().err();
             receiver.delivered_ms = outcome.clone().ok().or(receiver.delivered_ms);
             receiver.tester.take_if(|it| outbox.has_tested && it == self.monitor.address.as_str());
         };
         match self.agreed.update(name, change).await {
-            Ok(()) => (outbox.unsaved, outbox.outcome, outbox.has_tested) = (None, None, false),
+            Ok(()) => {
+                (outbox.unsaved, outbox.outcome, outbox.has_tested) = (None, None, false);
+                outbox.sent.clear();
+            }
             Err(error) => tracing::debug!(%error, "cannot record a notification yet"),
         }
     }
