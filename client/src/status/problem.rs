@@ -216,6 +216,9 @@ pub struct Problem {
     /// The hosts that are its only cause. Unless it is critical, receivers are not told while all of them are in maintenance.
     #[serde(skip)]
     pub hosts: Vec<String>,
+    /// The names of the volumes that suffer from it, if it does not concern all.
+    #[serde(skip)]
+    pub volumes: Vec<String>,
     /// Its cause is usually known a few seconds later, so receivers are not told at once.
     #[serde(skip)]
     pub is_tentative: bool,
@@ -257,6 +260,7 @@ impl ProblemCode {
             subject: String::new(),
             extent: 0,
             hosts: Vec::new(),
+            volumes: Vec::new(),
             is_tentative: false,
         }
     }
@@ -271,6 +275,10 @@ impl Problem {
     #[must_use]
     pub fn caused_by(self, hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { hosts: hosts.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    pub(super) fn affecting(self, volumes: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { volumes: volumes.into_iter().map(Into::into).collect(), ..self }
     }
 
     pub(super) fn about(self, subject: impl Into<String>) -> Self {

@@ -1,12 +1,14 @@
-//! Records events: the leader those of the cluster, and each daemon those of its store.
+//! Records events: the leader those of the cluster and its history, and each daemon those of its store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use torus_backup::Tables;
 use torus_base::{Run, Setback, Worker};
 use torus_client::clock::{now_ms, utc};
+use torus_client::status::trends::Room;
 use torus_client::text::count;
 use torus_metadata::{
     Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, PeerMap, Queries,
@@ -14,6 +16,7 @@ use torus_metadata::{
 
 use super::Monitor;
 use super::findings::Findings;
+use super::history::{Historian, Look};
 use super::sample::Sample;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -38,18 +41,16 @@ struct Recorder<'a> {
     /// The damaged and the repaired copies that are recorded.
     damage: [u64; 2],
     well_since_ms: BTreeMap<String, u64>,
-    /// Since when this daemon has had no majority, until that is recorded.
-    cut_off_ms: &'a Mutex<Option<u64>>,
+    historian: Historian,
 }
 
 pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
-    let cut_off_ms = Mutex::new(None);
     // Recording may wait for the metadata throughout an outage.
     let watching = async {
         loop {
             sleep(TICK).await;
             if is_cut_off(monitor) {
-                cut_off_ms.lock().get_or_insert_with(now_ms);
+                monitor.cut_off_ms.lock().get_or_insert_with(now_ms);
             }
         }
     };
@@ -63,7 +64,7 @@ pub(super) async fn run(monitor: &Monitor, client: Option<Client>) {
         read: 0,
         damage: [0; 2],
         well_since_ms: BTreeMap::new(),
-        cut_off_ms: &cut_off_ms,
+        historian: Historian::default(),
     };
     tokio::join!(watching, monitor.storage.workers.drive(recorder));
 }
@@ -90,7 +91,7 @@ impl Worker for Recorder<'_> {
         }
         while began.elapsed() < INTERVAL * intervals
             && self.seen == Some(self.situation())
-            && self.cut_off_ms.lock().is_none()
+            && self.monitor.cut_off_ms.lock().is_none()
         {
             sleep(TICK).await;
         }
@@ -110,9 +111,16 @@ impl Worker for Recorder<'_> {
         match member.zip(self.client).filter(|_| !is_leader) {
             Some((member, client)) => {
                 self.well_since_ms.clear();
+                self.historian = Historian::default();
                 Ok(copy_activity(monitor, member, client).await?)
             }
-            None => Ok(self.record_findings().await?),
+            None => {
+                // Not the monitor's sample, which would keep a copy of all volumes in memory.
+                let sample = Sample::take(&monitor.address, None).await;
+                self.record_findings(&sample).await?;
+                // What keeps it from being recorded, such as a full disk, is a problem of its own.
+                self.record_history(&sample).await.map_err(|it| Setback::Postponed(it.line()))
+            }
         }
     }
 }
@@ -136,9 +144,21 @@ impl Recorder<'_> {
         (is_leader, self.monitor.storage.view.read().peers.clone())
     }
 
-    async fn record_findings(&mut self) -> Result<(), Error> {
-        // Not the monitor's sample, which would keep a copy of all volumes in memory.
-        let sample = Sample::take(&self.monitor.address, None).await;
+    async fn record_history(&mut self, sample: &Sample) -> Result<(), torus_backup::Error> {
+        let service = match self.client {
+            Some(client) => Arc::new(client.clone()),
+            None => Arc::clone(self.monitor.storage.view.service()),
+        };
+        let confirmed = sample.overview.as_ref().filter(|it| !it.is_old).and(sample.store());
+        let store = confirmed.filter(|it| it.metadata.level >= FeatureLevel::CONSOLE);
+        let Some((store, activity)) = store.zip(sample.activity.as_deref()) else { return Ok(()) };
+        let room = Room { free: store.peers.free.bytes, usable: store.usable() };
+        let Sample { at_ms, problems, history, .. } = sample;
+        let look = Look { at_ms: *at_ms, problems, activity, room, history };
+        self.historian.record(&Tables(service), look).await
+    }
+
+    async fn record_findings(&mut self, sample: &Sample) -> Result<(), Error> {
         for (number, incident) in self.metadata.incidents(self.read).await? {
             self.known.insert(incident.subject.clone(), incident);
             self.read = number;
@@ -163,7 +183,9 @@ impl Recorder<'_> {
 
     /// Nothing can be recorded during an outage, and the next leader may have been down. So each voter records its own.
     async fn record_outage(&self) -> Result<(), Error> {
-        let Some((at_ms, client)) = self.cut_off_ms.lock().zip(self.client) else { return Ok(()) };
+        let Some((at_ms, client)) = self.monitor.cut_off_ms.lock().zip(self.client) else {
+            return Ok(());
+        };
         if votes(self.monitor, client).await? {
             let address = &self.monitor.address;
             let message =
@@ -171,7 +193,7 @@ impl Recorder<'_> {
             let (kind, subject) = ("majority-lost".to_owned(), format!("member at {address}"));
             self.record(Incident { at_ms, kind, subject, message }).await?;
         }
-        *self.cut_off_ms.lock() = None;
+        *self.monitor.cut_off_ms.lock() = None;
         Ok(())
     }
 

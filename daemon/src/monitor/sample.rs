@@ -15,8 +15,7 @@ use torus_client::status::overview::{Overview, Store};
 use torus_client::status::problems::{Problem, ProblemCode, problems};
 use torus_metadata::Activity;
 
-/// Events on the page.
-const EVENTS: usize = 12;
+use super::history::History;
 
 /// A part is missing if the cluster cannot say it. The problems say why.
 pub(super) struct Sample {
@@ -27,6 +26,7 @@ pub(super) struct Sample {
     pub(super) activity: Option<Arc<Activity>>,
     /// The newest first.
     pub(super) events: Vec<Event>,
+    pub(super) history: History,
     pub(super) page: OnceLock<Bytes>,
 }
 
@@ -41,8 +41,9 @@ impl Sample {
             own.check_monitoring().await.ok()?;
             Events::default().next(&*own.meta()).await.ok()
         };
-        let (overview, mut activity, events) =
-            tokio::join!(Overview::read(&cluster), hasty.activity(), events);
+        let history = async { History::read(&own.tables().await.ok()?).await.ok() };
+        let (overview, mut activity, events, history) =
+            tokio::join!(Overview::read(&cluster), hasty.activity(), events, history);
         if let (Ok(activity), Some(shown)) = (&mut activity, shown) {
             activity.keep_up_with(shown);
         }
@@ -54,7 +55,8 @@ impl Sample {
                 .map_or_else(|it| vec![ProblemCode::Unreachable.problem(it.line())], problems),
             overview: overview.ok(),
             activity: activity.ok().map(Arc::new),
-            events: events.into_iter().flatten().rev().take(EVENTS).collect(),
+            events: events.into_iter().flatten().rev().collect(),
+            history: history.unwrap_or_default(),
             page: OnceLock::new(),
         }
     }

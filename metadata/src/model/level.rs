@@ -67,6 +67,8 @@ impl FeatureLevel {
     pub const ROOM: Self = Self(10);
     /// From this level on, the controller of the CSI driver may change the settings of its volumes.
     pub const ATTRIBUTES: Self = Self(10);
+    /// From this level on, the metadata keeps the history that the console shows, and daemons issue links to it.
+    pub const CONSOLE: Self = Self(10);
     /// Stores keep an intent log.
     pub const INTENT_LOG: Self = Self(10);
 
@@ -231,6 +233,7 @@ impl Table {
             | Self::Mirrors => FeatureLevel::BACKUPS,
             Self::Receivers => FeatureLevel::NOTIFICATIONS,
             Self::Requests => FeatureLevel::API,
+            Self::Trends | Self::Onsets => FeatureLevel::CONSOLE,
         }
     }
 }

@@ -31,6 +31,12 @@ pub enum Table {
     /// Changes by the HTTP API, with their results. No user can query these, and a new generation starts without them.
     #[n(7)]
     Requests,
+    /// The load and the space over the last month.
+    #[n(8)]
+    Trends,
+    /// When the present problems began.
+    #[n(9)]
+    Onsets,
 }
 
 impl Table {

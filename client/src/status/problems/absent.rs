@@ -107,7 +107,11 @@ fn of_all(
             }
             _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),
         };
+        let absent = together.iter().filter(|it| is_host || it.daemon == seen.daemon);
+        let absent = absent.filter_map(|it| it.daemon.peer()).collect();
+        let waiting = verdicts.iter().filter(|(_, it)| !it.awaited.is_disjoint(&absent));
         problems.extend(problem.map(|mut problem| {
+            problem.volumes.extend(waiting.map(|(volume, _)| volume.name.clone()));
             problem.message.extend(store.and_then(|store| outlook(&store.metadata, &seen.daemon)));
             problem.caused_by(machine).about(if is_host {
                 handles(together.iter().map(|it| &it.daemon))

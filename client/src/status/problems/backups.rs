@@ -27,6 +27,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
             ProblemCode::JobFailing
                 .problem(format!("{what} is failing and will be retried: {error}{advice}"))
                 .about(&what)
+                .affecting(backups.names(&job.volumes))
         }));
     }
     for Row { key: name, value: store, .. } in &backups.stores {
@@ -43,10 +44,11 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
     problems.extend(unverified(backups));
     problems.extend(unlocked(backups));
     for target in &backups.targets {
-        problems.extend(of_damage(target));
-        problems.extend(target.is_overdue.then(|| {
+        let overdue = target.is_overdue.then(|| {
             ProblemCode::BackupOverdue.problem(target.overdue_text()).about(target.subject())
-        }));
+        });
+        let found = of_damage(target).into_iter().chain(overdue);
+        problems.extend(found.map(|it| it.affecting([&target.volume])));
     }
     for Row { key: name, value: mirror, .. } in &backups.mirrors {
         problems.extend(of_mirror(backups, name, mirror).map(|it| it.about(name)));

@@ -1,7 +1,7 @@
 //! Disks and links that work, but badly.
 
 use torus_blockstore::Complaint;
-use torus_health::{Ailment, BadPaths, Patient, SlowDisk, diagnose};
+use torus_health::{Ailment, BadPaths, SlowDisk};
 use torus_metadata::{Passage, Peer, Volume};
 
 use super::classes::names;
@@ -11,19 +11,10 @@ use crate::status::overview::Store;
 use crate::text::some_names;
 
 pub(super) fn of_sickness(store: &Store) -> Vec<Problem> {
-    let patients: Vec<_> = store.metadata.peers.iter().map(|peer| patient(store, peer)).collect();
-    let found = diagnose(&patients, &store.symptoms);
+    let found = store.diagnosis();
     let peers = store.metadata.peers.iter();
     let of_peers = peers.filter_map(|peer| Some(of_peer(store, peer, found.peers.get(&peer.id)?)));
     of_peers.chain(found.paths.iter().filter_map(of_paths)).collect()
-}
-
-fn patient<'a>(store: &Store, peer: &'a Peer) -> Patient<'a> {
-    let row = store.peers.peers.iter().find(|row| row.daemon.peer() == Some(peer.id));
-    let work = row.and_then(|row| row.work.as_ref());
-    let times = work.map(|it| [it.sync_micros, it.sustained_sync_micros, it.sustained_read_micros]);
-    let [recent_sync_micros, sync_micros, read_micros] = times.unwrap_or_default();
-    Patient { peer, recent_sync_micros, sync_micros, read_micros }
 }
 
 fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
@@ -43,8 +34,9 @@ fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
              avoid it: if this persists, find the busy volume with 'torusctl top', and limit it"
         )),
         Ailment::Shunned(complaint, volumes) => {
-            let names = names(store.metadata.volumes.iter().filter(|it| volumes.contains(&it.id)));
-            match complaint {
+            let volumes = store.metadata.volumes.iter().filter(|it| volumes.contains(&it.id));
+            let names = names(volumes.clone());
+            let problem = match complaint {
                 Complaint::Unreachable => ProblemCode::PathDown.problem(format!(
                     "the clients of {names} cannot reach peer {daemon}, which is running: check \
                      the network and the firewalls between them"
@@ -57,7 +49,8 @@ fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
                     "peer {daemon} has held up the clients of {names} several times, so they \
                      avoid it for up to ten minutes: check its link and its disk"
                 )),
-            }
+            };
+            problem.affecting(volumes.map(|it| &it.name))
         }
     };
     problem.about(daemon.handle()).caused_by([peer.host()])

@@ -46,7 +46,10 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
             advice(store, cause, &all),
         );
         let problem = code.problem(format!("{volumes} {names} {verb} {state}, as {why}: {task}"));
-        problem.about(subject).with_extent(all.len() as u64)
+        problem
+            .about(subject)
+            .with_extent(all.len() as u64)
+            .affecting(all.iter().map(|it| &it.0.name))
     });
     of_losses(store, verdicts)
         .into_iter()
@@ -242,6 +245,7 @@ fn of_damaged(damaged: &[(&Volume, &Loss)]) -> Option<Problem> {
         (blocks > 0).then(|| format!(" ({} without an intact copy)", count(blocks, "block"))),
     );
     let problem = ProblemCode::DataDamaged.problem(format!("{what}: {}", repair(volume)));
+    let problem = problem.affecting(damaged.iter().map(|it| &it.0.name));
     Some(problem.about(name).with_extent(blocks + damaged.len() as u64))
 }
 
