@@ -1,5 +1,6 @@
 //! Who may use the cluster: creates, lists and revokes credentials.
 
+pub mod console;
 mod request;
 pub mod tokens;
 

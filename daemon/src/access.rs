@@ -34,6 +34,7 @@ use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
 
 use crate::authorities::{self, Authorities};
+use crate::links::Links;
 use crate::metadata_disk::METADATA_DIR;
 use crate::options::Options;
 use crate::{login, privacy, tickets};
@@ -231,6 +232,7 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
 pub(crate) struct Access {
     pub(crate) authorities: Authorities,
     pub(crate) users: Users,
+    pub(crate) links: Links,
     member: watch::Receiver<MemberState>,
     metadata: Arc<dyn MetadataService>,
     /// The secret of the first token, until the cluster knows it.
@@ -276,7 +278,8 @@ impl Access {
             Err(error) => return Err(cannot_read(&path, &error)),
         };
         let first_secret = Mutex::new(first.map(|token| token.secret));
-        let access = Arc::new(Self { authorities, users, member, metadata, first_secret });
+        let links = Links::default();
+        let access = Arc::new(Self { authorities, users, links, member, metadata, first_secret });
         if let Some(token) = first {
             tokio::spawn(Arc::clone(&access).register_token(token.secret));
         }
@@ -314,6 +317,7 @@ impl Access {
         is_local: bool,
     ) -> io::Result<()> {
         let is_admin = self.privileged(caller.as_ref(), Privilege::Admin).is_some();
+        let viewer = self.privileged(caller.as_ref(), Privilege::Viewer);
         let answer = match (request::receive(&mut stream).await?, caller) {
             (Request::Join { secret }, _) => self.admit_peer(secret).await,
             (Request::Administer { name }, _) => self.admit_admin(&name, is_local),
@@ -337,9 +341,11 @@ impl Access {
                 }
             }
             (Request::Redeem { .. }, _) => tickets::not_a_node(),
-            (Request::Login, caller) => {
-                login::issue(&self.authorities, self.privileged(caller.as_ref(), Privilege::Viewer))
-            }
+            (Request::Login, _) => viewer.map_or_else(login::not_a_viewer, |id| {
+                Answer::Granted(login::password(&self.authorities, id))
+            }),
+            (Request::Console, _) => viewer
+                .map_or_else(login::not_a_viewer, |id| self.links.issue(id, is_local, now_ms())),
             (Request::ApiToken { valid_ms }, caller) => login::issue_token(
                 &self.authorities,
                 self.privileged(caller.as_ref(), Privilege::Any),

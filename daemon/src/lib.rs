@@ -8,6 +8,7 @@ mod backups;
 mod clocks;
 mod dev;
 mod http;
+mod links;
 mod listen;
 mod login;
 mod metadata_disk;

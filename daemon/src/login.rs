@@ -18,15 +18,16 @@ const TOKEN: &str = "torus_";
 /// Of how many tokens the first use is remembered. Those that end first are forgotten.
 const TOKENS_MAX: usize = 1000;
 
-/// `viewer`: the credentials of the caller, if it may see the whole cluster.
-pub(crate) fn issue(authorities: &Authorities, viewer: Option<Uuid>) -> Answer {
-    match viewer {
-        Some(id) => Answer::Granted(sign(&authorities.all()[0], "", id, now_ms() + VALID_MS)),
-        None => Answer::Refused(
-            "only an operator or an admin, or a viewer, can see the page; for a token of the API, add --ttl"
-                .to_owned(),
-        ),
-    }
+pub(crate) fn password(authorities: &Authorities, credentials: Uuid) -> String {
+    sign(&authorities.all()[0], "", credentials, now_ms() + VALID_MS)
+}
+
+pub(crate) fn not_a_viewer() -> Answer {
+    Answer::Refused(
+        "only a viewer, an operator or an admin can see the console; for a token of the API, run \
+         'torusctl login --ttl TIME'"
+            .to_owned(),
+    )
 }
 
 pub(crate) fn issue_token(authorities: &Authorities, user: Option<Uuid>, valid_ms: u64) -> Answer {

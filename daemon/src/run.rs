@@ -108,6 +108,7 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let monitor = Monitor::start(address, &storage, Some(&member), options, &stop)?;
     let routes = backups::start(member.routes(), address, &storage, Some(&member), &stop)?;
     if let Some(http) = http {
+        access.iter().for_each(|it| it.links.lead_to(http.console(address)));
         let secure = access.as_ref().map(|access| (&member, access));
         let api = http::api(address, member.service(), secure, &routes, calls, &stop)?;
         calls.spawn(http::serve(http, monitor, api, access.clone(), stop.clone()));

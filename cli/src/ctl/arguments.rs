@@ -132,6 +132,7 @@ impl Command {
             | Self::Top(_)
             | Self::Iostat(_)
             | Self::Network
+            | Self::Console
             | Self::Login { .. } => false,
         }
     }
@@ -163,6 +164,8 @@ pub(crate) enum Command {
     /// Get mail, or have a webhook or a program called, when a problem begins or ends
     #[command(subcommand)]
     Notify(NotifyCommand),
+    /// Print a link that opens the console in a browser, and logs you in
+    Console,
     /// Print a password for the console, or a token for the HTTP API
     Login {
         /// Print a token that is valid for this long, like 90days; clients can get one too [default: 12h]

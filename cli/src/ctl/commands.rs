@@ -144,6 +144,7 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
         }
         Command::Events(options) => return events::run(cluster, options, arguments.json).await,
         Command::Notify(command) => notify::run(cluster, command).await,
+        Command::Console => users::console(cluster).await,
         Command::Login { ttl } => users::login(cluster, *ttl).await,
         Command::Scrub { status: true, .. } => scrub::status(cluster).await,
         Command::Scrub { peers, volume, .. } => scrub::run(cluster, peers, volume.as_deref()).await,

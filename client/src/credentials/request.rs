@@ -31,8 +31,10 @@ pub enum Request {
     Authorities { replacement: Option<String> },
     /// The names of users who still have credentials of a former authority, for an admin.
     Outdated,
-    /// A password for the web page, for an operator or an admin.
+    /// A password for the console, for those who may see the whole cluster.
     Login,
+    /// A [link](crate::users::console::Link) in JSON, for those who can get that password.
+    Console,
     /// A token for the HTTP API, with the rights of the caller.
     ApiToken { valid_ms: u64 },
     /// Credentials for one volume, for a node of a CSI driver that shows its ticket. They get the ID `id`.

@@ -19,6 +19,7 @@ pub enum UserResult {
     Recovered { id: Uuid, file: String },
     Revoked { id: Uuid },
     LoggedIn { password: String },
+    Console { url: String },
     AuthorityChanged { peers: Vec<String> },
     Tokens { tokens: Vec<TokenRecord> },
     TokenCreated { token: String, id: Uuid, expires_ms: u64, uses: u32 },

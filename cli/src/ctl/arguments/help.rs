@@ -7,8 +7,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Monitoring",
         &[
-            "status", "health", "space", "top", "iostat", "network", "events", "notify", "watch",
-            "login",
+            "status", "console", "health", "space", "top", "iostat", "network", "events", "notify",
+            "watch", "login",
         ],
     ),
     ("Security", &["token", "client", "credentials", "authority", "audit"]),

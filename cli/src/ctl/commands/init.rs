@@ -72,7 +72,8 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
     text.extend(warnings.iter().map(|warning| format!("Warning: {warning}\n")));
     let (replication, peers) = (ring.replication, ring.members.len() as u64);
     let record = CreatedRecord { replication, peers, warnings: Some(warnings), ..record };
-    Ok(Report::new(text, record).with_next_step("torusctl volume create NAME SIZE"))
+    Ok(Report::new(text, record)
+        .with_next_step("torusctl volume create NAME SIZE, or torusctl console for a browser"))
 }
 
 /// Waits until a daemon listens.

@@ -1,18 +1,35 @@
-//! `torusctl client`, `credentials` and `login`.
+//! `torusctl client`, `credentials`, `console` and `login`.
 
 mod recover;
 
 use std::time::Duration;
 
-use torus_client::clock::utc;
+use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::records::users::{UserResult, credentials};
 use torus_client::users::NewCredentials;
+use torus_client::users::console::{self, Link, Tunnel};
 use torus_client::{Failure, users};
+use torus_host::output;
 
 use crate::ctl::arguments::CredentialsCommand;
 use crate::ctl::repeat::unchanged;
 use crate::report::{Report, table};
+
+pub(super) async fn console(cluster: &Cluster) -> Result<Report, Failure> {
+    let Link { url, tunnel } = console::link(cluster).await?;
+    let mut step = format!("open it within {}; it works once.", span(console::VALID_MS));
+    if let Some(Tunnel { host, port, is_local }) = tunnel {
+        let ssh = format!("'ssh -L {port}:127.0.0.1:{port} {host}'");
+        match is_local {
+            true => step += &format!(" If your browser is on another host, run {ssh} there first."),
+            false => output::print_error(&format!(
+                "this console serves only its own host: run {ssh} before you open the link\n"
+            )),
+        }
+    }
+    Ok(Report::new(format!("{url}\n"), UserResult::Console { url }).with_next_step(step))
+}
 
 pub(super) async fn login(cluster: &Cluster, ttl: Option<Duration>) -> Result<Report, Failure> {
     let (password, next_step) = match ttl {
