@@ -1,10 +1,11 @@
 //! The HTTP port of a daemon. With a certificate, it takes both TLS and plain text, which Prometheus may still use.
 
+mod files;
 mod guards;
 mod routes;
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,9 @@ use torus_api::{Backend, Secure};
 use torus_client::Failure;
 use torus_client::address::{Address, loopback_behind, warn_of_loopback};
 use torus_client::certificates::{Certificates, File};
+use torus_client::users::console::{Link, Tunnel};
 use torus_dial::{Socket, WebTls};
-use torus_metadata::{Member, MetadataService};
+use torus_metadata::{Member, MetadataService, host_of};
 
 use self::guards::Visitor;
 use crate::access::Access;
@@ -44,6 +46,8 @@ const HANDSHAKE: u8 = 22;
 pub(crate) struct Port {
     listener: TcpListener,
     tls: Option<WebTls>,
+    /// As the operator has written it.
+    host: String,
     pub(crate) url: String,
 }
 
@@ -75,7 +79,29 @@ impl HttpOptions {
             if tls.is_some() { "https" } else { "http" },
             listener.local_addr()?
         );
-        Ok(Some(Port { listener, tls, url }))
+        let host = self.http_address.as_ref().map_or("", |it| host_of(it.as_str())).to_owned();
+        Ok(Some(Port { listener, tls, host, url }))
+    }
+}
+
+impl Port {
+    /// Where a browser can log in. `own` is where the other peers find this one.
+    pub(crate) fn console(&self, own: &Address) -> Option<Link> {
+        let (bound, host) = (self.listener.local_addr().ok()?, host_of(own.as_str()));
+        let (ip, port) = (bound.ip(), bound.port());
+        let remote = |url| Link { url, tunnel: None };
+        let local = |address: SocketAddr| Link {
+            url: format!("http://{address}/"),
+            tunnel: Some(Tunnel { host: host.to_owned(), port, is_local: false }),
+        };
+        match (&self.tls, ip.is_unspecified()) {
+            _ if ip.is_loopback() => Some(local(bound)),
+            // A certificate is more likely to have the name than the IP address.
+            (Some(_), true) => Some(remote(format!("https://{host}:{port}/"))),
+            (Some(_), false) => Some(remote(format!("https://{}:{port}/", self.host))),
+            (None, true) => Some(local((Ipv4Addr::LOCALHOST, port).into())),
+            (None, false) => None,
+        }
     }
 }
 
@@ -115,12 +141,18 @@ pub(crate) fn api(
         local: Arc::new(member.client().stale()),
         workers: member.workers().clone(),
     });
-    torus_api::routes(Backend { address: address.clone(), metadata, dial, secure })
+    torus_api::routes(Backend {
+        address: address.clone(),
+        metadata,
+        dial,
+        secure,
+        stop: stop.clone(),
+    })
 }
 
 /// Serves until `stop`. `access`: `None` in an insecure cluster.
 pub(crate) async fn serve(
-    Port { listener, tls, url }: Port,
+    Port { listener, tls, url, .. }: Port,
     monitor: Arc<Monitor>,
     api: Router,
     access: Option<Arc<Access>>,

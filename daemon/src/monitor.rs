@@ -4,6 +4,7 @@
 //! thread of its own: thousands of volumes must not delay the renewal of a session.
 
 mod findings;
+mod history;
 mod metrics;
 mod notifier;
 mod outages;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::runtime::Builder;
 use tokio::sync::{Notify, watch};
 use tokio::task::{LocalSet, spawn_blocking};
@@ -22,6 +24,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
 use torus_client::address::Address;
+use torus_client::status::trends::Span;
 use torus_host::logging;
 use torus_metadata::{Member, Observer};
 
@@ -45,6 +48,8 @@ pub(crate) struct Monitor {
     address: Address,
     newest: watch::Sender<Option<Arc<Sample>>>,
     wanted: Notify,
+    /// Since when this daemon has had no majority, until the recorder has recorded that.
+    cut_off_ms: Mutex<Option<u64>>,
 }
 
 impl Monitor {
@@ -60,7 +65,8 @@ impl Monitor {
         let data_dir = options.data_dir.clone();
         let (client, member) = (member.map(Member::client), member.map(Member::observer));
         let (address, newest, wanted) = (address.clone(), watch::Sender::default(), Notify::new());
-        let monitor = Arc::new(Self { storage, member, address, newest, wanted });
+        let cut_off_ms = Mutex::default();
+        let monitor = Arc::new(Self { storage, member, address, newest, wanted, cut_off_ms });
         let (this, runtime) =
             (Arc::clone(&monitor), Builder::new_current_thread().enable_all().build()?);
         std::thread::Builder::new().name("monitor".to_owned()).spawn(move || {
@@ -81,13 +87,23 @@ impl Monitor {
     /// The figures of the page, in JSON.
     pub(crate) async fn page(&self) -> Option<Bytes> {
         let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
-        spawn_blocking(move || sample.page.get_or_init(|| page::json(&sample)).clone()).await.ok()
+        let (own, cut_off_ms) = (self.address.clone(), *self.cut_off_ms.lock());
+        let json = move || {
+            sample.page.get_or_init(|| page::json(&sample, own.as_str(), cut_off_ms)).clone()
+        };
+        spawn_blocking(json).await.ok()
+    }
+
+    /// The points of the charts and the events in their time, in JSON.
+    pub(crate) async fn charts(&self, span: Span) -> Option<Bytes> {
+        let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
+        spawn_blocking(move || page::charts_json(&sample, span)).await.ok()
     }
 
     /// The figures of the page of a volume, in JSON; `null` if there is no such volume.
     pub(crate) async fn volume_page(&self, name: String) -> Option<Bytes> {
         let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
-        spawn_blocking(move || page::volume_json(&sample, &name)).await.ok()
+        spawn_blocking(move || page::volume::json(&sample, &name)).await.ok()
     }
 
     pub(crate) async fn metrics(self: Arc<Self>) -> Result<String, Failure> {

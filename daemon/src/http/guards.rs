@@ -26,7 +26,7 @@ use crate::access::Access;
 use crate::login::Login;
 
 const NEEDS_TLS: &str = "Other hosts need TLS and a login for this page: start torusd with --http-tls DIR, open \
-    https:// in place of http://, and paste what 'torusctl login' prints.\n";
+    https:// in place of http://, and run 'torusctl console' for a link that logs you in.\n";
 const NO_LOGINS: &str = "An insecure cluster has no logins, so only its own hosts see this page: use a tunnel, \
     like 'ssh -L 4080:127.0.0.1:4080 HOST'.\n";
 const BEARER: [(HeaderName, &str); 1] = [(WWW_AUTHENTICATE, "Bearer")];

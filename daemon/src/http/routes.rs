@@ -8,12 +8,15 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use bytes::Bytes;
+use torus_client::clock::now_ms;
+use torus_client::status::trends::Span;
 use torus_metadata::Observer;
 
-use super::guards;
+use super::{files, guards};
 use crate::access::Access;
+use crate::login;
 use crate::monitor::Monitor;
 use crate::storage::StoreState;
 
@@ -21,23 +24,18 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 pub(super) fn all(monitor: Arc<Monitor>, api: Router, access: Option<Arc<Access>>) -> Router {
     let file = |kind: &'static str, text: &'static str| get(([(CONTENT_TYPE, kind)], text));
-    let script = |text| file("text/javascript", text);
     let api = api
         .layer(from_fn_with_state(access.clone(), guards::of_api))
         .route("/openapi.json", get(description));
-    Router::new()
-        .route("/", file("text/html; charset=utf-8", include_str!("../../console/page.html")))
-        .route("/page.css", file("text/css", include_str!("../../console/page.css")))
-        .route("/page.js", script(include_str!("../../console/page.js")))
-        .route("/actions.js", script(include_str!("../../console/actions.js")))
-        .route("/api.js", script(include_str!("../../console/api.js")))
-        .route("/dialog.js", script(include_str!("../../console/dialog.js")))
-        .route("/dom.js", script(include_str!("../../console/dom.js")))
-        .route("/format.js", script(include_str!("../../console/format.js")))
-        .route("/overview.js", script(include_str!("../../console/overview.js")))
-        .route("/table.js", script(include_str!("../../console/table.js")))
-        .route("/volume.js", script(include_str!("../../console/volume.js")))
+    let mut console = Router::new().route("/", file("text/html; charset=utf-8", files::PAGE));
+    for (path, text) in files::ALL {
+        let kind = if path.ends_with("css") { "text/css" } else { "text/javascript" };
+        console = console.route(path, file(kind, text));
+    }
+    console
+        .route("/login", post(log_in).with_state(access.clone()))
         .route("/page.json", get(page))
+        .route("/charts/{span}/page.json", get(charts))
         .route("/volumes/{name}/page.json", get(volume_page))
         .route_layer(from_fn_with_state(access, guards::of_page))
         .route("/metrics", get(metrics))
@@ -51,6 +49,21 @@ async fn description() -> Response {
     static TEXT: LazyLock<Bytes> =
         LazyLock::new(|| format!("{:#}\n", torus_api::description()).into());
     json(Some(TEXT.clone()))
+}
+
+/// Exchanges the code of a link for a password.
+async fn log_in(State(access): State<Option<Arc<Access>>>, code: String) -> Response {
+    let redeem = |access: Arc<Access>| {
+        let credentials = access.links.redeem(&code, now_ms())?;
+        Some(login::password(&access.authorities, credentials))
+    };
+    let refusal = "This link has been used, has expired, or is for another daemon. 'torusctl console' \
+                   prints a new one.\n";
+    access.and_then(redeem).ok_or((StatusCode::FORBIDDEN, refusal)).into_response()
+}
+
+async fn charts(State(monitor): State<Arc<Monitor>>, Path(span): Path<Span>) -> Response {
+    json(monitor.charts(span).await)
 }
 
 async fn page(State(monitor): State<Arc<Monitor>>) -> Response {

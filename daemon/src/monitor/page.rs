@@ -1,38 +1,68 @@
 //! The figures that the console draws. They are no interface for other programs, which use the API.
 
+pub(super) mod volume;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::Serialize;
-use torus_blockstore::VolumeId;
+use torus_client::peers::network::{HostPath, paths_of};
 use torus_client::records::backups::{MirrorRecord, mirror};
-use torus_client::records::status::{self, HostsRecord, JobRecord, PeersRecord, TargetRecord};
+use torus_client::records::status::{self, HostsRecord, JobRecord, PeersRecord, RedundancyRecord};
 use torus_client::records::to_json;
-use torus_client::records::volumes::{ListedRecord, judged};
 use torus_client::status::events::Event;
 use torus_client::status::group::Group;
-use torus_client::status::load::Load;
 use torus_client::status::overview::Store;
 use torus_client::status::peers::Row;
-use torus_client::status::problems::{Problem, Severity};
-use torus_client::status::volumes::Verdict;
-use torus_client::volumes::settings;
-use torus_metadata::{Activity, Volume};
+use torus_client::status::problems::{Problem, ProblemCode, Severity};
+use torus_client::status::trends::{Point, Span};
+use torus_client::volumes::settings::{self, Json, Setting};
+use torus_metadata::Activity;
 use uuid::Uuid;
 
+use self::volume::VolumeRow;
 use super::sample::Sample;
+
+/// The whole list comes from the API.
+const EVENTS: usize = 12;
 
 #[derive(Serialize)]
 struct Page<'a> {
     at_ms: u64,
+    /// The address of the one that serves this.
+    daemon: &'a str,
     cluster_name: Option<&'a str>,
     health: &'static str,
-    problems: &'a [Problem],
+    problems: Vec<Card<'a>>,
     group: Option<&'a Group>,
     quorum: Option<String>,
     events: &'a [Event],
+    /// What forms offer.
+    settings: Vec<SettingRow>,
     #[serde(flatten)]
     storage: Option<Storage<'a>>,
+}
+
+#[derive(Serialize)]
+struct Card<'a> {
+    #[serde(flatten)]
+    problem: &'a Problem,
+    subject: &'a str,
+    since_ms: Option<u64>,
+    hosts: &'a [String],
+    volumes: &'a [String],
+}
+
+#[derive(Serialize)]
+struct SettingRow {
+    option: String,
+    field: &'static str,
+    kind: &'static str,
+    help: &'static str,
+    /// What the help says about its default, if it has one.
+    default: Option<&'static str>,
+    /// The value of the option that removes it.
+    off: String,
 }
 
 /// What is known only while the metadata answers.
@@ -41,12 +71,19 @@ struct Storage<'a> {
     peers: &'a [Row],
     space: String,
     copies: String,
+    redundancy: RedundancyRecord,
     summary: StoreSummary,
+    paths: Vec<HostPath>,
+    /// When that of each host ends.
+    maintenance: &'a BTreeMap<String, u64>,
     /// Bytes that all volumes have read and written in each minute of the last hour.
     load: Vec<[u64; 2]>,
     /// For each peer, when its last scrub ended and how long the next one will take.
     scrubs: BTreeMap<Uuid, [Option<u64>; 2]>,
     volumes: Vec<VolumeRow<'a>>,
+    /// The backups, restores and imports in progress.
+    transfers: Vec<JobRecord>,
+    mirrors: Vec<MirrorRecord>,
 }
 
 #[derive(Serialize)]
@@ -55,146 +92,98 @@ struct StoreSummary {
     peers: PeersRecord,
     hosts: Option<HostsRecord>,
     receivers: usize,
+    balanced: bool,
+    blocks_to_move: u64,
 }
 
 #[derive(Serialize)]
-struct VolumePage<'a> {
-    row: VolumeRow<'a>,
-    info: ListedRecord,
-    /// The heading and the text of each.
-    settings: Vec<(&'static str, Option<String>)>,
-    load: Vec<[u64; 2]>,
-    schedules: Vec<TargetRecord>,
-    jobs: Vec<JobRecord>,
-    mirror: Option<MirrorRecord>,
+struct Charts<'a> {
+    from_ms: u64,
+    until_ms: u64,
+    step_ms: u64,
+    points: Vec<Point>,
+    /// Those that are warnings or worse.
+    events: Vec<&'a Event>,
 }
 
-#[derive(Serialize)]
-struct VolumeRow<'a> {
-    name: &'a str,
-    state: &'static str,
-    labels: &'a BTreeMap<String, String>,
-    size: u64,
-    used: u64,
-    client: Option<&'a str>,
-    connections: u64,
-    iops: Option<f64>,
-    throughput: Option<u64>,
-    latency: Option<u64>,
-    limits: Option<String>,
-    held: u64,
-    written: u64,
-    minutes: Vec<u64>,
-    /// The time of its newest backup, and of the last verification in that store.
-    backup_ms: Option<u64>,
-    verified_ms: Option<u64>,
-}
-
-pub(super) fn json(sample: &Sample) -> Bytes {
+/// `cut_off_ms`: since when this daemon has had no majority. Nobody can record that while it lasts.
+pub(super) fn json(sample: &Sample, daemon: &str, cut_off_ms: Option<u64>) -> Bytes {
     let activity = sample.activity.clone().unwrap_or_default();
+    let cards = sample.problems.iter().map(|problem| Card {
+        problem,
+        subject: &problem.subject,
+        since_ms: match problem.code {
+            ProblemCode::NoLeader | ProblemCode::NoQuorum => cut_off_ms,
+            _ => sample.history.since_ms(problem),
+        },
+        hosts: &problem.hosts,
+        volumes: &problem.volumes,
+    });
     let page = Page {
         at_ms: sample.at_ms,
+        daemon,
         cluster_name: sample.store().and_then(|store| store.metadata.name.as_deref()),
         health: Severity::of(&sample.problems).health(),
-        problems: &sample.problems,
+        problems: cards.collect(),
         group: sample.overview.as_ref().map(|it| &it.group),
         quorum: sample.overview.as_ref().map(|it| it.quorum()),
-        events: &sample.events,
+        events: &sample.events[..sample.events.len().min(EVENTS)],
+        settings: settings::TABLE.iter().map(setting).collect(),
         storage: sample.store().map(|store| storage(sample, store, &activity)),
     };
     to_json(page).to_string().into()
 }
 
-pub(super) fn volume_json(sample: &Sample, name: &str) -> Bytes {
-    let activity = sample.activity.clone().unwrap_or_default();
-    let page = sample.store().and_then(|store @ Store { metadata, backups, .. }| {
-        let (found, verdict) = store.verdicts().into_iter().find(|(it, _)| it.name == name)?;
-        let jobs = backups.jobs.iter().filter(|it| it.value.volumes.contains(&found.id));
-        Some(VolumePage {
-            row: volume(found, &verdict, store, &activity),
-            info: judged(found, &verdict, metadata),
-            settings: settings::describe(found).into(),
-            load: load(&activity, [found.id]),
-            schedules: backups
-                .targets
-                .iter()
-                .filter(|it| it.volume == name)
-                .map(status::target)
-                .collect(),
-            jobs: jobs.map(|it| status::job(&it.value, backups)).collect(),
-            mirror: backups
-                .mirrors
-                .iter()
-                .find(|it| it.value.volumes.contains(&found.id))
-                .map(|it| mirror(it, backups)),
-        })
-    });
-    to_json(page).to_string().into()
+pub(super) fn charts_json(sample: &Sample, span: Span) -> Bytes {
+    let (until_ms, step_ms) = (sample.at_ms, span.step_ms());
+    let from_ms = until_ms.saturating_sub(span.steps() * step_ms);
+    let is_marked = |it: &&Event| it.severity > Severity::Notice && it.at_ms >= from_ms;
+    let events = sample.events.iter().filter(is_marked).collect();
+    let points = sample.history.trends().chart(span, until_ms);
+    to_json(Charts { from_ms, until_ms, step_ms, points, events }).to_string().into()
 }
 
-fn load(activity: &Activity, volumes: impl IntoIterator<Item = VolumeId>) -> Vec<[u64; 2]> {
-    let hours = volumes.into_iter().map(|id| activity.last_hour(id).collect::<Vec<_>>());
-    let sums = hours
-        .reduce(|sums, hour| sums.into_iter().zip(hour).map(|(sum, it)| sum.plus(it)).collect());
-    sums.into_iter().flatten().map(|it| [it.read_bytes, it.written_bytes]).collect()
+fn setting(row: &Setting) -> SettingRow {
+    let kind = match row.field.json {
+        Json::Bool(_) => "switch",
+        Json::U64(_) if row.field.name.ends_with("_ms") => "time",
+        Json::U32(_) | Json::U64(_) => "number",
+        Json::Size(_) => "size",
+        Json::Text => "text",
+        Json::Map(_) => "labels",
+    };
+    SettingRow {
+        option: row.option(),
+        field: row.field.name,
+        kind,
+        help: row.help,
+        default: row.default.map(|it| it.help),
+        off: settings::removing_word(row).unwrap_or("off".to_owned()),
+    }
 }
 
 fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storage<'a> {
     let hosts = sample.hosts(|hosts, group| hosts.line(group, store)).unwrap_or_default();
-    let peers = &store.peers;
+    let Store { metadata, peers, backups, .. } = store;
+    let (verdicts, scrubs) = (store.verdicts(), activity.scrubs.iter());
     Storage {
         peers: &peers.peers,
         space: format!("{}. Free: {}. Hosts: {hosts}.", peers.summary(), peers.free.line()),
         copies: peers.safety.line(),
+        redundancy: status::redundancy(&peers.safety),
         summary: StoreSummary {
             peers: status::peers(store),
             hosts: sample.hosts(|hosts, group| status::hosts(hosts, group, store)),
             receivers: store.receivers.len(),
+            balanced: peers.balanced,
+            blocks_to_move: peers.blocks_to_move,
         },
-        load: load(activity, activity.volumes.keys().copied()),
-        scrubs: activity
-            .scrubs
-            .iter()
-            .map(|(peer, it)| (peer.0, [it.ended_ms, it.left_ms]))
-            .collect(),
-        volumes: store
-            .verdicts()
-            .iter()
-            .map(|(it, verdict)| volume(it, verdict, store, activity))
-            .collect(),
-    }
-}
-
-fn volume<'a>(
-    volume: &'a Volume,
-    verdict: &Verdict,
-    store: &Store,
-    activity: &Activity,
-) -> VolumeRow<'a> {
-    let load = Load::of(volume, activity, None);
-    let minutes =
-        activity.last_hour(volume.id).map(|it| it.read_bytes.saturating_add(it.written_bytes));
-    // They are sorted by their volumes.
-    let targets = &store.backups.targets;
-    let backups = &targets[targets.partition_point(|it| it.volume < volume.name)
-        ..targets.partition_point(|it| it.volume <= volume.name)];
-    let newest = backups.iter().filter(|it| it.store.is_some()).max_by_key(|it| it.last_ms);
-    VolumeRow {
-        name: &volume.name,
-        state: verdict.state().name(),
-        labels: &volume.labels,
-        size: volume.size,
-        used: store.metadata.used(volume),
-        client: load.in_use_by,
-        connections: load.connections,
-        iops: load.is_reported.then_some(load.iops),
-        throughput: load.is_reported.then_some(load.bytes_per_second),
-        latency: load.latency_micros,
-        limits: volume.limits.are_set().then(|| volume.limits.to_string()),
-        held: load.throttled_percent,
-        written: load.last_hour.written_bytes,
-        minutes: minutes.skip_while(|bytes| *bytes == 0).collect(),
-        backup_ms: newest.and_then(|it| it.last_ms),
-        verified_ms: newest.and_then(|it| it.verified_ms),
+        paths: paths_of(&metadata.peers, &store.symptoms),
+        maintenance: &metadata.maintenance,
+        load: volume::load(activity, activity.volumes.keys().copied()),
+        scrubs: scrubs.map(|(peer, it)| (peer.0, [it.ended_ms, it.left_ms])).collect(),
+        volumes: verdicts.iter().map(|it| VolumeRow::new(it, store, activity)).collect(),
+        transfers: backups.jobs.iter().map(|it| status::job(&it.value, backups)).collect(),
+        mirrors: backups.mirrors.iter().map(|it| mirror(it, backups)).collect(),
     }
 }
