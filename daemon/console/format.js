@@ -1,19 +1,20 @@
-// Shows figures as text and as charts.
+// Figures and times as text, and back.
 
-import { element } from './dom.js';
+const UNITS_MS = { ms: 1, s: 1000, m: 60000, h: 3600000, d: 86400000 };
 
 /** @param {number} count */
 export function bytes(count) {
   const unit = Math.floor(Math.log2(Math.max(count, 1)) / 10);
   const value = count / 1024 ** unit;
-  return `${value.toFixed(unit && value < 100 ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'][unit]}`;
+  return `${Number(value.toFixed(unit && value < 100 ? 1 : 0))} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'][unit]}`;
 }
 
 /** @param {number} ms */
 export function span(ms) {
-  const minutes = Math.ceil(ms / 60000);
+  const minutes = Math.round(ms / 60000);
+  if (ms < 60000) return `${Math.max(0, Math.round(ms / 1000))} s`;
   if (minutes < 120) return `${minutes} min`;
-  return minutes < 2880 ? `${Math.round(minutes / 60)} h` : `${Math.round(minutes / 1440)} days`;
+  return minutes < 2880 ? `${Math.round(minutes / 60)} h` : `${whole(minutes / 1440)} days`;
 }
 
 /** @param {number} count */
@@ -21,38 +22,39 @@ export const rate = count => `${bytes(count)}/s`;
 /** @param {number} number */
 export const whole = number => Math.round(number).toLocaleString('en');
 /** @param {number} micros */
-export const latency = micros => `${(micros / 1000).toFixed(2)} ms`;
+export const latency = micros => `${Number((micros / 1000).toPrecision(micros < 10000 ? 2 : 3))} ms`;
 /** @param {number} ms */
-export const time = ms => new Date(ms).toLocaleString();
+export const time = ms => new Date(ms).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'medium' });
+/** @type {(number: number, noun: string) => string} */
+export const count = (number, noun) => `${whole(number)} ${noun}${number === 1 ? '' : 's'}`;
 /** @param {Record<string, string>} all */
 export const labels = all => Object.entries(all).map(label => label.join('='));
-/** @param {number} share */
-export const meter = share => [element('meter', { value: share, high: 0.8, 'aria-label': 'Fill' }), `${whole(share * 100)}%`];
-/** @param {string} name of a volume or a snapshot */
-export const link = name => element('a', { href: `#volume/${name.split('@')[0]}` }, name);
+/** @param {string} text */
+export const capitalised = text => text.charAt(0).toUpperCase() + text.slice(1);
+/** Orders `node-2` before `node-10`. */
+export const naturally = new Intl.Collator('en', { numeric: true }).compare;
 
-/**
- * One bar for each minute of the last hour, the newest on the right. The first series is the highest.
- * @param {number[][]} series
- */
-export function bars(...series) {
-  const most = Math.max(1, ...series[0]);
-  const paths = series.map(minutes => minutes.map((count, at) => `M${60.5 - minutes.length + at} 50v${-Math.ceil(50 * count / most)}`));
-  const label = `Throughput in the last hour: up to ${rate(most / 60)}`;
-  const attributes = { viewBox: '0 0 60 50', preserveAspectRatio: 'none', role: 'img', 'aria-label': label };
-  return element('svg', attributes, paths.map(path => element('path', { d: path.join('') })));
+/** @type {(units: Record<string, number>) => (value: number) => string} */
+const exactly = units => value => {
+  const [name, size] = Object.entries(units)
+    .reverse()
+    .find(([, size]) => value % size === 0) ?? ['', 1];
+  return `${value / size}${name}`;
+};
+/** As `torusctl` takes them, and without rounding. */
+export const [exactTime, exactSize] = [UNITS_MS, { B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 }].map(
+  exactly,
+);
+
+/** @param {string} text like `90s` or `7days` */
+export function parseTime(text) {
+  const [, number, unit] = text.match(/^(\d+) ?(ms|s|m|min|h|hours?|d|days?)$/) ?? [];
+  if (!number) throw new Error(`“${text}” is not a time like 30s, 10m, 2h or 7d`);
+  return Number(number) * UNITS_MS[/** @type {keyof UNITS_MS} */ (unit === 'ms' ? unit : unit[0])];
 }
 
-/** @param {[number, number][]} minutes the bytes that were read and written in each */
-export function chart(minutes) {
-  const sums = minutes.map(([read, written]) => read + written);
-  const key = ['read', 'written'].map(name => element('span', { class: name }, name));
-  return [
-    element('small', {}, rate(Math.max(0, ...sums) / 60)),
-    bars(sums, minutes.map(([, written]) => written)),
-    element('footer', {}, element('small', {}, 'an hour ago'), element('small', {}, key), element('small', {}, 'now')),
-  ];
+/** @param {string} text */
+export function parseNumber(text) {
+  if (!/^\d+$/.test(text)) throw new Error(`“${text}” is not a whole number`);
+  return Number(text);
 }
-
-/** @param {string} state */
-export const volumeState = state => element('b', { class: { healthy: 'good', unknown: '', degraded: 'warning' }[state] ?? 'bad' }, state);

@@ -1,0 +1,63 @@
+// Who is logged in, and what that user can do now.
+
+import { Refusal, forget, read, request } from './api.js';
+import { byId, fill, redraw } from './dom.js';
+
+export const CLUSTER = 'page.json';
+export const REFRESH_MS = 2000;
+
+/** @returns {{user: string, operations: string[]} | null} */
+export const user = () => JSON.parse(sessionStorage.user ?? 'null');
+
+/**
+ * Why the user cannot call this operation of the API now, if there is a reason.
+ * @param {string} operation
+ */
+export function obstacle(operation) {
+  const [{ value: cluster, error }, own] = [read(CLUSTER, REFRESH_MS), user()];
+  if (own && !own.operations.includes(operation)) return `The role of ${own.user} does not allow this.`;
+  if (error) return 'This daemon does not answer.';
+  return lacksMajority(cluster) && 'Changes need a majority of the voters.';
+}
+
+/** @param {import('./api.js').Row} cluster */
+export const lacksMajority = ({ problems }) =>
+  problems.some((/** @type {{code: string}} */ it) => ['unreachable', 'no-leader', 'no-quorum'].includes(it.code));
+
+export function askForLogin() {
+  byId('login').hidden = false;
+  byId('password').focus();
+}
+
+/** @param {Promise<string> | string} password */
+async function logIn(password) {
+  try {
+    sessionStorage.password = await password;
+    sessionStorage.user = JSON.stringify(await request('api/v1/user'));
+    byId('login').hidden = true;
+    fill('login-error');
+  } catch (error) {
+    const isWrong = error instanceof Refusal && error.status === 401;
+    fill('login-error', isWrong ? 'This password is wrong, or no longer valid.' : /** @type {Error} */ (error).message);
+    askForLogin();
+  }
+  forget();
+  redraw();
+}
+
+/** @param {string} code of a link from `torusctl console` */
+export const logInByLink = code => logIn(request('login', { method: 'POST', body: code }));
+
+byId('login').onsubmit = event => {
+  event.preventDefault();
+  logIn(byId('password').value.trim());
+  byId('password').value = '';
+};
+
+byId('session').onclick = () => {
+  if (!user()) return askForLogin();
+  sessionStorage.clear();
+  dispatchEvent(new Event('left'));
+  forget();
+  redraw();
+};
