@@ -1,126 +1,347 @@
-// What the console can do. Volumes are addressed by their IDs, as a name may pass to another volume while a dialog is open.
+// The buttons for volumes and snapshots. Volumes are addressed by their IDs, as a name may pass to another volume while a
+// dialog is open. The rules are the daemon's: these only say beforehand what it would refuse.
 
-import { ask } from './dialog.js';
-import { bytes, time } from './format.js';
+import { schedulesForm, settingsForm } from './actions/settings.js';
+import { withStores } from './actions/stores.js';
+import { href } from './address.js';
+import { ask, given } from './dialog.js';
+import { element } from './dom.js';
+import { bytes, count, time } from './format.js';
+import { isAboutSpace } from './problems.js';
+import { obstacle } from './session.js';
+import { action, withCommands } from './widgets.js';
 
-/** @typedef {import('./table.js').Row} Row */
+/** @typedef {import('./api.js').Row} Row */
 
-const name = (value = '') => ({ label: 'Name', name: 'name', value });
-const size = { label: 'Size, like 20GiB', name: 'size' };
+/** @type {(value?: string) => import('./dialog.js').Field} */
+const name = value => ({ label: 'Name', name: 'name', value, required: true });
+const size = { label: 'Size', name: 'size', hint: 'Like 20GiB. Space is used only as data is written', required: true };
 /** @param {Row} volume */
 const path = volume => `volumes/id:${volume.id}`;
+/** @param {Row[]} volumes */
+export const names = volumes => volumes.map(it => /** @type {string} */ (it.name));
+/** @param {Row[]} volumes */
+export const subject = volumes => (volumes.length === 1 ? volumes[0].name : count(volumes.length, 'volume'));
 
-export const create = () => ask({
-  title: 'Create a volume',
-  fields: [name(), size],
-  command: it => ['volume', 'create', it.name, it.size],
-  change: it => ['POST', 'volumes', it],
-});
-
-/** @param {Row} volume */
-export const grow = volume => ask({
-  title: `Grow ${volume.name}`,
-  note: `It has ${bytes(volume.size)}. Grow its file system afterwards.`,
-  fields: [size],
-  command: it => ['volume', 'resize', volume.name, it.size],
-  change: it => ['POST', `${path(volume)}/resize`, it],
-});
-
-/** @param {Row} volume */
-export function limit(volume) {
-  const rate = volume.limits.bytes_per_second ?? 0;
-  ask({
-    title: `Limit ${volume.name}`,
-    note: '0 is no limit.',
-    fields: [
-      { label: 'Requests per second', name: 'iops', type: 'number', min: '0', value: volume.limits.iops ?? 0 },
-      { label: 'Bytes per second, like 100MiB', name: 'rate', value: rate && (rate % 2 ** 20 ? `${rate}B` : `${rate / 2 ** 20}MiB`) },
-    ],
-    command: it => ['volume', 'set', volume.name, '--iops', it.iops, '--bandwidth', it.rate],
-    change: it => ['PATCH', path(volume), { iops: Number(it.iops), bytes_per_second: it.rate === '0' ? 0 : it.rate }],
-  });
+/** @type {(volumes: Row[], reason: (volume: Row) => string | false | null) => string | undefined} */
+export function firstReason(volumes, reason) {
+  const [first, ...others] = volumes.filter(reason);
+  return (
+    first &&
+    `${first.name} ${reason(first)}.${others.length ? ` It does not work for ${count(others.length, 'other volume')} either.` : ''}`
+  );
 }
 
 /** @param {Row} volume */
-export const snapshot = volume => ask({
-  title: `Snapshot ${volume.name}`,
-  fields: [name()],
-  command: it => ['snapshot', 'create', `${volume.name}@${it.name}`],
-  change: it => ['POST', `${path(volume)}/snapshots`, it],
-});
+export const unavailable = volume => volume.state === 'unavailable' && `is unavailable, as ${volume.reason}`;
+/** @param {Row} volume */
+const inUse = volume => volume.client && `is in use by ${volume.client}`;
+/** @param {Row} volume */
+const lacksKey = volume => volume.encrypted && !volume.client && 'is encrypted, and daemons have no keys: use torusctl';
 
-/** @type {(volume: Row, snapshot?: Row) => void} */
+/** @param {Row} cluster */
+export const create = cluster =>
+  action(
+    'Create a volume',
+    '',
+    'create_volume',
+    () =>
+      withStores(stores => {
+        const [settings, schedules] = [
+          settingsForm(cluster.settings, undefined, 'Settings'),
+          schedulesForm(stores, 'Schedules'),
+        ];
+        ask({
+          title: 'Create a volume',
+          note: 'Encrypted volumes need torusctl, as daemons have no keys.',
+          fields: [name(), size, ...settings.fields, ...schedules.fields],
+          commands: it => [['volume', 'create', it.name, it.size, ...settings.options(it), ...schedules.options(it)]],
+          changes: it => [
+            [
+              'POST',
+              'volumes',
+              { name: it.name, size: it.size, settings: settings.body(it), schedules: schedules.body(it) },
+            ],
+          ],
+        });
+      }),
+    { style: 'primary' },
+  );
+
+export const importImage = () =>
+  action('Import', 'an image', 'import_volume', () =>
+    ask({
+      title: 'Import an image',
+      note: 'The volume can be used at once. The image must not change until it is copied.',
+      fields: [
+        { name: 'url', label: 'Address', hint: 'Of a raw image: nbd://, http:// or https://', required: true },
+        name(),
+      ],
+      commands: it => [['volume', 'import', it.url, it.name]],
+      changes: it => [['POST', 'imports', it]],
+    }),
+  );
+
+/** @type {(cluster: Row, volumes: Row[], present?: Row) => HTMLElement} */
+export const change = (cluster, volumes, present) =>
+  action('Settings', `of ${subject(volumes)}`, 'set_volume', () => {
+    const settings = settingsForm(cluster.settings, present);
+    ask({
+      title: `Change ${subject(volumes)}`,
+      note: present ? undefined : 'A field that stays empty changes nothing.',
+      fields: settings.fields,
+      commands: it =>
+        settings.options(it).length ? [['volume', 'set', ...names(volumes), ...settings.options(it)]] : [],
+      changes: it => volumes.map(volume => ['PATCH', path(volume), settings.body(it)]),
+      subjects: names(volumes),
+    });
+  });
+
+/** @param {Row[]} volumes */
+export const schedule = volumes =>
+  action('Schedule', subject(volumes), 'set_schedules', () =>
+    withStores(stores => {
+      const schedules = schedulesForm(stores);
+      ask({
+        title: `Schedule ${subject(volumes)}`,
+        note: 'A field that stays empty changes nothing. A schedule deletes its older copies beyond the numbers that it keeps.',
+        fields: schedules.fields,
+        commands: it =>
+          it.snapshots || it.backups ? [['volume', 'set', ...names(volumes), ...schedules.options(it)]] : [],
+        changes: it => volumes.map(volume => ['PATCH', `${path(volume)}/schedules`, schedules.body(it)]),
+        subjects: names(volumes),
+      });
+    }),
+  );
+
+/** @param {Row[]} volumes */
+export const snapshot = volumes =>
+  action(
+    'Snapshot',
+    subject(volumes),
+    'create_snapshot',
+    () =>
+      ask({
+        title: `Snapshot ${subject(volumes)}`,
+        fields: [name()],
+        commands: it => volumes.map(volume => ['snapshot', 'create', `${volume.name}@${it.name}`]),
+        changes: it => volumes.map(volume => ['POST', `${path(volume)}/snapshots`, it]),
+        subjects: names(volumes),
+      }),
+    { why: firstReason(volumes, unavailable) },
+  );
+
+/** @type {(cluster: Row, volumes: Row[]) => string | undefined} */
+function whyKept(cluster, volumes) {
+  const clones = new Map(cluster.volumes.map((/** @type {Row} */ it) => [it.parent, it.name]));
+  return firstReason(
+    volumes,
+    it =>
+      inUse(it) ||
+      (it.mirror && `belongs to mirror ${it.mirror}`) ||
+      (clones.has(it.id) && `has the clone ${clones.get(it.id)}`) ||
+      (it.protected && `has the protected snapshot ${it.protected}`),
+  );
+}
+
+/** @type {(cluster: Row, volumes: Row[]) => HTMLElement} */
+export const remove = (cluster, volumes) =>
+  action(
+    'Delete',
+    subject(volumes),
+    'delete_volume',
+    () => {
+      const snapshots = volumes.reduce((sum, it) => sum + it.snapshots, 0);
+      // Peers purge the trash from 80 % on.
+      const isShort =
+        cluster.problems.some(isAboutSpace) || cluster.peers.some((/** @type {Row} */ it) => it.used > 0.75 * it.size);
+      const label = `Delete ${count(snapshots, 'snapshot')} too, even if something reads from there`;
+      ask({
+        title: `Delete ${subject(volumes)}`,
+        note: isShort
+          ? 'Space is short, so a deleted volume may be purged from the trash at once.'
+          : 'A deleted volume goes to the trash. You can bring it back for a week, unless its space is needed.',
+        confirm: () => (isShort || volumes.length > 1) && subject(volumes),
+        fields: snapshots ? [{ name: 'force', type: 'checkbox', label, required: true }] : [],
+        commands: it => [['volume', 'delete', ...names(volumes), it.force ? '--force' : null]],
+        changes: it =>
+          volumes.map(volume => ['DELETE', `${path(volume)}?force=${Boolean(it.force && volume.snapshots)}`]),
+        subjects: names(volumes),
+      });
+    },
+    { why: whyKept(cluster, volumes) },
+  );
+
+/** @param {Row} volume */
+export const grow = volume =>
+  action(
+    'Grow',
+    volume.name,
+    'resize_volume',
+    () =>
+      ask({
+        title: `Grow ${volume.name}`,
+        note: `It has ${bytes(volume.size)}. Grow its file system afterwards.`,
+        fields: [size],
+        commands: it => [['volume', 'resize', volume.name, it.size]],
+        changes: it => [['POST', `${path(volume)}/resize`, it]],
+      }),
+    { why: firstReason([volume], it => unavailable(it) || lacksKey(it)) },
+  );
+
+/** @param {Row} volume */
+export const rename = volume =>
+  action('Rename', volume.name, 'rename_volume', () =>
+    ask({
+      title: `Rename ${volume.name}`,
+      fields: [name(volume.name)],
+      commands: it => [['volume', 'rename', volume.name, it.name]],
+      changes: it => [['POST', `${path(volume)}/rename`, it]],
+      outcome: it => void location.replace(href(['volume', it.name])),
+    }),
+  );
+
+/** @type {(volume: Row, snapshot?: Row) => HTMLElement} */
 export function clone(volume, snapshot) {
   const source = snapshot ? `${volume.name}@${snapshot.name}` : volume.name;
-  ask({
-    title: `Clone ${source}`,
-    fields: [name()],
-    command: it => ['volume', 'clone', source, it.name],
-    change: it => ['POST', `${path(volume)}/clone`, { ...it, snapshot: snapshot?.name }],
-  });
+  return action(
+    'Clone',
+    source,
+    'clone_volume',
+    () =>
+      ask({
+        title: `Clone ${source}`,
+        fields: [name()],
+        commands: it => [['volume', 'clone', source, it.name]],
+        changes: it => [['POST', `${path(volume)}/clone`, given({ ...it, snapshot: snapshot?.name })]],
+      }),
+    { why: firstReason(snapshot ? [] : [volume], unavailable) },
+  );
 }
 
-/** @type {(volume: Row, snapshot: Row) => void} */
-export const restore = (volume, snapshot) => ask({
-  title: `Restore ${volume.name}@${snapshot.name}`,
-  note: `Everything written since ${time(snapshot.created_ms)} is lost, unless another snapshot has it.`,
-  confirm: volume.name,
-  command: () => ['snapshot', 'restore', `${volume.name}@${snapshot.name}`],
-  change: () => ['POST', `${path(volume)}/snapshots/${snapshot.name}/restore`],
-});
-
-/** @type {(volume: Row, snapshot: Row) => void} */
-export const deleteSnapshot = (volume, snapshot) => ask({
-  title: `Delete ${volume.name}@${snapshot.name}`,
-  confirm: snapshot.name,
-  command: () => ['snapshot', 'delete', `${volume.name}@${snapshot.name}`],
-  change: () => ['DELETE', `${path(volume)}/snapshots/${snapshot.name}`],
-});
-
-/** @param {Row} volume */
-export const deleteVolume = volume => ask({
-  title: `Delete ${volume.name}`,
-  note: 'It goes to the trash with its snapshots. You can bring it back for a week, unless its space is needed.',
-  command: () => ['volume', 'delete', volume.name, '--force'],
-  change: () => ['DELETE', `${path(volume)}?force=true`],
-});
+/** @type {(label: string, volume: Row, more: Partial<import('./dialog.js').Action>, why?: string) => HTMLElement} */
+const simple = (label, volume, more, why) =>
+  action(
+    label,
+    volume.name,
+    `${label.toLowerCase()}_volume`,
+    () =>
+      ask({
+        title: `${label} ${volume.name}`,
+        commands: () => [['volume', label.toLowerCase(), volume.name]],
+        changes: () => [['POST', `${path(volume)}/${label.toLowerCase()}`]],
+        ...more,
+      }),
+    { why },
+  );
 
 /** @param {Row} volume */
-export const undelete = volume => ask({
-  title: `Undelete ${volume.name}`,
-  fields: [name(volume.name)],
-  command: it => ['volume', 'undelete', `id:${volume.id}`, '--as', it.name],
-  change: it => ['POST', `trash/id:${volume.id}/undelete`, it],
-});
+export const repair = volume =>
+  simple('Repair', volume, {
+    note: 'This fetches what its backups have of the lost data.',
+    outcome: ({ fetched, left }) => [
+      `${bytes(fetched)} came from backups. `,
+      left
+        ? element(
+            'span.critical',
+            {},
+            withCommands(`Some data is still lost: 'torusctl volume info ${volume.name}' lists it.`),
+          )
+        : 'Nothing is lost now.',
+    ],
+  });
 
-/** @type {(volume: Row, store: string) => void} */
-export const backUp = (volume, store) => ask({
-  title: `Start a backup of ${volume.name}`,
-  command: () => ['backup', 'create', volume.name, '--store', store],
-  change: () => ['POST', `backups/id:${volume.id}`, { store }],
-});
+/** @param {Row} volume */
+export const evict = volume =>
+  simple('Evict', volume, {
+    note: 'Its client loses the volume, and all writes that it has not flushed.',
+    confirm: () => volume.name,
+  });
 
-/** @param {Row} backup */
-export const restoreBackup = ({ name: backup, volume, store, origin }) => ask({
-  title: `Restore ${backup}`,
-  note: 'This creates a new volume, which can be used at once.',
-  fields: [name(`${volume}-restored`)],
-  command: it => ['backup', 'restore', backup, '--store', store, '--origin', origin.slice(0, 8), '--as', it.name],
-  change: it => ['POST', `backups/${backup.replace('@', '/')}/restore?${new URLSearchParams({ store, origin })}`, it],
-});
+/** @param {Row} volume */
+export const flatten = volume =>
+  simple(
+    'Flatten',
+    volume,
+    { note: 'This copies the data that it shares with its parent.' },
+    firstReason([volume], it => unavailable(it) || lacksKey(it)),
+  );
 
-/** @param {Row} peer */
-export const drain = peer => ask({
-  title: `Drain peer ${peer.id}`,
-  note: `All blocks in ${peer.data_dir} on ${peer.host} move to other disks. Keep it running until they have.`,
-  command: () => ['peer', 'drain', String(peer.id)],
-  change: () => ['POST', `peers/${peer.id}/drain`],
-});
+/** @type {(volume: Row, snapshot: Row) => HTMLElement[]} */
+export function ofSnapshot(volume, snapshot) {
+  const [full, own] = [
+    `${volume.name}@${snapshot.name}`,
+    `${path(volume)}/snapshots/${encodeURIComponent(snapshot.name)}`,
+  ];
+  const protection = snapshot.protected ? 'Unprotect' : 'Protect';
+  const needed =
+    (snapshot.protected && 'It is protected.') ||
+    (snapshot.clones.length > 0 && `It has the clone ${snapshot.clones[0]}.`);
+  return [
+    clone(volume, snapshot),
+    action(
+      'Roll back',
+      `to ${full}`,
+      'restore_snapshot',
+      () =>
+        ask({
+          title: `Roll back to ${full}`,
+          verb: 'Roll back',
+          note: `Everything written since ${time(snapshot.created_ms)} is lost, unless another snapshot has it.`,
+          confirm: () => volume.name,
+          commands: () => [['snapshot', 'restore', full]],
+          changes: () => [['POST', `${own}/restore`]],
+        }),
+      { why: firstReason([volume], it => inUse(it) || lacksKey(it)) },
+    ),
+    action(
+      protection,
+      full,
+      'protect_snapshot',
+      () =>
+        ask({
+          title: `${protection} ${full}`,
+          note: snapshot.protected
+            ? 'It can then be deleted, also by a schedule.'
+            : 'It cannot be deleted until it is unprotected.',
+          commands: () => [['snapshot', protection.toLowerCase(), full]],
+          changes: () => [['PATCH', own, { protected: !snapshot.protected }]],
+        }),
+      { why: snapshot.protected && obstacle('delete_snapshot') },
+    ),
+    action(
+      'Delete',
+      full,
+      'delete_snapshot',
+      () =>
+        ask({
+          title: `Delete ${full}`,
+          confirm: () => snapshot.name,
+          commands: () => [['snapshot', 'delete', full]],
+          changes: () => [['DELETE', own]],
+        }),
+      { why: needed },
+    ),
+  ];
+}
 
-/** @param {Row} peer */
-export const add = peer => ask({
-  title: `Add peer ${peer.id}`,
-  note: 'It gets its share of all blocks.',
-  command: () => ['peer', 'add', String(peer.id)],
-  change: () => ['POST', `peers/${peer.id}/add`],
-});
+/** @param {Row} volume */
+export const ofDeleted = volume => [
+  action('Undelete', volume.name, 'undelete_volume', () =>
+    ask({
+      title: `Undelete ${volume.name}`,
+      fields: [name(volume.name)],
+      commands: it => [['volume', 'undelete', `id:${volume.id}`, '--as', it.name]],
+      changes: it => [['POST', `trash/id:${volume.id}/undelete`, it]],
+    }),
+  ),
+  action('Purge', volume.name, 'purge_volume', () =>
+    ask({
+      title: `Purge ${volume.name}`,
+      note: 'Its data and its snapshots are deleted for good. Its backups stay.',
+      confirm: () => volume.name,
+      commands: () => [['volume', 'purge', `id:${volume.id}`]],
+      changes: () => [['DELETE', `trash/id:${volume.id}`]],
+    }),
+  ),
+];
