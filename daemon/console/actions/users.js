@@ -1,0 +1,96 @@
+// The buttons for users and tokens.
+
+import { ask, option } from '../dialog.js';
+import { element } from '../dom.js';
+import { parseTime } from '../format.js';
+import { user } from '../session.js';
+import { action, copyable } from '../widgets.js';
+
+/** @typedef {import('../api.js').Row} Row */
+/** @typedef {import('../dialog.js').Values} Values */
+
+/** @type {[string, string][]} */
+const ROLES = [
+  ['viewer', 'viewer: looks, and changes nothing'],
+  ['operator', 'operator: everything but deleting data and managing users'],
+  ['automation', 'automation: the whole life of volumes, but not the cluster'],
+  ['admin', 'admin: everything'],
+  ['client', 'client: uses some volumes'],
+];
+
+export const addUser = () =>
+  action('Add a user', '', 'create_credentials', () => {
+    const volumes = (/** @type {Values} */ it) => it.volumes.split(/\s+/).filter(Boolean);
+    ask({
+      title: 'Add a user',
+      fields: [
+        { name: 'name', label: 'Name', required: true },
+        { name: 'role', label: 'Role', choices: ROLES },
+        {
+          name: 'volumes',
+          label: 'Volumes',
+          hint: 'Like “db logs:ro”',
+          required: true,
+          shownIf: it => it.role === 'client',
+        },
+        { name: 'ttl', label: 'Valid for', value: '365d', required: true },
+      ],
+      commands: it => [
+        [
+          'client',
+          'create',
+          it.name,
+          '--role',
+          it.role,
+          ...volumes(it).flatMap(name => option('volume', name)),
+          '--ttl',
+          it.ttl,
+        ],
+      ],
+      changes: it => [
+        ['POST', 'users', { name: it.name, role: it.role, volumes: volumes(it), ttl_ms: parseTime(it.ttl) }],
+      ],
+      secret: ({ user: name, secret }) =>
+        secret
+          ? [
+              element('p', {}, 'These are shown only once. The token is a password for the console and the API:'),
+              element('pre', {}, copyable(secret.token)),
+              element(
+                'p',
+                {},
+                'Programs of Torus take the file, which must have the mode 600: ',
+                element(
+                  'a',
+                  {
+                    download: `${name.split('/').pop()}.pem`,
+                    href: `data:application/x-pem-file,${encodeURIComponent(secret.pem)}`,
+                  },
+                  'save the credentials',
+                ),
+              ),
+            ]
+          : element('p', {}, 'The answer with the secrets was lost. Revoke this user, and add it again.'),
+    });
+  });
+
+/** @param {Row} credentials */
+export const revoke = ({ id, user: name }) =>
+  action('Revoke', name, 'revoke_credentials', () =>
+    ask({
+      title: `Revoke ${name}`,
+      note: `${name === user()?.user ? 'You are logged in under this name. ' : ''}All programs that use these credentials lose their volumes at once.`,
+      confirm: () => name,
+      commands: () => [['client', 'revoke', id]],
+      changes: () => [['DELETE', `users/${id}`]],
+    }),
+  );
+
+/** @param {Row} token */
+export const revokeToken = ({ id }) =>
+  action('Revoke', `token ${id}`, 'revoke_join_token', () =>
+    ask({
+      title: 'Revoke the token',
+      commands: () => [['token', 'revoke', id]],
+      changes: () => [['DELETE', `join-tokens/${id}`]],
+    }),
+  );

@@ -1,0 +1,144 @@
+// The hosts with their disks, and the network between them.
+
+import * as act from './actions/hosts.js';
+import { href } from './address.js';
+import { element } from './dom.js';
+import { bytes, count, latency, span, whole } from './format.js';
+import { guide } from './guides.js';
+import { hostBadges, hostsOf, rebuild, stateOf } from './map.js';
+import { actions, number, table, text, word } from './table.js';
+import { ago, badge, card, faint, filterBox, heading, matches, now, withNote } from './widgets.js';
+
+/** @typedef {import('./api.js').Row} Row */
+
+/** @type {(cluster: Row, name: string) => import('./table.js').Table} */
+const disks = (cluster, name) => ({
+  name: `disks-${name}`,
+  key: act.handle,
+  sort: 'Disk',
+  empty: '',
+  columns: [
+    word(
+      'State',
+      it => stateOf(cluster, it)[1],
+      (_, it) =>
+        withNote(
+          badge(...stateOf(cluster, it)),
+          it.blocks_to_move > 0 && `${count(it.blocks_to_move, 'block')} to move`,
+        ),
+    ),
+    text(
+      'Disk',
+      it => it.data_dir ?? it.address ?? '',
+      (folder, it) =>
+        withNote(folder, [`peer ${act.handle(it)}`, it.device, it.class, it.version].filter(Boolean).join(', ')),
+    ),
+    word(
+      'Metadata',
+      it => it.vote,
+      (role, it) => withNote(role, it.lag > 0 && `${whole(it.lag)} behind`),
+    ),
+    number('Size', it => it.size || null, bytes),
+    number(
+      'Used',
+      it => (it.size && it.used != null ? it.used / it.size : null),
+      share => [element('progress', { value: share, 'aria-label': 'Used' }), `${whole(share * 100)}%`],
+    ),
+    number('Sync', it => it.sync_micros || null, latency),
+    number(
+      'Last scrub',
+      it => it.scrub && (it.scrub[0] ?? 0),
+      (ms, it) =>
+        withNote(ms ? ago(ms) : 'not yet', it.state === 'up' && it.scrub[1] > 0 && `next in ${span(it.scrub[1])}`),
+    ),
+    actions(it => [
+      it.size > 0 && [
+        it.member ? act.drain(it) : act.add([it]),
+        element(
+          'a.button',
+          { href: href(['hosts', 'replace', act.handle(it)]), 'aria-label': `Replace peer ${act.handle(it)}` },
+          'Replace…',
+        ),
+      ],
+      act.remove(it),
+    ]),
+  ],
+});
+
+/** @type {import('./table.js').Table} */
+const PATHS = {
+  name: 'paths',
+  key: it => `${it.from} ${it.to}`,
+  sort: 'State',
+  empty: 'No paths between hosts have been probed.',
+  columns: [
+    word(
+      'State',
+      it => (it.state === 'ok' ? 'z' : it.state),
+      (_, it) => badge(it.state === 'ok' ? 'good' : 'warning', it.state),
+    ),
+    word('From', it => it.from),
+    word('To', it => it.to),
+    number('Round trip', it => it.round_trip_micros, latency),
+    number(
+      'Loss',
+      it => it.loss_percent,
+      percent => `${percent}%`,
+    ),
+    number(
+      'Largest packet',
+      it => it.packet_bytes,
+      size => `${whole(size)} B`,
+    ),
+  ],
+};
+
+/** @type {(cluster: Row, host: import('./map.js').Host) => HTMLElement} */
+function hostCard(cluster, host) {
+  const { name, peers } = host;
+  const lag = (/** @type {Row} */ peer) =>
+    cluster.group.members.find((/** @type {Row} */ it) => it.id === peer.id)?.lag;
+  return card(
+    name,
+    [
+      element('span.badges', {}, peers[0].zone && element('small', {}, peers[0].zone), hostBadges(cluster, host)),
+      element(
+        'div.buttons',
+        {},
+        (cluster.maintenance[name] > now() ? act.endMaintenance : act.beginMaintenance)(name),
+        element('a.button', { href: href(['hosts', 'reboot', name]), 'aria-label': `Reboot ${name}` }, 'Reboot…'),
+      ),
+    ],
+    table(
+      disks(cluster, name),
+      peers.map(it => ({ ...it, scrub: cluster.scrubs[it.uuid], lag: lag(it) })),
+    ),
+  );
+}
+
+/** @type {import('./page.js').View} */
+export function hosts(cluster, [kind, subject]) {
+  if (!cluster.peers) return [heading('Hosts'), faint('They are not known while the metadata does not answer.')];
+  if (kind) return guide(cluster, kind, subject);
+  const found = hostsOf(cluster).filter(({ name, peers }) =>
+    matches([name, ...peers.flatMap(it => [it.zone, it.data_dir, it.device, it.state])]),
+  );
+  const paths = cluster.paths.filter((/** @type {Row} */ it) =>
+    found.some(({ name }) => name === it.from || name === it.to),
+  );
+  return [
+    heading(
+      'Hosts',
+      filterBox('Filter the hosts', 'Host, zone, device or state'),
+      element(
+        'div.buttons',
+        {},
+        act.scrub(),
+        element('a.button.primary', { href: href(['hosts', 'add']) }, 'Add a host'),
+      ),
+    ),
+    rebuild(cluster),
+    found.length ? found.map(it => hostCard(cluster, it)) : faint('No host matches.'),
+    card('Network', null, table(PATHS, paths)),
+  ];
+}
