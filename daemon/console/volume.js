@@ -1,79 +1,198 @@
-// The page of a volume: its settings, clients, load, snapshots, backups and mirror.
+// The page of a volume: its state, settings, load, timeline and schedules.
 
 import * as act from './actions.js';
-import { api } from './api.js';
-import { button, element, fill, fillFacts, withNote } from './dom.js';
-import { bytes, chart, link, rate, time, volumeState, whole } from './format.js';
-import { actions, number, table, text, word } from './table.js';
+import { backUp } from './actions/backups.js';
+import { transfers } from './activity.js';
+import { read } from './api.js';
+import { chart } from './chart.js';
+import { element } from './dom.js';
+import { bytes, capitalised, count, latency, rate, whole } from './format.js';
+import { problemCard } from './problems.js';
+import { REFRESH_MS } from './session.js';
+import { table, text, word } from './table.js';
+import { timeline } from './timeline.js';
+import { TRASH, backupAge, owner } from './volumes.js';
+import {
+  ago,
+  card,
+  facts,
+  faint,
+  fromApi,
+  heading,
+  link,
+  volumeLink,
+  volumeState,
+  withCommands,
+  withNote,
+} from './widgets.js';
 
-/** @typedef {import('./table.js').Row} Row */
+/** @typedef {import('./api.js').Row} Row */
 
-/** @type {Row} */
-let volume;
+const MINUTE_MS = 60000;
 
-/** @param {string[]} names */
-const links = names => names.flatMap(name => [link(name), ' ']);
+/** @param {Row} schedule */
+export const scheduleText = ({ schedule, at, time_zone }) => [schedule ?? 'none', at && ` at ${at} ${time_zone}`];
 
-const drawSnapshots = table('snapshots', [
-  text('Snapshot', it => it.name, (name, it) => withNote(name, [it.protected && 'protected', it.owner].filter(Boolean).join(', '))),
-  number('Taken', it => it.created_ms, time),
-  number('Size', it => it.size, bytes),
-  text('Clones', it => it.clones, links),
-  actions(it => Object.entries({ Clone: act.clone, Restore: act.restore, Delete: act.deleteSnapshot })
-    .map(([label, action]) => button(label, `${volume.name}@${it.name}, ID ${it.id}`, () => action(volume, it)))),
-], 1, true);
-const drawSchedules = table('schedules', [
-  text('What', it => it.store ? `Backups in ${it.store}` : 'Snapshots'),
-  text('Schedule', it => it.schedule ?? 'none'),
-  number('Last', it => it.last_ms ?? 0, (ms, it) => [ms ? time(ms) : 'never', element('b', { class: 'bad' }, it.overdue ? ' overdue' : '')]),
-  number('Verified', it => it.verified_ms, time),
-]);
-const drawBackups = table('backups', [
-  text('Backup', it => it.name),
-  word('Store', it => it.store),
-  number('Taken', it => it.created_ms, time),
-  number('Sent', it => it.sent, bytes),
-  actions(it => button('Restore', `${it.name} from ${it.store}`, () => act.restoreBackup(it))),
-], 2, true);
+/** @type {import('./table.js').Table} */
+const SCHEDULES = {
+  name: 'schedules',
+  key: it => it.store ?? '@',
+  sort: 'What',
+  empty: 'It has no schedule.',
+  columns: [
+    word('What', it => (it.store ? `Backups in ${it.store}` : 'Snapshots')),
+    text(
+      'Schedule',
+      it => it.schedule ?? '',
+      (_, it) => withNote(scheduleText(it), it.inherited && 'by default'),
+    ),
+    word(
+      'Last',
+      it => it.last_ms ?? 0,
+      (backup_ms, it) => backupAge({ backup_ms, overdue: it.overdue }),
+    ),
+    word('Verified', it => it.verified_ms, ago),
+  ],
+};
 
 /** @param {Row} page */
-export function drawVolume({ info, settings, row, load, schedules, jobs, mirror }) {
-  volume = info;
-  fill('name', info.name);
-  fill('volume-actions', Object.entries({ Grow: act.grow, Limit: act.limit, Snapshot: act.snapshot, Clone: act.clone, Delete: act.deleteVolume })
-    .map(([label, action]) => button(label, info.name, () => action(volume))));
-  fillFacts('facts', [
-    ['State', withNote(volumeState(info.state), info.state_reason)],
-    ['Size', withNote(bytes(info.size), `${bytes(info.used)} used`)],
-    ['Copies', withNote(whole(info.replication), info.encrypted ? 'encrypted' : '')],
-    ['Clients', withNote(info.shared_by.join('; ') || info.in_use_by || 'none', `connections: ${row.connections}`)],
-    ['Load', row.iops == null ? null : withNote(rate(row.throughput), `${whole(row.iops)} IOPS`)],
-    ...settings,
-    ['Clone of', info.parent && link(info.parent)],
-    ['Mirror', mirror ? withNote(`${mirror.name}: ${mirror.role}`, mirror.copy_ms ? `copy of ${time(mirror.copy_ms)}` : 'no complete copy yet') : 'none'],
-  ]);
-  fill('volume-load', chart(load));
-  drawSnapshots(info.snapshots);
-  drawSchedules(schedules);
-  fill('jobs', jobs.map((/** @type {Row} */ it) => element('li', {}, `${it.kind}: ${it.error ?? `${bytes(it.bytes)} copied`}`)));
+function details({ info, row, settings, mirror }) {
+  return card(
+    'Details',
+    null,
+    facts([
+      ['State', withNote(volumeState(info.state), info.state_reason)],
+      [
+        'Used by',
+        [owner(info) && element('div', {}, owner(info)), info.shared_by.join('; ') || info.in_use_by || 'no client'],
+      ],
+      ['Last backup', backupAge(row)],
+      ['Size', withNote(bytes(info.size), `${bytes(info.used)} used`)],
+      [
+        'Copies',
+        withNote(
+          whole(info.replication),
+          info.hosts_may_fail != null && `${count(info.hosts_may_fail, 'host')} may fail`,
+        ),
+      ],
+      ['Encryption', info.encrypted && 'on'],
+      ...settings,
+      ['Clone of', info.parent && volumeLink(info.parent)],
+      [
+        'Mirror',
+        mirror &&
+          withNote(
+            `${mirror.name}: ${mirror.role}`,
+            mirror.copy_ms ? ['copy from ', ago(mirror.copy_ms)] : 'no complete copy yet',
+          ),
+      ],
+    ]),
+  );
 }
 
-/**
- * Each call reads the stores, which may cost money, so it is not repeated by itself.
- * @param {string} name
- */
-export async function loadBackups(name) {
-  const [backups, notes] = /** @type {[Row[], string[]]} */ ([[], []]);
-  const note = (/** @type {Error} */ error) => void notes.push(error.message);
-  drawBackups([]);
-  fill('backups-note', 'Reading the stores…');
-  const stores = /** @type {Row[]} */ ((await api('stores').catch(note))?.stores ?? []);
-  fill('backup-actions', stores.filter(it => !it.read_only).map(it => button(`Back up to ${it.name}`, '', () => act.backUp(volume, it.name))));
-  await Promise.all(stores.map(async ({ name: store }) => {
-    const found = await api(`backups?${new URLSearchParams({ store, volume: name })}`).catch(note);
-    for (const backup of found?.backups ?? []) backups.push({ ...backup, store });
-  }));
-  if (location.hash !== `#volume/${name}`) return;
-  drawBackups(backups);
-  fill('backups-note', notes.join(' ') || (stores.length ? '' : "There is no backup store; 'torusctl backup store add' adds one."));
+/** @type {(cluster: Row, page: Row) => HTMLElement} */
+function speed({ at_ms, problems }, { info, now, load, slowness }) {
+  const hasCard = (/** @type {string} */ text) =>
+    problems.some((/** @type {Row} */ it) => it.message === text && it.volumes.includes(info.name));
+  const reasons = new Set(
+    slowness.map((/** @type {string} */ it) => (hasCard(it) ? 'see the problem at the top of this page' : it)),
+  );
+  const from_ms = at_ms - load.length * MINUTE_MS;
+  // The last minute is not over.
+  const points = load
+    .slice(0, -1)
+    .map((/** @type {number[]} */ sums, /** @type {number} */ at) => ({
+      at_ms: from_ms + (at + 0.5) * MINUTE_MS,
+      sums,
+    }));
+  const lines = { read: (/** @type {Row} */ it) => it.sums[0] / 60, write: (/** @type {Row} */ it) => it.sums[1] / 60 };
+  const kinds = ['read', 'write', 'flush'].map(
+    kind =>
+      /** @type {[string, import('./dom.js').Content]} */ ([
+        capitalised(kind),
+        withNote(
+          `${whole(now[kind].iops)} per second`,
+          now[kind].latency_micros != null && `${latency(now[kind].latency_micros)} each`,
+        ),
+      ]),
+  );
+  const calm = now.is_reported
+    ? 'Nothing in the cluster is known to hold it back. If the times above are short, look at the program that uses it.'
+    : now.in_use_by
+      ? 'Its client sends no figures.'
+      : 'No client has it open.';
+  return card(
+    'Speed',
+    null,
+    chart(
+      { title: 'Throughput', format: rate, isBinary: true, lines },
+      { from_ms, until_ms: at_ms, step_ms: MINUTE_MS, points, events: [] },
+    ),
+    now.is_reported && facts(kinds),
+    element('h3', {}, 'Why is it slow?'),
+    reasons.size
+      ? element(
+          'ul',
+          {},
+          [...reasons].map(it => element('li', {}, withCommands(capitalised(it)))),
+        )
+      : faint(calm),
+  );
+}
+
+/** @type {(cluster: Row, name: string) => import('./dom.js').Content} */
+const gone = (cluster, name) => [
+  faint(cluster.volumes ? 'There is no such volume.' : 'It is not known while the metadata does not answer.'),
+  card(
+    'Trash',
+    null,
+    fromApi('trash', it =>
+      table(
+        { ...TRASH, empty: 'It is not in the trash.' },
+        it.volumes.filter((/** @type {Row} */ own) => own.name === name),
+      ),
+    ),
+  ),
+  timeline(cluster, name),
+];
+
+/** @type {import('./page.js').View} */
+export function volume(cluster, [name = '']) {
+  const { value: page, error } = read(`volumes/${encodeURIComponent(name)}/page.json`, REFRESH_MS);
+  const title = [link('Volumes', ['volumes']), ` / ${name}`];
+  if (page === undefined) return [heading(title), faint(error?.message ?? 'Reading…')];
+  if (!page || !cluster.volumes) return [heading(title), gone(cluster, name)];
+  const { info, row } = page;
+  const own = { ...row, encrypted: info.encrypted };
+  return [
+    heading(
+      title,
+      volumeState(info.state),
+      element(
+        'div.buttons',
+        {},
+        info.state === 'damaged' && act.repair(own),
+        act.snapshot([own]),
+        backUp(name, [own], act.firstReason([own], act.unavailable)),
+        act.clone(own),
+        act.grow(own),
+        act.change(cluster, [own], { ...info, ...info.limits }),
+        act.rename(own),
+        info.parent && act.flatten(own),
+        own.client && act.evict(own),
+        act.remove(cluster, [own]),
+      ),
+    ),
+    cluster.problems
+      .filter((/** @type {Row} */ it) => it.volumes.includes(name))
+      .map((/** @type {Row} */ it) => problemCard(cluster, { ...it, volumes: [] })),
+    transfers(page.jobs),
+    element(
+      'div.halves',
+      { 'data-key': 'halves' },
+      element('div.view', {}, details(page), card('Schedules', act.schedule([own]), table(SCHEDULES, page.schedules))),
+      speed(cluster, page),
+    ),
+    timeline(cluster, name, own, info.snapshots),
+  ];
 }
