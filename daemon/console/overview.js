@@ -1,113 +1,185 @@
-// The first page: space, load, hosts, volumes, the trash and events.
+// The first view: the state and the problems, the map, and the charts.
 
-import * as act from './actions.js';
-import { api } from './api.js';
-import { button, byId, element, fill, fillFacts, withNote } from './dom.js';
-import { bars, bytes, chart, labels, latency, link, meter, rate, span, time, volumeState, whole } from './format.js';
-import { actions, number, table, text, word } from './table.js';
+import { eventList } from './activity.js';
+import { here, hrefWith } from './address.js';
+import { read } from './api.js';
+import { chart } from './chart.js';
+import { element } from './dom.js';
+import { bytes, capitalised, count, latency, rate, span, whole } from './format.js';
+import { map, rebuild } from './map.js';
+import { SEVERITIES, headline, problemCard } from './problems.js';
+import { card, facts, faint, link, tabs, volumeLink, withNote } from './widgets.js';
 
-/** @typedef {import('./table.js').Row} Row */
+/** @typedef {import('./api.js').Row} Row */
 
-/** @type {Row} */
-let cluster;
-let most = 10;
+const SPANS = ['hour', 'day', 'month'];
+/** Further ones are folded away, so that the map stays on the first screen. */
+const PROBLEMS_SHOWN = 3;
+const LINES = 4;
 
-const drawHosts = table('hosts', [
-  word('Host', it => it.host, (host, it) => withNote(element('b', {}, host), it.zone)),
-  text('Disk', it => it.data_dir ?? '', (folder, it) => withNote(folder, [`peer ${it.id ?? it.uuid}`, it.device, it.class, it.version].filter(Boolean).join(', '))),
-  word('State', it => it.state, (state, it) => withNote(element('b', { class: state === 'up' ? 'good' : 'bad' }, state), use(it))),
-  word('Metadata', it => it.vote, (role, it) => withNote(role, it.lag ? `${whole(it.lag)} behind` : '')),
-  number('Size', it => it.size || null, bytes),
-  number('Fill', it => it.used == null ? null : it.used / it.size, meter),
-  number('Sync latency', it => it.sync_micros || null, latency),
-  number('Last scrub', it => it.scrub && (it.scrub[0] ?? 0), (ms, it) => withNote(ms ? time(ms) : 'not yet', it.state === 'up' && it.scrub[1] ? `${span(it.scrub[1])} left` : '')),
-  actions(it => it.size && it.state === 'up' ? button(it.member ? 'Drain' : 'Add', `peer ${it.id}`, () => (it.member ? act.drain : act.add)(it)) : []),
-]);
-const drawVolumes = table('volumes', [
-  text('Volume', it => it.name, (name, it) => withNote(link(name), labels(it.labels).join(' '))),
-  word('State', it => it.state, volumeState),
-  number('Size', it => it.size, bytes),
-  number('Used', it => it.used, bytes),
-  number('IOPS', it => it.iops, whole),
-  number('Throughput', it => it.throughput, rate),
-  number('Latency', it => it.latency, latency),
-  number('Written, last hour', it => it.written, (sum, it) => [bytes(sum), bars(it.minutes)]),
-  text('Limits', it => it.limits, (limits, it) => withNote(limits, `held ${it.held}% of the time`)),
-  number('Last backup', it => it.backup_ms, (ms, it) => withNote(time(ms), it.verified_ms ? `verified ${time(it.verified_ms)}` : 'not verified')),
-  text('Client', it => it.client, (client, it) => withNote(client, it.iops == null ? 'no report' : `connections: ${it.connections}`)),
-], 4, true);
-const drawTrash = table('trash', [
-  text('Volume', it => it.name),
-  number('Size', it => it.size, bytes),
-  number('Deleted', it => it.deleted_ms, time),
-  number('Kept for', it => it.left_ms, span),
-  actions(it => button('Undelete', `${it.name}, ID ${it.id}`, () => act.undelete(it))),
-], 2, true);
-const drawEvents = table('events', [
-  word('Time', it => it.at_ms, time),
-  word('Severity', it => it.severity, severity => element('span', { class: severity }, severity)),
-  word('Kind', it => it.kind),
-  text('What', it => it.message),
-], 0, true);
-
-/** @param {Row} peer */
-function use(peer) {
-  if (peer.blocks_to_move) return `${whole(peer.blocks_to_move)} blocks to move`;
-  return peer.member ? '' : 'gets no blocks';
-}
+/** @type {import('./chart.js').Chart[]} */
+const CHARTS = [
+  {
+    title: 'Requests per second',
+    format: whole,
+    lines: { read: it => it.per_second[0], write: it => it.per_second[1] },
+  },
+  {
+    title: 'Throughput',
+    format: rate,
+    isBinary: true,
+    lines: { read: it => it.bytes_per_second[0], write: it => it.bytes_per_second[1] },
+  },
+  {
+    title: 'Latency',
+    format: latency,
+    lines: { read: it => it.latency_micros[0], write: it => it.latency_micros[1], flush: it => it.latency_micros[2] },
+  },
+  { title: 'Space', format: bytes, isBinary: true, lines: { free: it => it.free, usable: it => it.usable } },
+];
 
 /** @param {number | null} days */
 function outlook(days) {
-  if (days == null) return 'no growth measured';
-  if (days < 1) return 'less than a day left';
-  return days < 1000 ? `${span(days * 86400000)} left` : 'years left';
+  if (days == null) return '';
+  if (days < 1) return '; less than a day left';
+  return days < 1000 ? `; ${span(days * 86400000)} left` : '; years left';
 }
 
-function drawSummary() {
-  const { summary, copies } = cluster;
-  const volumes = /** @type {Row[]} */ (cluster.volumes ?? []);
-  const sum = (/** @type {string} */ field) => volumes.reduce((all, it) => all + (it[field] ?? 0), 0);
-  fillFacts('summary', summary ? [
-    ['Free for volumes', withNote(element('span', { class: (summary.days_left ?? Infinity) < 7 ? 'warning' : '' }, bytes(summary.free)),
-      `of ${bytes(summary.usable)}; ${outlook(summary.days_left)}`)],
-    ['Hosts that may fail', withNote(`${summary.hosts.may_fail} of ${summary.hosts.count}`, `${summary.up} of ${summary.count} peers are up`)],
-    ['Volumes', withNote(whole(volumes.length), `${whole(volumes.filter(it => it.client).length)} in use; ${bytes(sum('size'))} in all`)],
-    ['Load', withNote(rate(sum('throughput')), `${whole(sum('iops'))} IOPS`)],
-  ] : []);
-  fill('load', chart(cluster.load ?? []));
-  fill('copies', copies ? `Copies: ${copies}. ` : '', cluster.quorum ? `Metadata: ${cluster.quorum.replace('Metadata', '').trim()}.` : '');
-  byId('unheard').hidden = summary?.receivers !== 0;
+/** @param {Row} cluster */
+function figures({ summary, volumes }) {
+  const sum = (/** @type {string} */ field) =>
+    volumes.reduce((/** @type {number} */ all, /** @type {Row} */ it) => all + (it[field] ?? 0), 0);
+  const [used, sick] = [
+    volumes.filter((/** @type {Row} */ it) => it.client),
+    volumes.filter((/** @type {Row} */ it) => it.state !== 'healthy'),
+  ];
+  return element(
+    'div.figures',
+    { 'data-key': 'figures' },
+    facts([
+      ['Free for volumes', withNote(bytes(summary.free), `of ${bytes(summary.usable)}${outlook(summary.days_left)}`)],
+      [
+        'Hosts that may fail',
+        withNote(
+          `${summary.hosts.may_fail} of ${summary.hosts.count}`,
+          `${summary.up} of ${count(summary.count, 'peer')} up`,
+        ),
+      ],
+      [
+        'Volumes',
+        withNote(
+          whole(volumes.length),
+          `${whole(used.length)} in use; ${sick.length ? `${whole(sick.length)} not healthy` : `${bytes(sum('size'))} in all`}`,
+        ),
+      ],
+      ['Load', withNote(rate(sum('throughput')), `${whole(sum('iops'))} IOPS`)],
+    ]),
+  );
 }
 
-export function drawOverview(figures = cluster) {
-  cluster = figures;
-  const { peers = [], volumes = [] } = /** @type {Record<string, Row[]>} */ (cluster);
-  const members = /** @type {Row[]} */ (cluster.group?.members ?? []);
-  const found = volumes.filter(it => byId('filter').value.split(/\s+/).every(part => {
-    const own = labels(it.labels);
-    return part.includes('=') ? own.includes(part) : [it.name, it.client, ...own].join(' ').includes(part);
-  }));
-  drawSummary();
-  drawHosts(peers.map(it => ({ ...it, scrub: cluster.scrubs[it.uuid], lag: members.find(member => member.id === it.id)?.lag })));
-  drawVolumes(found, most);
-  fill('shown', `${whole(Math.min(most, found.length))} of ${whole(found.length)} volumes`);
-  byId('more').hidden = found.length <= most;
-  drawEvents(cluster.events);
+function charts() {
+  const chosen = SPANS.find(it => it === here().choices.span) ?? SPANS[0];
+  const { value: period, error } = read(`charts/${chosen}/page.json`, 10000);
+  const note = period && element('small', {}, `Means over ${span(period.step_ms)}`);
+  return card(
+    'History',
+    [
+      note,
+      tabs(
+        'Time of the charts',
+        SPANS.map(it => [capitalised(it), hrefWith({ span: it }), it === chosen]),
+      ),
+    ],
+    period
+      ? element(
+          'div.charts',
+          {},
+          CHARTS.map(it => chart(it, period)),
+        )
+      : faint(error?.message ?? 'Reading…'),
+    period?.points.length === 0 &&
+      faint('The history begins when all daemons are upgraded and the cluster has a leader.'),
+  );
 }
 
-export async function loadTrash() {
-  try {
-    const { volumes } = await api('trash');
-    drawTrash(volumes);
-    fill('trash-note', volumes.length ? '' : 'It is empty.');
-  } catch (error) {
-    fill('trash-note', `It cannot be read: ${/** @type {Error} */ (error).message}`);
-  }
+/** @param {Row[]} volumes */
+function busiest(volumes) {
+  const rows = volumes
+    .filter(it => it.iops)
+    .sort((a, b) => b.throughput - a.throughput)
+    .slice(0, LINES);
+  return card(
+    'Busiest volumes',
+    link('All volumes', ['volumes']),
+    rows.length
+      ? element(
+          'ul.lines',
+          {},
+          rows.map(it =>
+            element(
+              'li',
+              { 'data-key': it.name },
+              element('span', {}, volumeLink(it.name)),
+              [`${whole(it.iops)} IOPS`, rate(it.throughput), latency(it.latency ?? 0)].map(text =>
+                element('small', {}, text),
+              ),
+            ),
+          ),
+        )
+      : faint('No volume is busy.'),
+  );
 }
 
-byId('create').onclick = act.create;
-byId('filter').oninput = () => drawOverview();
-byId('more').onclick = () => {
-  most *= 10;
-  drawOverview();
-};
+/** @type {import('./page.js').View} */
+export function overview(cluster) {
+  const { health, problems, summary } = cluster;
+  // One of each kind comes first, so that six full disks do not hide a link that is down.
+  const isFirst = (/** @type {Row} */ it) =>
+    it.severity !== 'notice' && problems.find((/** @type {Row} */ other) => other.code === it.code) === it;
+  const shown = problems.filter(isFirst).slice(0, PROBLEMS_SHOWN);
+  const rest = problems.filter((/** @type {Row} */ it) => !shown.includes(it));
+  const cards = (/** @type {Row[]} */ all) => all.map(it => problemCard(cluster, it));
+  return [
+    element(
+      `header.state.${SEVERITIES[health]}`,
+      { 'data-key': 'state' },
+      element(
+        'h1',
+        { 'aria-live': 'polite' },
+        headline(cluster),
+        health === 'healthy' && element('span', {}, ' There is nothing to do.'),
+      ),
+      summary?.receivers === 0 &&
+        element('small', {}, 'Nobody is told when a problem begins. ', link('Add a receiver', ['settings'])),
+    ),
+    problems.length > 0 &&
+      element(
+        'div.problems',
+        { 'data-key': 'problems' },
+        cards(shown),
+        rest.length > 0 &&
+          element(
+            'details',
+            { 'data-key': 'rest' },
+            element('summary', {}, count(rest.length, shown.length ? 'more problem' : 'note')),
+            cards(rest),
+          ),
+      ),
+    summary && [
+      figures(cluster),
+      card(
+        'Hosts',
+        element('small', {}, cluster.quorum.replace(/^Metadata +/, 'Metadata: ')),
+        rebuild(cluster),
+        map(cluster),
+      ),
+    ],
+    charts(),
+    element(
+      'div.halves',
+      { 'data-key': 'lists' },
+      summary && busiest(cluster.volumes),
+      card('Latest events', link('All events', ['activity']), eventList(cluster.events.slice(0, LINES))),
+    ),
+  ];
+}

@@ -1,94 +1,124 @@
-// Reads the cluster every two seconds, shows the page that the address names, and logs in.
+// Draws the view that the address names, whenever something has been read or chosen.
 
-import { api, request } from './api.js';
+import { activity } from './activity.js';
+import { here, href } from './address.js';
+import { Refusal, forget, read } from './api.js';
+import { backups } from './backups.js';
 import { byId, element, fill } from './dom.js';
-import { time } from './format.js';
-import { drawOverview, loadTrash } from './overview.js';
-import { drawVolume, loadBackups } from './volume.js';
+import { span, time } from './format.js';
+import { hosts } from './hosts.js';
+import { overview } from './overview.js';
+import { SEVERITIES, banner } from './problems.js';
+import { search } from './search.js';
+import { CLUSTER, REFRESH_MS, logInByLink, user } from './session.js';
+import { settings } from './settings.js';
+import { volume } from './volume.js';
+import { volumes } from './volumes.js';
+import { faint, heading, link, tell } from './widgets.js';
 
-/** @typedef {import('./table.js').Row} Row */
+/** @typedef {import('./api.js').Row} Row */
+/** @typedef {(cluster: Row, path: string[]) => import('./dom.js').Content} View `path` is the rest of its address */
 
-let timer = 0;
+/** After this long without an answer, what the page shows is marked as old. */
+const LATE_MS = 5000;
+/** @type {Record<string, View>} */
+const VIEWS = { '': overview, volumes, volume, hosts, backups, activity, settings };
+const MENU = {
+  Overview: '',
+  Volumes: 'volumes',
+  Hosts: 'hosts',
+  Backups: 'backups',
+  Activity: 'activity',
+  Settings: 'settings',
+};
 
-const volumeName = () => location.hash.match(/^#volume\/(.+)/)?.[1];
+/** @type {View} */
+const missing = () => [heading('There is no such page'), faint(link('Go to the overview', ['']))];
 
-/** @param {Row} cluster */
-function drawHealth({ cluster_name, health, problems, at_ms }) {
-  document.title = `${cluster_name ?? 'Torus'}: ${health}`;
-  byId('health').dataset.health = health;
-  fill('state', `The cluster is ${health}. ${health === 'healthy' ? 'There is nothing to do.' : 'To do:'}`);
-  fill('problems', problems.map((/** @type {Row} */ it) => element('li', {}, (it.severity === 'notice' ? 'Note: ' : '') + it.message)));
-  fill('updated', `As of ${time(at_ms)}`);
+function draw() {
+  const { value: cluster, error: failure, askedMs = Infinity } = read(CLUSTER, REFRESH_MS);
+  const waitedMs = performance.now() - askedMs;
+  const error = failure ?? (waitedMs > LATE_MS ? new Error(`for ${span(waitedMs)} now`) : undefined);
+  const [name, ...path] = here().path;
+  const current = name === 'volume' ? 'volumes' : name;
+  const needsLogin = error instanceof Refusal && error.status === 401;
+  document.title = error
+    ? 'Torus: no answer'
+    : cluster
+      ? `${cluster.cluster_name ?? 'Torus'}: ${cluster.health}`
+      : 'Torus';
+  document.body.classList.toggle('logged-in', Boolean(user()));
+  byId('view').classList.toggle('stale', Boolean(error));
+  byId('home').className = error || !cluster ? '' : SEVERITIES[cluster.health];
+  if (needsLogin) byId('login').hidden = false;
+  fill('cluster-name', cluster?.cluster_name);
+  fill('session', user() ? ['Log out', element('span', {}, ` ${user()?.user}`)] : 'Log in');
+  fill(
+    'views',
+    Object.entries(MENU).map(([text, own]) =>
+      element('a', { href: href([own]), 'aria-current': own === current && 'page' }, text),
+    ),
+  );
+  fill(
+    'error',
+    error &&
+      !needsLogin && [
+        `This daemon does not answer (${error.message}). Open the console of another one, or run 'torusctl status'.`,
+        cluster && ` What follows is from ${time(cluster.at_ms)}.`,
+      ],
+  );
+  if (needsLogin || !cluster) return fill('view', !error && faint('Reading the cluster…'));
+  const view = Object.hasOwn(VIEWS, name) ? VIEWS[name] : missing;
+  fill(
+    'view',
+    element(`div.view.${view.name}`, { 'data-key': name || 'overview' }, name && banner(cluster), view(cluster, path)),
+  );
 }
 
-/** Returns what is wrong, if anything is. */
-async function draw() {
-  const name = volumeName();
-  const answers = await Promise.all(['', ...name ? [`volumes/${encodeURIComponent(name)}/`] : []].map(it => request(`${it}page.json`)));
-  const refused = answers.find(it => !it.ok);
-  if (refused?.status === 401) {
-    [byId('main').hidden, byId('login').hidden] = [true, false];
-    fill('updated');
-    sessionStorage.removeItem('user');
-    return '';
-  }
-  if (refused) return refused.text();
-  const [cluster, volume] = await Promise.all(answers.map(it => it.json()));
-  if (name !== volumeName()) return '';
-  drawHealth(cluster);
-  if (volume) drawVolume(volume);
-  if (!name) drawOverview(cluster);
-  [byId('main').hidden, byId('overview').hidden, byId('volume').hidden] = [false, Boolean(name), !volume];
-  byId('missing').hidden = !name || Boolean(volume);
-  return '';
-}
+let isDue = false;
 
-async function update() {
-  const error = await draw().catch(cause => {
-    document.title = 'Torus: no answer';
-    return `This daemon does not answer (${cause.message}). Open the page of another one, or run 'torusctl status'.`;
+function drawSoon() {
+  if (isDue) return;
+  isDue = true;
+  setTimeout(() => {
+    isDue = false;
+    draw();
   });
-  fill('error', error);
-  byId('main').classList.toggle('stale', Boolean(error));
-  document.body.classList.toggle('logged-in', Boolean(sessionStorage.user));
-  fill('session', sessionStorage.user ? `Log out ${sessionStorage.user}` : 'Log in to make changes');
-  clearTimeout(timer);
-  timer = setTimeout(update, 2000);
 }
 
-function reload() {
-  const name = volumeName();
-  update();
-  if (!sessionStorage.user) return;
-  if (name) loadBackups(name);
-  else loadTrash();
-}
+let visited = '';
 
-byId('login').onsubmit = async event => {
-  event.preventDefault();
-  sessionStorage.password = byId('password').value.trim();
-  byId('password').value = '';
-  try {
-    sessionStorage.user = (await api('user')).user;
-    byId('login').hidden = true;
-    fill('notice');
-    reload();
-  } catch (error) {
-    const why = sessionStorage.password ? /** @type {Error} */ (error).message : 'This password is wrong, or no longer valid.';
-    fill('notice', element('span', { class: 'bad' }, why));
+function visit() {
+  const { path } = here();
+  if (path[0] === 'login') {
+    // The code must not stay in the history.
+    history.replaceState(null, '', '#');
+    logInByLink(path[1] ?? '');
+  } else if (path.join('/') !== visited) {
+    forget(CLUSTER);
+    // Views drop their selections and secrets.
+    dispatchEvent(new Event('left'));
+    tell();
+    scrollTo(0, 0);
+    byId('main').focus({ preventScroll: true });
   }
-};
-byId('session').onclick = () => {
-  byId('login').hidden = Boolean(sessionStorage.user);
-  byId('password').focus();
-  sessionStorage.clear();
-  update();
-};
-addEventListener('hashchange', () => {
-  fill('notice');
-  scrollTo(0, 0);
-  byId('home').focus();
-  reload();
+  visited = here().path.join('/');
+  draw();
+}
+
+const openSearch = () => search(read(CLUSTER, REFRESH_MS).value ?? {}, MENU);
+byId('search-button').onclick = openSearch;
+addEventListener('keydown', event => {
+  if (
+    event.key !== '/' ||
+    /** @type {Element} */ (event.target).closest('input:not([type=checkbox]), textarea, dialog')
+  )
+    return;
+  event.preventDefault();
+  openSearch();
 });
-addEventListener('changed', reload);
-reload();
+addEventListener('hashchange', visit);
+addEventListener('redraw', drawSoon);
+// Drawing reads what has become due.
+setInterval(drawSoon, REFRESH_MS / 2);
+visit();
