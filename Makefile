@@ -15,7 +15,7 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/$(PROFILE)
 CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
-	test-upgrade test-golden test-api test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
+	test-upgrade test-golden test-api test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
 	test-kubernetes-suite test-kubernetes-nfs test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
 
@@ -99,8 +99,11 @@ test-low-memory: build
 test-monitoring: build
 	@tests/setup test-monitoring
 	@tests/scripts/alerts
-	@tests/scripts/page
 	@tests/scripts/receivers
+
+test-console: build
+	@tests/setup test-console
+	@tests/console/run $(if $(PICTURES),$(PICTURES) $(MINUTES))
 
 test-api: build
 	@tests/setup test-api
@@ -187,6 +190,7 @@ bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
 bench-codes: BENCH_SETUP = $@ $(if $(WITH_CEPH),bench bench-ceph)
 bench-clients: BENCH_SETUP =
+bench-console: BENCH_SETUP = test-console
 bench-aged: BENCH_SETUP = bench $@ $(if $(WITH_CEPH),bench-ceph)
 
 BENCH_RUN = $<

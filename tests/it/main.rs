@@ -23,6 +23,7 @@ mod clones;
 mod codes;
 mod compression;
 mod configuration;
+mod console;
 mod copies;
 mod crash_points;
 mod daemon_crash;

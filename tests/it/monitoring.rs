@@ -133,7 +133,7 @@ fn strangers_need_tls_and_a_login_for_the_page() {
             .success();
         cluster.ctl_line(&format!("--credentials {folder}/{name}.pem login"))
     };
-    assert_refused(&login("job", "--max-size 1GiB"), FAILURE, "only an operator or an admin");
+    assert_refused(&login("job", "--max-size 1GiB"), FAILURE, "an operator or an admin");
     let password = login("ann", "--role operator").success().stdout;
     let status = |scheme: &str, path: &str, password: &str| {
         let (url, login) = (

@@ -161,6 +161,7 @@ fn peers(answers: &Answers) {
          ring get
          wait --healthy
          scrub
+         console
          peer log-level 2 info
          peer workers
          cluster set name berlin
@@ -188,7 +189,7 @@ fn peers(answers: &Answers) {
     site.record_when("peer ok-to-stop 2", |answer| answer["reasons"][0].is_string());
     site.record_when("events", |answer| answer["events"][0].is_object());
     let url = format!("http://127.0.0.1:{port}/page.json");
-    let page = wait_until("the page shows everything", BOUND, || {
+    let mut page = wait_until("the page shows everything", BOUND, || {
         let outcome = run(&tool("curl"), ["--silent", "--noproxy", "*", &url], BOUND);
         let is_complete = |page: &Value| {
             let has_scrubs = page["scrubs"].as_object().is_some_and(|all| !all.is_empty());
@@ -197,6 +198,7 @@ fn peers(answers: &Answers) {
         };
         serde_json::from_str(&outcome.stdout).ok().filter(is_complete).ok_or(outcome)
     });
+    drop_new_fields(&mut page);
     answers.add("Web page (/page.json, not a stable interface)", &page);
     site.script(
         "cluster maintenance off
@@ -362,4 +364,19 @@ fn image() -> Vec<u8> {
     let mut bytes = Vec::new();
     File::open("/dev/urandom").unwrap().take(4 << 20).read_to_end(&mut bytes).unwrap();
     bytes
+}
+
+/// What the page has gained since version 0.2.0 is only for the scripts of the console.
+fn drop_new_fields(page: &mut Value) {
+    let remove = |object: &mut Value, names: &str| {
+        object.as_object_mut().unwrap().retain(|name, _| !names.split(' ').any(|it| it == name));
+    };
+    remove(page, "daemon settings redundancy paths maintenance transfers mirrors");
+    remove(&mut page["summary"], "balanced blocks_to_move");
+    for (list, names) in [
+        ("problems", "subject since_ms hosts volumes"),
+        ("volumes", "id reason snapshots protected parent mirror overdue"),
+    ] {
+        page[list].as_array_mut().unwrap().iter_mut().for_each(|it| remove(it, names));
+    }
 }

@@ -1,0 +1,397 @@
+"""jobs.py [FOLDER [MINUTES]]: does the everyday jobs in the console, and checks what the cluster has made of them."""
+
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import scene
+from browser import DESKTOP, PHONE, Console, console
+from playwright.sync_api import expect
+
+from lab import Lab, lab, wait_for
+
+PICTURES = Path(sys.argv[1]) if len(sys.argv) > 1 else None
+MINUTES = int(sys.argv[2]) if len(sys.argv) > 2 else 0
+
+
+def info(lab: Lab, name: str) -> Any:
+    return lab.ctl("volume", "info", name)
+
+
+def select(it: Console, *names: str) -> None:
+    for name in names:
+        it.view.get_by_role("checkbox", name=f"Select {name}", exact=True).check()
+
+
+def log_in_by_a_link(it: Console, lab: Lab) -> None:
+    it.page.goto("http://127.0.0.1:4081/#volumes")
+    it.shows("orders-db")
+    it.button("Create a volume").click()
+    expect(it.page.locator("#password")).to_be_focused()
+    it.check("the login")
+    url = lab.ctl("-C", "node-1:40000", "console")["url"]
+    it.page.goto(url)
+    expect(it.page.locator("#session")).to_contain_text("Log out admin/")
+    assert "login" not in it.page.url
+    other = it.page.context.new_page()
+    other.goto(url)
+    expect(other.locator("#login-error")).to_contain_text("has been used")
+    other.close()
+
+
+def look_at_every_page(it: Console, lab: Lab) -> None:
+    time.sleep(60 * MINUTES)
+    it.shows("The cluster is healthy")
+    scene.tour(it, "healthy", PICTURES)
+    it.go("")
+    it.shows(re.compile(r"write [1-9]"))
+    assert it.page.evaluate("document.querySelector('.halves').getBoundingClientRect().bottom <= innerHeight")
+    it.view.get_by_role("img", name="Throughput").press("ArrowLeft")
+    expect(it.view.locator(".tip")).to_contain_text(":")
+    it.view.get_by_role("link", name="Month").click()
+    expect(it.page).to_have_url(re.compile("span=month"))
+
+
+def search_filter_and_sort(it: Console, lab: Lab) -> None:
+    it.page.keyboard.press("/")
+    it.page.keyboard.type("inbox")
+    it.check("the search")
+    it.page.keyboard.press("Enter")
+    it.shows("claim mail/inbox")
+    it.go("volumes")
+    it.view.get_by_role("searchbox").fill("team=shop")
+    it.button("Volume").click()
+    it.button("Volume").click()
+    it.page.reload()
+    expect(it.view.locator("tbody tr")).to_have_text([re.compile("guest 101"), re.compile("orders-db")])
+
+
+def create_a_volume_and_see_text_as_text(it: Console, lab: Lab) -> None:
+    it.go("volumes")
+    it.fill("Create a volume", {"name": "new", "size": "<img src=x>"})
+    expect(it.dialog).to_contain_text("torusctl volume create new '<img src=x>'")
+    it.submit()
+    expect(it.dialog.locator(".critical")).to_contain_text("<img src=x>")
+    expect(it.page.locator("img")).to_have_count(0)
+    it.page.keyboard.press("Escape")
+    command = "volume create new 8MiB --iops 500 --label a=b --compress --snapshots daily:2"
+    it.do(
+        "Create a volume",
+        command,
+        name="new",
+        size="8MiB",
+        iops="500",
+        labels="a=b",
+        compress="on",
+        snapshots="daily:2",
+    )
+    new = info(lab, "new")
+    assert (new["limits"]["iops"], new["labels"], new["compress"]) == (500, {"a": "b"}, True), new
+
+
+def change_grow_and_rename_it(it: Console, lab: Lab) -> None:
+    it.go("volume/new")
+    command = "volume set new --iops off --burst 10s --label a= --label c=d --cold-after 30d"
+    it.do("Settings of new", command, iops="", burst_ms="10s", labels="c=d", cold_after_ms="30d")
+    it.do("Grow new", "volume resize new 16MiB", size="16MiB")
+    it.fill("Rename new", {"name": "data"})
+    it.submit()
+    expect(it.button("Grow data")).to_be_visible()
+    new = info(lab, "data")
+    assert (new["limits"]["iops"], new["limits"]["burst_ms"], new["labels"]) == (None, 10_000, {"c": "d"}), new
+    assert (new["size"], new["compress"], new["cold_after_ms"]) == (16 << 20, True, 30 * 86_400_000), new
+
+
+def snapshot_clone_and_roll_back(it: Console, lab: Lab) -> None:
+    it.go("volume/data")
+    it.do("Snapshot data", "snapshot create data@first", name="first")
+    it.do("Grow data", "volume resize data 32MiB", size="32MiB")
+    it.do("Clone data@first", "volume clone data@first copy", name="copy")
+    it.refuses("Delete data@first", "has the clone copy")
+    it.fill("Roll back to data@first", {})
+    expect(it.dialog.locator(".danger")).to_be_disabled()
+    it.page.keyboard.press("Escape")
+    it.do("Roll back to data@first", "snapshot restore data@first", confirm="data")
+    assert info(lab, "data")["size"] == 16 << 20
+
+
+def delete_and_undelete(it: Console, lab: Lab) -> None:
+    it.go("volume/orders-db")
+    it.refuses("Delete orders-db", "is in use by torusblk")
+    it.go("volume/copy")
+    it.do("Delete copy", "volume delete copy")
+    it.shows("no such volume")
+    it.do("Undelete copy", "volume undelete id:", name="back")
+    assert info(lab, "back")["parent"] == "data@first"
+
+
+def act_on_several_volumes(it: Console, lab: Lab) -> None:
+    names = ["pve.vm-102-disk-0", "pve.vm-103-disk-0"]
+    it.go("volumes")
+    select(it, *names)
+    it.do("Snapshot 2 volumes", f"snapshot create {names[1]}@both", name="both")
+    it.do("Settings of 2 volumes", f"volume set {names[0]} {names[1]} --label team=web", labels="team=web")
+    it.do("Back up 2 volumes", f"backup create {names[0]} {names[1]} --store nas")
+    for name in names:
+        assert info(lab, name)["labels"] == {"team": "web"}
+        assert "both" in [own["name"] for own in info(lab, name)["snapshots"]]
+    # Snapshots go only if the user says so.
+    it.fill("Delete 2 volumes", {})
+    expect(it.dialog.locator("pre")).not_to_contain_text("--force")
+    it.submit()
+    expect(it.dialog.locator("[name=force]:invalid")).to_be_focused()
+    it.page.keyboard.press("Escape")
+    it.do("Delete 2 volumes", f"volume delete {names[0]} {names[1]} --force", force=True, confirm="2 volumes")
+
+
+def set_schedules(it: Console, lab: Lab) -> None:
+    it.go("volume/wiki")
+    it.do("Schedule wiki", "volume set wiki --backups daily:7 --store nas --at 02:30", backups="daily:7", at="02:30")
+    expect(it.row("daily:7 at 02:30")).to_contain_text("Backups in nas")
+    it.go("backups")
+    it.do(
+        "Set a default",
+        "backup default --snapshots weekly:2 --label tier=gold",
+        snapshots="weekly:2",
+        label="tier=gold",
+    )
+    expect(it.row("tier=gold")).to_contain_text("weekly:2")
+
+
+def see_what_would_be_freed_and_why_it_is_slow(it: Console, lab: Lab) -> None:
+    it.go("volume/archive")
+    it.button("Measure the backups").click()
+    expect(it.row("Backup in nas").locator("[data-name='Would free']")).to_contain_text("MiB")
+    it.go("volume/orders-db")
+    expect(it.row("before-upgrade").locator("[data-name='Would free']")).to_contain_text("B")
+    it.do("Settings of orders-db", "volume set orders-db --iops 10", iops="10")
+    it.shows("Its limits (10 IOPS) hold it back")
+    lab.ctl("volume", "set", "orders-db", "--iops", "off")
+
+
+def restore_volumes_that_are_gone(it: Console, lab: Lab) -> None:
+    lab.ctl("volume", "delete", "archive", "--force", "--now")
+    it.go("backups")
+    it.shows("Restore 3 missing volumes")
+    select(it, "pve.vm-102-disk-0")
+    it.do("Restore the 1 volume selected", "backup restore pve.vm-102-disk-0@")
+    it.do("Restore archive", "backup restore archive@")
+    it.do("Restore 1 missing volume", "backup restore --all --store nas")
+    assert info(lab, "archive") and info(lab, "pve.vm-103-disk-0")["labels"] == {"team": "web"}
+    lab.serve(scene.NBD + 1, "archive")
+    read = ["qemu-io", "-f", "raw", "-c", "read -P 0x5a 0 8M", f"nbd://127.0.0.1:{scene.NBD + 1}/archive"]
+    subprocess.run(read, check=True, stdout=subprocess.DEVNULL)
+    it.go("volume/archive")
+    it.do("Evict archive", "volume evict archive", confirm="archive")
+    lab.kill(f"nbd{scene.NBD + 1}")
+
+
+def add_a_store_and_a_mirror(it: Console, lab: Lab) -> None:
+    Path("/srv/far").mkdir()
+    it.go("settings")
+    secret = "a long passphrase"
+    command = "backup store add file:///srv/far --passphrase-file FILE"
+    it.do("Add a store", command, url="file:///srv/far", passphrase=secret, again=secret)
+    it.do("Change store far", "backup store set far --rate 5MiB", bytes_per_second="5MiB")
+    expect(it.row("file:///srv/far")).to_contain_text("encrypted, at most 5 MiB/s")
+    it.go("backups")
+    it.do("Add a mirror", "mirror add wiki --to far --every 1m", volumes="wiki", store="far")
+    expect(it.row("through far")).to_contain_text("no complete copy yet")
+    it.do("Remove mirror wiki", "mirror remove wiki", confirm="wiki")
+
+
+def change_the_cluster_and_test_a_receiver(it: Console, lab: Lab) -> None:
+    it.go("settings")
+    it.do("Change the cluster", "cluster set heal-after 20m", heal_after_ms="20m")
+    it.do("Change the defaults", "cluster set compress on", compress="on")
+    settings = lab.ctl("cluster", "get")
+    assert (settings["heal_after_ms"], settings["compress"]) == (1_200_000, True), settings
+    it.do("Test receiver on-call", "notify test on-call")
+    expect(it.row("on-call")).to_contain_text("This is a test message")
+    it.fill("Add a receiver", {"name": "chat", "kind": "webhook", "webhook": "http://127.0.0.1:9/"})
+    it.submit()
+    expect(it.dialog.locator(".critical")).to_contain_text("cannot send")
+    it.page.keyboard.press("Escape")
+
+
+def add_a_viewer_who_looks_from_another_host(it: Console, lab: Lab) -> None:
+    it.do("Add a user", "client create eve --role viewer", name="eve")
+    token = it.secret()
+    files = ["-keyout", "/srv/server-key.pem", "-out", "/srv/server-cert.pem"]
+    subprocess.run(
+        ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=a", *files],
+        check=True,
+        capture_output=True,
+    )
+    lab.kill("node-3.disk0")
+    lab.daemon(3, 0, *scene.DAEMON, http="node-3:4443", tls="/srv")
+    eve = Console(it.page.context.new_page())
+    eve.page.goto("http://node-3:4443/")
+    expect(eve.page.locator("body")).to_contain_text("--http-tls")
+    eve.page.goto("https://node-3:4443/#volumes")
+    for password, answer in (("wrong", "password is wrong"), (token, "orders-db")):
+        eve.page.locator("#password").fill(password)
+        eve.page.keyboard.press("Enter")
+        expect(eve.page.locator("main")).to_contain_text(answer)
+    eve.refuses("Create a volume", "The role of viewer/eve does not allow this")
+    it.do("Revoke viewer/eve", "client revoke", confirm="viewer/eve")
+    expect(eve.page.locator("#password")).to_be_visible()
+    expect(eve.view).to_be_empty()
+    wait_for("its daemon is back", lambda: all(peer["state"] == "up" for peer in lab.peers()))
+    eve.page.goto(lab.ctl("-C", "node-3:40000", "console")["url"])
+    eve.shows("The cluster is")
+    eve.page.close()
+
+
+def reboot_a_host(it: Console, lab: Lab) -> None:
+    it.go("hosts")
+    it.view.get_by_role("link", name="Reboot node-2").click()
+    it.step("Put it in maintenance")
+    it.do("Start maintenance on node-2", "cluster maintenance on --host node-2 --for 1h")
+    it.step("Reboot it")
+    lab.kill("node-2.")
+    it.step("Wait until its disks are back")
+    it.page.reload()
+    for disk in (0, 1):
+        lab.daemon(2, disk, *scene.DAEMON)
+    it.step("End the maintenance")
+    it.do("End maintenance on node-2", "cluster maintenance off --host node-2")
+    it.shows("All steps are done")
+
+
+def work_with_a_host_down(it: Console, lab: Lab) -> None:
+    it.go("volumes")
+    link = it.view.get_by_role("link", name="wiki", exact=True)
+    link.focus()
+    lab.kill("node-3.")
+    expect(it.row("wiki")).to_contain_text("degraded")
+    expect(link).to_be_focused()
+    it.do("Create a volume", "volume create spare 8MiB", name="spare", size="8MiB")
+    it.go("hosts/reboot/node-2")
+    it.step("Check that the cluster can do without it")
+    expect(it.view.locator("li .critical").first).to_be_visible()
+    it.go("")
+    card = it.view.locator(".problem", has_text="node-3").first
+    expect(card).to_contain_text(re.compile(r"is down.*for \d+ (s|min).*affects \d+ volumes"))
+    expect(it.view.locator(".tile.critical")).to_have_count(2)
+    expect(it.view.locator(".plot circle").first).to_be_visible()
+    it.look(PHONE, "light")
+    expect(card).to_be_in_viewport(ratio=1)
+    it.look(DESKTOP, "light")
+    card.get_by_role("button", name="Copy").first.click()
+    assert it.page.evaluate("navigator.clipboard.readText()").startswith("torusctl peer remove node-3:all")
+    card.get_by_role("link", name="volumes").click()
+    it.shows("Affected by: Host node-3")
+    scene.tour(it, "host-down", PICTURES)
+    for disk in (0, 1):
+        lab.daemon(3, disk, *scene.DAEMON)
+
+
+def see_what_has_happened(it: Console, lab: Lab) -> None:
+    it.go("activity?only=problems&q=node-3")
+    expect(it.row("peer-lost").first).to_contain_text("is lost")
+    it.go("activity/audit?q=rename")
+    expect(it.row("data")).to_contain_text("admin/")
+    it.go("activity/jobs")
+    expect(it.row("Add receiver")).to_contain_text("failed")
+    it.go("settings")
+    expect(it.row("on-call")).to_contain_text(re.compile("node-3"))
+
+
+def replace_a_failed_disk(it: Console, lab: Lab) -> None:
+    lab.ctl("wait", "--healthy", "--timeout", "4m")
+    [old] = [str(peer["id"]) for peer in lab.peers() if peer["address"] == "node-2:40001"]
+    lab.kill("node-2.disk1")
+    it.go("")
+    it.view.get_by_role("link", name="Show node-2").click()
+    it.view.get_by_role("link", name=f"Replace peer {old}").click()
+    it.step("Install the new disk")
+    it.shows("sudo torusctl disk replace node-2:40001 DEVICE --force")
+    # That command needs systemd. A daemon that is started by hand is replaced with a button.
+    lab.join(2, 2, "", *scene.DAEMON)
+    it.step("Let it take the place")
+    [new] = [str(peer["id"]) for peer in lab.peers() if peer["address"] == "node-2:40002"]
+    it.do(f"Replace peer {old} with peer {new}", f"peer replace {old} {new} --force", force=True, confirm=f"peer {old}")
+    it.shows("All steps are done")
+    assert "node-2:40001" not in [peer["address"] for peer in lab.peers()]
+
+
+def add_a_host(it: Console, lab: Lab) -> None:
+    it.go("hosts/add")
+    it.do("Create a token", "token create")
+    token = it.secret()
+    it.step("Start its daemon")
+    it.shows(token)
+    lab.join(4, 0, token, *scene.DAEMON)
+    it.step("Let it store blocks")
+    [new] = [peer["id"] for peer in lab.peers() if peer["host"] == "node-4"]
+    it.do(f"Add peer {new}", f"peer add {new}")
+    it.shows("All steps are done")
+
+
+def drain_a_disk_and_cancel_that(it: Console, lab: Lab) -> None:
+    [peer] = [peer["id"] for peer in lab.peers() if peer["host"] == "node-4"]
+    lab.ctl("cluster", "set", "rebuild-rate", "64KiB")
+    it.go("hosts")
+    it.fill(f"Drain peer {peer}", {})
+    it.submit()
+    expect(it.dialog).to_contain_text("It continues if you close this")
+    it.page.keyboard.press("Escape")
+    # Otherwise this tab would report the end of the drain and that of its cancellation, in either order.
+    it.page.reload()
+    it.shows(re.compile("to other disks|Rebuilding"))
+    it.go("activity")
+    it.do(f"Cancel POST /peers/{peer}/drain", f"peer add {peer}")
+    assert all(peer["member"] for peer in lab.peers())
+    lab.ctl("cluster", "set", "rebuild-rate", "auto")
+    it.go("hosts")
+    it.do("Scrub all disks", "scrub")
+    expect(it.page.locator("#notice")).to_contain_text(re.compile(r"verified: [1-9][\d,]*; damaged: 0"))
+
+
+def lose_the_majority_and_then_the_daemon(it: Console, lab: Lab) -> None:
+    for host in (2, 3, 4):
+        lab.kill(f"node-{host}.")
+    it.go("")
+    it.shows("The cluster is unavailable")
+    it.check("the overview without a majority")
+    it.go("volumes")
+    it.refuses("Create a volume", "Changes need a majority")
+    lab.kill("node-1.")
+    expect(it.page.locator("#error")).to_contain_text("does not answer")
+    it.check("a page without its daemon")
+
+
+JOBS = [
+    log_in_by_a_link,
+    look_at_every_page,
+    search_filter_and_sort,
+    create_a_volume_and_see_text_as_text,
+    change_grow_and_rename_it,
+    snapshot_clone_and_roll_back,
+    delete_and_undelete,
+    act_on_several_volumes,
+    set_schedules,
+    see_what_would_be_freed_and_why_it_is_slow,
+    restore_volumes_that_are_gone,
+    add_a_store_and_a_mirror,
+    change_the_cluster_and_test_a_receiver,
+    add_a_viewer_who_looks_from_another_host,
+    reboot_a_host,
+    work_with_a_host_down,
+    see_what_has_happened,
+    replace_a_failed_disk,
+    add_a_host,
+    drain_a_disk_and_cancel_that,
+    lose_the_majority_and_then_the_daemon,
+]
+
+if __name__ == "__main__":
+    with lab("2GiB" if PICTURES else "384MiB") as cluster, console() as browser:
+        scene.set_up(cluster, 200 if PICTURES else 16)
+        for job in JOBS:
+            job(browser, cluster)
+            print(f"{job.__name__.replace('_', ' ')}: ok", flush=True)
