@@ -38,7 +38,7 @@ pub struct LostRangeRecord {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Repaired {
     pub name: String,
-    /// Bytes of data that came from backups.
+    /// Bytes of data that came from backups. A job that another daemon has taken over counts from then on.
     pub fetched: u64,
     /// Null if nothing is lost any more.
     pub left: Option<LossRecord>,
