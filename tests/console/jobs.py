@@ -203,6 +203,36 @@ def add_a_store_and_a_mirror(it: Console, lab: Lab) -> None:
     it.do("Remove mirror wiki", "mirror remove wiki", confirm="wiki")
 
 
+def import_an_image_and_take_over_a_mirror(it: Console, lab: Lab) -> None:
+    def abroad(*arguments: str) -> Any:
+        return lab.ctl(*arguments, TORUS_CLUSTER="node-1:40009", XDG_CONFIG_HOME="/srv/abroad")
+
+    image = f"nbd://127.0.0.1:{scene.NBD + 9}/image"
+    lab.ctl("volume", "create", "image", "4MiB")
+    lab.serve(scene.NBD + 9, "image")
+    lab.write(scene.NBD + 9, "image", 4)
+    it.go("volumes")
+    it.do("Import an image", f"volume import {image} imported", url=image, name="imported")
+    lab.ctl("volume", "export", "imported", "/srv/image")
+    lab.daemon(1, 9)
+    abroad("init", "--replication", "1")
+    abroad("backup", "store", "add", "file:///srv/nas")
+    abroad("volume", "import", "/srv/image", "branch")
+    abroad("mirror", "add", "branch")
+    wait_for("the store has the mirror", lambda: any(Path("/srv/nas").glob("**/mirrors/branch/1")))
+    it.go("backups")
+    it.do("Follow a mirror", "mirror follow branch --from nas", name="branch", store="nas")
+    abroad("mirror", "demote", "branch")
+    it.do("Promote mirror branch", "mirror promote branch")
+    lab.ctl("volume", "export", "branch", "/srv/copy")
+    assert Path("/srv/copy").read_bytes() == b"\x5a" * (4 << 20)
+    it.do("Remove mirror branch", "mirror remove branch", confirm="branch")
+    lab.kill("node-1.disk9")
+    lab.stop(f"nbd{scene.NBD + 9}")
+    for name in ("image", "imported", "branch"):
+        lab.ctl("volume", "delete", name, "--now", "--force")
+
+
 def change_the_cluster_and_test_a_receiver(it: Console, lab: Lab) -> None:
     it.go("settings")
     it.do("Change the cluster", "cluster set heal-after 20m", heal_after_ms="20m")
@@ -378,6 +408,7 @@ JOBS = [
     see_what_would_be_freed_and_why_it_is_slow,
     restore_volumes_that_are_gone,
     add_a_store_and_a_mirror,
+    import_an_image_and_take_over_a_mirror,
     change_the_cluster_and_test_a_receiver,
     add_a_viewer_who_looks_from_another_host,
     reboot_a_host,

@@ -50,6 +50,10 @@ class Lab:
     def log(self, name: str) -> Path:
         return self.folder / f"{name}.log"
 
+    def stop(self, name: str) -> None:
+        self.processes[name].terminate()
+        self.processes.pop(name).wait()
+
     def kill(self, prefix: str) -> None:
         for name in [it for it in self.processes if it.startswith(prefix)]:
             self.processes[name].kill()
@@ -86,10 +90,9 @@ class Lab:
         self.ctl("peer", "add", "--all-peers")
         self.ctl("wait", "--healthy", "--timeout", "3m")
 
-    def ctl(self, *arguments: str) -> Any:
-        done = subprocess.run(
-            ["torusctl", "--json", *arguments], capture_output=True, text=True, timeout=300, check=False
-        )
+    def ctl(self, *arguments: str, **environment: str) -> Any:
+        command, env = ["torusctl", "--json", *arguments], os.environ | environment
+        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=300, check=False)
         assert done.returncode == 0, (arguments, done.stdout, done.stderr)
         return json.loads(done.stdout)
 

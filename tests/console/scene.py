@@ -52,8 +52,7 @@ def set_up(lab: Lab, mebibytes: int) -> None:
     lab.serve(NBD, *BUSY, *IDLE)
     for name in (*BUSY, *IDLE):
         lab.write(NBD, name, mebibytes)
-    lab.processes[f"nbd{NBD}"].terminate()
-    lab.processes[f"nbd{NBD}"].wait()
+    lab.stop(f"nbd{NBD}")
     lab.serve(NBD, *BUSY)
     for name, (_, options) in BUSY.items():
         lab.load(NBD, name, f"--size={mebibytes}m", *options.split())
