@@ -40,7 +40,15 @@ fn a_removal_can_be_undone_and_outlives_the_daemon_that_it_removes() {
     await_job(port, root, &job, "succeeded");
     done(port, root, &format!(r#"POST {second}/replace {{"new": "{}"}}"#, cluster.address(3)));
     assert!(is_member(&fourth));
-    done(port, root, &format!("POST {fifth}/promote"));
+    // Any of the four may be the one that has lost its vote. Afterwards the fifth daemon has one.
+    let group = done(port, root, "GET /members");
+    let other = |role: &str, not: &str| {
+        let mut members = group["members"].as_array().unwrap().iter();
+        &members.find(|it| it["role"] == role && it["address"] != not).unwrap()["address"]
+    };
+    let promotion = json!({ "instead_of": other("voter", &cluster.address(4)) });
+    let learner = other("learner", "").as_str().unwrap();
+    done(port, root, &format!("POST /peers/{learner}/promote {promotion}"));
     done(port, root, &format!("POST {fifth}/lead"));
     let job = send(leaving, &[root, "Prefer: respond-async"], &format!("DELETE {fifth}")).1;
     await_job(port, root, &job, "succeeded");
