@@ -24,7 +24,7 @@ const USERS = {
   columns: [
     text('User', it => it.user),
     text('Volumes', it => it.volumes),
-    word('Created', it => it.created_ms, ago),
+    word('Issued', it => it.created_ms, ago),
     word('Expires', it => it.expires_ms, ago),
     actions(revoke),
   ],

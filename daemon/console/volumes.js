@@ -135,7 +135,7 @@ function list(cluster) {
     element(
       'div.tools',
       {},
-      filterBox('Filter the volumes', 'Name, client, or label like team=web'),
+      filterBox('Filter the volumes', 'Name, client or label'),
       tabs('States', [
         [`All ${whole(all.length)}`, hrefWith({ state: null }), !state],
         ...states.map(
