@@ -122,9 +122,18 @@ function contents(cluster, store, { backups, warnings }) {
   ];
 }
 
+/** @param {Row[]} all */
+const chosenStore = all => all.find(it => it.name === here().choices.store) ?? all[0];
+/** @param {Row} store */
+const listing = store => `backups${query({ store: store.name })}`;
+
+/** A store is slow to read, so that begins before the cluster is known. */
+export const readStoreAhead = () =>
+  fromApi('stores', ({ stores }) => stores.length > 0 && fromApi(listing(chosenStore(stores)), () => null));
+
 /** @type {(cluster: Row, all: Row[]) => import('./dom.js').Content} */
 function stores(cluster, all) {
-  const store = all.find(it => it.name === here().choices.store) ?? all[0];
+  const store = chosenStore(all);
   if (!store)
     return faint('There is no backup store. After a disaster, add the one that has the backups, and they appear here.');
   return [
@@ -137,7 +146,7 @@ function stores(cluster, all) {
       ),
       element('small', {}, store.url),
     ),
-    fromApi(`backups${query({ store: store.name })}`, it => contents(cluster, store.name, it)),
+    fromApi(listing(store), it => contents(cluster, store.name, it)),
   ];
 }
 

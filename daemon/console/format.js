@@ -23,8 +23,10 @@ export const rate = count => `${bytes(count)}/s`;
 export const whole = number => Math.round(number).toLocaleString('en');
 /** @param {number} micros */
 export const latency = micros => `${Number((micros / 1000).toPrecision(micros < 10000 ? 2 : 3))} ms`;
+/** `toLocaleString` would build it anew for each row of a table. */
+const DATES = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'medium' });
 /** @param {number} ms */
-export const time = ms => new Date(ms).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'medium' });
+export const time = ms => (isNaN(new Date(ms).getTime()) ? '' : DATES.format(ms));
 /** @type {(number: number, noun: string) => string} */
 export const count = (number, noun) => `${whole(number)} ${noun}${number === 1 ? '' : 's'}`;
 /** @param {Record<string, string>} all */

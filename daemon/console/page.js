@@ -3,7 +3,7 @@
 import { activity } from './activity.js';
 import { here, href } from './address.js';
 import { Refusal, forget, read } from './api.js';
-import { backups } from './backups.js';
+import { backups, readStoreAhead } from './backups.js';
 import { byId, element, fill } from './dom.js';
 import { span, time } from './format.js';
 import { hosts } from './hosts.js';
@@ -67,6 +67,7 @@ function draw() {
         cluster && ` What follows is from ${time(cluster.at_ms)}.`,
       ],
   );
+  if (!cluster && name === 'backups') readStoreAhead();
   if (needsLogin || !cluster) return fill('view', !error && faint('Reading the cluster…'));
   const view = Object.hasOwn(VIEWS, name) ? VIEWS[name] : missing;
   fill(
