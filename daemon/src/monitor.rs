@@ -86,7 +86,7 @@ impl Monitor {
 
     /// The figures of the page, in JSON.
     pub(crate) async fn page(&self) -> Option<Bytes> {
-        let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
+        let sample = self.recent_sample().await?;
         let (own, cut_off_ms) = (self.address.clone(), *self.cut_off_ms.lock());
         let json = move || {
             sample.page.get_or_init(|| page::json(&sample, own.as_str(), cut_off_ms)).clone()
@@ -94,15 +94,19 @@ impl Monitor {
         spawn_blocking(json).await.ok()
     }
 
+    async fn recent_sample(&self) -> Option<Arc<Sample>> {
+        timeout(2 * RECENT, self.sample(RECENT)).await.ok()?
+    }
+
     /// The points of the charts and the events in their time, in JSON.
     pub(crate) async fn charts(&self, span: Span) -> Option<Bytes> {
-        let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
+        let sample = self.recent_sample().await?;
         spawn_blocking(move || page::charts_json(&sample, span)).await.ok()
     }
 
     /// The figures of the page of a volume, in JSON; `null` if there is no such volume.
     pub(crate) async fn volume_page(&self, name: String) -> Option<Bytes> {
-        let sample = timeout(2 * RECENT, self.sample(RECENT)).await.ok()??;
+        let sample = self.recent_sample().await?;
         spawn_blocking(move || page::volume::json(&sample, &name)).await.ok()
     }
 
