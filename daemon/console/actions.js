@@ -2,7 +2,7 @@
 // dialog is open. The rules are the daemon's: these only say beforehand what it would refuse.
 
 import { schedulesForm, settingsForm } from './actions/settings.js';
-import { withStores } from './actions/stores.js';
+import { lacksStore, withStores } from './actions/stores.js';
 import { href } from './address.js';
 import { ask, given } from './dialog.js';
 import { element } from './dom.js';
@@ -21,10 +21,10 @@ const path = volume => `volumes/id:${volume.id}`;
 /** @param {Row[]} volumes */
 export const names = volumes => volumes.map(it => /** @type {string} */ (it.name));
 /** @param {Row[]} volumes */
-export const subject = volumes => (volumes.length === 1 ? volumes[0].name : count(volumes.length, 'volume'));
+const subject = volumes => (volumes.length === 1 ? volumes[0].name : count(volumes.length, 'volume'));
 
 /** @type {(volumes: Row[], reason: (volume: Row) => string | false | null) => string | undefined} */
-export function firstReason(volumes, reason) {
+function firstReason(volumes, reason) {
   const [first, ...others] = volumes.filter(reason);
   return (
     first &&
@@ -33,7 +33,7 @@ export function firstReason(volumes, reason) {
 }
 
 /** @param {Row} volume */
-export const unavailable = volume => volume.state === 'unavailable' && `is unavailable, as ${volume.reason}`;
+const unavailable = volume => volume.state === 'unavailable' && `is unavailable, as ${volume.reason}`;
 /** @param {Row} volume */
 const inUse = volume => volume.client && `is in use by ${volume.client}`;
 /** @param {Row} volume */
@@ -129,6 +129,26 @@ export const snapshot = volumes =>
         subjects: names(volumes),
       }),
     { why: firstReason(volumes, unavailable) },
+  );
+
+/** @param {Row[]} volumes */
+export const backUp = volumes =>
+  action(
+    'Back up',
+    subject(volumes),
+    'create_backup',
+    () =>
+      withStores(stores =>
+        ask({
+          title: `Back up ${subject(volumes)}`,
+          verb: 'Back up',
+          fields: [{ name: 'store', label: 'Store', choices: stores }],
+          commands: it => [['backup', 'create', ...names(volumes), '--store', it.store]],
+          changes: it => volumes.map(volume => ['POST', `backups/id:${volume.id}`, it]),
+          subjects: names(volumes),
+        }),
+      ),
+    { why: lacksStore() || firstReason(volumes, unavailable) },
   );
 
 /** @type {(cluster: Row, volumes: Row[]) => string | undefined} */

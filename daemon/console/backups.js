@@ -8,7 +8,7 @@ import { here, hrefWith, query } from './address.js';
 import { element } from './dom.js';
 import { bytes, span, whole } from './format.js';
 import { actions, number, table, text, word } from './table.js';
-import { scheduleText } from './volume.js';
+import { SCHEDULE_KIND, scheduleText } from './volume.js';
 import {
   ago,
   badge,
@@ -162,7 +162,7 @@ const DEFAULTS = {
       it => it.label ?? '',
       label => (label ? link(label, ['volumes'], { q: label }) : 'all volumes'),
     ),
-    word('What', it => (it.store ? `Backups in ${it.store}` : 'Snapshots')),
+    SCHEDULE_KIND,
     text(
       'Schedule',
       it => it.schedule,

@@ -33,6 +33,8 @@ export const count = (number, noun) => `${whole(number)} ${noun}${number === 1 ?
 export const labels = all => Object.entries(all).map(label => label.join('='));
 /** @param {string} text */
 export const capitalised = text => text.charAt(0).toUpperCase() + text.slice(1);
+/** @param {unknown} value */
+export const onOff = value => (value ? 'on' : 'off');
 /** Orders `node-2` before `node-10`. */
 export const naturally = new Intl.Collator('en', { numeric: true }).compare;
 

@@ -6,9 +6,9 @@ import { read } from './api.js';
 import { commandLine } from './dialog.js';
 import { element } from './dom.js';
 import { capitalised, count } from './format.js';
-import { hostsOf, rebuild } from './map.js';
+import { hostsOf, isInMaintenance, rebuild } from './map.js';
 import { REFRESH_MS, user } from './session.js';
-import { commas, copyable, faint, fromApi, heading, link, now, volumeLink, withCommands } from './widgets.js';
+import { commas, copyable, faint, fromApi, heading, link, volumeLink, withCommands } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
 /** @typedef {import('./dom.js').Content} Content */
@@ -53,8 +53,8 @@ function reboot(cluster, name) {
   const host = hostsOf(cluster).find(it => it.name === name);
   if (!host) return `There is no host ${name}.`;
   const isUp = host.peers.every(it => it.state === 'up');
-  const isInMaintenance = cluster.maintenance[name] > now();
-  const wasPrepared = Boolean(remembered('prepared', isInMaintenance && 'yes'));
+  const isPrepared = isInMaintenance(cluster, name);
+  const wasPrepared = Boolean(remembered('prepared', isPrepared && 'yes'));
   const wasDown = Boolean(remembered('down', wasPrepared && host.peers.every(it => it.state !== 'up') && 'yes'));
   const check = `peers/${encodeURIComponent(name)}/ok-to-stop`;
   const verdict = user() && !wasDown ? read(`api/v1/${check}`, REFRESH_MS) : {};
@@ -78,7 +78,7 @@ function reboot(cluster, name) {
       ],
       [
         'Put it in maintenance',
-        isInMaintenance || wasDown,
+        isPrepared || wasDown,
         text('Then its blocks are not rebuilt elsewhere, and nobody is woken up.'),
         act.beginMaintenance(name, 'primary'),
       ],
@@ -100,7 +100,7 @@ function reboot(cluster, name) {
       ],
       ['Wait until its disks are back', isUp, text(host.peers.map(it => `Peer ${act.handle(it)} is ${it.state}. `))],
       settled('Wait until it has caught up', cluster),
-      ['End the maintenance', !isInMaintenance, act.endMaintenance(name, 'primary')],
+      ['End the maintenance', !isPrepared, act.endMaintenance(name, 'primary')],
     ],
   };
 }

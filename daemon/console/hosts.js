@@ -5,9 +5,9 @@ import { href } from './address.js';
 import { element } from './dom.js';
 import { bytes, count, latency, span, whole } from './format.js';
 import { guide } from './guides.js';
-import { hostBadges, hostsOf, rebuild, stateOf } from './map.js';
+import { hostBadges, hostsOf, isInMaintenance, rebuild, stateOf } from './map.js';
 import { actions, number, table, text, word } from './table.js';
-import { ago, badge, card, faint, filterBox, heading, matches, now, withNote } from './widgets.js';
+import { ago, badge, card, faint, filterBox, heading, matches, withNote } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
 
@@ -105,7 +105,7 @@ function hostCard(cluster, host) {
       element(
         'div.buttons',
         {},
-        (cluster.maintenance[name] > now() ? act.endMaintenance : act.beginMaintenance)(name),
+        (isInMaintenance(cluster, name) ? act.endMaintenance : act.beginMaintenance)(name),
         element('a.button', { href: href(['hosts', 'reboot', name]), 'aria-label': `Reboot ${name}` }, 'Reboot…'),
       ),
     ],

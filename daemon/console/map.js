@@ -29,15 +29,19 @@ export function stateOf({ problems }, peer) {
   return peer.size && !peer.member ? ['notice', peer.used ? 'draining' : 'unused'] : ['good', 'up'];
 }
 
+/** @type {(cluster: Row, host: string) => boolean} */
+export const isInMaintenance = ({ maintenance }, host) => maintenance[host] > now();
+
 /** @type {(cluster: Row, host: Host) => import('./dom.js').Content[]} */
-export function hostBadges({ maintenance, paths, peers: all }, { name, peers }) {
+export function hostBadges(cluster, { name, peers }) {
+  const { maintenance, paths, peers: all } = cluster;
   const isUp = (/** @type {string} */ host) =>
     all.some((/** @type {Row} */ it) => it.host === host && it.state === 'up');
   // A host that is down says nothing about its paths.
   const isSick = (/** @type {Row} */ path) => path.from === name && path.state !== 'ok' && isUp(name) && isUp(path.to);
   return [
     !isUp(name) && badge('critical', peers[0].state),
-    maintenance[name] > now() && badge('notice', `maintenance for ${span(maintenance[name] - now())}`),
+    isInMaintenance(cluster, name) && badge('notice', `maintenance for ${span(maintenance[name] - now())}`),
     paths.filter(isSick).map((/** @type {Row} */ it) => badge('warning', `path to ${it.to}: ${it.state}`)),
   ];
 }

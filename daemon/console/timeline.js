@@ -6,9 +6,9 @@ import { choose, here, query } from './address.js';
 import { read } from './api.js';
 import { element } from './dom.js';
 import { bytes, time } from './format.js';
-import { askForLogin, user } from './session.js';
+import { user } from './session.js';
 import { actions, number, table, text, word } from './table.js';
-import { ago, card, commas, faint, unreadable, volumeLink, withNote } from './widgets.js';
+import { ago, card, commas, faint, logInToSee, unreadable, volumeLink, withNote } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
 
@@ -24,16 +24,7 @@ function cautionOf(cluster, backup, name) {
  * @type {(cluster: Row, name: string, measures: boolean) => [Row[], import('./dom.js').Content[]]}
  */
 function backupsOf(cluster, name, measures) {
-  if (!user())
-    return [
-      [],
-      [
-        faint(
-          element('button', { onclick: askForLogin }, 'Log in'),
-          ' to see its backups, and the space of its snapshots.',
-        ),
-      ],
-    ];
+  if (!user()) return [[], [logInToSee('its backups, and the space of its snapshots')]];
   const { value, error } = read('api/v1/stores');
   const [backups, notes] = /** @type {[Row[], import('./dom.js').Content[]]} */ ([[], []]);
   if (!value) notes.push(error ? unreadable('The stores', error) : faint('Reading the stores…'));

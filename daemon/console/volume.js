@@ -1,7 +1,6 @@
 // The page of a volume: its state, settings, load, timeline and schedules.
 
 import * as act from './actions.js';
-import { backUp } from './actions/backups.js';
 import { transfers } from './activity.js';
 import { read } from './api.js';
 import { chart } from './chart.js';
@@ -30,6 +29,7 @@ import {
 
 const MINUTE_MS = 60000;
 
+export const SCHEDULE_KIND = word('What', it => (it.store ? `Backups in ${it.store}` : 'Snapshots'));
 /** @param {Row} schedule */
 export const scheduleText = ({ schedule, at, time_zone }) => [schedule ?? 'none', at && ` at ${at} ${time_zone}`];
 
@@ -40,7 +40,7 @@ const SCHEDULES = {
   sort: 'What',
   empty: 'It has no schedule.',
   columns: [
-    word('What', it => (it.store ? `Backups in ${it.store}` : 'Snapshots')),
+    SCHEDULE_KIND,
     text(
       'Schedule',
       it => it.schedule ?? '',
@@ -173,7 +173,7 @@ export function volume(cluster, [name = '']) {
         {},
         info.state === 'damaged' && act.repair(own),
         act.snapshot([own]),
-        backUp(name, [own], act.firstReason([own], act.unavailable)),
+        act.backUp([own]),
         act.clone(own),
         act.grow(own),
         act.change(cluster, [own], { ...info, ...info.limits }),

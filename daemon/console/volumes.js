@@ -1,7 +1,6 @@
 // The list of volumes, and the trash.
 
 import * as act from './actions.js';
-import { backUp } from './actions/backups.js';
 import { here, href, hrefWith } from './address.js';
 import { sparkline } from './chart.js';
 import { element } from './dom.js';
@@ -153,7 +152,7 @@ function list(cluster) {
           { 'data-key': 'selected' },
           element('b', {}, `${whole(chosen.length)} selected`),
           act.snapshot(chosen),
-          backUp(act.subject(chosen), chosen, act.firstReason(chosen, act.unavailable)),
+          act.backUp(chosen),
           act.schedule(chosen),
           act.change(cluster, chosen),
           act.remove(cluster, chosen),

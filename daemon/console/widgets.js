@@ -109,12 +109,15 @@ export const unreadable = (what, error) =>
     element('button', { onclick: () => outdate(true) }, 'Try again'),
   );
 
+/** @param {string} what */
+export const logInToSee = what => faint(element('button', { onclick: askForLogin }, 'Log in'), ` to see ${what}.`);
+
 /**
  * Draws what the API says at `path`, or else why it says nothing.
  * @type {(path: string, draw: (value: Row) => Content, everyMs?: number) => Content}
  */
 export function fromApi(path, draw, everyMs) {
-  if (!user()) return faint(element('button', { onclick: askForLogin }, 'Log in'), ' to see this.');
+  if (!user()) return logInToSee('this');
   const { value, error } = read(`api/v1/${path}`, everyMs);
   if (error) return unreadable('This', error);
   return value ? draw(value) : faint('Reading…');

@@ -5,29 +5,9 @@ import { ask, option } from '../dialog.js';
 import { count, time } from '../format.js';
 import { action } from '../widgets.js';
 import { schedulesForm } from './settings.js';
-import { lacksStore, withStores } from './stores.js';
+import { withStores } from './stores.js';
 
 /** @typedef {import('../api.js').Row} Row */
-
-/** @type {(subject: string, volumes: Row[], why?: string) => HTMLElement} */
-export const backUp = (subject, volumes, why) =>
-  action(
-    'Back up',
-    subject,
-    'create_backup',
-    () =>
-      withStores(stores =>
-        ask({
-          title: `Back up ${subject}`,
-          verb: 'Back up',
-          fields: [{ name: 'store', label: 'Store', choices: stores }],
-          commands: it => [['backup', 'create', ...volumes.map(volume => volume.name), '--store', it.store]],
-          changes: it => volumes.map(volume => ['POST', `backups/id:${volume.id}`, it]),
-          subjects: volumes.map(it => it.name),
-        }),
-      ),
-    { why: lacksStore() || why },
-  );
 
 /** @type {(backup: Row, operation?: string) => string} */
 const path = ({ name, store, origin }, operation = '') =>

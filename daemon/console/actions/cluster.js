@@ -2,7 +2,7 @@
 
 import { query } from '../address.js';
 import { ask } from '../dialog.js';
-import { exactSize, exactTime, parseNumber, parseTime } from '../format.js';
+import { exactSize, exactTime, onOff, parseNumber, parseTime } from '../format.js';
 import { user } from '../session.js';
 import { action } from '../widgets.js';
 import { settingsForm } from './settings.js';
@@ -10,8 +10,6 @@ import { settingsForm } from './settings.js';
 /** @typedef {import('../api.js').Row} Row */
 /** @typedef {import('../dialog.js').Values} Values */
 
-/** @param {unknown} value */
-const onOff = value => (value ? 'on' : 'off');
 const SWITCH = { choices: ['on', 'off'], show: onOff, parse: (/** @type {string} */ text) => text === 'on' };
 
 /**

@@ -1,7 +1,7 @@
 // The fields for the settings and the schedules of volumes. The daemon says which settings there are.
 
 import { given, option } from '../dialog.js';
-import { capitalised, exactSize, exactTime, labels, parseNumber, parseTime } from '../format.js';
+import { capitalised, exactSize, exactTime, labels, onOff, parseNumber, parseTime } from '../format.js';
 
 /** @typedef {import('../api.js').Row} Row */
 /** @typedef {import('../dialog.js').Field} Field */
@@ -10,12 +10,7 @@ import { capitalised, exactSize, exactTime, labels, parseNumber, parseTime } fro
 /** @type {(kind: string, value: any) => string} */
 function shown(kind, value) {
   if (value == null) return '';
-  const formats = {
-    switch: () => (value ? 'on' : 'off'),
-    time: exactTime,
-    size: exactSize,
-    labels: () => labels(value).join('\n'),
-  };
+  const formats = { switch: onOff, time: exactTime, size: exactSize, labels: () => labels(value).join('\n') };
   return /** @type {Record<string, (value: any) => string>} */ (formats)[kind]?.(value) ?? String(value);
 }
 
