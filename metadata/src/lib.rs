@@ -78,6 +78,7 @@ pub use model::{
     Census, Findings, Gap, Home, HomePolicy, Loss, LostLog, LostPart, LostRange, Margin,
     StoreReport, VolumeState, WriterSite,
 };
+pub use model::{Clock, History, Past, Point, Replay, Shortening, Span, SpanLog};
 #[cfg(feature = "planted")]
 pub use planted::{InjectedBug, plant, unplant};
 pub use rpc::admin::{AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored};

@@ -12,6 +12,7 @@ mod findings;
 mod form;
 mod head;
 pub(crate) mod healing;
+mod history;
 mod home;
 mod homing;
 mod importing;
@@ -25,6 +26,7 @@ mod query;
 mod records;
 pub(crate) mod refusal;
 mod settings;
+mod timeline;
 mod volume;
 
 use std::fmt;
@@ -47,10 +49,11 @@ pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};
 pub use self::form::BlockForm;
-pub use self::head::{Head, LogPosition};
+pub use self::head::{Clock, Head, LogPosition};
 pub use self::healing::{
     Healing, Maintenance, Obstacle, SlowPeers, deciding_layouts, heal, obstacle,
 };
+pub use self::history::{History, Past, Point, Replay, Shortening};
 pub use self::home::{Home, HomePolicy, WriterSite};
 pub use self::importing::{final_name, temporary_name};
 pub use self::limits::Limits;
@@ -62,6 +65,7 @@ pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};
 pub use self::settings::{Provision, VolumeDefaults, VolumeSetting};
+pub use self::timeline::{Span, SpanLog};
 pub use self::volume::{
     ContentVersion, Lock, Parent, ProtectedKey, Retired, Snapshot, Step, Task, Tenancy, Trashed,
     Volume, Window, WriterAnswer, WriterRequest,

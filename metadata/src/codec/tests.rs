@@ -75,7 +75,16 @@ fn golden_log_entries() {
     );
     let position = LogPosition { inode: INodeIndex(5), block: BlockIndex(6), offset: 7 };
     let (inode, epoch) = (INodeIndex(8), Epoch(3));
-    let head = Head { volume, inode, blocks: 1, epoch, position, used_bytes: 300, adopted: None };
+    let head = Head {
+        volume,
+        inode,
+        blocks: 1,
+        epoch,
+        position,
+        used_bytes: 300,
+        adopted: None,
+        clock: None,
+    };
     let command = Command::CommitHead { volume, head };
     check_golden(
         &Proposal::Command { request: request(1, 1), command, audit: None },
@@ -279,7 +288,16 @@ fn example() -> Machine {
     };
     let position = LogPosition { inode: INodeIndex(1), block: BlockIndex(3), offset: 512 };
     let (inode, epoch) = (INodeIndex(2), Epoch(1));
-    let head = Head { volume, inode, blocks: 1, epoch, position, used_bytes: 4096, adopted: None };
+    let head = Head {
+        volume,
+        inode,
+        blocks: 1,
+        epoch,
+        position,
+        used_bytes: 4096,
+        adopted: None,
+        clock: None,
+    };
     let (epoch, created_ms) = (Epoch(1), 1 << 40);
     let next = Head { inode: INodeIndex(3), ..head.clone() };
     let snapshot = SnapshotId(1);

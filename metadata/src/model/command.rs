@@ -12,7 +12,7 @@ use super::{
     Step, StoreReport, Task, Token, TokenId, Transaction, VolumeDefaults, VolumeFormat,
     VolumeSetting, Window, WriterId, WriterRequestId,
 };
-use super::{RingVersion, Tenancy, WriterSite};
+use super::{Past, RingVersion, Shortening, Tenancy, WriterSite};
 
 /// A change of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -501,4 +501,30 @@ pub enum Command {
     /// Changes the homes of following volumes, with one new version of the ring. The ring must still have this one.
     #[n(103)]
     MoveHomes(#[n(0)] RingVersion, #[n(1)] BTreeMap<VolumeId, Option<String>>),
+    /// Lets the histories of volumes grow older. Only the leader sends it.
+    #[n(104)]
+    AgeHistory {
+        #[n(0)] elapsed_ms: u64,
+        /// Seconds since 1970, here and in the next commands.
+        #[n(1)] now: u64,
+    },
+    /// Gives up a part of a history, because a peer needs its space.
+    #[n(105)]
+    ShortenHistory(#[n(0)] VolumeId, #[n(1)] Shortening),
+    /// Gives [closed](Volume::closed_head) volumes with a history an earlier content. Returns the ID under which each
+    /// gets its answer. Each must still have this epoch, so that a late command cannot undo later writes.
+    #[n(106)]
+    Rewind {
+        #[n(0)] volumes: Vec<(VolumeId, Epoch, Past)>,
+        #[n(1)] now: u64,
+    },
+    /// Ends the [replay](super::Replay) of the peer with this epoch.
+    #[n(107)]
+    EndReplay {
+        #[n(0)] volume: VolumeId,
+        #[n(1)] epoch: Epoch,
+        /// The size that the source had, or why it cannot be done.
+        #[n(2)] result: Result<u64, String>,
+        #[n(3)] now: u64,
+    },
 }

@@ -1,10 +1,11 @@
-//! Volumes that get their data from outside of the cluster.
+//! Volumes whose data is stored by peers, not by a writer.
 
 use minicbor::{Decode, Encode};
 
 use super::SnapshotId;
+use super::history::Replay;
 
-/// How peers bring data from outside of the cluster into a volume.
+/// How peers bring data into a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Feed {
     /// Its map is being made. Nobody can open it.
@@ -22,4 +23,7 @@ pub enum Feed {
     /// It follows a volume of another cluster. Only its snapshots can be opened.
     #[n(2)]
     Standby,
+    /// It is being made from a history. Nobody can open it.
+    #[n(3)]
+    Replaying(#[n(0)] Replay),
 }

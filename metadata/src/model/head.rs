@@ -28,6 +28,28 @@ pub struct Head {
     /// Its map names no source of the volume's [forwardings](super::Forwarding) up to this one.
     #[n(6)]
     pub adopted: Option<INodeIndex>,
+    /// Only if the volume has a [history](super::History).
+    #[n(7)]
+    pub clock: Option<Clock>,
+}
+
+/// The time of a place in the log, and the totals of the log before it. They only grow, and only their differences mean
+/// anything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Clock {
+    /// The [series](super::History::series) for which the writer has kept the log.
+    #[n(0)]
+    pub series: u64,
+    /// No write before this place has a later one.
+    #[n(1)]
+    pub second: u64,
+    #[n(2)]
+    pub blocks: u64,
+    /// Bytes that clients have written, and that they have trimmed or zeroed.
+    #[n(3)]
+    pub written: u64,
+    #[n(4)]
+    pub trimmed: u64,
 }
 
 impl Head {

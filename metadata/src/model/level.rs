@@ -16,7 +16,7 @@
 //! |     7 | records and feeds: schedules, backups, mirrors, live imports; shared slots |
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
-//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones; the roles of viewers and of automation |
+//! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones; the roles of viewers and of automation; history |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -69,6 +69,8 @@ impl FeatureLevel {
     pub const ATTRIBUTES: Self = Self(10);
     /// From this level on, the metadata keeps the history that the console shows, and daemons issue links to it.
     pub const CONSOLE: Self = Self(10);
+    /// From this level on, volumes can have a history.
+    pub const HISTORY: Self = Self(10);
     /// Stores keep an intent log.
     pub const INTENT_LOG: Self = Self(10);
 
@@ -109,6 +111,11 @@ impl Command {
                 FeatureLevel::ROOM
             }
             Self::SetVolumeDefaults(defaults) if defaults.home.is_some() => FeatureLevel::ROOM,
+            Self::SetVolumeDefaults(defaults) if defaults.history_ms.is_some() => {
+                FeatureLevel::HISTORY
+            }
+            Self::CommitHead { head, .. } if head.clock.is_some() => FeatureLevel::HISTORY,
+            Self::Provision(new) if new.as_of.is_some() => FeatureLevel::HISTORY,
             Self::SetHealing(Healing { balance: Some(_), .. }) => FeatureLevel::ROOM,
             Self::SetHealing(Healing { slow_peers: Some(_), .. }) => FeatureLevel::SYMPTOMS,
             Self::SetHealing(Healing { rebuild_rate_min: Some(_), .. }) => FeatureLevel(9),
@@ -183,7 +190,9 @@ impl Command {
             Self::WantPage { .. } | Self::LockFedVolume { .. } => FeatureLevel(7),
             Self::ChangeVolume { settings, .. } => with_settings(FeatureLevel(6), settings),
             Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => FeatureLevel(6),
-            Self::Provision(new) if new.key.is_some() => FeatureLevel(9),
+            Self::Provision(new) if new.key.is_some() => {
+                with_settings(FeatureLevel(9), &new.settings)
+            }
             Self::Provision(new) => with_settings(FeatureLevel(8), &new.settings),
             Self::RetireVolume { .. }
             | Self::RetireSnapshot { .. }
@@ -218,6 +227,10 @@ impl Command {
             | Self::ReportSite(..)
             | Self::MoveHomes(..) => FeatureLevel::ROOM,
             Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
+            Self::AgeHistory { .. }
+            | Self::ShortenHistory(..)
+            | Self::Rewind { .. }
+            | Self::EndReplay { .. } => FeatureLevel::HISTORY,
         }
     }
 }

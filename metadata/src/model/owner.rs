@@ -4,6 +4,8 @@ use std::fmt;
 
 use minicbor::{Decode, Encode};
 
+use super::history::Point;
+
 /// The feature that has taken a snapshot, and deletes it again.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SnapshotOwner {
@@ -18,6 +20,9 @@ pub enum SnapshotOwner {
     /// The map of a restore or an import. It keeps no data, so users cannot read, protect or restore it.
     #[n(3)]
     Fill,
+    /// A point of the volume's history. No list shows it, and users cannot read, delete or protect it.
+    #[n(4)]
+    History(#[n(0)] Point),
 }
 
 impl fmt::Display for SnapshotOwner {
@@ -27,6 +32,7 @@ impl fmt::Display for SnapshotOwner {
             Self::Backup(store) => write!(f, "backups to {store}"),
             Self::Mirror(name) => write!(f, "mirror {name}"),
             Self::Fill => f.write_str("restore or import"),
+            Self::History(_) => f.write_str("history"),
         }
     }
 }

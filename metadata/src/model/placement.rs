@@ -103,7 +103,7 @@ impl Volume {
         match self.feed {
             Some(Feed::Preparing) => true,
             Some(Feed::Standby) => self.snapshots.is_empty(),
-            Some(Feed::Filling { .. }) | None => false,
+            Some(Feed::Filling { .. } | Feed::Replaying(_)) | None => false,
         }
     }
 

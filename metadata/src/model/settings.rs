@@ -7,7 +7,8 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, DiskClass, ErasureCode, Size, VolumeId};
 
 use super::{
-    Classes, FeatureLevel, HomePolicy, Limits, ProtectedKey, Refusal, SnapshotId, Tenancy, Volume,
+    Classes, FeatureLevel, History, HomePolicy, Limits, ProtectedKey, Refusal, SnapshotId, Tenancy,
+    Volume,
 };
 
 const LABELS_MAX: usize = 32;
@@ -28,6 +29,9 @@ pub struct VolumeDefaults {
     /// Also for restored volumes. In a command, `None` keeps the setting, as older programs do not know it.
     #[n(2)]
     pub home: Option<HomePolicy>,
+    /// The same holds for this. 0 is no history.
+    #[n(3)]
+    pub history_ms: Option<u64>,
 }
 
 /// One change of a volume.
@@ -57,6 +61,9 @@ pub enum VolumeSetting {
     ColdCode(#[n(0)] Option<ErasureCode>),
     #[n(10)]
     Home(#[n(0)] HomePolicy),
+    /// 0 turns the history off, and deletes it.
+    #[n(11)]
+    HistoryMs(#[n(0)] u64),
 }
 
 /// A volume that is created together with its settings.
@@ -81,6 +88,9 @@ pub struct Provision {
     /// A clone has that of its parent.
     #[n(6)]
     pub key: Option<ProtectedKey>,
+    /// Clones the source as it was at this second. Its history determines the snapshot.
+    #[n(7)]
+    pub as_of: Option<u64>,
 }
 
 impl VolumeSetting {
@@ -97,6 +107,7 @@ impl VolumeSetting {
             | Self::ColdCode(_)
             | Self::Copies(_) => FeatureLevel::CLASSES,
             Self::Home(_) => FeatureLevel::ROOM,
+            Self::HistoryMs(_) => FeatureLevel::HISTORY,
         }
     }
 }
@@ -132,6 +143,7 @@ impl Volume {
                 VolumeSetting::ColdCode(code) => self.classes.cold_code = code,
                 VolumeSetting::ColdAfterMs(ms) => self.classes.cold_after_ms = Some(ms),
                 VolumeSetting::Home(policy) => self.set_home_policy(policy),
+                VolumeSetting::HistoryMs(ms) => self.set_history(ms)?,
                 VolumeSetting::Copies(copies) if copies == self.block_spec.copies() => {}
                 VolumeSetting::Copies(copies) => {
                     let spec = self.block_spec.with_copies(copies).or(Err(Refusal::REPLICATION))?;
@@ -143,6 +155,23 @@ impl Volume {
         if self.labels.len() > LABELS_MAX {
             return Err(Refusal::LABEL_LIMIT);
         }
+        Ok(())
+    }
+
+    /// How far its history is to reach; 0 if it has none.
+    pub fn history_ms(&self) -> u64 {
+        self.history.as_ref().map_or(0, |it| it.period_ms)
+    }
+
+    /// An operator who sets the period again has seen that it was shortened.
+    pub(crate) fn set_history(&mut self, period_ms: u64) -> Result<(), Refusal> {
+        History::check(period_ms)?;
+        let history = History {
+            period_ms,
+            shortened_at_ms: None,
+            ..*self.history.take().unwrap_or_default()
+        };
+        self.history = (period_ms > 0).then(|| Box::new(history));
         Ok(())
     }
 }
@@ -158,6 +187,8 @@ impl VolumeDefaults {
             VolumeSetting::ColdAfterMs(ms) => self.classes.cold_after_ms = Some(ms),
             VolumeSetting::Home(HomePolicy::None) if self.home.is_none() => {}
             VolumeSetting::Home(policy) => self.home = Some(policy),
+            VolumeSetting::HistoryMs(0) if self.history_ms.is_none() => {}
+            VolumeSetting::HistoryMs(ms) => self.history_ms = Some(ms),
             VolumeSetting::Iops(_)
             | VolumeSetting::BytesPerSecond(_)
             | VolumeSetting::BurstMs(_)
@@ -171,7 +202,7 @@ impl VolumeDefaults {
     }
 
     /// The settings that give a volume these.
-    pub(crate) fn settings(&self) -> [VolumeSetting; 6] {
+    pub(crate) fn settings(&self) -> [VolumeSetting; 7] {
         [
             VolumeSetting::Compress(self.is_compressed),
             VolumeSetting::Class(self.classes.class.clone()),
@@ -179,6 +210,7 @@ impl VolumeDefaults {
             VolumeSetting::ColdAfterMs(self.classes.period_ms()),
             VolumeSetting::ColdCode(self.classes.cold_code),
             VolumeSetting::Home(self.home_policy()),
+            VolumeSetting::HistoryMs(self.history_ms.unwrap_or(0)),
         ]
     }
 }
@@ -213,6 +245,8 @@ impl fmt::Display for VolumeSetting {
             Self::ColdCode(None) => write!(f, "no cold code"),
             Self::ColdCode(Some(code)) => write!(f, "cold code {code}"),
             Self::Home(policy) => write!(f, "home {policy}"),
+            Self::HistoryMs(0) => write!(f, "no history"),
+            Self::HistoryMs(ms) => write!(f, "history {:?}", Duration::from_millis(*ms)),
             Self::Copies(None) => write!(f, "the cluster's replication"),
             Self::Copies(Some(copies)) => write!(f, "replication {copies}"),
         }

@@ -10,9 +10,9 @@ use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Census, Classes, Compaction, Cooling, Feed, Findings, Head, Home, Limits, LogPosition, Loss,
-    Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner, VolumeFormat, WriterId,
-    WriterRequestId, WriterSite,
+    Census, Classes, Compaction, Cooling, Feed, Findings, Head, History, Home, Limits, LogPosition,
+    Loss, Revision, Ring, RingVersion, SessionId, SnapshotId, SnapshotOwner, VolumeFormat,
+    WriterId, WriterRequestId, WriterSite,
 };
 
 /// A block volume.
@@ -145,6 +145,8 @@ pub struct Volume {
     /// That of its last writer. `None` if that may be from before level 10.
     #[n(41)]
     pub writer_site: Option<WriterSite>,
+    #[n(42)]
+    pub history: Option<Box<History>>,
 }
 
 /// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
@@ -247,6 +249,7 @@ impl Volume {
             findings: None,
             home: None,
             writer_site: None,
+            history: None,
         }
     }
 
@@ -274,6 +277,11 @@ impl Volume {
         clones.into_iter().filter_map(|it| it.parent).map(|it| (it.volume, it.snapshot)).collect()
     }
 
+    /// Whether only peers can write it now.
+    pub fn is_fed_only(&self) -> bool {
+        matches!(self.feed, Some(Feed::Preparing | Feed::Standby | Feed::Replaying(_)))
+    }
+
     /// Whether only clients of level 7 may write it.
     pub fn needs_new_client(&self) -> bool {
         self.feed.is_some() || self.has_copied_pages
@@ -298,6 +306,7 @@ impl Volume {
             snapshots: self.snapshots.len() as u64,
             forwardings: forwardings.len() as u64,
             is_settled: running.is_none() && lost_after.is_none(),
+            log_from: self.history.as_ref().and_then(|it| it.log_from),
         }
     }
 
@@ -564,4 +573,6 @@ pub struct ContentVersion {
     forwardings: u64,
     #[n(5)]
     is_settled: bool,
+    #[n(6)]
+    log_from: Option<SnapshotId>,
 }

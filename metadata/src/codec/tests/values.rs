@@ -3,7 +3,7 @@
 mod findings;
 
 use self::findings::{STORE, findings};
-use crate::model::{Home, HomePolicy, WriterSite};
+use crate::model::{Clock, History, Home, HomePolicy, Past, Shortening, WriterSite};
 
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
@@ -64,6 +64,7 @@ prop_compose! {
             position,
             used_bytes,
             adopted: (inode % 2 == 0).then_some(INodeIndex(blocks)),
+            clock: (inode % 3 == 0).then_some(Clock { series: 1, second: epoch, blocks, written: 2, trimmed: 3 }),
         }
     }
 }
@@ -132,6 +133,7 @@ pub(super) fn defaults() -> crate::model::VolumeDefaults {
         is_compressed: true,
         classes: classes(),
         home: Some(HomePolicy::Follow),
+        history_ms: Some(60_000),
     }
 }
 
@@ -217,8 +219,11 @@ prop_compose! {
             compaction: crate::model::Compaction { running: Some(INodeIndex(size)), ..Default::default() },
             unswept: [last_snapshot_id].into(),
             findings: Some(Box::new(findings(size))),
-home: Some(Box::new(Home { follows: true, host: Some("a".to_owned()), former: None })),
-writer_site: Some(WriterSite::default()),
+            home: Some(Box::new(Home { follows: true, host: Some("a".to_owned()), former: None })),
+            writer_site: Some(WriterSite::default()),
+            history: Some(Box::new(History {
+                period_ms: size, log_from: Some(last_snapshot_id), ..History::default()
+            })),
             snapshot_bytes: Some(size),
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {
@@ -398,7 +403,7 @@ pub(super) fn commands() -> impl Strategy<Value = Command> {
 }
 
 fn csi_commands() -> impl Strategy<Value = Command> {
-    (volumes(), tasks(), 0..17_usize).prop_map(|(it, task, kind)| {
+    (volumes(), tasks(), any::<usize>()).prop_map(|(it, task, kind)| {
         let (version, id, session) = (it.content_version(), it.inode_index, SessionId(7));
         let forwarding = crate::model::Forwarding {
             id,
@@ -421,6 +426,7 @@ fn csi_commands() -> impl Strategy<Value = Command> {
                 settings,
                 tenancy: tenancy.clone(),
                 key: it.key,
+                as_of: Some(size),
             })),
             tenancy.map_or(Command::WantLock(volume), |tenancy| Command::SetTenancy {
                 volume,
@@ -446,6 +452,10 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::MoveHomes(RingVersion(size), [(volume, None)].into()),
             Command::RecordFindings(vec![(volume, findings(size))]),
             Command::AcknowledgeLoss(volume),
+            Command::AgeHistory { elapsed_ms: size, now: 7 },
+            Command::ShortenHistory(volume, Shortening::PointsFrom(snapshot)),
+            Command::Rewind { volumes: vec![(volume, epoch, Past::Second(size))], now: 7 },
+            Command::EndReplay { volume, epoch, result: Err("why".to_owned()), now: 7 },
             Command::ReportStore(PeerId(uuid::Uuid::nil()), STORE),
             Command::ReportCutLog(volume, Epoch(size)),
             Command::ReportStall(volume, Epoch(size), true),
@@ -453,7 +463,7 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::AskSeveralWriters { volumes: vec![volume], task },
             Command::TakeStep { volume, epoch, request, group: vec![volume], step },
         ];
-        all[kind].clone()
+        all[kind % all.len()].clone()
     })
 }
 

@@ -48,7 +48,7 @@ impl Reason {
             Refusal::SIZE_ZERO => ReasonKind::ZeroSize,
             Refusal::SIZE_LIMIT => ReasonKind::SizeLimit,
             Refusal::QUOTA | Refusal::QUOTA_COUNT => ReasonKind::Quota,
-            Refusal::PROTECTED | Refusal::MIRRORED => ReasonKind::Protected,
+            Refusal::PROTECTED | Refusal::MIRRORED | Refusal::POINT => ReasonKind::Protected,
             Refusal::KEY_CHANGED | Refusal::REQUEST_LIMIT => ReasonKind::Conflict,
             Refusal::PARENT_DELETED => ReasonKind::ParentDeleted,
             Refusal::FLATTEN_HEAD
@@ -56,6 +56,11 @@ impl Reason {
             | Refusal::COPIES
             | Refusal::HOME_OLD_CLIENT
             | Refusal::HOME_UNUSABLE
+            | Refusal::HISTORY_OLD_CLIENT
+            | Refusal::NO_HISTORY
+            | Refusal::NOT_COVERED
+            | Refusal::REPLAYING
+            | Refusal::REWIND_LIMIT
             | Refusal::VOTES_SLOW => ReasonKind::WrongState,
             Refusal::VOTES_GATHER => ReasonKind::Unsafe,
             Refusal::Invalid(LATER) => ReasonKind::Unknown,
@@ -162,4 +167,13 @@ reasons! {
                                      host with --instead-of"
     62 VOTES_SLOW "the promotion" "votes go to fast disks where that is as safe, so this one \
                                    would move back"
+    63 HISTORY_PERIOD "the history" "it must be from 10 seconds to a year, or off"
+    64 HISTORY_OLD_CLIENT "the history" "a client may be too old for it; let one upgraded client \
+                                         open the volume, and stop the others"
+    65 NO_HISTORY "the request" "the volume keeps no history now; see 'torusctl volume history'"
+    66 NOT_COVERED "the time" "the history does not cover it; see 'torusctl volume history'"
+    67 REPLAYING "the request" "the volume is still being cloned or rewound; try again when \
+                                'torusctl volume info' no longer says so"
+    68 POINT "the change" "the snapshot belongs to the history of the volume"
+    69 REWIND_LIMIT "the rewind" "the history has too many rewinds; shorten it, or clone the volume"
 }

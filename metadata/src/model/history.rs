@@ -1,0 +1,107 @@
+//! The history of a volume, as the metadata stores it. `docs/decisions/history.md` has the design.
+//!
+//! Seconds count from 1970, by the clock of the volume's writer. The volume *as of* a second has the writes of all
+//! earlier ones.
+
+use std::ops::RangeInclusive;
+
+use minicbor::{Decode, Encode};
+use torus_blockstore::VolumeId;
+
+use super::{Refusal, SnapshotId, WriterRequestId};
+
+/// The setting and the state of a volume's history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct History {
+    /// How far back it reaches.
+    #[n(0)]
+    pub period_ms: u64,
+    /// Changes whenever the log may have got a gap. Only a head with the same one can become a point.
+    #[n(1)]
+    pub series: u64,
+    /// The point from which on the log is kept. Each earlier one covers only its own second.
+    #[n(2)]
+    pub log_from: Option<SnapshotId>,
+    /// The time that leaders have counted since it was turned on. Watches do not report changes of this and the next field.
+    #[n(3)]
+    pub age_ms: u64,
+    /// The second of the last count, by the leader's clock.
+    #[n(4)]
+    pub counted_at: Option<u64>,
+    /// Its age when it last gave way for want of space. That is forgotten after a period.
+    #[n(5)]
+    pub shortened_at_ms: Option<u64>,
+    /// It has given up its whole log, and begins again after a while.
+    #[n(6)]
+    pub is_paused: bool,
+}
+
+/// What only the points of a history have. A point is a snapshot that no list shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Point {
+    /// The [age](History::age_ms) of the history when it was taken.
+    #[n(0)]
+    pub age_ms: u64,
+    /// The volume kept this content until it was rewound, in this second.
+    #[n(1)]
+    pub until: Option<u64>,
+}
+
+/// The order to apply the log between two points to a volume that starts as the first of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Replay {
+    /// Its result goes into the answers of the source.
+    #[n(0)]
+    pub request: WriterRequestId,
+    /// The parent of a clone, or else the volume itself.
+    #[n(1)]
+    pub source: VolumeId,
+    #[n(2)]
+    pub base: SnapshotId,
+    #[n(3)]
+    pub end: SnapshotId,
+    /// The first second whose writes are left out.
+    #[n(4)]
+    pub second: u64,
+    /// A clone can be made larger than its source was. In bytes.
+    #[n(5)]
+    pub least_size: u64,
+}
+
+/// What a volume goes back to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Past {
+    #[n(0)]
+    Second(#[n(0)] u64),
+    #[n(1)]
+    Snapshot(#[n(0)] SnapshotId),
+}
+
+/// What a history gives up when space is short. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Shortening {
+    /// The log before this point.
+    #[n(0)]
+    LogBefore(#[n(0)] SnapshotId),
+    #[n(1)]
+    WholeLog,
+    /// This point and the later ones.
+    #[n(2)]
+    PointsFrom(#[n(0)] SnapshotId),
+}
+
+impl History {
+    /// From ten seconds to a year.
+    const PERIOD_MS: RangeInclusive<u64> = 10_000..=366 * 24 * 3_600_000;
+
+    /// Checks a period, or 0 for none.
+    pub(crate) fn check(period_ms: u64) -> Result<(), Refusal> {
+        let is_valid = period_ms == 0 || Self::PERIOD_MS.contains(&period_ms);
+        if is_valid { Ok(()) } else { Err(Refusal::HISTORY_PERIOD) }
+    }
+
+    /// The longest time between two points of a volume that is written. The log expires from point to point.
+    pub fn spacing_ms(&self) -> u64 {
+        self.period_ms / 24
+    }
+}

@@ -1,0 +1,159 @@
+//! Which seconds the [history](super::history) of a volume covers, and what each is made of. Pure.
+
+use std::ops::RangeInclusive;
+
+use super::{Clock, Feed, History, LogPosition, Point, Replay, Snapshot, SnapshotOwner, Volume};
+
+/// A point with the seconds that are made of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span<'a> {
+    pub base: &'a Snapshot,
+    pub log: SpanLog<'a>,
+}
+
+/// The writes that follow a point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpanLog<'a> {
+    /// There were none until the volume was rewound in this second.
+    EmptyUntil(u64),
+    /// They are kept, and end with this point.
+    Until(&'a Snapshot),
+    /// They are kept, but no point has them yet.
+    Open,
+    GivenUp,
+}
+
+impl Span<'_> {
+    /// The seconds that can be made of it. A point may have writes of its own second, so it stands for that only if
+    /// nothing more exact is left.
+    fn seconds(&self) -> RangeInclusive<u64> {
+        let own = self.base.clock().second;
+        let last = match self.log {
+            SpanLog::EmptyUntil(second) => second,
+            SpanLog::Until(end) => end.clock().second,
+            SpanLog::Open => u64::MAX,
+            SpanLog::GivenUp => return own..=own,
+        };
+        own.saturating_add(1)..=last
+    }
+}
+
+impl Snapshot {
+    /// How the name of a point begins. A snapshot that is requested under such a name becomes one. No user can choose it.
+    pub const POINT: &str = ".history-";
+
+    /// Also for one that has expired, and stays for its clones.
+    pub fn point(&self) -> Option<Point> {
+        match self.owner {
+            Some(SnapshotOwner::History(point)) => Some(point),
+            _ => None,
+        }
+    }
+
+    /// Every point has a clock.
+    pub fn clock(&self) -> Clock {
+        self.head.clock.unwrap_or_default()
+    }
+}
+
+impl Volume {
+    /// The snapshots that users see, oldest first.
+    pub fn listed_snapshots(&self) -> impl DoubleEndedIterator<Item = &Snapshot> + Clone {
+        self.snapshots.iter().filter(|it| it.point().is_none())
+    }
+
+    /// The points of its history, oldest first.
+    pub fn points(&self) -> impl DoubleEndedIterator<Item = &Snapshot> + Clone {
+        self.snapshots.iter().filter(|it| it.point().is_some() && !it.is_retired)
+    }
+
+    /// Its history, unless peers are feeding the volume. What they store is not in a log.
+    pub fn active_history(&self) -> Option<&History> {
+        self.history.as_deref().filter(|_| self.feed.is_none())
+    }
+
+    /// The order that a peer is carrying out, if the volume is being made from a history.
+    pub fn replay(&self) -> Option<Replay> {
+        match self.feed {
+            Some(Feed::Replaying(replay)) => Some(replay),
+            _ => None,
+        }
+    }
+
+    /// The series for which its writer must keep the log, if it must.
+    pub fn kept_series(&self) -> Option<u64> {
+        self.active_history().filter(|it| !it.is_paused).map(|it| it.series)
+    }
+
+    /// From here on, the blocks of the log are needed although no map has a page in them.
+    pub fn kept_log(&self) -> Option<LogPosition> {
+        let first = self.history.as_ref()?.log_from?;
+        self.snapshots.iter().find(|it| it.id == first).map(|it| it.head.position)
+    }
+
+    /// Its history, oldest part first.
+    pub fn spans(&self) -> Vec<Span<'_>> {
+        let log_from = self.history.as_ref().and_then(|it| it.log_from);
+        let ends = self.points().skip(1).map(SpanLog::Until).chain([SpanLog::Open]);
+        let span = |(base, log)| {
+            let log = match Snapshot::point(base).and_then(|it| it.until) {
+                Some(second) => SpanLog::EmptyUntil(second),
+                None if log_from.is_some_and(|first| first <= base.id) => log,
+                None => SpanLog::GivenUp,
+            };
+            Span { base, log }
+        };
+        self.points().zip(ends).map(span).collect()
+    }
+
+    /// What the volume as of this second is made of. After a clock has been corrected, the later of two spans counts.
+    pub fn span_at(&self, second: u64) -> Option<Span<'_>> {
+        let spans = self.spans().into_iter().filter(|it| it.seconds().contains(&second));
+        spans.max_by_key(|it| it.log != SpanLog::GivenUp)
+    }
+
+    /// The seconds up to `now` that its history covers, in order.
+    pub fn covered(&self, now: u64) -> Vec<RangeInclusive<u64>> {
+        let seconds = |it: &Span<'_>| (*it.seconds().start(), now.min(*it.seconds().end()));
+        let mut parts: Vec<_> = self.spans().iter().map(seconds).collect();
+        parts.retain(|(first, last)| first <= last);
+        parts.sort_unstable();
+        let mut covered: Vec<RangeInclusive<u64>> = Vec::new();
+        for (first, last) in parts {
+            match covered.last_mut() {
+                Some(before) if first <= before.end() + 1 => {
+                    *before = *before.start()..=last.max(*before.end());
+                }
+                _ => covered.push(first..=last),
+            }
+        }
+        covered
+    }
+
+    /// About how many bytes of one copy its history keeps beside the present data, as of the newest checkpoint.
+    pub fn history_bytes(&self, block_size: u32) -> u64 {
+        let kept = |span: &Span<'_>| {
+            let base = &span.base.head;
+            let next = self.points().find(|it| it.id > span.base.id);
+            let end = next.map(|it| &it.head).or(self.head.as_ref())?;
+            let (from, to) = (base.clock?, end.clock?);
+            let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
+            // Data that is added to the volume replaces none, and data that is trimmed needs no log.
+            let written = to.written.saturating_sub(from.written);
+            let replaced = written.saturating_add(base.used_bytes).saturating_sub(end.used_bytes);
+            let stored = |bytes: u64| match log < written {
+                true => u64::try_from(u128::from(bytes) * u128::from(log) / u128::from(written)),
+                false => Ok(bytes),
+            };
+            match span.log {
+                SpanLog::Until(_) | SpanLog::Open => {
+                    Some(stored(replaced).ok()?.saturating_add(log.saturating_sub(written)))
+                }
+                SpanLog::EmptyUntil(_) | SpanLog::GivenUp => {
+                    stored(replaced.min(base.used_bytes)).ok()
+                }
+            }
+        };
+        self.spans().iter().filter_map(kept).fold(0, u64::saturating_add)
+    }
+}
