@@ -21,6 +21,7 @@ mod format;
 mod generation;
 mod group;
 mod healing;
+mod history;
 mod homes;
 mod incidents;
 mod locks;
@@ -28,6 +29,7 @@ mod maintenance;
 mod owners;
 mod peers;
 mod records;
+mod replays;
 mod requests;
 mod retirement;
 mod rings;
@@ -444,6 +446,12 @@ impl State {
             Command::PurgeVolume(volume) => self.purge_volume(volume),
             Command::CoolNow(volume) => self.cool_now(volume),
             Command::Cool { elapsed_ms } => self.cool(elapsed_ms),
+            Command::AgeHistory { elapsed_ms, now } => self.age_history(elapsed_ms, now),
+            Command::ShortenHistory(volume, shortening) => self.shorten_history(volume, shortening),
+            Command::Rewind { volumes, now } => self.rewind(volumes, now),
+            Command::EndReplay { volume, epoch, result, now } => {
+                self.end_replay((volume, epoch), result, now)
+            }
             Command::AgeTrash { elapsed_ms } => self.age_trash(elapsed_ms),
             Command::ProtectSnapshot { volume, snapshot, is_protected } => {
                 self.protect_snapshot(volume, snapshot, is_protected)

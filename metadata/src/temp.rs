@@ -297,6 +297,7 @@ async fn keep_time(core: Arc<Core>) {
         timers.absence += TICK;
         timers.trash += TICK;
         timers.cooling += TICK;
+        timers.history += TICK;
         let now = Instant::now();
         let expired = core.deadlines(now).take_expired(now, usize::MAX);
         if !expired.is_empty() {

@@ -25,6 +25,7 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
             timers.absence += began.elapsed().min(2 * TICK);
             timers.trash += TICK;
             timers.cooling += TICK;
+            timers.history += TICK;
             let command = timers.next_command(&core.replica.read().state, now_ms());
             let Some(command) = command else { continue };
             // The next tick decides again.

@@ -198,6 +198,7 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
                     .map(|it| Tenancy { controller: it.name.clone(), ticket: Uuid::new_v4() });
             }
             // Not by the clock of the user's host, which may be wrong.
+            (Command::Rewind { now, .. }, _) => *now = now_ms() / 1000,
             (Command::CreateToken(Token { created_ms, expires_ms, .. }), _)
             | (Command::AddCredentials(IssuedCredentials { created_ms, expires_ms, .. }), _) => {
                 let valid_ms = expires_ms.saturating_sub(*created_ms);
@@ -332,6 +333,7 @@ fn sender(command: &Command) -> Sender<'_> {
         Command::PurgeVolume(_)
         | Command::ProtectSnapshot { is_protected: false, .. }
         | Command::RestoreSnapshot { .. }
+        | Command::Rewind { .. }
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
         | Command::AskSeveralWriters { .. }
         | Command::ChangeVolumeKey { .. } => Sender::With(Privilege::VolumeAdmin),
@@ -353,6 +355,9 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::AgeTrash { .. }
         | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
+        | Command::AgeHistory { .. }
+        | Command::ShortenHistory(..)
+        | Command::EndReplay { .. }
         | Command::MoveHomes(..)
         | Command::ExpireSessions(_)
         | Command::UseToken { .. }
@@ -401,6 +406,13 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
                 && user.may(volume.get(), Access::Write) =>
         {
             true
+        }
+        // That deletes data, like the deletion of a snapshot.
+        Call::Execute(_, Command::ChangeVolume { volume, settings }, _)
+            if state.volumes.get(volume).is_some_and(|it| shortens_history(it, settings))
+                && !may_send(state, *id, user, Sender::CreatorOf(*volume)) =>
+        {
+            false
         }
         Call::Execute(_, command, _) => may_send(state, *id, user, sender(command)),
     }
@@ -452,6 +464,12 @@ fn limited(caller: &Caller) -> Option<&User> {
 fn is_of_nodes(volume: &Volume, id: SnapshotId) -> bool {
     let found = volume.snapshots.iter().find(|it| it.id == id && it.is_for_readers());
     found.is_some_and(|it| volume.tenancy.is_some() || it.name != Snapshot::FOR_READERS)
+}
+
+fn shortens_history(volume: &Volume, settings: &[VolumeSetting]) -> bool {
+    settings
+        .iter()
+        .any(|it| matches!(it, VolumeSetting::HistoryMs(ms) if *ms < volume.history_ms()))
 }
 
 /// Whether a claim's VolumeAttributesClass can change it. Labels choose backup schedules, which only operators may change.

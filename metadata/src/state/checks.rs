@@ -1,6 +1,6 @@
 //! What names and sizes may be, and other checks that several commands share.
 
-use crate::model::{Lock, NAME_MAX, Refusal, Volume};
+use crate::model::{Lock, NAME_MAX, Refusal, Snapshot, Volume};
 
 const SIZE_MAX: u64 = 256 << 40;
 /// Maximum number of snapshots of a volume. It keeps the volume's record, which every change event
@@ -35,8 +35,11 @@ pub(super) fn name_error(name: &str) -> Option<NameError> {
     (!name.chars().all(allowed)).then_some(NameError::Character)
 }
 
-/// Checks the name of a new snapshot.
-pub(super) fn check_snapshot_name(volume: &Volume, name: &str) -> Result<(), Refusal> {
+/// Checks that a volume can have another snapshot, with this name.
+pub(super) fn check_new_snapshot(volume: &Volume, name: &str) -> Result<(), Refusal> {
+    if name.starts_with(Snapshot::POINT) && name.len() <= NAME_MAX && volume.history.is_some() {
+        return volume.kept_series().map(drop).ok_or(Refusal::NO_HISTORY);
+    }
     match name_error(name) {
         Some(NameError::Length) => Err(Refusal::SNAPSHOT_NAME_LENGTH),
         Some(NameError::Start) => Err(Refusal::SNAPSHOT_NAME_START),
@@ -45,12 +48,9 @@ pub(super) fn check_snapshot_name(volume: &Volume, name: &str) -> Result<(), Ref
             let (volume, snapshot) = (volume.name.clone(), name.to_owned());
             Err(Refusal::SnapshotExists { volume, snapshot })
         }
+        None if volume.listed_snapshots().count() >= SNAPSHOTS_MAX => Err(Refusal::SNAPSHOT_LIMIT),
         None => Ok(()),
     }
-}
-
-pub(super) fn check_snapshot_count(volume: &Volume) -> Result<(), Refusal> {
-    if volume.snapshots.len() < SNAPSHOTS_MAX { Ok(()) } else { Err(Refusal::SNAPSHOT_LIMIT) }
 }
 
 pub(super) fn in_use(volume: &Volume, lock: &Lock) -> Refusal {

@@ -20,10 +20,13 @@ const MOVES_MAX: usize = 32;
 impl State {
     /// Checks the layouts of a volume that is being created. Then [`renew_classes`](Self::renew_classes) must follow.
     pub(super) fn place_new(&self, volume: &mut Volume) -> Result<(), Refusal> {
+        self.settle_history(volume)?;
         if volume.has_own_layout() {
             let ring = self.ring_with_classes()?;
             ring.check_new_classes(&volume.classes, volume.copies(&ring), self.level)?;
             self.check_move(volume, &ring)?;
+        }
+        if volume.has_own_layout() || volume.history.is_some() {
             (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
         }
         Ok(())

@@ -34,7 +34,13 @@ impl State {
             return Err(Refusal::NotFilled { name: parent.name.clone() });
         }
         let Snapshot { size, head, .. } = parent.snapshot(snapshot)?;
-        let head = Head { epoch: Epoch(0), position: LOG_START, adopted: None, ..head.clone() };
+        let head = Head {
+            epoch: Epoch(0),
+            position: LOG_START,
+            adopted: None,
+            clock: None,
+            ..head.clone()
+        };
         Ok(NewVolume {
             name,
             size: *size,
@@ -60,6 +66,10 @@ impl State {
         let was_needed = needed.is_some_and(std::mem::take);
         if request.is_none() && !was_needed {
             return Change::nothing();
+        }
+        // The points that need the parent expire only when a later one follows.
+        if volume.check_point().is_ok() {
+            volume.add_point(volume.size)?;
         }
         release_parent(volume);
         Change::done(vec![Event::VolumeChanged(volume.clone())])

@@ -50,6 +50,7 @@ impl State {
             // A former writer learns that it is shut out from its epoch.
             (_, Command::RelockVolume { epoch, .. }) if *epoch != volume.epoch => Ok(()),
             (Some(Feed::Standby), _) => Err(Refusal::Standby { name: volume.name.clone() }),
+            (Some(Feed::Replaying(_)), _) => Err(Refusal::REPLAYING),
         }
     }
 
@@ -112,12 +113,16 @@ impl State {
                     self.give_default_classes(&mut volume);
                 }
                 volume.set_home_policy(self.defaults.home_policy());
+                volume.set_history(self.defaults.history_ms.unwrap_or(0))?;
                 self.place_new(&mut volume)?;
                 self.shelter(&mut volume);
                 volume
             } else {
                 let mut volume = edited.remove(&id).map_or_else(|| self.volume(id).cloned(), Ok)?;
                 rings.extend(volume.windows.iter().map(|window| window.ring));
+                if matches!(edit, VolumeEdit::Demote(_)) {
+                    volume.interrupt_history(self.next_revision().0);
+                }
                 change(&mut volume, edit, self.floor)?;
                 volume
             };
@@ -139,7 +144,9 @@ impl State {
 fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result<(), Refusal> {
     let has_no_users = matches!(volume.feed, Some(Feed::Preparing | Feed::Standby));
     match edit {
-        VolumeEdit::Fence(epoch) if has_no_users && epoch == volume.epoch => fence(volume, floor),
+        VolumeEdit::Fence(epoch) if volume.is_fed_only() && epoch == volume.epoch => {
+            fence(volume, floor)
+        }
         VolumeEdit::Reset(snapshot) if has_no_users => {
             let snapshot = snapshot.map(|id| volume.snapshot(id).cloned()).transpose()?;
             if let Some((parent, snapshot)) = volume.parent.as_mut().zip(snapshot.as_ref()) {
@@ -163,6 +170,8 @@ fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result
             }
         }
         VolumeEdit::Demote(unchanged) => demote(volume, unchanged)?,
+        // A mirror that is removed releases its primary too, which may be in the middle of a rewind.
+        VolumeEdit::Release if volume.replay().is_some() => {}
         VolumeEdit::Release => {
             volume.end_loading();
             if let Some(Feed::Filling { snapshot, .. }) = volume.feed.take() {
@@ -187,7 +196,7 @@ fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result
 
 /// The log goes on in a new generation, so a sweep finds what the former peer has left. The epoch ignores the
 /// floor, as the peer works it out by itself.
-fn fence(volume: &mut Volume, floor: Option<Floor>) {
+pub(super) fn fence(volume: &mut Volume, floor: Option<Floor>) {
     volume.epoch.0 += 1;
     let inode = volume.assign_inodes(1, floor);
     volume.writer = None;
@@ -198,6 +207,9 @@ fn fence(volume: &mut Volume, floor: Option<Floor>) {
 }
 
 fn demote(volume: &mut Volume, unchanged: Option<SnapshotId>) -> Result<(), Refusal> {
+    if volume.replay().is_some() {
+        return Err(Refusal::REPLAYING);
+    }
     if matches!(volume.feed, Some(Feed::Preparing | Feed::Filling { .. })) {
         return Err(Refusal::NotFilled { name: volume.name.clone() });
     }

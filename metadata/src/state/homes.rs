@@ -162,16 +162,18 @@ impl State {
 
 impl Volume {
     /// One that is cut off has no lock, but windows. Of those that take turns, only the last is known.
-    fn may_have_old_writer(&self) -> bool {
+    pub(super) fn may_have_old_writer(&self) -> bool {
         let is_used = self.lock.is_some() || !self.windows.is_empty() || !self.sharers.is_empty();
         self.home_host().is_none()
             && ((is_used && self.writer_site.is_none()) || self.sharers.len() > 1)
     }
 
-    /// Whether a writer from before level 10 would misplace its blocks, or miss its log. Readers ask all peers, so they need
-    /// no upgrade.
+    /// Whether a writer from before level 10 would misplace its blocks, miss its log, or delete its history. Readers ask all
+    /// peers, so they need no upgrade.
     pub(super) fn needs_new_writer(&self) -> bool {
         let mut layouts = self.windows.iter().filter_map(|window| window.layout.as_ref());
-        self.home_host().is_some() || layouts.any(Layout::needs_new_client)
+        self.home_host().is_some()
+            || self.history.is_some()
+            || layouts.any(Layout::needs_new_client)
     }
 }

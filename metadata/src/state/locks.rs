@@ -6,9 +6,7 @@ use super::checks::in_use;
 use super::floor::lift;
 use super::format::too_new;
 use super::{Change, State, requests};
-use crate::model::{
-    Event, FeatureLevel, Feed, Lock, Outcome, Refusal, SessionId, WriterId, WriterSite,
-};
+use crate::model::{Event, FeatureLevel, Lock, Outcome, Refusal, SessionId, WriterId, WriterSite};
 
 impl State {
     pub(super) fn lock_volume(
@@ -94,7 +92,7 @@ impl State {
     ) -> Result<Change, Refusal> {
         let volume = self.volume_of_epoch(volume, epoch)?;
         // The epoch of these belongs to the peer that feeds them.
-        if matches!(volume.feed, Some(Feed::Preparing | Feed::Standby)) {
+        if volume.is_fed_only() {
             return Err(Refusal::NoWriter { name: volume.name.clone() });
         }
         (volume.epoch, volume.lock, volume.writer) = (Epoch(epoch.0 + 1), None, None);

@@ -29,6 +29,15 @@ impl State {
             {
                 Err(Refusal::MIRRORED)
             }
+            Command::DeleteSnapshot { volume, snapshot, .. }
+            | Command::RetireSnapshot { volume, snapshot }
+            | Command::ProtectSnapshot { volume, snapshot, .. }
+            | Command::PinSnapshot { volume, snapshot, .. }
+            | Command::PinAnySnapshot { volume, snapshot, .. }
+                if matches!(owner(volume, *snapshot), Some(SnapshotOwner::History(_))) =>
+            {
+                Err(Refusal::POINT)
+            }
             Command::RestoreSnapshot { volume, snapshot, .. }
             | Command::ProtectSnapshot { volume, snapshot, is_protected: true }
                 if owner(volume, *snapshot) == Some(&SnapshotOwner::Fill) =>

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::{Epoch, VolumeId};
 
-use super::checks::{check_size, check_snapshot_count, check_snapshot_name};
+use super::checks::{check_new_snapshot, check_size};
 use super::{Change, State};
 use crate::model::{
     Event, Outcome, Refusal, Step, Task, Volume, WriterAnswer, WriterRequest, WriterRequestId,
@@ -97,13 +97,11 @@ impl State {
         volume: VolumeId,
         epoch: Epoch,
         request: WriterRequestId,
-        mut error: String,
+        error: String,
     ) -> Result<Change, Refusal> {
         let volume = self.volume_of_epoch(volume, epoch)?;
         remove(volume, request).ok_or(Refusal::NoSuchRequest)?;
-        let fits = error.char_indices().map(|(start, c)| start + c.len_utf8());
-        error.truncate(fits.take_while(|end| *end <= ERROR_MAX).last().unwrap_or(0));
-        add_answer(volume, WriterAnswer { id: request, error: Some(error) });
+        add_answer(volume, request, Some(error));
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 }
@@ -112,7 +110,7 @@ impl State {
 pub(super) fn answer(volume: &mut Volume, request: Option<WriterRequestId>) -> Result<(), Refusal> {
     if let Some(id) = request {
         remove(volume, id).ok_or(Refusal::NoSuchRequest)?;
-        add_answer(volume, WriterAnswer { id, error: None });
+        add_answer(volume, id, None);
     }
     Ok(())
 }
@@ -120,7 +118,7 @@ pub(super) fn answer(volume: &mut Volume, request: Option<WriterRequestId>) -> R
 /// Fails all open requests, because the writer is gone.
 pub(super) fn fail_all(volume: &mut Volume) {
     for request in std::mem::take(&mut volume.requests) {
-        add_answer(volume, WriterAnswer { id: request.id, error: Some(CLOSED.to_owned()) });
+        add_answer(volume, request.id, Some(CLOSED.to_owned()));
     }
 }
 
@@ -129,19 +127,28 @@ fn remove(volume: &mut Volume, id: WriterRequestId) -> Option<WriterRequest> {
     Some(volume.requests.remove(index))
 }
 
-fn add_answer(volume: &mut Volume, answer: WriterAnswer) {
-    volume.answers.push(answer);
+pub(super) fn add_answer(volume: &mut Volume, id: WriterRequestId, mut error: Option<String>) {
+    if let Some(error) = &mut error {
+        let fits = error.char_indices().map(|(start, c)| start + c.len_utf8());
+        error.truncate(fits.take_while(|end| *end <= ERROR_MAX).last().unwrap_or(0));
+    }
+    volume.answers.push(WriterAnswer { id, error });
     let excess = volume.answers.len().saturating_sub(ANSWERS_MAX);
     volume.answers.drain(..excess);
 }
 
-fn check_group(group: &[VolumeId], task: &Task) -> Result<(), Refusal> {
+pub(super) fn check_members(group: &[VolumeId]) -> Result<(), Refusal> {
     if !(1..=GROUP_MAX).contains(&group.len()) {
         return Err(Refusal::REQUEST_GROUP_SIZE);
     }
     if group.iter().collect::<BTreeSet<_>>().len() != group.len() {
         return Err(Refusal::REQUEST_GROUP_TWICE);
     }
+    Ok(())
+}
+
+fn check_group(group: &[VolumeId], task: &Task) -> Result<(), Refusal> {
+    check_members(group)?;
     match task {
         Task::Snapshot { .. } => Ok(()),
         Task::Resize { .. } | Task::Flatten if group.len() == 1 => Ok(()),
@@ -152,8 +159,7 @@ fn check_group(group: &[VolumeId], task: &Task) -> Result<(), Refusal> {
 fn check_task(volume: &Volume, task: &Task) -> Result<(), Refusal> {
     match task {
         Task::Snapshot { name, .. } => {
-            check_snapshot_name(volume, name)?;
-            check_snapshot_count(volume)?;
+            check_new_snapshot(volume, name)?;
             let asked = |request: &WriterRequest| matches!(&request.task, Task::Snapshot { name: n, .. } if n == name);
             if volume.requests.iter().any(asked) {
                 let (volume, snapshot) = (volume.name.clone(), name.clone());

@@ -9,27 +9,36 @@ use super::checks::in_use;
 use super::{Change, State};
 use crate::model::{
     Command, Event, FeatureLevel, NAME_MAX, Refusal, Retired, Snapshot, SnapshotId, Volume,
+    VolumeSetting,
 };
 
 /// Whether something that is retired may not be needed after this command.
 pub(super) fn may_release(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::RetireVolume { .. }
-            | Command::RetireSnapshot { .. }
-            | Command::DeleteVolume { .. }
-            | Command::DeleteSnapshot { .. }
-            | Command::TrashVolume { .. }
-            | Command::PurgeVolume(_)
-            | Command::AgeTrash { .. }
-            | Command::ProtectSnapshot { .. }
-            | Command::CommitFlattened { .. }
-            | Command::RestoreSnapshot { .. }
-            | Command::UnlockVolume { .. }
-            | Command::EvictWriter { .. }
-            | Command::CloseSession(_)
-            | Command::ExpireSessions(_)
-    )
+    match command {
+        Command::CommitSnapshot { name, .. } | Command::SnapshotClosed { name, .. } => {
+            name.starts_with(Snapshot::POINT)
+        }
+        Command::ChangeVolume { settings, .. } => settings.contains(&VolumeSetting::HistoryMs(0)),
+        Command::AgeHistory { .. }
+        | Command::ShortenHistory(..)
+        | Command::Rewind { .. }
+        | Command::EndReplay { .. }
+        | Command::RetireVolume { .. }
+        | Command::RetireSnapshot { .. }
+        | Command::DeleteVolume { .. }
+        | Command::DeleteSnapshot { .. }
+        | Command::TrashVolume { .. }
+        | Command::PurgeVolume(_)
+        | Command::AgeTrash { .. }
+        | Command::ProtectSnapshot { .. }
+        | Command::CommitFlattened { .. }
+        | Command::RestoreSnapshot { .. }
+        | Command::UnlockVolume { .. }
+        | Command::EvictWriter { .. }
+        | Command::CloseSession(_)
+        | Command::ExpireSessions(_) => true,
+        _ => false,
+    }
 }
 
 impl State {
@@ -107,7 +116,7 @@ impl State {
             |it: &&Volume| it.retired.is_some() || it.snapshots.iter().any(|it| it.is_retired);
         let mut retired = self.volumes.values().filter(is_retired).peekable();
         retired.peek()?;
-        let cloned = Volume::parents_of(self.volumes.values());
+        let cloned = &Volume::parents_of(self.volumes.values()) | &self.replayed_points();
         // A clone in the trash keeps a snapshot, but not its volume: that can follow it there.
         let trashed = Volume::parents_of(self.trash.values());
         for volume in retired {

@@ -6,7 +6,7 @@ use uuid::Uuid;
 use super::checks::name_error;
 use super::{Change, State};
 use crate::model::{
-    Event, HomePolicy, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting,
+    Event, History, HomePolicy, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting,
 };
 
 const CREATED_MAX: usize = 1000;
@@ -36,6 +36,8 @@ impl State {
             self.drop_lost_home(&mut volume);
         }
         volume.apply(settings)?;
+        self.settle_history(&mut volume)?;
+        let has_history = volume.history.is_some();
         let mut events = if volume.has_moved_from(self.volume(id)?) {
             self.relocate(volume)?
         } else {
@@ -43,6 +45,9 @@ impl State {
             vec![Event::VolumeChanged(volume)]
         };
         events.extend(self.raise_fed(id));
+        if has_history {
+            events.extend(self.force_upgrade(id));
+        }
         Change::with(Outcome::Volume(self.volume(id)?.clone()), events)
     }
 
@@ -51,6 +56,8 @@ impl State {
         mut new: VolumeDefaults,
     ) -> Result<Change, Refusal> {
         new.home = new.home.or_else(|| self.defaults.home.clone());
+        new.history_ms = new.history_ms.or(self.defaults.history_ms);
+        History::check(new.history_ms.unwrap_or(0))?;
         if let Some(HomePolicy::Host(_)) = new.home {
             return Err(Refusal::HOME_DEFAULT);
         }

@@ -5,15 +5,15 @@
 
 use torus_blockstore::{BlockIndex, Epoch, VolumeId};
 
-use super::checks::{check_size, check_snapshot_count, check_snapshot_name};
+use super::checks::{check_new_snapshot, check_size};
 use super::{Change, State, clones, requests};
 use crate::model::{
-    Event, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId, Volume,
-    WriterRequestId,
+    Event, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId, SnapshotOwner,
+    Volume, WriterRequestId,
 };
 
 /// After this many deletions, a sweep looks at all blocks.
-const UNSWEPT_MAX: usize = 64;
+pub(super) const UNSWEPT_MAX: usize = 64;
 
 impl State {
     pub(super) fn commit_snapshot(
@@ -36,7 +36,8 @@ impl State {
         created_ms: u64,
     ) -> Result<Change, Refusal> {
         let volume = self.volume_mut(volume)?;
-        if volume.closed_head() != Some(head) {
+        // Programs before level 10 do not know the clock.
+        if volume.closed_head().is_none_or(|it| *it != Head { clock: it.clock, ..head.clone() }) {
             return Err(Refusal::HeadOrder);
         }
         add_snapshot(volume, name, volume.size, created_ms, None)
@@ -76,6 +77,10 @@ impl State {
     ) -> Result<Change, Refusal> {
         let floor = self.floor;
         let volume = self.volume_locked_by(volume, epoch)?;
+        // That needs `Rewind`, which takes the points.
+        if volume.active_history().is_some() {
+            return Err(Refusal::HeadOrder);
+        }
         let Snapshot { size, head, needs_parent, .. } = volume.snapshot(snapshot)?.clone();
         let former = volume.head.take().ok_or(Refusal::NoCheckpoint)?;
         // The log goes on in a new generation, so nothing from before the restore can follow.
@@ -195,13 +200,29 @@ pub(super) fn add_snapshot(
     request: Option<WriterRequestId>,
 ) -> Result<Change, Refusal> {
     check_size(size)?;
-    check_snapshot_name(volume, &name)?;
-    check_snapshot_count(volume)?;
+    check_new_snapshot(volume, &name)?;
     let head = volume.head.clone().ok_or(Refusal::NoCheckpoint)?;
-    requests::answer(volume, request)?;
+    let id = if name.starts_with(Snapshot::POINT) {
+        volume.check_point()?;
+        requests::answer(volume, request)?;
+        volume.add_point(size)?
+    } else {
+        requests::answer(volume, request)?;
+        let owner = volume.take_claim(&name);
+        push_snapshot(volume, head, (name, size), created_ms, owner)
+    };
+    Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
+}
+
+pub(super) fn push_snapshot(
+    volume: &mut Volume,
+    head: Head,
+    (name, size): (String, u64),
+    created_ms: u64,
+    owner: Option<SnapshotOwner>,
+) -> SnapshotId {
     let id = SnapshotId(volume.last_snapshot_id.0 + 1);
     volume.last_snapshot_id = id;
-    let owner = volume.take_claim(&name);
     volume.snapshots.push(Snapshot {
         id,
         name,
@@ -217,5 +238,5 @@ pub(super) fn add_snapshot(
         own_bytes: None,
         new_readers: [].into(),
     });
-    Change::with(Outcome::Snapshot(id), vec![Event::VolumeChanged(volume.clone())])
+    id
 }

@@ -15,6 +15,7 @@ mod feeds;
 mod generation;
 mod heads;
 mod healing;
+mod history;
 mod homes;
 mod keys;
 mod owners;

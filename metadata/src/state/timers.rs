@@ -14,8 +14,11 @@ pub(crate) struct LeaderTimers {
     pub(crate) trash: Duration,
     /// Not yet added to the age of data.
     pub(crate) cooling: Duration,
+    /// Not yet added to the age of histories.
+    pub(crate) history: Duration,
     healing_rests: Rest,
     cooling_rests: Rest,
+    history_rests: Rest,
 }
 
 /// The state in which a step had nothing to count. Looking again would cost a walk over all volumes.
@@ -28,7 +31,7 @@ impl Rest {
         &mut self,
         state: &State,
         uncounted: &mut Duration,
-        next: fn(&State, &mut Duration) -> Option<Command>,
+        next: impl FnOnce(&State, &mut Duration) -> Option<Command>,
     ) -> Option<Command> {
         let now = Some((state.revision, state.level));
         if self.0 == now {
@@ -56,5 +59,10 @@ impl LeaderTimers {
                 )
             })
             .or_else(|| state.next_maintenance_command(now_ms))
+            .or_else(|| {
+                self.history_rests.unless_resting(state, &mut self.history, |state, uncounted| {
+                    state.next_history_command(uncounted, now_ms)
+                })
+            })
     }
 }

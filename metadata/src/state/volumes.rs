@@ -5,8 +5,8 @@ use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 use super::checks::{NameError, check_size, in_use, name_error};
 use super::{Change, State, requests};
 use crate::model::{
-    Event, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Snapshot, Tenancy, Volume,
-    WriterRequestId,
+    Event, Feed, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Replay, Snapshot,
+    Tenancy, Volume, WriterRequestId,
 };
 
 /// The properties of a new volume.
@@ -46,7 +46,14 @@ impl State {
     }
 
     pub(super) fn provision(&mut self, new: Provision) -> Result<Change, Refusal> {
-        let Provision { name, size, spec: block_spec, source, settings, tenancy, key } = new;
+        let Provision { name, size, spec: block_spec, mut source, settings, tenancy, key, as_of } =
+            new;
+        let mut feed = None;
+        if let Some(((volume, snapshot), second)) = source.as_mut().zip(as_of) {
+            let (base, replay) = self.plan_replay(self.volume(*volume)?, second)?;
+            *snapshot = base;
+            feed = replay.map(|it| Feed::Replaying(Replay { least_size: size, ..it }));
+        }
         let new = match source {
             Some((volume, snapshot)) => {
                 let clone = self.new_clone(volume, snapshot, name)?;
@@ -54,7 +61,7 @@ impl State {
             }
             None => NewVolume { name, size, block_spec, head: None, parent: None, key },
         };
-        let mut volume = Volume { tenancy, ..self.next_volume(new)? };
+        let mut volume = Volume { tenancy, feed, ..self.next_volume(new)? };
         volume.apply(settings)?;
         self.place_new(&mut volume)?;
         let mut events = Vec::new();
@@ -114,6 +121,9 @@ impl State {
             ..Volume::new(id, name, size, block_spec)
         };
         volume.set_home_policy(source.map_or(self.defaults.home_policy(), Volume::home_policy));
+        volume.set_history(
+            source.map_or(self.defaults.history_ms.unwrap_or(0), Volume::history_ms),
+        )?;
         self.drop_lost_home(&mut volume);
         Ok(volume)
     }
@@ -136,8 +146,8 @@ impl State {
         if !force {
             // Report readers first, because that is the stronger reason against --force.
             volume.snapshots.iter().try_for_each(|snapshot| volume.check_unread(snapshot))?;
-            if !volume.snapshots.is_empty() {
-                let snapshots = volume.snapshots.len() as u64;
+            let snapshots = volume.listed_snapshots().count() as u64;
+            if snapshots > 0 {
                 return Err(Refusal::HasSnapshots { volume: volume.name.clone(), snapshots });
             }
         }

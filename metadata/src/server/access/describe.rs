@@ -1,11 +1,11 @@
 //! The texts of the audit trail.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use torus_blockstore::{PeerId, Size, VolumeId};
 use torus_dial::User;
 
-use crate::model::{Command, Healing, Ring, Task};
+use crate::model::{Command, Healing, Past, Ring, Snapshot, Task};
 use crate::state::State;
 
 /// Says what a command of an administrator changes. `None` for what clients and daemons do all the time. There is no
@@ -23,6 +23,22 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
         format!("{}@{snapshot}", name(volume))
     };
     Some(match command {
+        Command::CommitSnapshot { name, .. }
+        | Command::SnapshotClosed { name, .. }
+        | Command::AskWriters { task: Task::Snapshot { name, .. }, .. }
+            if name.starts_with(Snapshot::POINT) =>
+        {
+            return None;
+        }
+        Command::Rewind { volumes, .. } => {
+            let change = |(volume, _, past): &(VolumeId, _, Past)| match past {
+                Past::Second(second) => {
+                    format!("rewind volume {} to {}", name(volume), utc(*second))
+                }
+                Past::Snapshot(id) => format!("restore snapshot {}", snapshot(volume, *id)),
+            };
+            volumes.iter().map(change).collect::<Vec<_>>().join(", ")
+        }
         Command::CreateVolume { name, size, .. } | Command::CreateOwnVolume { name, size, .. } => {
             format!("create volume {name} of {}", Size(*size))
         }
@@ -30,11 +46,14 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
             let settings: Vec<_> = settings.iter().map(ToString::to_string).collect();
             format!("set volume {}: {}", name(volume), settings.join(", "))
         }
-        Command::Provision(new) => match new.source {
-            Some((volume, id)) => {
+        Command::Provision(new) => match (new.source, new.as_of) {
+            (Some((volume, _)), Some(second)) => {
+                format!("create volume {} from {} as of {}", new.name, name(&volume), utc(second))
+            }
+            (Some((volume, id)), None) => {
                 format!("create volume {} from {}", new.name, snapshot(&volume, id))
             }
-            None => format!("create volume {} of {}", new.name, Size(new.size)),
+            (None, _) => format!("create volume {} of {}", new.name, Size(new.size)),
         },
         Command::RecordFindings(all) if user.is_some() => {
             let names: Vec<_> = all.iter().map(|(volume, _)| name(volume)).collect();
@@ -167,6 +186,9 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
         | Command::AgeTrash { .. }
         | Command::ExpireMaintenance { .. }
         | Command::Cool { .. }
+        | Command::AgeHistory { .. }
+        | Command::ShortenHistory(..)
+        | Command::EndReplay { .. }
         | Command::CoolNow(_)
         | Command::LockPlacedVolume { .. }
         | Command::ReportSite(..)
@@ -194,6 +216,11 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
         | Command::RecordSpace { .. }
         | Command::RecordChange(_) => return None,
     })
+}
+
+fn utc(second: u64) -> impl std::fmt::Display {
+    // The end of the year 9999: the formatter fails on later times.
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(second.min(253_402_300_799)))
 }
 
 /// How a ring differs from the current one.

@@ -274,6 +274,7 @@ fn provision(source: Option<(VolumeId, SnapshotId)>) -> Command {
         source,
         settings,
         tenancy: None,
+        as_of: None,
         key: None,
     }))
 }

@@ -1,0 +1,177 @@
+//! Clones of a volume as it was at some second, and rewinds.
+//!
+//! Both start as a point of the history. If writes followed that, the volume gets the feed [`Feed::Replaying`], and a peer
+//! applies them. A rewind takes a point before and after, so the history has both contents.
+
+use std::collections::BTreeSet;
+
+use torus_blockstore::{Epoch, VolumeId};
+
+use super::checks::check_size;
+use super::feeds::fence;
+use super::floor::Floor;
+use super::{Change, State, requests};
+use crate::model::{
+    Clock, Event, Feed, Outcome, Past, Refusal, Replay, SnapshotId, SpanLog, Volume,
+    WriterRequestId,
+};
+
+/// Points at which a volume was rewound are not thinned out.
+const POINTS_LIMIT: usize = 256;
+
+impl State {
+    /// The point that a volume as of this second starts as, and the replay that must follow, if any.
+    pub(super) fn plan_replay(
+        &self,
+        source: &Volume,
+        second: u64,
+    ) -> Result<(SnapshotId, Option<Replay>), Refusal> {
+        let span = source.span_at(second).ok_or(Refusal::NOT_COVERED)?;
+        let (request, base) = (WriterRequestId(self.next_revision().0), span.base.id);
+        let replay = match span.log {
+            SpanLog::Until(end) if end.clock().blocks > span.base.clock().blocks => Some(Replay {
+                request,
+                source: source.id,
+                base,
+                end: end.id,
+                second,
+                least_size: 0,
+            }),
+            _ => None,
+        };
+        Ok((base, replay))
+    }
+
+    /// Changes all volumes or none.
+    pub(super) fn rewind(
+        &mut self,
+        targets: Vec<(VolumeId, Epoch, Past)>,
+        now: u64,
+    ) -> Result<Change, Refusal> {
+        requests::check_members(&Vec::from_iter(targets.iter().map(|(id, ..)| *id)))?;
+        let rewound = targets.into_iter().map(|target| self.rewound(target, now));
+        let rewound = rewound.collect::<Result<Vec<_>, _>>()?;
+        rewound.iter().for_each(|it| _ = self.volumes.insert(it.id, it.clone()));
+        let request = WriterRequestId(self.next_revision().0);
+        let events = rewound.into_iter().map(Event::VolumeChanged).collect();
+        Change::with(Outcome::Requested(request), events)
+    }
+
+    fn rewound(
+        &mut self,
+        (id, epoch, past): (VolumeId, Epoch, Past),
+        now: u64,
+    ) -> Result<Volume, Refusal> {
+        let mut volume = self.volume_of_epoch(id, epoch)?.clone();
+        match volume.replay().filter(|it| it.source == id) {
+            // The way out of a rewind that waits for peers. Its first point is still the last one.
+            Some(Replay { request, .. }) => {
+                requests::add_answer(&mut volume, request, Some(REPLACED.to_owned()));
+            }
+            None => volume.keep_present(now)?,
+        }
+        let (base, replay) = match past {
+            Past::Second(second) => self.plan_replay(&volume, second)?,
+            Past::Snapshot(snapshot) => (snapshot, None),
+        };
+        volume.go_back(base, self.floor)?;
+        volume.feed = replay.map(Feed::Replaying);
+        if replay.is_none() {
+            volume.end_rewind(now)?;
+            requests::add_answer(&mut volume, WriterRequestId(self.next_revision().0), None);
+        }
+        Ok(volume)
+    }
+
+    /// After an error, a clone is deleted, and a rewind is undone.
+    pub(super) fn end_replay(
+        &mut self,
+        (id, epoch): (VolumeId, Epoch),
+        result: Result<u64, String>,
+        now: u64,
+    ) -> Result<Change, Refusal> {
+        let mut volume = self.volume_of_epoch(id, epoch)?.clone();
+        let Replay { request, source, least_size, .. } =
+            volume.replay().ok_or(Refusal::Conflict)?;
+        volume.feed = None;
+        match &result {
+            Ok(size) => {
+                check_size(*size)?;
+                volume.size = least_size.max(*size);
+                volume.has_copied_pages |= volume.key.is_some();
+                fence(&mut volume, self.floor);
+            }
+            Err(_) if source == id => {
+                let last = volume.points().next_back().ok_or(Refusal::NOT_COVERED)?.id;
+                volume.go_back(last, self.floor)?;
+            }
+            Err(_) => {}
+        }
+        if source == id {
+            volume.end_rewind(now)?;
+        }
+        let mut events = Vec::new();
+        if result.is_err() && source != id {
+            events.extend(self.delete_volume(id, true)?.events.unwrap_or_default());
+        } else {
+            events.push(Event::VolumeChanged(volume.clone()));
+            self.volumes.insert(id, volume);
+        }
+        if let Some(source) = self.volumes.get_mut(&source) {
+            requests::add_answer(source, request, result.err());
+            events.push(Event::VolumeChanged(source.clone()));
+        }
+        Change::done(events)
+    }
+
+    /// The points that replays need.
+    pub(super) fn replayed_points(&self) -> BTreeSet<(VolumeId, SnapshotId)> {
+        let replays = self.volumes.values().filter_map(Volume::replay);
+        replays.flat_map(|it| [(it.source, it.base), (it.source, it.end)]).collect()
+    }
+}
+
+const REPLACED: &str = "another rewind has replaced this one";
+
+impl Volume {
+    /// Takes the point before a rewind.
+    fn keep_present(&mut self, now: u64) -> Result<(), Refusal> {
+        let series = self.active_history().ok_or(Refusal::NO_HISTORY)?.series;
+        if let Some(owner) = self.user() {
+            return Err(Refusal::InUse { name: self.name.clone(), owner: owner.to_owned() });
+        }
+        if self.points().count() >= POINTS_LIMIT {
+            return Err(Refusal::REWIND_LIMIT);
+        }
+        self.closed_head().ok_or(Refusal::HeadOrder)?;
+        // Nobody has opened it since the history began.
+        if let Some(head) =
+            self.head.as_mut().filter(|it| it.clock.is_none_or(|it| it.series != series))
+        {
+            let former = head.clock.unwrap_or_default();
+            let second = former.second.max(now.saturating_sub(1));
+            head.clock = Some(Clock { series, second, ..former });
+        }
+        self.add_point(self.size).map(drop)
+    }
+
+    fn go_back(&mut self, snapshot: SnapshotId, floor: Option<Floor>) -> Result<(), Refusal> {
+        let found = self.snapshot(snapshot)?.clone();
+        if let Some(parent) = &mut self.parent {
+            parent.needed_by_head = found.needs_parent;
+        }
+        (self.size, self.head) = (found.size, Some(found.head));
+        self.begin_lineage();
+        fence(self, floor);
+        Ok(())
+    }
+
+    /// Takes the point after a rewind. The clock goes on from the one before.
+    fn end_rewind(&mut self, now: u64) -> Result<(), Refusal> {
+        let before = self.points().next_back().ok_or(Refusal::NOT_COVERED)?.clock();
+        let second = now.max(before.second.saturating_add(1));
+        self.renew_last_point(Some(second));
+        self.head.iter_mut().for_each(|head| head.clock = Some(Clock { second, ..before }));
+        self.add_point(self.size).map(drop)
+    }
+}
