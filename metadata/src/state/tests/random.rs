@@ -92,6 +92,7 @@ fn command(state: &State, (kind, a, b, c): Draw) -> Command {
                 position: log,
                 used_bytes: 0,
                 adopted: None,
+                clock: None,
             };
             let same = drawn.and_then(|v| v.head.clone()).filter(|_| b.is_multiple_of(4));
             let head = same.map_or(own, |same| Head { epoch, position: log, ..same });

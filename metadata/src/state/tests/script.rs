@@ -122,6 +122,7 @@ pub(super) fn parse(line: &str) -> Command {
             source: Some((volume(), snapshot(2))),
             settings: vec![VolumeSetting::Label(words[5].to_owned(), "x".to_owned())],
             tenancy: None,
+            as_of: None,
             key: None,
         })),
         "evict" => Command::EvictWriter { volume: volume(), epoch: epoch(2) },
@@ -227,6 +228,7 @@ pub(super) fn parse(line: &str) -> Command {
                 position: position(4),
                 used_bytes: 0,
                 adopted: None,
+                clock: None,
             };
             Command::CommitHead { volume, head }
         }
@@ -242,6 +244,7 @@ pub(super) fn parse(line: &str) -> Command {
                 position,
                 used_bytes: 0,
                 adopted: None,
+                clock: None,
             };
             Command::CommitHead { volume: volume(), head }
         }
