@@ -48,6 +48,12 @@ pub enum Error {
     /// The pages for a block are not those that the map has there.
     #[error("the pages for {block} do not fit the volume's map")]
     Misfit { block: BlockRef },
+    /// Blocks of the kept log were lost.
+    #[error("a part of the history around this time was lost; choose another time")]
+    HistoryGap,
+    /// It was turned off, or has given way for want of space.
+    #[error("the history no longer covers this time")]
+    HistoryGone,
     /// Snapshots cannot be written.
     #[error("snapshots are read-only")]
     ReadOnly,

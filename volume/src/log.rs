@@ -10,6 +10,7 @@
 //! block.
 
 mod encode;
+mod timekeeper;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,11 +22,12 @@ use torus_blockstore::{
 
 use self::encode::Encoded;
 pub(crate) use self::encode::encode;
+pub(crate) use self::timekeeper::Timekeeper;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::map::Map;
 use crate::overlay::{Batch, Overlay, Room, Untried};
-use crate::record::Place;
+use crate::record::{Place, UNIT, encode_clock};
 
 /// An unsealed block.
 #[derive(Debug)]
@@ -123,6 +125,8 @@ pub(crate) struct Log {
     written: u64,
     /// Of the last block that has left `open`.
     last_sealed: Option<Witness>,
+    /// Only if it gets clock records.
+    pub(crate) time: Option<Timekeeper>,
 }
 
 impl Log {
@@ -139,6 +143,7 @@ impl Log {
             unacknowledged: 0,
             written: 0,
             last_sealed: None,
+            time: None,
         }
     }
 
@@ -238,7 +243,7 @@ impl Log {
         mut placed: impl FnMut(StoredRun, Bytes),
     ) -> Vec<PoolOp> {
         let mut ops = Vec::new();
-        let before = self.written;
+        let (before, empty) = (self.written, self.empty_room());
         while overlay.has_record(untried)
             && self.written - before < enough
             && self.ensure_open_block(overlay, map, &mut ops)
@@ -248,19 +253,32 @@ impl Log {
             let mut pieces = Payload::default();
             let (cipher, block_size) = (self.cipher.as_ref(), self.identity.block_size);
             while overlay.has_record(untried)
-                && let room =
-                    (Room { block_size, used: block.length, is_encrypted: cipher.is_some() })
+                && let room = block.room(&empty, self.time.is_some(), overlay)
                 && overlay.fits(room)
             {
-                let mut batch = overlay.take_record(room, untried);
-                self.sequence += 1;
-                let place = Place {
-                    block: block.block,
-                    epoch: self.identity.epoch,
-                    sequence: self.sequence,
-                    offset: block.length,
-                    previous: if block.length == 0 { self.last } else { None },
+                let mut next_place = |block: &OpenBlock| {
+                    self.sequence += 1;
+                    Place {
+                        block: block.block,
+                        epoch: self.identity.epoch,
+                        sequence: self.sequence,
+                        offset: block.length,
+                        previous: if block.length == 0 { self.last } else { None },
+                    }
                 };
+                let stamp = overlay.take_stamp();
+                if let Some(time) = self.time.as_mut().filter(|_| room.used > block.length) {
+                    let place = next_place(block);
+                    block.add_clock(
+                        place.sequence,
+                        encode_clock(&place, &time.record(stamp)),
+                        &mut pieces,
+                    );
+                }
+                let (mut batch, place) = (overlay.take_record(room, untried), next_place(block));
+                if let Some(time) = self.time.as_mut().filter(|_| overlay.is_stamped()) {
+                    time.count(&batch.extents);
+                }
                 // The frames of a large write are small, but no more worth caching than the rest of it.
                 let is_large = batch.frame.is_some() && !batch.crcs.is_empty();
                 let contents = if is_large { Vec::new() } else { batch.data.clone() };
@@ -335,9 +353,9 @@ impl Log {
         map: &mut Map,
         ops: &mut Vec<PoolOp>,
     ) -> bool {
-        let Identity { volume, inode, block_size, .. } = self.identity;
-        let is_encrypted = self.cipher.is_some();
-        let room = self.last_open().map(|it| Room { block_size, used: it.length, is_encrypted });
+        let Identity { volume, inode, .. } = self.identity;
+        let (empty, is_timed) = (self.empty_room(), self.time.is_some());
+        let room = self.last_open().map(|it| it.room(&empty, is_timed, overlay));
         if room.is_some_and(|room| overlay.fits(room)) {
             return true;
         }
@@ -346,7 +364,12 @@ impl Log {
         let block = BlockRef { volume, kind: BlockKind::Data, inode, index };
         let number = map.table.add(inode, index);
         self.open.push_back(OpenBlock::new(block, number, peers));
+        self.time.iter_mut().for_each(|time| time.clock.blocks += 1);
         true
+    }
+
+    fn empty_room(&self) -> Room {
+        Room { block_size: self.identity.block_size, used: 0, is_encrypted: self.cipher.is_some() }
     }
 
     /// Has everything that was written so far made durable. `ops` are those of the last append.
@@ -416,6 +439,19 @@ impl OpenBlock {
             sealed: false,
             last_record: 0,
         }
+    }
+
+    /// The room for the next record of the overlay, after the clock record that it may need.
+    fn room(&self, empty: &Room, is_timed: bool, overlay: &Overlay) -> Room {
+        let needs_clock = is_timed && (self.length == 0 || overlay.has_new_stamp());
+        Room { used: self.length + if needs_clock { UNIT } else { 0 }, ..*empty }
+    }
+
+    fn add_clock(&mut self, sequence: u64, record: Bytes, pieces: &mut Payload) {
+        self.pieces.insert(self.length, record.clone());
+        self.length += UNIT;
+        pieces.push(record);
+        self.records.push_back((self.length, sequence));
     }
 
     /// Adds a record and appends its bytes to `pieces`.

@@ -1,9 +1,9 @@
 //! The order of blocks and snapshots in time. Pure.
 
 use torus_blockstore::{BlockKind, BlockRef, INodeIndex, VolumeId};
-use torus_metadata::{Head, LogPosition, Snapshot, SnapshotId};
+use torus_metadata::{Head, LogPosition, Snapshot, SnapshotId, Volume};
 
-use crate::forwarding::{keeper_of, unmarked};
+use crate::forwarding::names::{keeper_of, unmarked};
 use crate::planted::{InjectedBug, is_planted};
 
 /// When a snapshot was taken.
@@ -41,6 +41,29 @@ impl Moment {
     /// Whether a later map of this lineage descends from the snapshot.
     pub(crate) fn continues_in(&self, lineage: u64) -> bool {
         (self.lineage > 0 && self.lineage == lineage) || is_planted(InjectedBug::Lineage)
+    }
+}
+
+/// The blocks that the history of a volume keeps, also if no map has a page in them. A table lists such a block with a
+/// count of zero. Outside of this range, that count means that nothing needs the block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeptLog {
+    pub(crate) volume: VolumeId,
+    pub(crate) from: Option<LogPosition>,
+}
+
+impl KeptLog {
+    pub(crate) fn none(volume: VolumeId) -> Self {
+        Self { volume, from: None }
+    }
+
+    pub(crate) fn of(volume: &Volume) -> Self {
+        Self { volume: volume.id, from: volume.kept_log() }
+    }
+
+    pub(crate) fn has(&self, block: BlockRef) -> bool {
+        self.from.is_some_and(|from| (from.inode, from.block) <= (block.inode, block.index))
+            && (block.volume, block.kind, unmarked(block)) == (self.volume, BlockKind::Data, None)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The complete blocks that a volume needs to be read: its own, those of its snapshots, and those that it shares with
+//! The complete blocks that a volume needs to be read: its own, those of its snapshots and its history, and those that it shares with
 //! its ancestors.
 
 use std::collections::BTreeSet;
@@ -12,6 +12,7 @@ use crate::Services;
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{INodeStore, LoadError};
 use crate::forwarding::{Forwardings, manifest_block, marked};
+use crate::moment::KeptLog;
 
 #[derive(Debug, Default)]
 pub struct Needs {
@@ -37,7 +38,9 @@ impl Needs {
             for (head, keeps_data) in head.chain(snapshots).collect::<Vec<_>>() {
                 let is_wanted = |part| keeps_data && read.insert(part);
                 let found = |block| _ = needs.blocks.insert(block);
-                let listed = inodes.all_blocks(head.inode_ref(), is_wanted, found).await;
+                let listed = inodes
+                    .all_blocks(head.inode_ref(), KeptLog::of(volume), is_wanted, found)
+                    .await;
                 needs.note(listed);
             }
             for (owner, forwarding) in forwardings(volume, ancestors) {

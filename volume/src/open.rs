@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, INodeIndex};
 use torus_metadata::{
-    Command, Error as MetadataError, Followed, Head, LogPosition, Queries, Refusal, SessionId,
-    Snapshot, SnapshotId, Volume as Metadata, VolumeFormat,
+    Command, Error as MetadataError, Followed, Head, LogPosition, Queries, Refusal, Snapshot,
+    Volume as Metadata, VolumeFormat,
 };
 
 pub(crate) use self::locking::lock;
@@ -98,50 +98,6 @@ fn open_found(
     })
 }
 
-/// Restores a volume to one of its snapshots. The volume must not be open.
-///
-/// # Errors
-/// [`OpenError::InUse`], [`OpenError::NoSuchSnapshot`], or an error of the recovery that comes
-/// first: it makes sure that no former writer can add anything.
-pub async fn restore(
-    services: Services,
-    name: &str,
-    snapshot: &str,
-    options: Options,
-) -> Result<(), OpenError> {
-    loop {
-        let found = find(&services, name).await?;
-        let wanted = find_snapshot(&found, snapshot)?.id;
-        open(services.clone(), name, options.clone()).await?.close().await?;
-        let session = open_session(&services.meta, &options).await?;
-        let restored = restore_locked(&services, &found, wanted, session).await;
-        // Frees the lock now instead of when the session expires.
-        let _ = services.meta.execute(Command::CloseSession(session)).await;
-        if restored? {
-            return Ok(());
-        }
-        tracing::info!(volume = name, "another client opened the volume; restoring again");
-    }
-}
-
-/// Moves the head to the snapshot; `false` if the volume was opened since and its log must be
-/// recovered first.
-async fn restore_locked(
-    services: &Services,
-    volume: &Metadata,
-    snapshot: SnapshotId,
-    session: SessionId,
-) -> Result<bool, OpenError> {
-    let epoch = lock(services, volume, session, None).await?;
-    let now = find(services, &volume.name).await?;
-    if now.id != volume.id || !now.windows.is_empty() {
-        return Ok(false);
-    }
-    let command = Command::RestoreSnapshot { volume: volume.id, epoch, snapshot };
-    services.meta.execute(command).await?;
-    Ok(true)
-}
-
 async fn start(
     services: &Services,
     found: &Metadata,
@@ -172,7 +128,7 @@ async fn start(
     }
     cluster.forwardings = Forwardings::of(&volume, None);
     let budget = (volume.format == VolumeFormat::New).then(|| options.patch_budget());
-    let Recovered { map, replayed, mut tail } =
+    let Recovered { map, replayed, mut tail, time } =
         recover(&cluster, &volume, preload, budget, options.keeps_writer, deadline).await?;
     let raised = settle_format(&cluster, options, is_first_writer, &followed, &map, tail.as_mut());
     in_time(deadline, raised).await?;
@@ -192,6 +148,7 @@ async fn start(
         is_map_ahead,
         is_first_writer,
         tail,
+        time,
         journal,
         window,
         inodes,
@@ -326,6 +283,7 @@ fn first_head(volume: &Metadata, identity: Identity) -> Head {
                 position,
                 used_bytes: 0,
                 adopted: None,
+                clock: None,
             }
         }
     }

@@ -51,7 +51,7 @@ pub struct Options {
     /// The same for each GiB of the volume, if that is more.
     pub map_bytes_per_gib: usize,
     pub aging: Aging,
-    /// Returns the time in milliseconds since 1970. Checkpoints store it for display.
+    /// Returns the time in milliseconds since 1970. Checkpoints store it for display, and a history for its writes.
     pub wall_clock: fn() -> u64,
     /// Decrypts the key of the encrypted volume with this name.
     pub unlock: fn(String, ProtectedKey) -> BoxFuture<'static, io::Result<VolumeKey>>,
@@ -100,6 +100,8 @@ pub struct Aging {
     pub quiet_time: Duration,
     /// A range is put in order if it is in this many times the blocks that it needs.
     pub scatter: usize,
+    /// A history gets a point after this much log, which limits the time of a replay.
+    pub point_bytes: u64,
 }
 
 impl Default for Aging {
@@ -112,6 +114,7 @@ impl Default for Aging {
             adoption_pause: Duration::ZERO,
             quiet_time: Duration::from_secs(30),
             scatter: 3,
+            point_bytes: 1 << 30,
         }
     }
 }

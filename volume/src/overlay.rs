@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 pub(crate) use self::frames::{Room, Untried};
 use crate::compression::Compressor;
-use crate::record::{ExtentKind, FRAME_PAGES, Frame, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent};
+use crate::record::{
+    ExtentKind, FRAME_PAGES, Frame, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent, Stamp,
+};
 
 /// From this many bytes on, checksums take longer than to pass them to another thread.
 const CHECKED_AHEAD: usize = 64 << 10;
@@ -71,6 +73,8 @@ struct Pending {
     serial: u64,
     /// Whether compression was tried before it was queued.
     is_tried: bool,
+    /// Only if it differs from that of the operation before. Then a new record begins here.
+    stamp: Option<Stamp>,
 }
 
 impl Pending {
@@ -125,6 +129,9 @@ pub(crate) struct Overlay {
     queued_pages: u64,
     tried_pages: u64,
     taken_pages: u64,
+    /// For the next operation, and that of the last one.
+    next_stamp: Option<Stamp>,
+    last_stamp: Option<Stamp>,
 }
 
 /// Memory cost of an operation in bytes, in addition to the payload. Zeroings have no payload, but must count towards
@@ -140,13 +147,40 @@ impl Overlay {
         let frames = (serial..).step_by(FRAME_PAGES).zip(frames);
         self.frames.extend(frames.filter_map(|(serial, frame)| Some((serial, frame?))));
         self.queued_pages += u64::from(count);
-        self.push(Pending { page, count, data: Some(bytes), crcs, serial, is_tried });
+        self.push(Pending { page, count, data: Some(bytes), crcs, serial, is_tried, stamp: None });
     }
 
     /// Queues the zeroing of pages.
     pub(crate) fn zero(&mut self, page: u64, count: u32) {
         let serial = self.queued_pages;
-        self.push(Pending { page, count, data: None, crcs: Vec::new(), serial, is_tried: false });
+        self.push(Pending {
+            page,
+            count,
+            data: None,
+            crcs: Vec::new(),
+            serial,
+            is_tried: false,
+            stamp: None,
+        });
+    }
+
+    /// The operations that are queued from now on have this stamp.
+    pub(crate) fn stamp(&mut self, stamp: Stamp) {
+        self.next_stamp = Some(stamp);
+    }
+
+    /// Whether it has the operations of a client with a history, and not copies.
+    pub(crate) fn is_stamped(&self) -> bool {
+        self.last_stamp.is_some()
+    }
+
+    /// Whether the oldest operation has another stamp than the one before it.
+    pub(crate) fn has_new_stamp(&self) -> bool {
+        self.queue.front().is_some_and(|it| it.stamp.is_some())
+    }
+
+    pub(crate) fn take_stamp(&mut self) -> Option<Stamp> {
+        self.queue.front_mut()?.stamp.take()
     }
 
     /// Size of the buffer in bytes, including a fixed cost per operation.
@@ -203,8 +237,9 @@ impl Overlay {
         let mut batch = Batch { frame, ..Batch::default() };
         let room = max_pages.min(MAX_PAGES);
         while let Some(pending) = self.queue.front_mut() {
-            if batch.extents.len() == MAX_EXTENTS || (batch.frame.is_some() && batch.pages == room)
-            {
+            let is_full = batch.extents.len() == MAX_EXTENTS
+                || (batch.frame.is_some() && batch.pages == room);
+            if is_full || (pending.stamp.is_some() && !batch.extents.is_empty()) {
                 break;
             }
             let Some(data) = &mut pending.data else {
@@ -244,7 +279,10 @@ impl Overlay {
         batch
     }
 
-    fn push(&mut self, pending: Pending) {
+    fn push(&mut self, mut pending: Pending) {
+        if self.next_stamp != self.last_stamp {
+            (pending.stamp, self.last_stamp) = (self.next_stamp, self.next_stamp);
+        }
         if pending.count > 0 {
             let end = pending.page + u64::from(pending.count);
             self.cover(pending.page, Span { end, number: self.accepted() });

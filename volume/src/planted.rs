@@ -40,6 +40,12 @@ pub enum InjectedBug {
     SavedBytes = 15,
     /// Whether the peer that shows the end of the log has gone back in time.
     WentBack = 16,
+    /// Whether a block without live pages belongs to the log that a history keeps.
+    KeptBlock = 17,
+    /// Whether the blocks of a map belong to that log, when they are compacted.
+    KeptOwner = 18,
+    /// Which times the end of a recovered log had.
+    TailTimes = 19,
 }
 
 #[cfg(feature = "planted")]

@@ -30,10 +30,12 @@
 //!
 //! Extents are applied in order. Kind 0 writes the next pages that follow the header; kind 1 zeroes
 //! its pages and has no data. In the first record of a generation, `previous` is 2^64-1.
+//! A record without extents may be a [`clock`] record (level 10).
 //!
 //! A record of version 4 (level 9) is only a header: its size and its CRC include the frame. It has one to eight pages, no
 //! extent of kind 1, and at most seven eighths of the size of its pages.
 
+mod clock;
 mod frame;
 
 use std::sync::OnceLock;
@@ -42,6 +44,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use torus_blockstore::field::{u16_at, u32_at, u64_at};
 use torus_blockstore::{BlockIndex, BlockRef, Epoch};
 
+pub(crate) use self::clock::{ClockRecord, Stamp};
 pub(crate) use self::frame::{FRAME_PAGES, Frame};
 use crate::planted::{InjectedBug, is_planted};
 
@@ -133,6 +136,8 @@ pub(crate) struct Header {
     pub(crate) tags: Vec<Tag>,
     /// Only if the pages are compressed. Then none follow the header.
     pub(crate) frame: Option<Frame>,
+    /// Only in a clock record.
+    pub(crate) clock: Option<Box<ClockRecord>>,
     /// The result of [`decompressed`](Self::decompressed).
     pub(crate) pages: OnceLock<Option<Bytes>>,
 }
@@ -199,6 +204,11 @@ pub(crate) fn encode_compressed(
     let prefix = [ZSTANDARD, frame.bytes.len() as u16].map(u16::to_le_bytes);
     let rest = [prefix.as_flattened(), &frame.bytes];
     encode(VERSION_COMPRESSED, frame.record_length(block_size), place, extents, page_crcs, &rest)
+}
+
+/// Encodes a clock record, which takes one [`UNIT`].
+pub(crate) fn encode_clock(place: &Place, clock: &ClockRecord) -> Bytes {
+    encode(VERSION, UNIT, place, &[], &[], &[&clock.encode()])
 }
 
 /// `rest` follows the CRCs of the pages.
@@ -331,7 +341,9 @@ pub(crate) fn decode_header(
     let tags = bytes[crcs_end..].as_chunks().0[..tags].to_vec();
     let frame = (version == VERSION_COMPRESSED).then(|| decode_frame(bytes, &extents, pages));
     let frame = frame.map(|it| it.ok_or(RecordError::Malformed)).transpose()?;
-    Ok(Header { place, length, extents, page_crcs, tags, frame, pages: OnceLock::new() })
+    let clock =
+        extents.is_empty().then(|| ClockRecord::decode(&bytes[FIXED..]).map(Box::new)).flatten();
+    Ok(Header { place, length, extents, page_crcs, tags, frame, clock, pages: OnceLock::new() })
 }
 
 /// Gives the header at the start of `bytes` the magic, the place and the CRC of the first record of `block`.

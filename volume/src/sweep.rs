@@ -18,7 +18,7 @@ pub(crate) use self::keepers::Scope;
 use crate::block_bits::BlockBits;
 use crate::cluster::Cluster;
 use crate::forwarding::unmarked;
-use crate::moment::{Moment, is_before};
+use crate::moment::{KeptLog, Moment, is_before};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
 use crate::{Error, Options, Services};
@@ -33,6 +33,7 @@ pub(crate) type Kept = BTreeMap<INodeRef, BlockBits>;
 #[derive(Debug)]
 pub(crate) struct Sweep {
     pub(crate) scope: Scope,
+    pub(crate) log: KeptLog,
     /// The snapshots that keep data with their checkpoints, oldest first.
     pub(crate) snapshots: Vec<(Moment, INodeRef)>,
     /// The checkpoint of a snapshot that keeps only its map.
@@ -92,6 +93,7 @@ pub(crate) async fn sweep_now(cluster: &Cluster, volume: &Volume) -> Result<bool
     let (forwardings, open_from) = (volume.compaction.forwardings.clone(), open_from(volume));
     let plan = Sweep {
         scope,
+        log: KeptLog::of(volume),
         snapshots,
         map: map.first().map(|it| it.head.inode_ref()),
         forwardings,
@@ -126,9 +128,9 @@ pub(crate) async fn sweep(
     }
     let (inodes, mut needed, mut read) = (cluster.inodes(), BlockBits::default(), BTreeSet::new());
     inodes
-        .blocks(
+        .blocks_and_log(
             head.inode_ref(),
-            volume,
+            plan.log,
             |part| read.insert(part),
             |block| _ = needed.insert(block),
         )
@@ -162,9 +164,9 @@ pub(crate) async fn sweep(
         let (_, checkpoint) = plan.snapshots[at];
         let blocks = kept.entry(checkpoint).or_default();
         inodes
-            .blocks(
+            .blocks_and_log(
                 checkpoint,
-                volume,
+                plan.log,
                 |part| read.insert(part),
                 |it| {
                     if unneeded.remove(it) {

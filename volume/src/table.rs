@@ -2,7 +2,7 @@
 //!
 //! The map refers to a block by its *number*, an index into this table, which keeps extents small.
 //! A block without live pages is *dead*. The next checkpoint removes it from the table, and its
-//! number is reused. The table is [stored](format) in parts of 1,024 numbers, which are loaded on demand.
+//! number is reused, unless it is in the log that a history keeps. The table is [stored](format) in parts of 1,024 numbers, which are loaded on demand.
 //!
 //! Beside its count, a block has the bytes that compression saves on these pages.
 //!
@@ -10,6 +10,7 @@
 //! at once, but its number stays taken until the count is zero.
 
 mod format;
+mod kept;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,9 +18,10 @@ use std::sync::Arc;
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockSpec, INodeIndex, Seal, VolumeId};
 
-pub(crate) use self::format::{blocks_of_part, encode_tally};
+pub(crate) use self::format::{Listed, blocks_of_part, encode_tally};
 pub(crate) use self::totals::Totals;
 use self::totals::stored_bytes;
+use crate::moment::KeptLog;
 
 /// Numbers per stored part.
 pub(crate) const PART_NUMBERS: u32 = 1024;
@@ -111,6 +113,10 @@ pub(crate) struct BlockTable {
     dirty: BTreeSet<u32>,
     renamed: BTreeSet<u32>,
     totals: Totals,
+    /// Its blocks do not die.
+    kept: KeptLog,
+    /// The parts that may have blocks which were kept and no longer are: from which one on, and how many.
+    unsearched: (u32, u32),
 }
 
 impl BlockTable {
@@ -138,6 +144,8 @@ impl BlockTable {
             dirty,
             renamed,
             totals,
+            kept: KeptLog::none(volume),
+            unsearched: (0, 0),
         }
     }
 
@@ -305,6 +313,7 @@ impl BlockTable {
     /// Adds a block to the dead ones, or removes it.
     fn set_dead(&mut self, number: u32, is_dead: bool) {
         let is_own = self.is_own_number(number);
+        let is_dead = is_dead && !self.is_kept(number);
         if is_dead && self.dead.insert(number) {
             self.own_dead += u64::from(is_own);
         } else if !is_dead && self.dead.remove(&number) {

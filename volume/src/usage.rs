@@ -17,6 +17,7 @@ use crate::extent::StoredRun;
 use crate::format::may_be_compressed;
 use crate::forwarding::marked;
 use crate::map::SharedMap;
+use crate::moment::KeptLog;
 use crate::record::PAGE;
 use crate::table::{Entry, Totals};
 use crate::{Options, Services};
@@ -31,8 +32,10 @@ pub struct VolumeUsage {
     /// The volume's own blocks.
     pub stored: u64,
     /// The part of `stored` that is not mapped: overwritten pages, record headers and the unused ends
-    /// of blocks.
+    /// of blocks. What its history keeps does not count.
     pub garbage: u64,
+    /// About what its history keeps beside the present data.
+    pub history: u64,
     /// The part of `stored` that is old enough for the cold class and the code.
     pub cold: u64,
     /// Pages of a clone that are still in its parents' blocks.
@@ -103,19 +106,20 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
     }
     let totals = compacted_totals(services, volume, head, totals).await?;
     let stored = data_blocks(volume, head, &totals, block_size) * block_size;
-    let mut cold = 0;
+    let (history, mut cold) = (volume.history_bytes(services.pool.block_size()), 0);
     if volume.classes.has_cold_data() {
         let count = |block| cold += u64::from(volume.is_cold(&block)) * block_size;
         INodeStore { pool: Arc::clone(&services.pool) }
-            .blocks(head.inode_ref(), volume.id, |_| true, count)
+            .blocks_and_log(head.inode_ref(), KeptLog::of(volume), |_| true, count)
             .await?;
     }
     Ok(VolumeUsage {
         mapped: (totals.own_pages + totals.foreign_pages) * page,
         saved: totals.own_saved,
+        history,
         cold: cold.min(stored),
         stored,
-        garbage: stored.saturating_sub(totals.live_bytes()),
+        garbage: stored.saturating_sub(totals.live_bytes()).saturating_sub(history),
         in_parents: totals.foreign_pages * page,
         inodes,
         written: root.written.client,
@@ -183,7 +187,9 @@ pub fn needed_blocks<'a>(
         for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
             let is_wanted = |part| keeps_data && read.insert(part);
             inodes
-                .blocks(head.inode_ref(), volume.id, is_wanted, |block| _ = needed.insert(block))
+                .blocks_and_log(head.inode_ref(), KeptLog::of(volume), is_wanted, |block| {
+                    _ = needed.insert(block)
+                })
                 .await?;
         }
         let sources = inodes
@@ -199,7 +205,7 @@ pub fn is_slow_to_count(volume: &Volume, block_size: u32) -> bool {
     const ENTRIES: u64 = 1 << 20;
     const PER_SNAPSHOT: u64 = 2048;
     let entries = |head: &Head| PER_SNAPSHOT + head.used_bytes / u64::from(block_size);
-    !volume.snapshots.is_empty()
+    volume.listed_snapshots().next().is_some()
         && volume.snapshots.iter().map(|it| &it.head).chain(&volume.head).map(entries).sum::<u64>()
             > ENTRIES
 }
@@ -223,17 +229,23 @@ pub fn snapshot_usage<'a>(
 ) -> BoxFuture<'a, Result<SnapshotUsage, LoadError>> {
     // An `async fn` would be compiled again in the crate of each caller.
     Box::pin(async move {
-        let Some(head) = volume.head.as_ref().filter(|_| !volume.snapshots.is_empty()) else {
+        let Some(head) =
+            volume.head.as_ref().filter(|_| volume.listed_snapshots().next().is_some())
+        else {
             return Ok(SnapshotUsage::default());
         };
         let inodes = INodeStore { pool: Arc::clone(&services.pool) };
         let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
-        inodes
-            .blocks(head.inode_ref(), volume.id, |_| true, |block| _ = needed.insert(block))
-            .await?;
+        // What the history needs is not freed with any snapshot.
+        let points = volume.snapshots.iter().filter(|it| it.point().is_some()).map(|it| &it.head);
+        let (kept, mut read) = (KeptLog::of(volume), BTreeSet::new());
+        for map in [head].into_iter().chain(points).map(Head::inode_ref).collect::<Vec<_>>() {
+            let found = |block| _ = needed.insert(block);
+            inodes.blocks_and_log(map, kept, |part| read.insert(part), found).await?;
+        }
         let of_head = needed.len();
         let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
-        for snapshot @ Snapshot { id, head, .. } in &volume.snapshots {
+        for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.listed_snapshots()) {
             // After the second time, the blocks of a part are known to be shared.
             let is_wanted = |part| {
                 snapshot.keeps_data()

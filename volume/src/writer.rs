@@ -22,6 +22,7 @@
 //! | `flight`, `seals` | how much may be on its way to the peers, and when full blocks are sealed |
 //! | `windows` | where the log continues, also after a peer was lost |
 //! | `checkpoints` | when the map is stored, and when a snapshot is taken |
+//! | `history` | which log is kept, which time its writes have, and when a point is taken |
 //! | `lookup`, `paging` | where a read finds its data, and which parts of the map are in memory |
 //! | `tasks`, `group`, `flatten`, `resize` | what other clients request |
 //! | `collect`, `copies`, `reclaim`, `sweep` | which blocks are copied and deleted |
@@ -41,6 +42,7 @@ mod flatten;
 mod flight;
 mod flush;
 mod group;
+mod history;
 mod lookup;
 mod metering;
 mod paging;
@@ -59,7 +61,7 @@ use std::time::Duration;
 
 #[cfg(feature = "bench")]
 pub(crate) use checkpoints::ENCODED_AT_ONCE;
-pub(crate) use collect::read_whole;
+pub(crate) use collect::{read_whole, try_read_whole};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -72,7 +74,7 @@ use crate::cluster::Cluster;
 use crate::format::{Present, Writing, wanted_format};
 use crate::groups::Groups;
 use crate::journal::Journal;
-use crate::log::{Identity, Log, WindowBlocks};
+use crate::log::{Identity, Log, Timekeeper, WindowBlocks};
 use crate::map::Map;
 use crate::record::PAGE;
 use crate::recovery::Tail;
@@ -99,6 +101,8 @@ pub(crate) struct Start {
     pub(crate) is_first_writer: bool,
     /// The unsealed end of the recovered log. It must be written again before anything else.
     pub(crate) tail: Option<Tail>,
+    /// The clock at the end of the recovered log, if the head has one.
+    pub(crate) time: Option<Timekeeper>,
     pub(crate) journal: Option<Journal>,
     pub(crate) window: WindowBlocks,
     pub(crate) inodes: Vec<INodeIndex>,
@@ -128,6 +132,7 @@ pub(crate) struct Writer {
     reclaimer: reclaim::Reclaimer,
     adopting: adopting::Adopting,
     scans: scans::Scans,
+    history: history::Keeping,
     options: Options,
     format: Present,
     is_first_writer: bool,
@@ -153,26 +158,19 @@ impl Writer {
     ) -> Self {
         let mut buffer = flush::Buffer::default();
         start.tail.iter().for_each(|tail| tail.replay(&mut buffer.writes));
-        if let Some(mut journal) = start.journal {
-            journal.replay(&mut buffer.writes, start.status.size().div_ceil(PAGE.into()));
-            if !start.is_map_ahead {
-                journal.log_committed();
-            }
-            buffer.journal = Some(journal);
-        }
         let windows = windows::Windows::new(&start.window);
         let mut checkpoints = checkpoints::Checkpoints::new(start.head, start.inodes, options);
         if start.is_map_ahead {
             checkpoints.recovered_from(start.metadata.head.clone());
         }
-        checkpoints.include(&buffer.writes);
         let mut tasks = tasks::Tasks::default();
         tasks.group.groups = start.groups;
         let mut log = Log::new(cluster.identity, cluster.cipher.clone());
         log.add_window(start.window);
+        log.time = start.time;
         let mut map = start.map;
         map.table.track_short(short_length(cluster.identity.block_size));
-        let writer = Self {
+        let mut writer = Self {
             metering: options.meter.clone().map(|meter| metering::Metering::new(meter, &map)),
             flight: flight::Flight::new(options.buffer_bytes / 2),
             seals: seals::Seals::new(options.buffer_bytes, cluster.identity.block_size),
@@ -190,6 +188,7 @@ impl Writer {
             reclaimer: reclaim::Reclaimer::new(&start.metadata),
             adopting: adopting::Adopting::default(),
             scans: scans::Scans::default(),
+            history: history::Keeping::default(),
             options: options.clone(),
             format: Present::of(&start.metadata),
             is_first_writer: start.is_first_writer,
@@ -200,6 +199,19 @@ impl Writer {
             stopped: start.stopped,
             closing: None,
         };
+        if writer.stopped.is_none() {
+            writer.follow_history(&start.metadata);
+        }
+        if let Some(mut journal) = start.journal {
+            // Some of these writes may be in the log already. One stamp for all keeps any second from ending among them.
+            writer.stamp();
+            journal.replay(&mut writer.buffer.writes, writer.status.size().div_ceil(PAGE.into()));
+            if !start.is_map_ahead {
+                journal.log_committed();
+            }
+            writer.buffer.journal = Some(journal);
+        }
+        writer.checkpoints.include(&writer.buffer.writes);
         writer.start(lost, Event::LockLost);
         writer
     }
@@ -318,6 +330,7 @@ impl Writer {
             self.join_group();
             self.continue_adoption();
             self.continue_ordering();
+            self.continue_history();
             self.continue_checkpoints();
             self.collect_garbage();
             self.continue_seals();
@@ -347,6 +360,7 @@ impl Writer {
         self.ticks += 1;
         if self.stopped.is_none() && self.closing.is_none() {
             self.map.tidy_patches();
+            self.tick_history();
             if self.ticks.is_multiple_of(FORMAT_TICKS) {
                 self.raise_format();
             }

@@ -319,6 +319,7 @@ async fn commit_head(cluster: &Cluster, epoch: Epoch, next: u64) {
         position,
         used_bytes: 0,
         adopted: None,
+        clock: None,
     };
     cluster.metadata.execute(Command::CommitHead { volume: volume(1), head }).await.unwrap();
 }

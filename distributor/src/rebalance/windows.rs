@@ -64,6 +64,7 @@ mod tests {
             position,
             used_bytes: 0,
             adopted: None,
+            clock: None,
         };
         let window = Window {
             epoch: Epoch(1),

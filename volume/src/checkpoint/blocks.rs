@@ -1,12 +1,15 @@
 //! Finds the blocks that a checkpoint needs.
 
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, try_join};
 use futures::{StreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
+use torus_metadata::Head;
 
-use super::ObjectRef;
 use super::inode_store::{INodeStore, LoadError, inode_block};
-use crate::table::blocks_of_part;
+use super::{ObjectRef, Root};
+use crate::moment::KeptLog;
+use crate::planted::{InjectedBug, is_planted};
+use crate::table::{Listed, blocks_of_part};
 
 /// Parts that are read at the same time.
 const READS: usize = 8;
@@ -19,20 +22,32 @@ impl INodeStore {
         inode: INodeRef,
         volume: VolumeId,
         is_wanted: impl FnMut((INodeRef, u64)) -> bool,
+        found: impl FnMut(BlockRef),
+    ) -> Result<(), LoadError> {
+        self.blocks_and_log(inode, KeptLog::none(volume), is_wanted, found).await
+    }
+
+    /// The same with the blocks of the kept log that it lists.
+    pub(crate) async fn blocks_and_log(
+        &self,
+        inode: INodeRef,
+        kept: KeptLog,
+        is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
         let own = |block: BlockRef| {
-            if block.volume == volume {
+            if block.volume == kept.volume {
                 found(block);
             }
         };
-        self.all_blocks(inode, is_wanted, own).await
+        self.all_blocks(inode, kept, is_wanted, own).await
     }
 
     /// The same with the blocks of the volume's ancestors.
     pub(crate) async fn all_blocks(
         &self,
         inode: INodeRef,
+        kept: KeptLog,
         mut is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
@@ -40,14 +55,51 @@ impl INodeStore {
         for (name, inode) in &root.inodes {
             blocks_of_inode(*name, inode.length, self.pool.block_size()).for_each(&mut found);
         }
-        let mut parts: Vec<_> = root
-            .parts
-            .iter()
-            .map(|(part, place)| (*place, root.tallies.get(part).copied()))
-            .collect();
-        parts.retain(|(part, tally)| {
-            is_wanted((tally.unwrap_or(*part).inode, tally.unwrap_or(*part).offset))
-        });
+        let is_wanted = |part: u32, place: &ObjectRef| {
+            let newest = root.tallies.get(&part).unwrap_or(place);
+            is_wanted((newest.inode, newest.offset))
+        };
+        let needed = |(block, _, live): Listed| {
+            if live > 0 || (kept.has(block) && !is_planted(InjectedBug::KeptBlock)) {
+                found(block);
+            }
+        };
+        self.list(inode, &root, is_wanted, needed).await
+    }
+
+    /// The blocks of the log from one head to a later one, in order and with their lengths. The table of the later one
+    /// must have kept them. Only the parts are read that have got new blocks.
+    pub(crate) async fn log_between(
+        &self,
+        base: &Head,
+        end: &Head,
+    ) -> Result<Vec<(BlockRef, u32)>, LoadError> {
+        let (old, new) = try_join(self.root(base), self.root(end)).await?;
+        let [from_base, from_end] =
+            [base, end].map(|it| KeptLog { volume: end.volume, from: Some(it.position) });
+        let mut blocks = Vec::new();
+        let found = |(block, seal, _): Listed| {
+            if from_base.has(block) && !from_end.has(block) {
+                blocks.push((block, seal.length));
+            }
+        };
+        let is_new = |part, place: &ObjectRef| old.parts.get(&part) != Some(place);
+        self.list(end.inode_ref(), &new, is_new, found).await?;
+        blocks.sort_unstable();
+        Ok(blocks)
+    }
+
+    /// Passes on the blocks of the parts of a table that are wanted.
+    async fn list(
+        &self,
+        inode: INodeRef,
+        root: &Root,
+        mut is_wanted: impl FnMut(u32, &ObjectRef) -> bool,
+        mut found: impl FnMut(Listed),
+    ) -> Result<(), LoadError> {
+        let parts = root.parts.iter().filter(|(part, place)| is_wanted(**part, place));
+        let parts: Vec<_> =
+            parts.map(|(part, place)| (*place, root.tallies.get(part).copied())).collect();
         let read = |(part, tally): (ObjectRef, Option<ObjectRef>)| async move {
             let tally =
                 OptionFuture::from(tally.map(|place| self.object(place))).await.transpose()?;

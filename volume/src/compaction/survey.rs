@@ -13,6 +13,7 @@ use crate::format::may_be_compressed;
 use crate::forwarding::{Manifest, marked, target, unmarked};
 use crate::map::SharedMap;
 use crate::moment::Moment;
+use crate::planted::{InjectedBug, is_planted};
 use crate::record::PAGE;
 use crate::table::BlockTable;
 
@@ -55,6 +56,14 @@ pub(super) fn owners(volume: &Volume) -> Vec<Owner<'_>> {
     owners
 }
 
+/// The owners of the blocks before the log that a history keeps. All pages of later blocks are needed.
+pub(super) fn compactable(volume: &Volume) -> Vec<Owner<'_>> {
+    let kept = volume.kept_log().filter(|_| !is_planted(InjectedBug::KeptOwner));
+    let mut owners = owners(volume);
+    owners.retain(|it| kept.is_none_or(|from| it.moment.position <= from));
+    owners
+}
+
 pub(super) enum Finding<'a> {
     /// The next owner to compact, with its map and the sources.
     Garbage(Owner<'a>, SharedMap, BlockBits),
@@ -72,7 +81,7 @@ impl Surveys {
         let key = |owner: &Owner<'_>| {
             (owner.head.inode_ref(), owner.former.map(|it| it.id), limits.is_nearly_full())
         };
-        let (owners, mut finding) = (owners(volume), Finding::TooLittleGarbage);
+        let (owners, mut finding) = (compactable(volume), Finding::TooLittleGarbage);
         self.0 = &self.0 & &owners.iter().map(key).collect();
         for owner in owners {
             if self.0.contains(&key(&owner)) {
@@ -147,6 +156,8 @@ impl Owner<'_> {
                 let blocks = || {
                     let listed = table
                         .iter()
+                        // A history has kept such a block, and a sweep deletes it.
+                        .filter(|(_, it)| it.live > 0)
                         .map(|(_, it)| (it.block, in_pages(it.live_bytes()) as u32))
                         .filter(|(it, _)| it.volume == volume.id && is_listed(*it));
                     let targets = manifests.iter().zip(&means).flat_map(

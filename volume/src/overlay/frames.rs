@@ -19,7 +19,7 @@ pub(crate) struct Room {
 
 impl Room {
     fn bytes(self) -> u32 {
-        self.block_size - self.used
+        self.block_size.saturating_sub(self.used)
     }
 
     /// How many pages fit into a plain record.
@@ -47,7 +47,7 @@ impl Overlay {
         self.queued_pages
     }
 
-    /// Notes a frame of the queued pages from this serial number on. No zeroing may be between them. Frames must not overlap,
+    /// Notes a frame of the queued pages from this serial number on. No zeroing and no new stamp may be between them. Frames must not overlap,
     /// so the pages before it are no longer tried.
     pub(crate) fn add_frame(&mut self, serial: u64, frame: Frame) {
         self.tried_pages = self.tried_pages.max(serial + frame.pages as u64);
@@ -83,7 +83,7 @@ impl Overlay {
         let (mut parts, mut pages, mut is_complete) = (Vec::new(), 0, is_final);
         for pending in self.queue.range(start..) {
             match pending.data.as_ref().filter(|_| !pending.is_tried) {
-                Some(data) if pages < FRAME_PAGES => {
+                Some(data) if pages == 0 || (pages < FRAME_PAGES && pending.stamp.is_none()) => {
                     let from = first.saturating_sub(pending.serial) as usize;
                     let to = (from + FRAME_PAGES - pages).min(pending.count as usize);
                     parts.push(data.slice(from * PAGE as usize..to * PAGE as usize));

@@ -52,6 +52,22 @@ fn golden_bytes() {
     assert_eq!((header.page_crcs, header.tags, header.frame), (crcs, vec![], None));
 }
 
+#[test]
+fn a_clock_record_has_its_time_in_the_padding() {
+    let clock = ClockRecord { stamp: Stamp { second: 1, size: 2 }, written: 3, trimmed: 4 };
+    let bytes = encode_clock(&example().0, &clock);
+    #[rustfmt::skip]
+    let expected = [
+        b'T', b'C', b'L', b'K',  1, 0, 0, 0, 0, 0, 0, 0,  2, 0, 0, 0, 0, 0, 0, 0,
+        3, 0, 0, 0, 0, 0, 0, 0,  4, 0, 0, 0, 0, 0, 0, 0,
+    ];
+    assert_eq!((bytes.len(), &bytes[4..6], &bytes[72..108]), (512, &[1, 0][..], &expected[..]));
+    assert_eq!(decode_header(&bytes, block(), 0).unwrap().clock.as_deref(), Some(&clock));
+    let mut flipped = bytes.to_vec();
+    flipped[76] ^= 1;
+    assert!(decode_header(&flipped, block(), 0).is_err());
+}
+
 /// A page of sevens, in a frame with one block of a repeated byte (RFC 8878, 3.1.1).
 fn compressed() -> Bytes {
     let ((place, extents, _), crc) = (example(), crc32fast::hash(&[7; PAGE as usize]));

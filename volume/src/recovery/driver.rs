@@ -15,7 +15,7 @@ use super::preload::{Preload, load_map};
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, is_damaged, log_blocks, shows_end};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
-use crate::log::BlockContent;
+use crate::log::{BlockContent, Timekeeper};
 use crate::map::{Budget, Map};
 use crate::overlay::Overlay;
 use crate::planted::{InjectedBug, is_planted};
@@ -33,6 +33,8 @@ pub(crate) struct Recovered {
     pub(crate) replayed: bool,
     /// The last block of the log if it was not sealed. Its records must be written again.
     pub(crate) tail: Option<Tail>,
+    /// The clock before that block, if the head has one.
+    pub(crate) time: Option<Timekeeper>,
 }
 
 /// The records of an unsealed block.
@@ -49,6 +51,11 @@ impl Tail {
     /// Queues the writes of these records in order. They keep their frames, so they need no more space than before.
     pub(crate) fn replay(&self, overlay: &mut Overlay) {
         for header in &self.headers {
+            if let Some(clock) =
+                header.clock.as_ref().filter(|_| !is_planted(InjectedBug::TailTimes))
+            {
+                overlay.stamp(clock.stamp);
+            }
             let (bytes, mut at) = match header.decompressed() {
                 Some(pages) => (pages, 0),
                 None => (&self.bytes, (header.place.offset + header.length) as usize),
@@ -110,7 +117,7 @@ pub(crate) async fn recover(
     let Some(head) = &volume.head else {
         // The first writer commits a head before it writes, so there is no data.
         let map = Map::new(volume.id, volume.block_spec.clone());
-        return Ok(Recovered { map, replayed: false, tail: None });
+        return Ok(Recovered { map, replayed: false, tail: None, time: None });
     };
     let (fenced, pace) = Default::default();
     let recovery = Recovery { cluster, volume, head, is_maintenance, deadline, fenced, pace };
@@ -163,6 +170,7 @@ impl Recovery<'_> {
             })
             .buffered(ahead);
         let mut sealing = FuturesUnordered::new();
+        let mut time = self.head.clock.map(|clock| Timekeeper { clock, size: self.volume.size });
         let mut chain = Chain::at(position.block);
         let (mut last, mut replayed) = (None::<Found>, false);
         while let Some((located, copies)) = blocks.next().await {
@@ -183,7 +191,7 @@ impl Recovery<'_> {
                 if is_complete { complete.push(found) } else { last = Some(found) }
             }
             for found in complete {
-                let seal = replay_block(&found, &mut map);
+                let seal = replay_block(&found, &mut map, &mut time);
                 replayed = true;
                 sealing.push(self.seal(found, seal));
             }
@@ -196,7 +204,7 @@ impl Recovery<'_> {
         }
         let tail = match last {
             Some(found) if found.records.sealed => {
-                let seal = replay_block(&found, &mut map);
+                let seal = replay_block(&found, &mut map, &mut time);
                 replayed = true;
                 sealing.push(self.seal(found, seal));
                 None
@@ -207,7 +215,7 @@ impl Recovery<'_> {
         while let Some(sealed) = sealing.next().await {
             sealed?;
         }
-        Ok(Recovered { map, replayed, tail })
+        Ok(Recovered { map, replayed, tail, time })
     }
 
     fn tail(&self, found: Found) -> Result<Tail, OpenError> {
@@ -518,7 +526,8 @@ fn view((state, bytes): &(BlockState, Bytes)) -> BlockCopy<'_> {
 }
 
 /// Adds a complete block to the map and returns its seal.
-fn replay_block(found: &Found, map: &mut Map) -> Seal {
+fn replay_block(found: &Found, map: &mut Map, time: &mut Option<Timekeeper>) -> Seal {
+    time.iter_mut().for_each(|time| time.pass(&found.records.headers));
     let seal = Seal::of(&found.bytes[..found.records.length as usize]);
     let number = map.table.add(found.block.inode, found.block.index);
     map.table.sealed(number, seal);

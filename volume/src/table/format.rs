@@ -8,6 +8,7 @@
 //!
 //! From level 9 on, a retired block has 2^15 added to its count. And a part may have a *tally*, which replaces its counts:
 //! a `u16` for each number, and 2^16-1 for an unused one. It has an eighteenth of the size.
+//! From level 10 on, a block of the log that a history keeps may have a count of zero.
 //!
 //! If a part has compressed pages (level 9), 2^31 is added to `count`, and a `u32` for each number follows the counts: the bytes
 //! that compression saves. They follow the counts of a tally in the same way.
@@ -22,7 +23,7 @@ use super::{BlockTable, Entries, FREE, FREE_SLOT, PART_NUMBERS, Part, RETIRED};
 const HAS_SAVED: u32 = 1 << 31;
 
 /// A block with its count.
-type Stored = (BlockRef, Seal, u16);
+pub(crate) type Listed = (BlockRef, Seal, u16);
 
 impl BlockTable {
     /// Encodes one part. All its blocks must be sealed.
@@ -77,17 +78,17 @@ fn encode_saved(part: &Part) -> Vec<u8> {
     (0..count).flat_map(|number| part.saved(number).to_le_bytes()).collect()
 }
 
-/// The blocks that a stored part needs. `None` if the bytes are not valid.
+/// The blocks of a stored part, but the retired ones. `None` if the bytes are not valid.
 pub(crate) fn blocks_of_part(
     bytes: &[u8],
     tally: Option<&[u8]>,
-) -> Option<impl Iterator<Item = BlockRef> + use<>> {
+) -> Option<impl Iterator<Item = Listed> + use<>> {
     let stored = decode(bytes, tally)?.0.into_iter().flatten();
-    Some(stored.filter(|(.., live)| *live < RETIRED).map(|(block, ..)| block))
+    Some(stored.filter(|(.., live)| *live < RETIRED))
 }
 
 /// The blocks, with `None` for unused numbers, and their saved bytes.
-fn decode(bytes: &[u8], tally: Option<&[u8]>) -> Option<(Vec<Option<Stored>>, Vec<u32>)> {
+fn decode(bytes: &[u8], tally: Option<&[u8]>) -> Option<(Vec<Option<Listed>>, Vec<u32>)> {
     let (first, rest) = bytes.split_first_chunk()?;
     let first = u32::from_le_bytes(*first);
     let count = Some(first & !HAS_SAVED).filter(|count| *count <= PART_NUMBERS)? as usize;

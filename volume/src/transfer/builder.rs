@@ -87,6 +87,11 @@ impl Builder {
         self.packer.map.set(pages.start, (pages.end - pages.start) as u32, None);
     }
 
+    /// Whether its changes take so much memory that they should be committed.
+    pub(crate) fn is_map_full(&self) -> bool {
+        self.packer.is_map_full()
+    }
+
     /// Moves the head to what was done so far.
     pub async fn commit(&mut self) -> Result<(), Error> {
         self.packer.store_pending(true).await?;
@@ -200,7 +205,16 @@ impl Builder {
         let (used_bytes, adopted) =
             (map.table.totals().own_pages * u64::from(PAGE), cluster.forwardings.adopted());
         cluster
-            .commit_head(Head { volume, inode, blocks, epoch, position, used_bytes, adopted })
+            .commit_head(Head {
+                volume,
+                inode,
+                blocks,
+                epoch,
+                position,
+                used_bytes,
+                adopted,
+                clock: None,
+            })
             .await
     }
 }

@@ -120,6 +120,7 @@ impl Writer {
             }
             // Allowed on full peers, as it frees space.
             Request::Zero { fua, reply, .. } => {
+                self.stamp();
                 let kept = self.buffer.zero(page, count);
                 self.acknowledge(fua || !kept, reply);
             }
@@ -145,10 +146,11 @@ impl Writer {
     }
 
     /// Whether the peers have space for a write. While they are full, it is pending if garbage
-    /// collection, deletions or cooling can free space.
+    /// collection, deletions, cooling or a history that gives way can free space.
     fn room(&mut self, bytes: u64) -> Poll<Result<(), Error>> {
         if self.space().free == 0 {
             let can_free = self.has_garbage()
+                || self.log.time.is_some()
                 || self.reclaimer.is_freeing_space()
                 || self.admission.space.cools_early;
             if !self.admission.space.may_wait(Instant::now()) || !can_free {
@@ -186,6 +188,7 @@ impl Writer {
         let mut kept = true;
         if !data.bytes.is_empty() {
             self.map.written.client += data.bytes.len() as u64;
+            self.stamp();
             kept = self.buffer.write(page, data);
         }
         self.acknowledge(fua || !kept, reply);

@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 
 use torus_blockstore::{INodeIndex, INodeRef};
-use torus_metadata::{Command, Head, LogPosition, Outcome, SnapshotId};
+use torus_metadata::{Command, Head, LogPosition, Outcome, Snapshot, SnapshotId};
 
 use super::{Event, Writer};
 use crate::checkpoint::{MAX_REWRITE, Prepared};
@@ -315,6 +315,7 @@ impl Writer {
         self.buffer.writes.is_empty()
             && self.checkpoints.are_complete(self.log.written())
             && !(self.checkpoints.is_due && self.has_map_changed())
+            && self.has_head_right_clock()
             // The first head of a clone is its parent's.
             && self.checkpoints.head.volume == self.cluster.identity.volume
     }
@@ -359,6 +360,8 @@ impl Writer {
         self.map.written.log += self.checkpoints.uncovered(written);
         let made_ms = (self.checkpoints.wall_clock)();
         self.map.prepare(inode_ref, identity.epoch, made_ms);
+        let mut snapshots = self.checkpoints.next.snapshots.iter();
+        let is_point = snapshots.any(|it| it.name.starts_with(Snapshot::POINT));
         let head = Head {
             volume: identity.volume,
             inode,
@@ -368,6 +371,7 @@ impl Writer {
             position: LogPosition { inode: identity.inode, block: next, offset: 0 },
             used_bytes: self.map.table.totals().own_pages * u64::from(PAGE),
             adopted: self.cluster.forwardings.adopted(),
+            clock: self.clock_of_checkpoint(is_point),
         };
         let size = self.committed_size();
         self.checkpoints.begin(head, size, written);

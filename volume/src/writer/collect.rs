@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use torus_blockstore::{BlockRef, ByteRange, PeerId, Space};
+use torus_blockstore::{BlockRef, ByteRange, PeerId, PoolError, Space};
 use torus_metadata::{Snapshot, Volume, VolumeFormat};
 
 use super::copies::Frames;
@@ -158,7 +158,7 @@ impl Writer {
     pub(super) fn collect_last(&mut self) {
         self.collector.victims.clear();
         self.collector.read.clear();
-        if self.stopped.is_none() {
+        if self.stopped.is_none() && !self.history.keeps_log() {
             let space = self.space();
             let short = self.short_blocks(self.missing_space(space));
             self.collector.is_last = short.len() >= 2 * MERGED_AT_ONCE;
@@ -224,6 +224,9 @@ impl Writer {
                     blocks.filter(|(_, block)| !skipped.contains(block)).collect();
             }
             return;
+        }
+        if self.history.keeps_log() {
+            return self.collector.surveys.clear();
         }
         if !self.collector.surveys.is_empty() {
             return self.continue_survey();
@@ -296,7 +299,8 @@ impl Writer {
     /// Whether the block is left to the peers, although it may have been chosen before the newest snapshot.
     fn is_left(&self, block: BlockRef) -> bool {
         let is_pinned = self.reclaimer.pinned().is_some_and(|it| it.follows(block));
-        self.collector.leaves_pinned && is_pinned && block.volume == self.cluster.identity.volume
+        let is_left = (self.collector.leaves_pinned && is_pinned) || self.history.keeps_log();
+        is_left && block.volume == self.cluster.identity.volume
     }
 
     /// Garbage that is always allowed, in bytes: half a window of the log. After a survey without
@@ -434,22 +438,27 @@ impl Victim {
     }
 }
 
-/// The whole block and its records, from any peer with an intact copy.
+/// `None` if the block cannot be read now.
 pub(crate) async fn read_whole(
     cluster: &Cluster,
     block: BlockRef,
     length: u32,
 ) -> Option<(Vec<Header>, Bytes)> {
+    let read = try_read_whole(cluster, block, length).await;
+    read.inspect_err(|error| tracing::info!(%error, "cannot read a block for garbage collection"))
+        .ok()
+}
+
+/// The whole block and its records, from any peer with an intact copy.
+pub(crate) async fn try_read_whole(
+    cluster: &Cluster,
+    block: BlockRef,
+    length: u32,
+) -> Result<(Vec<Header>, Bytes), PoolError> {
     let mut avoid: Vec<PeerId> = Vec::new();
     loop {
         let range = vec![ByteRange { offset: 0, length }];
-        let (peer, bytes) = match cluster.pool.read(block, range, avoid.clone()).await {
-            Ok(found) => found,
-            Err(error) => {
-                tracing::info!(%error, "cannot read a block for garbage collection");
-                return None;
-            }
-        };
+        let (peer, bytes) = cluster.pool.read(block, range, avoid.clone()).await?;
         let records = whole_records(block, &bytes).and_then(|headers| {
             let content = match &cluster.cipher {
                 Some(cipher) => cipher.decrypt_block(&headers, &bytes)?,
@@ -457,8 +466,8 @@ pub(crate) async fn read_whole(
             };
             Some((headers, content))
         });
-        if records.is_some() {
-            return records;
+        if let Some(records) = records {
+            return Ok(records);
         }
         tracing::warn!(%peer, %block, "a copy fails its checksum");
         cluster.pool.report_corrupt(peer, block);

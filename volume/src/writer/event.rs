@@ -58,6 +58,7 @@ pub(super) enum Event {
     EncodingDue,
     /// With the results of its snapshots.
     CheckpointStored(Result<Vec<Result<SnapshotId, Error>>, Error>),
+    PointTaken(Result<SnapshotId, Error>),
     Prepared(Box<WriterRequest>, Option<Prepared>),
     GroupArrived(WriterRequestId, Step, Result<(), Error>),
     Resized(Requester<()>, Result<(u64, Revision), Error>),
@@ -149,6 +150,7 @@ impl Writer {
             Event::INodesReserved(Ok(inodes)) => self.checkpoints.inodes_reserved(inodes),
             Event::EncodingDue => self.encode_checkpoint(),
             Event::CheckpointStored(Ok(taken)) => self.checkpoint_stored(taken),
+            Event::PointTaken(taken) => self.point_taken(taken),
             Event::Prepared(request, prepared) => self.request_prepared(*request, prepared),
             Event::GroupArrived(request, step, result) => self.group_arrived(request, step, result),
             Event::Resized(requester, result) => self.end_resize(requester, result),

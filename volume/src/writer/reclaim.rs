@@ -23,7 +23,7 @@ use crate::Error;
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{Dead, blocks_of_inode};
 use crate::forwarding::unmarked;
-use crate::moment::Moment;
+use crate::moment::{KeptLog, Moment};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
 use crate::sweep::{DELETED_AT_ONCE, Kept, Scope, Sweep, Swept, open_from};
@@ -60,7 +60,10 @@ pub(super) struct Reclaimer {
     snapshots: BTreeMap<SnapshotId, (Moment, INodeRef)>,
     /// The one of them that keeps only its map. No such snapshot is taken while the volume is open.
     map: Option<SnapshotId>,
+    /// What former sweeps have found, and the log that was kept then.
     kept: Kept,
+    swept_log: KeptLog,
+    log: KeptLog,
     reads: Reads,
     /// Blocks that the checkpoint in progress no longer needs, but the current head does.
     dead: Vec<BlockRef>,
@@ -93,6 +96,8 @@ impl Reclaimer {
             snapshots: snapshots_of(volume).collect(),
             map: volume.snapshots.iter().find(|it| !it.keeps_data()).map(|it| it.id),
             kept: Kept::new(),
+            swept_log: KeptLog::of(volume),
+            log: KeptLog::of(volume),
             reads: Reads::default(),
             dead: Vec::new(),
             queue: VecDeque::new(),
@@ -215,6 +220,20 @@ impl Reclaimer {
             (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0);
         } else if !deleted.is_empty() || new.forwardings.len() < old.forwardings.len() {
             self.reasons.deleted.get_or_insert_default().extend(deleted);
+        }
+    }
+
+    /// The history keeps this log from now on. A sweep frees what it no longer keeps.
+    pub(super) fn keep_log(&mut self, log: KeptLog) {
+        match (std::mem::replace(&mut self.log, log).from, log.from) {
+            (Some(_), None) => (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0),
+            (Some(old), Some(new)) if old < new => {
+                // A sweep for a snapshot looks at the blocks between it and the one before.
+                let moments = self.snapshots.values().map(|(moment, _)| moment);
+                let passed = moments.filter(|it| old < it.position && it.position <= new);
+                self.reasons.deleted.get_or_insert_default().extend(passed.map(|it| it.id));
+            }
+            _ => {}
         }
     }
 
@@ -345,9 +364,11 @@ impl Reclaimer {
         }
         let exist: BTreeSet<_> =
             self.snapshots.values().map(|(_, checkpoint)| checkpoint).collect();
-        self.kept.retain(|checkpoint, _| exist.contains(checkpoint));
+        let has_same_log = std::mem::replace(&mut self.swept_log, self.log) == self.log;
+        self.kept.retain(|checkpoint, _| has_same_log && exist.contains(checkpoint));
         Some(Sweep {
             scope,
+            log: self.log,
             snapshots: snapshots.into_values().collect(),
             map,
             forwardings: self.compaction.forwardings.clone(),

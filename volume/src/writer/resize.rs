@@ -52,6 +52,7 @@ impl Writer {
         }
         // The size is committed when the zeroes are durable.
         let (mut page, end) = (size.div_ceil(PAGE.into()), former.div_ceil(PAGE.into()));
+        self.stamp();
         while page < end {
             let count = (end - page).min(1 << 31) as u32;
             self.buffer.zero(page, count);

@@ -78,7 +78,8 @@ impl Writer {
         let space = self.space();
         let Some(&chunk) = self.scans.scanned.first() else { return };
         let page = chunk * u64::from(CHUNK);
-        if space.free <= space.wanted || self.paging.error(page, CHUNK).is_some() {
+        let is_useless = space.free <= space.wanted || self.history.keeps_log();
+        if is_useless || self.paging.error(page, CHUNK).is_some() {
             return self.scans.scanned.clear();
         }
         if !self.map.ready(page, CHUNK) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_metadata::{
-    Command, Revision, Task, Volume, VolumeFormat, WriterRequest, WriterRequestId,
+    Command, Revision, Snapshot, Task, Volume, VolumeFormat, WriterRequest, WriterRequestId,
 };
 
 use super::group::Group;
@@ -58,6 +58,7 @@ impl Writer {
         self.tasks.prepared.retain(|request, _| open.contains(request));
         self.tasks.group.retain(&open);
         self.reclaimer.metadata_changed(&volume);
+        self.follow_history(&volume);
         self.collector.metadata_changed(&volume);
         self.cluster.forwardings.follow(&volume);
         self.adopting.metadata_changed(&volume);
@@ -78,7 +79,9 @@ impl Writer {
     }
 
     fn prepare_request(&mut self, volume: &Volume, request: WriterRequest) {
-        match self.options.snapshot_hook.clone().and_then(|hook| hook.prepare(volume, &request)) {
+        let is_point = matches!(&request.task, Task::Snapshot { name, .. } if name.starts_with(Snapshot::POINT));
+        let hook = self.options.snapshot_hook.clone().filter(|_| !is_point);
+        match hook.and_then(|hook| hook.prepare(volume, &request)) {
             Some(preparing) => self.start(preparing, |it| Event::Prepared(Box::new(request), it)),
             None => self.begin(request),
         }

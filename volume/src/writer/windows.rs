@@ -67,7 +67,7 @@ enum Next {
     /// The one after the current window, in advance.
     Extension,
     /// The same, but the log must move to the one after it.
-    ExtensionThen(Move),
+    ExtensionThen(Box<Move>),
     /// The one that the log moves to.
     Destination,
 }
@@ -109,7 +109,7 @@ impl Windows {
             self.next = Next::Destination;
             return Some(next);
         }
-        self.next = Next::ExtensionThen(next);
+        self.next = Next::ExtensionThen(Box::new(next));
         None
     }
 
@@ -120,7 +120,7 @@ impl Windows {
             Next::ExtensionThen(mut next) => {
                 next.plan.first = self.end;
                 self.next = Next::Destination;
-                return Some(next);
+                return Some(*next);
             }
             Next::Destination => (self.ring, self.protection) = (window.ring, window.protection),
             Next::Extension | Next::None => {

@@ -48,6 +48,7 @@ impl World {
             position,
             used_bytes: 0,
             adopted: None,
+            clock: None,
         };
         self.execute(Command::CommitHead { volume, head });
         self.execute(Command::CloseSession(session));

@@ -17,6 +17,7 @@ fn checkpoints() -> Checkpoints {
         position,
         used_bytes: 0,
         adopted: None,
+        clock: None,
     };
     let options = Options { checkpoint_bytes: 100, ..Options::new(String::new(), || 0) };
     Checkpoints::new(head, Vec::new(), &options)

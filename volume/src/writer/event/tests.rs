@@ -33,6 +33,7 @@ async fn writer(services: Services, metadata: Volume) -> Writer {
         is_map_ahead: false,
         is_first_writer: false,
         tail: None,
+        time: None,
         journal: None,
         window,
         inodes,

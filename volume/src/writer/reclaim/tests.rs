@@ -22,7 +22,7 @@ fn block(index: u64) -> BlockRef {
 fn head(block: u64) -> Head {
     let position = LogPosition { inode: INodeIndex(1), block: BlockIndex(block), offset: 0 };
     let (volume, inode, epoch) = (volume(), INodeIndex(9), Epoch(1));
-    Head { volume, inode, blocks: 1, epoch, position, used_bytes: 0, adopted: None }
+    Head { volume, inode, blocks: 1, epoch, position, used_bytes: 0, adopted: None, clock: None }
 }
 
 fn metadata(is_clean: bool, last_snapshot_id: u64) -> Metadata {

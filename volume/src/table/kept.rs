@@ -1,0 +1,35 @@
+//! The blocks that stay in a table without live pages, because a history keeps them.
+
+use super::BlockTable;
+use crate::moment::KeptLog;
+
+/// Parts that one search looks at. It takes about a millisecond.
+const PARTS_PER_SEARCH: u32 = 64;
+
+impl BlockTable {
+    /// From now on, these blocks do not die. [`find_expired`](Self::find_expired) finds those that were kept until now.
+    pub(crate) fn keep_log(&mut self, kept: KeptLog) {
+        if std::mem::replace(&mut self.kept, kept) == kept {
+            return;
+        }
+        self.unsearched.1 = self.part_count();
+        self.dead.clone().into_iter().for_each(|number| self.set_dead(number, true));
+    }
+
+    /// Searches a few more parts. That frees only their entries: sweeps delete the blocks without waiting for it.
+    pub(crate) fn find_expired(&mut self) {
+        for _ in 0..self.unsearched.1.min(PARTS_PER_SEARCH) {
+            let part = self.unsearched.0 % self.part_count();
+            self.unsearched = (part + 1, self.unsearched.1 - 1);
+            let unused = self.entries_of(part).filter(|(_, it)| it.live == 0 && it.seal.is_some());
+            for (number, _) in unused.collect::<Vec<_>>() {
+                self.set_dead(number, true);
+            }
+        }
+    }
+
+    /// A retired block is not.
+    pub(super) fn is_kept(&self, number: u32) -> bool {
+        self.kept.from.is_some() && self.get(number).is_some_and(|it| self.kept.has(it.block))
+    }
+}
