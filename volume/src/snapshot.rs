@@ -88,6 +88,7 @@ async fn pin_and_start(
         is_map_ahead: false,
         is_first_writer: false,
         tail: None,
+        time: None,
         journal: None,
         window: WindowBlocks::default(),
         inodes: Vec::new(),

@@ -1,0 +1,150 @@
+//! Turns a volume that starts as a point into what its source was at a later second.
+//!
+//! The log is read backwards from that second, so only the last version of each page is stored. To do that again gives the
+//! same content, so the next peer simply starts from the beginning.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+use rangemap::RangeSet;
+use tokio::time::timeout;
+use torus_blockstore::{Epoch, PoolError};
+use torus_metadata::{Command, Queries, Refusal, Replay, Transaction, Volume, VolumeEdit};
+
+use super::segment::Segment;
+use crate::cluster::Cluster;
+use crate::record::{ExtentKind, Header, PAGE, StoredPage};
+use crate::{Builder, Error, OpenError, Options, Services};
+
+/// Bytes of log that are read ahead.
+const READ_AHEAD: u32 = 4 << 20;
+/// Pages that are put in order before they are stored.
+const SORTED_PAGES: usize = 8192;
+/// Requests to peers wait without end. A step gives up after this time, so that the peer can say why.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Carries out the [`Replay`] of a volume, and commits its result. Returns why it can never be done, if that is so.
+///
+/// # Errors
+/// Another attempt may succeed.
+pub fn replay<'a>(
+    services: &'a Services,
+    volume: &'a Volume,
+    options: &'a Options,
+) -> BoxFuture<'a, Result<Option<String>, OpenError>> {
+    Box::pin(async move {
+        let order = volume.replay().ok_or(Error::Refused(Refusal::Conflict))?;
+        let volumes = vec![(volume.id, VolumeEdit::Fence(volume.epoch))];
+        services.meta.execute(Command::Transact(Transaction { volumes, records: vec![] })).await?;
+        let epoch = Epoch(volume.epoch.0 + 1);
+        let result = match build(services, (volume, epoch), order, options).await {
+            Ok(size) => Ok(size),
+            Err(OpenError::Recover(error)) if is_hopeless(&error) => Err(torus_base::chain(&error)),
+            Err(error) => return Err(error),
+        };
+        let (failure, now) = (result.clone().err(), (options.wall_clock)() / 1000);
+        services.meta.execute(Command::EndReplay { volume: volume.id, epoch, result, now }).await?;
+        Ok(failure)
+    })
+}
+
+fn is_hopeless(error: &Error) -> bool {
+    match error {
+        Error::Read { source, .. } => {
+            matches!(source, PoolError::NoSuchBlock { .. } | PoolError::Damaged { .. })
+        }
+        Error::Map(error) => error.is_loss(),
+        Error::HistoryGap | Error::HistoryGone | Error::Damaged { .. } | Error::NoSpace => true,
+        _ => false,
+    }
+}
+
+/// Returns the size that the source had.
+async fn build(
+    services: &Services,
+    (volume, epoch): (&Volume, Epoch),
+    order: Replay,
+    options: &Options,
+) -> Result<u64, OpenError> {
+    let (_, source) = services.meta.volume_by_id(order.source).await?.ok_or(Error::HistoryGone)?;
+    let [base, end] =
+        [order.base, order.end].map(|id| source.snapshots.iter().find(|it| it.id == id));
+    let base = base.filter(|it| source.kept_log().is_some_and(|from| from <= it.head.position));
+    let (base, end) = base.zip(end).ok_or(Error::HistoryGone)?;
+    let mut builder = in_time(Builder::open(services, volume.id, epoch, options)).await?;
+    let cluster = Cluster::new(services, &source, Epoch(0), options, None);
+    let mut segment = in_time(Segment::open(&cluster, base, end)).await?;
+    let count = in_time(segment.blocks_before(order.second)).await?;
+    let ahead = READ_AHEAD.div_ceil(cluster.identity.block_size) as usize;
+    let mut blocks = stream::iter((0..count).rev()).map(|at| segment.read(at)).buffered(ahead);
+    let (mut newest, mut size) = (Newest::default(), None);
+    while let Some((mut headers, bytes)) = in_time(blocks.try_next()).await? {
+        let is_later =
+            |it: &Header| it.clock.as_ref().is_some_and(|it| it.stamp.second >= order.second);
+        headers.truncate(headers.iter().position(is_later).unwrap_or(headers.len()));
+        size = size.or(headers.iter().rev().find_map(|it| Some(it.clock.as_ref()?.stamp.size)));
+        for header in headers.iter().rev() {
+            newest.add(header, &bytes).ok_or(Error::Damaged { block: header.place.block })?;
+        }
+        if newest.pages.len() + newest.zeroed.len() >= SORTED_PAGES {
+            in_time(newest.store(&mut builder)).await?;
+        }
+    }
+    in_time(newest.store(&mut builder)).await?;
+    in_time(builder.commit()).await?;
+    Ok(size.unwrap_or(base.size))
+}
+
+async fn in_time<T, E: Into<OpenError>>(
+    step: impl Future<Output = Result<T, E>>,
+) -> Result<T, OpenError> {
+    timeout(STEP_TIMEOUT, step).await.map_err(|_| OpenError::TimedOut)?.map_err(Into::into)
+}
+
+/// The last version of each page, of records that come newest first.
+#[derive(Default)]
+struct Newest {
+    seen: RangeSet<u64>,
+    /// What is not stored yet.
+    pages: Vec<StoredPage>,
+    zeroed: Vec<Range<u64>>,
+}
+
+impl Newest {
+    /// `None` if the record cannot be decompressed.
+    fn add(&mut self, header: &Header, block: &Bytes) -> Option<()> {
+        // The number of the first page of the extent in the record.
+        let mut first = header.page_crcs.len();
+        for extent in header.extents.iter().rev().filter(|it| it.count > 0) {
+            let range = extent.page..extent.page.checked_add(extent.count.into())?;
+            let new = self.seen.gaps(&range);
+            if extent.kind == ExtentKind::Zero {
+                self.zeroed.extend(new);
+            } else {
+                first -= extent.count as usize;
+                for number in new.flatten() {
+                    let index = first + (number - extent.page) as usize;
+                    let pages = match header.frame {
+                        Some(_) => &header.decompressed()?[..],
+                        None => &block[(header.place.offset + header.length) as usize..],
+                    };
+                    // A slice would keep the whole block in memory.
+                    let data = Bytes::copy_from_slice(pages.chunks(PAGE as usize).nth(index)?);
+                    self.pages.push(StoredPage { number, data, envelope: header.envelope(index) });
+                }
+            }
+            self.seen.insert(range);
+        }
+        Some(())
+    }
+
+    async fn store(&mut self, builder: &mut Builder) -> Result<(), Error> {
+        self.zeroed.drain(..).for_each(|pages| builder.zero(pages));
+        self.pages.sort_unstable_by_key(|page| page.number);
+        builder.write(std::mem::take(&mut self.pages)).await?;
+        if builder.is_map_full() { builder.commit().await } else { Ok(()) }
+    }
+}

@@ -1,0 +1,109 @@
+//! The log between two points of a history. The table of the later one lists its blocks, and each of those begins with
+//! its time.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use torus_blockstore::{BlockRef, ByteRange, PoolError};
+use torus_metadata::Snapshot;
+
+use super::Traffic;
+use crate::Error;
+use crate::cluster::Cluster;
+use crate::record::{ClockRecord, Header, UNIT, decode_header};
+use crate::retry::{MAX_MISSES, RETRY_DELAY};
+use crate::writer::try_read_whole;
+
+pub(super) struct Segment<'a> {
+    cluster: &'a Cluster,
+    end: &'a Snapshot,
+    /// In order, with their lengths.
+    blocks: Vec<(BlockRef, u32)>,
+    /// The first records that were read, by the places of their blocks.
+    starts: BTreeMap<usize, ClockRecord>,
+    /// The clock records of the block that was last searched, with its place.
+    searched: Option<(usize, Vec<ClockRecord>)>,
+}
+
+impl<'a> Segment<'a> {
+    pub(super) async fn open(
+        cluster: &'a Cluster,
+        base: &Snapshot,
+        end: &'a Snapshot,
+    ) -> Result<Self, Error> {
+        let count = end.clock().blocks.saturating_sub(base.clock().blocks);
+        let inodes = cluster.inodes();
+        let blocks = match count {
+            0 => Vec::new(),
+            _ => cluster.until_loaded(|| inodes.log_between(&base.head, &end.head)).await?,
+        };
+        // A repair takes a lost block out of the later tables.
+        if blocks.len() as u64 != count {
+            return Err(Error::HistoryGap);
+        }
+        Ok(Self { cluster, end, blocks, starts: BTreeMap::new(), searched: None })
+    }
+
+    /// How many blocks begin before this second.
+    pub(super) async fn blocks_before(&mut self, second: u64) -> Result<usize, Error> {
+        let (mut low, mut high) = (0, self.blocks.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.start(middle).await?.stamp.second < second {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
+    }
+
+    /// The totals of the log up to this second.
+    pub(super) async fn traffic_before(&mut self, second: u64) -> Result<Traffic, Error> {
+        let (count, mut next) = (self.blocks_before(second).await?, None);
+        if let Some(last) = count.checked_sub(1) {
+            if self.searched.as_ref().is_none_or(|(at, _)| *at != last) {
+                let (headers, _) = self.read(last).await?;
+                let clocks = headers.into_iter().filter_map(|it| it.clock).map(|it| *it);
+                self.searched = Some((last, clocks.collect()));
+            }
+            let mut clocks = self.searched.iter().flat_map(|(_, clocks)| clocks);
+            next = clocks.find(|it| it.stamp.second >= second).copied();
+        }
+        if next.is_none() && count < self.blocks.len() {
+            next = Some(self.start(count).await?);
+        }
+        let traffic = |it: ClockRecord| Traffic { written: it.written, trimmed: it.trimmed };
+        Ok(next.map_or(Traffic::until(self.end), traffic))
+    }
+
+    /// The records and the bytes of a block. One that no peer has may be moving between two of them.
+    pub(super) async fn read(&self, at: usize) -> Result<(Vec<Header>, Bytes), Error> {
+        let ((block, length), mut misses) = (self.blocks[at], 0);
+        loop {
+            match try_read_whole(self.cluster, block, length).await {
+                Err(PoolError::NoSuchBlock { .. } | PoolError::Damaged { .. })
+                    if misses < MAX_MISSES => {}
+                read => return read.map_err(|source| Error::Read { block, source }),
+            }
+            misses += 1;
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn start(&mut self, at: usize) -> Result<ClockRecord, Error> {
+        if let Some(known) = self.starts.get(&at) {
+            return Ok(*known);
+        }
+        let (block, range) = (self.blocks[at].0, ByteRange { offset: 0, length: UNIT });
+        let first = self.cluster.pool.read(block, vec![range], Vec::new()).await;
+        let header = match first.ok().and_then(|(_, bytes)| decode_header(&bytes, block, 0).ok()) {
+            Some(header) => Some(header),
+            // That tries all copies.
+            None => self.read(at).await?.0.into_iter().next(),
+        };
+        let start = *header.and_then(|it| it.clock).ok_or(Error::HistoryGap)?;
+        self.starts.insert(at, start);
+        Ok(start)
+    }
+}
