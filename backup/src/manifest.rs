@@ -116,6 +116,8 @@ impl Description {
             // Hosts belong to one cluster.
             home: _,
             writer_site: _,
+            // A restored volume gets the default of its cluster.
+            history: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
         Self { name, size, block_spec, key, limits, labels, is_compressed, classes }

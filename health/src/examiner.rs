@@ -62,7 +62,7 @@ impl Family {
                 Feed::Filling { snapshot, .. } => {
                     &volume.snapshots.iter().find(|it| it.id == *snapshot)?.head
                 }
-                Feed::Standby => return None,
+                Feed::Standby | Feed::Replaying(_) => return None,
             };
             let name =
                 |inode, index| BlockRef { volume: volume.id, kind: BlockKind::Data, inode, index };

@@ -50,6 +50,8 @@ pub enum Cause {
     Exposed,
     /// Its restore or import has not made the map yet.
     Preparing,
+    /// It is being cloned from a history, or rewound.
+    Replaying,
     /// It has had no census since the peers last changed.
     Uncounted,
     /// No majority has confirmed the metadata.
@@ -123,6 +125,7 @@ impl Verdict {
 
     fn add_data(&mut self, situation: &Situation, volume: &Volume, capacity: &Capacity) {
         self.add(volume.feed == Some(Feed::Preparing), Cause::Preparing);
+        self.add(volume.replay().is_some(), Cause::Replaying);
         let has_data = volume.head.is_some();
         let Some(census) = volume.census() else { return self.add(has_data, Cause::Uncounted) };
         let is_down =
@@ -181,7 +184,9 @@ impl Cause {
             Self::Gap(_) | Self::Unsound | Self::Shortage(_) | Self::Exposed => {
                 VolumeState::Degraded
             }
-            Self::Preparing | Self::Uncounted | Self::Stale => VolumeState::Unknown,
+            Self::Preparing | Self::Replaying | Self::Uncounted | Self::Stale => {
+                VolumeState::Unknown
+            }
         }
     }
 

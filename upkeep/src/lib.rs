@@ -1,8 +1,12 @@
-//! The workers with which a peer frees space: in its own store, and in its share of the volumes.
+//! The workers with which a peer frees space: in its own store, and in its share of the volumes. One more makes
+//! volumes from their history.
 
 mod cooling;
+mod histories;
 mod homes;
 mod packing;
+mod replays;
+mod shortage;
 mod trash;
 mod volumes;
 
@@ -10,20 +14,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, LocalBoxFuture, join, join_all};
+use futures::future::{BoxFuture, LocalBoxFuture, join, join_all, join3};
 use torus_base::Workers;
 use torus_blockstore::PeerId;
 use torus_distributor::{Keeper, Peers, StoreWork};
 use torus_metadata::View;
 
 use self::cooling::Cooler;
+use self::histories::Shortener;
 use self::homes::Mover;
 use self::packing::Packer;
+use self::replays::Replayer;
 use self::trash::Purger;
 use self::volumes::{Chore, ChoreWorker, Shared};
 pub use self::volumes::{VolumeHost, subject};
 
-/// Runs the workers `packing` and `trash` for ever. `view` must have all volumes. `address` is that of this peer.
+/// Runs the workers `packing`, `history` and `trash` for ever. `view` must have all volumes. `address` is that of this peer.
 pub fn tend_store(
     workers: &Workers,
     keeper: &Arc<Keeper>,
@@ -34,7 +40,8 @@ pub fn tend_store(
 ) -> BoxFuture<'static, ()> {
     let packer = Packer::new(Arc::clone(keeper), work, Arc::clone(view.service()));
     let purger = Purger::new(Arc::clone(keeper), view.clone(), address, now_ms);
-    join(workers.drive(packer), workers.drive(purger)).map(drop).boxed()
+    let shortener = Shortener::new(Arc::clone(keeper), view.clone());
+    join3(workers.drive(packer), workers.drive(shortener), workers.drive(purger)).map(drop).boxed()
 }
 
 /// Runs the workers `cooling` and `homes` for ever, which change where blocks belong. `view` must have all volumes.
@@ -50,9 +57,11 @@ pub fn tend_layouts(
     join(workers.drive(cooler), workers.drive(mover)).map(drop).boxed()
 }
 
-/// Runs the workers `sweep`, `compaction` and `snapshot-space` for ever.
+/// Runs the workers `sweep`, `compaction`, `snapshot-space` and `replays` for ever.
 pub fn tend_volumes(workers: &Workers, host: Rc<dyn VolumeHost>) -> LocalBoxFuture<'static, ()> {
+    let replays = Replayer(Rc::clone(&host));
     let shared = Rc::new(Shared::new(host));
     let drive = |chore| workers.drive(ChoreWorker::new(Rc::clone(&shared), chore));
-    join_all([Chore::Sweep, Chore::Compaction, Chore::Count].map(drive)).map(drop).boxed_local()
+    let chores = join_all([Chore::Sweep, Chore::Compaction, Chore::Count].map(drive));
+    join(chores, workers.drive(replays)).map(drop).boxed_local()
 }

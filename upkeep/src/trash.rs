@@ -1,27 +1,21 @@
 //! Purges deleted volumes early when this peer needs their space.
 
 use std::collections::BTreeSet;
-use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
-use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
-use torus_distributor::{Keeper, Usage, reserve_blocks};
-use torus_metadata::{
-    AuditEntry, Command, Error, Parent, Refusal, SnapshotId, View, Volume, VolumeList,
-};
+use torus_blockstore::VolumeId;
+use torus_distributor::Keeper;
+use torus_metadata::{AuditEntry, Command, Error, Refusal, SnapshotId, View, Volume};
+
+use crate::histories::{log_steps, with_history};
+use crate::shortage::{Shortage, kept_for_trash, next_to_purge, stored_volumes};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a sweep may take to free space, before the next volume is purged.
 const SWEEP_TIME: Duration = Duration::from_secs(15);
-
-/// Whether a peer has no room for the trash: a fifth of its store is free, or twice its reserve.
-fn needs_room(usage: Usage) -> bool {
-    usage.free_blocks()
-        <= (usage.geometry.capacity_blocks / 5).max(2 * reserve_blocks(usage.geometry))
-}
 
 /// Purges one volume in each run, while the store needs room.
 pub(crate) struct Purger {
@@ -95,7 +89,7 @@ impl Worker for Purger {
         }
         self.kept = kept;
         let keeper = &self.keeper;
-        let is_short = || needs_room(keeper.usage());
+        let is_short = || Shortage::of(keeper.usage()).is_some();
         self.awaits_sweep = is_short() && Instant::now() < self.swept_at;
         if self.awaits_sweep {
             return Err(Setback::postponed("a sweep may still free space"));
@@ -104,6 +98,15 @@ impl Worker for Purger {
             return Ok(());
         }
         let stored = stored_volumes(&**self.keeper.store());
+        let has_logs = {
+            let known = self.view.read();
+            let here = Vec::from_iter(with_history(&known).filter(|it| stored.contains(&it.id)));
+            !log_steps(&here, Shortage::Mild, keeper.usage().geometry.block_size).is_empty()
+        };
+        if has_logs && Shortage::of(keeper.usage()) == Some(Shortage::Mild) {
+            self.swept_at = Instant::now() + SWEEP_TIME;
+            return Err(Setback::postponed("histories give up their logs first"));
+        }
         let next =
             self.view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());
         // Blocks may have been freed since the first look.
@@ -111,61 +114,5 @@ impl Worker for Purger {
             Some(volume) => self.purge(volume).await,
             None => Ok(()),
         }
-    }
-}
-
-/// The volumes that have blocks in the store.
-fn stored_volumes(store: &dyn BlockStore) -> BTreeSet<VolumeId> {
-    let next = |after| store.list(after, 1).first().map(|(block, _)| *block);
-    let skip = |block: &BlockRef| {
-        next(Some(BlockRef { inode: INodeIndex(u64::MAX), index: BlockIndex(u64::MAX), ..*block }))
-    };
-    successors(next(None), skip).map(|block| block.volume).collect()
-}
-
-/// The deleted snapshots that only clones in the trash still need.
-fn kept_for_trash(all: &VolumeList) -> BTreeSet<(VolumeId, SnapshotId)> {
-    let is_unused = |(volume, id): &(VolumeId, SnapshotId)| {
-        let mut snapshots = all.volumes.get(volume).into_iter().flat_map(|it| &it.snapshots);
-        snapshots
-            .any(|it| it.id == *id && it.is_retired && !it.is_protected && it.readers.is_empty())
-    };
-    let mut kept = Volume::parents_of(all.trash());
-    kept.retain(is_unused);
-    if kept.is_empty() { kept } else { &kept - &all.cloned() }
-}
-
-/// The oldest volume of the trash that keeps blocks here: its own, or those of a snapshot that is [kept for
-/// it](kept_for_trash). `None` while the space of others is still being freed.
-fn next_to_purge<'a>(all: &'a VolumeList, stored: &BTreeSet<VolumeId>) -> Option<&'a Volume> {
-    let (is_freeing, kept) = (stored.iter().any(|id| all.is_deleted(*id)), kept_for_trash(all));
-    let keeps_snapshot = |Parent { volume, snapshot, .. }| {
-        stored.contains(&volume) && kept.contains(&(volume, snapshot))
-    };
-    all.trash().find(|it| {
-        !is_freeing && (stored.contains(&it.id) || it.parent.is_some_and(keeps_snapshot))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use torus_blockstore::BlockSpec;
-    use torus_metadata::{Revision, Trashed};
-
-    use super::*;
-
-    #[test]
-    fn the_oldest_deletion_that_frees_space_here_goes_first() {
-        let id = |id| VolumeId::new(id).unwrap();
-        let volumes = [(1, None), (2, Some(9)), (3, Some(8))].map(|(number, deleted)| Volume {
-            trashed: deleted.map(|at| Trashed { at_ms: 0, revision: Revision(at), left_ms: 1 }),
-            ..Volume::new(id(number), String::new(), 1, BlockSpec::default())
-        });
-        let all = VolumeList::new(volumes, 4, Vec::new(), Revision(9));
-        let next = |stored: &[u64]| {
-            next_to_purge(&all, &stored.iter().copied().map(id).collect()).map(|it| it.id.get())
-        };
-        assert_eq!([next(&[1, 2, 3]), next(&[1, 2]), next(&[1])], [Some(3), Some(2), None]);
-        assert_eq!(next(&[2, 4]), None, "the blocks of volume 4 go anyway");
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use torus_metadata::{Feed, RecordEdit, Snapshot, SnapshotOwner, Volume};
+use torus_metadata::{RecordEdit, Snapshot, SnapshotOwner, Volume};
 
 use crate::error::Result;
 use crate::schedule::stamp;
@@ -19,9 +19,7 @@ const BATCH: usize = 64;
 impl Plan {
     /// Whether schedules apply to a volume now.
     pub fn applies_to(volume: &Volume) -> bool {
-        volume.trashed.is_none()
-            && volume.retired.is_none()
-            && !matches!(volume.feed, Some(Feed::Preparing | Feed::Standby))
+        volume.trashed.is_none() && volume.retired.is_none() && !volume.is_fed_only()
     }
 }
 

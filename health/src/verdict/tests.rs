@@ -56,6 +56,7 @@ fn check(copies: u32, peers: &str, findings: impl Into<Option<Findings>>, expect
             position,
             used_bytes: 0,
             adopted: None,
+            clock: None,
         }),
         findings: findings.into().map(Box::new),
         ..Volume::new(volume, "db".to_owned(), 1 << 20, BlockSpec::default())

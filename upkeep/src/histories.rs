@@ -1,0 +1,166 @@
+//! Makes histories give way when this peer needs their space.
+//!
+//! From 80 % on they give up their log, oldest first, and keep their points. From 90 % on they give up the points too,
+//! newest first. So a client that overwrites its volume again and again pushes out its own states before the last good one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use torus_base::{Run, Setback, Worker};
+use torus_blockstore::VolumeId;
+use torus_distributor::{Keeper, Usage};
+use torus_metadata::{
+    Command, Error, Known, Refusal, Shortening, SnapshotId, SpanLog, View, Volume,
+};
+
+use crate::shortage::{Shortage, next_to_purge, stored_volumes};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// How long a step may take to free space, before the next one is taken. On a full peer, writes are waiting.
+const FREEING_TIME: Duration = Duration::from_secs(15);
+const FREEING_TIME_WHEN_FULL: Duration = Duration::from_secs(1);
+/// The same before a point goes. Two such steps must end within the ten seconds for which a write waits for space.
+const POINTS_TIME_WHEN_FULL: Duration = Duration::from_secs(3);
+/// The next step for a log comes sooner when this part of the store has been filled since the last one.
+const GROWTH_DIVISOR: u64 = 100;
+/// A history keeps its log if it is less than this part of the largest one, and has not given way yet.
+const SPARED_DIVISOR: u64 = 16;
+
+pub(crate) struct Shortener {
+    keeper: Arc<Keeper>,
+    view: View,
+    /// When the last step was taken, and how many blocks were used then.
+    last: Option<(Instant, u64)>,
+    /// What was left of the shortened histories at the last look.
+    left: Vec<Left>,
+}
+
+/// A volume, the point from which on its log is kept, and how many points it has if there is no such log.
+type Left = (VolumeId, Option<SnapshotId>, usize);
+
+fn left_of(volume: &Volume) -> Option<Left> {
+    let log_from = volume.history.as_ref().filter(|it| it.shortened_at_ms.is_some())?.log_from;
+    Some((volume.id, log_from, log_from.map_or_else(|| volume.points().count(), |_| 0)))
+}
+
+impl Shortener {
+    pub(crate) fn new(keeper: Arc<Keeper>, view: View) -> Self {
+        Self { keeper, view, last: None, left: Vec::new() }
+    }
+
+    fn is_step_due(&self, usage: Usage) -> bool {
+        let growth = usage.geometry.capacity_blocks.div_ceil(GROWTH_DIVISOR);
+        self.has_waited(usage, FREEING_TIME_WHEN_FULL)
+            || self.last.is_some_and(|(_, used)| usage.used_blocks >= used + growth)
+    }
+
+    fn has_waited(&self, usage: Usage, when_full: Duration) -> bool {
+        let time = if usage.is_full() { when_full } else { FREEING_TIME };
+        self.last.is_none_or(|(at, _)| at.elapsed() >= time)
+    }
+}
+
+/// The volumes whose history can be shortened.
+pub(crate) fn with_history(known: &Known) -> impl Iterator<Item = &Volume> {
+    let all = known.all.iter().flat_map(|all| all.volumes.values());
+    all.filter(|it| it.trashed.is_none() && it.replay().is_none() && it.points().next().is_some())
+}
+
+impl Worker for Shortener {
+    fn name(&self) -> &'static str {
+        "history"
+    }
+
+    async fn wait(&mut self) {
+        self.view.wait_for(|known| with_history(known).next().map(drop)).await;
+        sleep(INTERVAL).await;
+    }
+
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+        if run.is_requested() {
+            self.view.catch_up().await?;
+        }
+        let usage = self.keeper.usage();
+        // The step of another peer counts too. Otherwise each would halve what the one before has left.
+        let left = Vec::from_iter(with_history(&self.view.read()).filter_map(left_of));
+        if std::mem::replace(&mut self.left, left) != self.left {
+            self.last = Some((Instant::now(), usage.used_blocks));
+        }
+        let Some(shortage) = Shortage::of(usage) else { return Ok(()) };
+        if !self.is_step_due(usage) && !run.is_requested() {
+            return Ok(());
+        }
+        let stored = stored_volumes(&**self.keeper.store());
+        let steps = {
+            let known = self.view.read();
+            let here = Vec::from_iter(with_history(&known).filter(|it| stored.contains(&it.id)));
+            let logs = log_steps(&here, shortage, usage.geometry.block_size);
+            // What was given up before, and the trash, may be enough.
+            let has_trash = known.all.iter().any(|all| next_to_purge(all, &stored).is_some());
+            let spares_points = shortage == Shortage::Mild
+                || !(self.has_waited(usage, POINTS_TIME_WHEN_FULL) || run.is_requested())
+                || (has_trash && !usage.is_full());
+            if logs.is_empty() && !spares_points { point_steps(&here, usage) } else { logs }
+        };
+        if !steps.is_empty() {
+            self.last = Some((Instant::now(), usage.used_blocks));
+        }
+        for step in steps {
+            tracing::warn!(?step, "a history gives way, because this peer needs its space");
+            match self.view.service().execute(step).await {
+                Err(Error::Refused(Refusal::NoSuchVolumeId { .. })) => {}
+                shortened => _ = shortened?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The volumes whose histories are at least half as large as the largest.
+fn largest<'a>(
+    volumes: impl Iterator<Item = &'a Volume>,
+    shortage: Shortage,
+    block_size: u32,
+) -> impl Iterator<Item = &'a Volume> {
+    // The size is that of the last checkpoint, so a volume in use may keep more.
+    let may_free = |(volume, bytes): &(&Volume, u64)| {
+        *bytes > 0 || (shortage == Shortage::Severe && volume.lock.is_some())
+    };
+    let sized =
+        Vec::from_iter(volumes.map(|it| (it, it.history_bytes(block_size))).filter(may_free));
+    let most = sized.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
+    sized.into_iter().filter(move |(_, bytes)| *bytes >= most / 2).map(|(volume, _)| volume)
+}
+
+/// Each gives up the older half of a log, or all of it if the shortage is severe.
+pub(crate) fn log_steps(volumes: &[&Volume], shortage: Shortage, block_size: u32) -> Vec<Command> {
+    let step = |volume: &Volume| {
+        let mut kept = volume.spans();
+        kept.retain(|it| matches!(it.log, SpanLog::Until(_) | SpanLog::Open));
+        let shortening = match kept.len() {
+            2.. if shortage == Shortage::Mild => {
+                Shortening::LogBefore(kept[kept.len() / 2].base.id)
+            }
+            _ => Shortening::WholeLog,
+        };
+        Command::ShortenHistory(volume.id, shortening)
+    };
+    // The log of a quiet neighbour would not save the points of the largest history.
+    let most = volumes.iter().map(|it| it.history_bytes(block_size)).max().unwrap_or(0);
+    let is_spared =
+        |it: &Volume| left_of(it).is_none() && it.history_bytes(block_size) < most / SPARED_DIVISOR;
+    let with_log = volumes.iter().copied().filter(|it| it.kept_log().is_some() && !is_spared(it));
+    largest(with_log, shortage, block_size).map(step).collect()
+}
+
+/// Each gives up the newer half of the points, or all but the oldest if writes are waiting. That one goes by itself.
+fn point_steps(volumes: &[&Volume], usage: Usage) -> Vec<Command> {
+    let step = |volume: &Volume| {
+        let half = volume.points().count() / 2;
+        let first = volume.points().nth(if usage.is_full() { half.min(1) } else { half })?;
+        Some(Command::ShortenHistory(volume.id, Shortening::PointsFrom(first.id)))
+    };
+    let all = volumes.iter().copied();
+    largest(all, Shortage::Severe, usage.geometry.block_size).filter_map(step).collect()
+}
