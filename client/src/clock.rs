@@ -1,5 +1,7 @@
 //! Wall-clock time, and how it is displayed.
 
+mod second;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::{format_duration, format_rfc3339_seconds};
@@ -8,6 +10,8 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
 use jiff::{Span, ToSpan};
 pub use torus_metadata::now_ms;
+
+pub use self::second::Second;
 
 /// A time in UTC, like 2026-11-22T18:42:05Z.
 pub fn utc(ms: u64) -> String {

@@ -1,0 +1,181 @@
+//! A second of the past, as people type it and read it.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use torus_metadata::now_ms;
+
+const FORMS: &str = "write a time like 14:03:07, 'yesterday 23:50', '2027-01-02 14:03', \
+                     2027-01-02T13:03:07Z, '10 minutes ago' or @1798894987";
+
+/// A number from here on is no count of seconds: that would be beyond the year 5000.
+const MILLISECONDS_FROM: u64 = 100_000_000_000;
+
+/// Counts from 1970. It is shown and parsed in the time zone of this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Second(pub u64);
+
+impl Second {
+    pub fn now() -> Self {
+        Self(now_ms() / 1000)
+    }
+
+    pub fn ms(self) -> u64 {
+        self.0.saturating_mul(1000)
+    }
+
+    /// Parses a time that has its own zone, or needs none: the sender may be anywhere.
+    pub fn without_local_zone(text: &str) -> Result<Self, String> {
+        parse(text, Self::now(), None)
+    }
+
+    /// Its date and its time, without the zone.
+    pub fn local(self) -> String {
+        format!("{}", TimeZone::system().to_datetime(self.timestamp()).strftime("%F %T"))
+    }
+
+    fn timestamp(self) -> Timestamp {
+        let second = i64::try_from(self.0).ok().and_then(|it| Timestamp::from_second(it).ok());
+        second.unwrap_or(Timestamp::MAX)
+    }
+}
+
+impl FromStr for Second {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // Otherwise a misspelt zone would be UTC.
+        if std::env::var_os("TZ").is_some() && TimeZone::try_system().is_err() {
+            let unknown = |why| format!("{why}; the variable TZ names no known time zone");
+            return Self::without_local_zone(text).map_err(unknown);
+        }
+        parse(text, Self::now(), Some(&TimeZone::system()))
+    }
+}
+
+/// In a form that can be parsed again anywhere.
+impl fmt::Display for Second {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let offset = TimeZone::system().to_offset(self.timestamp());
+        f.write_str(&with_offset(offset.to_datetime(self.timestamp()), offset))
+    }
+}
+
+fn with_offset(time: DateTime, offset: Offset) -> String {
+    let minutes = offset.seconds().abs() / 60;
+    let zone = match offset.seconds() {
+        0 => "UTC".to_owned(),
+        ..0 => format!("-{:02}:{:02}", minutes / 60, minutes % 60),
+        _ => format!("+{:02}:{:02}", minutes / 60, minutes % 60),
+    };
+    format!("{} {zone}", time.strftime("%F %T"))
+}
+
+fn parse(text: &str, now: Second, local: Option<&TimeZone>) -> Result<Second, String> {
+    let (typed, text) = (text.trim(), text.trim().to_ascii_lowercase());
+    let second = if text == "now" {
+        Some(now.0)
+    } else if let Some(number) = text.strip_prefix('@') {
+        let whole = number.split_once('.').filter(|(_, fraction)| fraction.parse::<u64>().is_ok());
+        whole.map_or(number, |(whole, _)| whole).parse().ok().filter(|it| *it < MILLISECONDS_FROM)
+    } else if let Some(span) = text.strip_suffix(" ago") {
+        // To `humantime`, `1M` is a month and `1m` a minute.
+        let span = if typed[..span.len()].ends_with('M') { &typed[..span.len()] } else { span };
+        humantime::parse_duration(span).ok().and_then(|it| now.0.checked_sub(it.as_secs()))
+    } else {
+        of_calendar(&text, now, local)?.as_second().try_into().ok()
+    };
+    second.map(Second).ok_or_else(|| FORMS.to_owned())
+}
+
+fn of_calendar(text: &str, now: Second, local: Option<&TimeZone>) -> Result<Timestamp, String> {
+    let no_zone = || "add the time zone, as in 2027-01-02T13:03:07Z".to_owned();
+    let today = || Ok::<_, String>(local.ok_or_else(no_zone)?.to_datetime(now.timestamp()).date());
+    let (date, time) = match text.split_once(' ') {
+        Some(("today", time)) => (today()?.to_string(), time),
+        Some(("yesterday", time)) => (today()?.yesterday().or(Err(FORMS))?.to_string(), time),
+        _ if text.as_bytes().get(4) == Some(&b'-') => {
+            let (date, time) =
+                text.split_once([' ', 't']).ok_or("add a time of day, like 14:03")?;
+            (date.to_owned(), time)
+        }
+        _ => (today()?.to_string(), text),
+    };
+    // A number alone might be an hour, a minute or a span.
+    let (hour, rest) = time.trim().split_once(':').ok_or(FORMS)?;
+    let iso = format!("{date}T{hour:0>2}:{}", rest.replace(' ', "").replace("utc", "z"));
+    let pieces = Pieces::parse(&iso).ok().filter(|it| it.time_zone_annotation().is_none());
+    let pieces = pieces.ok_or(FORMS)?;
+    let time = pieces.date().to_datetime(pieces.time().ok_or(FORMS)?);
+    let in_zone =
+        || Ok::<_, String>(local.ok_or_else(no_zone)?.to_ambiguous_timestamp(time).offset());
+    let offset = match pieces.to_numeric_offset() {
+        Some(offset) => offset,
+        None => match in_zone()? {
+            AmbiguousOffset::Unambiguous { offset } => offset,
+            AmbiguousOffset::Fold { before, after } => {
+                let [first, second] = [before, after].map(|offset| with_offset(time, offset));
+                return Err(format!(
+                    "clocks showed this time twice; write '{first}' or '{second}'"
+                ));
+            }
+            AmbiguousOffset::Gap { .. } => {
+                return Err("clocks skipped this time when they were put forward".to_owned());
+            }
+        },
+    };
+    offset.to_timestamp(time).or(Err(FORMS.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+    use crate::clock::utc;
+
+    /// 2027-01-02 14:10:00 in Berlin.
+    const NOW: Second = Second(1_798_895_400);
+
+    fn in_berlin(text: &str) -> Result<String, String> {
+        parse(text, NOW, Some(&TimeZone::get("Europe/Berlin").unwrap())).map(|it| utc(it.ms()))
+    }
+
+    #[test]
+    fn all_forms_name_the_same_second() {
+        let forms = "14:03:07| Today 14:03:07 |13:03:07Z|13:03:07 UTC|2027-01-02 14:03:07|\
+                     2027-01-02T14:03:07.9+01:00|2027-01-02 08:03:07 -05:00|2027-01-02t13:03:07z|\
+                     2027-01-02 14:03:07 +0100|6 minutes 53 seconds ago|413s ago|@1798894987|@1798894987.5";
+        for text in forms.split('|') {
+            assert_eq!(in_berlin(text).as_deref(), Ok("2027-01-02T13:03:07Z"), "{text}");
+        }
+        assert_eq!(in_berlin("yesterday 9:05").unwrap(), "2027-01-01T08:05:00Z");
+        assert_eq!(in_berlin("now").unwrap(), "2027-01-02T13:10:00Z");
+    }
+
+    #[test]
+    fn what_could_mean_several_seconds_is_refused() {
+        let errors = ["2026-10-25 02:30", "2026-03-29 02:30", "2027-01-02"].map(in_berlin);
+        expect![[r#"
+            clocks showed this time twice; write '2026-10-25 02:30:00 +02:00' or '2026-10-25 02:30:00 +01:00'
+            clocks skipped this time when they were put forward
+            add a time of day, like 14:03"#]]
+        .assert_eq(&errors.map(Result::unwrap_err).join("\n"));
+        let others = "|14|10m|10 ago|25:00|2:03 pm|14:03 CET|@-1|@|1960-01-01 00:00|99 years ago|\
+                      \u{fc}\u{fc}- :|@1798872473000";
+        for text in others.split('|') {
+            assert_eq!(in_berlin(text).as_deref().map_err(|it| &**it), Err(FORMS), "{text}");
+        }
+        assert!(parse("2027-01-02 14:03", NOW, None).unwrap_err().starts_with("add the time zone"));
+        assert_eq!(parse("2027-01-02 13:10Z", NOW, None), Ok(NOW));
+    }
+
+    #[test]
+    fn a_shown_second_can_be_typed() {
+        assert_eq!(NOW.to_string().parse(), Ok(NOW));
+    }
+}
