@@ -48,6 +48,7 @@ pub fn with_snapshots(id: u64, name: &str) -> Volume {
         position,
         used_bytes: 0,
         adopted: None,
+        clock: None,
     };
     let snapshot = |id: u64, name: &str| Snapshot {
         id: SnapshotId(id),

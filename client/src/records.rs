@@ -129,7 +129,7 @@ record! {
         windows: Vec<WindowRecord> = volume.windows.iter().map(window).collect(),
         parent: Option<String> = parent(volume, volumes),
         snapshots: Vec<SnapshotRecord> =
-            volume.snapshots.iter().map(|it| snapshot(volume, it, volumes)).collect(),
+            volume.listed_snapshots().map(|it| snapshot(volume, it, volumes)).collect(),
         clones: Vec<String> = owned(clones(volume, volumes)),
         requests: Vec<u64> = volume.requests.iter().map(|request| request.id.0).collect(),
         left_by_import: bool = is_leftover(volume),
@@ -194,5 +194,6 @@ pub fn feed(volume: &Volume) -> Option<&'static str> {
         Feed::Preparing => "preparing",
         Feed::Filling { .. } => "filling",
         Feed::Standby => "standby",
+        Feed::Replaying(_) => "replaying",
     })
 }

@@ -5,6 +5,7 @@ pub mod changes;
 pub mod content;
 pub mod creation;
 pub mod deletion;
+pub mod history;
 pub mod layers;
 pub mod lineage;
 pub mod losses;

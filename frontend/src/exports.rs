@@ -107,7 +107,10 @@ fn describe(volume: &Volume, source: &Source) -> Option<ExportInfo> {
             (info(&name.to_string(), size, Some(created_ms)), &volume.snapshots[..place])
         }
     };
-    let contexts = older.iter().map(|snapshot| format!("{DIRTY_BITMAP}{}", snapshot.name));
+    let contexts = older
+        .iter()
+        .filter(|it| it.point().is_none())
+        .map(|snapshot| format!("{DIRTY_BITMAP}{}", snapshot.name));
     Some(ExportInfo { contexts: contexts.collect(), ..info })
 }
 
@@ -115,7 +118,7 @@ fn describe(volume: &Volume, source: &Source) -> Option<ExportInfo> {
 fn names<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> impl Iterator<Item = String> {
     volumes.into_iter().flat_map(|volume| {
         let snapshot = |snapshot: &Snapshot| format!("{}@{}", volume.name, snapshot.name);
-        std::iter::once(volume.name.clone()).chain(volume.snapshots.iter().map(snapshot))
+        std::iter::once(volume.name.clone()).chain(volume.listed_snapshots().map(snapshot))
     })
 }
 

@@ -130,7 +130,7 @@ fn of_volume(error: &VolumeError) -> Option<Code> {
         | VolumeError::Scattered => Code::Conflict,
         VolumeError::Forbidden { .. } => Code::Forbidden,
         VolumeError::Peers { .. } | VolumeError::NotStored { .. } => Code::Unavailable,
-        VolumeError::Damaged { .. } => Code::Damaged,
+        VolumeError::Damaged { .. } | VolumeError::HistoryGap => Code::Damaged,
         VolumeError::NoSpace => Code::NoSpace,
         VolumeError::ReadOnly => Code::WrongState,
         VolumeError::HoldsData { .. } => Code::Unsafe,

@@ -110,6 +110,8 @@ record! {
         count: usize = store.metadata.volumes.len(),
         in_use: usize = store.in_use(),
         size: u64 = store.provisioned(),
+        /// About what their histories take, in bytes of one copy.
+        history_bytes: u64 = store.history_bytes(),
         /// How many are in each state.
         states: BTreeMap<&'static str, usize> = states(store),
     }

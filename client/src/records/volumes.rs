@@ -10,6 +10,7 @@ use torus_volume::{SnapshotUsage, VolumeUsage};
 
 use super::status::BackupsRecord;
 use super::{SnapshotRecord, VolumeRecord};
+use crate::clock::{Second, utc};
 use crate::declare::record;
 use crate::metadata::Metadata;
 use crate::status::causes::reason;
@@ -18,7 +19,7 @@ use crate::volumes::content::Tally;
 use crate::volumes::losses::LossRecord;
 use crate::volumes::settings::SettingsRecord;
 use crate::volumes::warning::WarningsRecord;
-use crate::volumes::{deletion, rules};
+use crate::volumes::{deletion, history, rules};
 
 /// The result of a command for a volume or a snapshot.
 #[derive(Debug, Serialize)]
@@ -214,11 +215,29 @@ record! {
         saved_by_compression: u64 = usage.saved,
         compression_ratio: Option<f64> = usage.compression_ratio(),
         snapshots: Vec<SnapshotSpace> = volume
-            .snapshots
-            .iter()
+            .listed_snapshots()
             .map(|it| SnapshotSpace { name: it.name.clone(), own: snapshots.own.get(&it.id).copied() })
             .collect(),
         only_for_snapshots: u64 = snapshots.all,
+        history: u64 = usage.history,
+    }
+}
+
+record! {
+    pub fn cloned(volumes: &[Volume], second: Second) -> Cloned {
+        cloned: Vec<String> = volumes.iter().map(|it| it.name.clone()).collect(),
+        as_of_ms: u64 = second.ms(),
+        as_of: String = utc(second.ms()),
+    }
+}
+
+record! {
+    pub fn rewound(volumes: &[Volume], second: Second) -> Rewound {
+        rewound: Vec<String> = volumes.iter().map(|it| it.name.clone()).collect(),
+        to_ms: u64 = second.ms(),
+        to: String = utc(second.ms()),
+        /// A rewind to this time undoes this one.
+        undo: Option<String> = history::before_rewind(volumes).map(|it| utc(it.ms())),
     }
 }
 

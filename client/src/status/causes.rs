@@ -64,6 +64,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::NoSpace => "writes wait or are refused for lack of space",
         Cause::Exposed => "the last writes have fewer copies than the peers could store",
         Cause::Preparing => "a restore or an import is still preparing the data",
+        Cause::Replaying => "a peer is still replaying a history into it",
         Cause::Uncounted => "the peers have not counted the blocks since the last change",
     };
     text.to_owned()

@@ -123,6 +123,12 @@ impl Store {
         usable(&self.metadata, &self.metadata.ring)
     }
 
+    /// About what the histories of all volumes take, in bytes of one copy.
+    pub fn history_bytes(&self) -> u64 {
+        let Metadata { volumes, global, .. } = &self.metadata;
+        volumes.iter().map(|it| it.history_bytes(global.block_size)).fold(0, u64::saturating_add)
+    }
+
     /// The number of volumes that are open.
     pub fn in_use(&self) -> usize {
         self.metadata.volumes.iter().filter(|volume| volume.user().is_some()).count()

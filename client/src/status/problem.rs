@@ -66,6 +66,8 @@ pub enum ProblemCode {
     PeerNearlyFull,
     /// The free space lasts for less than a week at the recent rate.
     SpaceRunningOut,
+    /// The history of a volume has given way for want of space.
+    HistoryShortened,
     /// A class has no room for the cold data that should move there.
     ClassFull,
     /// The metadata was restored, and a volume or its snapshots name blocks that no peer has shown.

@@ -39,7 +39,7 @@ pub fn reasons(
             volume.limits, load.throttled_percent
         )
     });
-    let filling = volume.feed.is_some().then(|| {
+    let filling = (volume.feed.is_some() && volume.replay().is_none()).then(|| {
         "it is still being restored or imported, so some reads wait for the source".to_owned()
     });
     let rebuild = store.peers.safety.bytes_per_second;

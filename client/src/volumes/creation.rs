@@ -16,7 +16,7 @@ use super::changes::{change_settings, needed};
 use super::layers::{Layers, block_spec};
 use super::snapshots;
 use crate::advice::refused;
-
+use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::name::{SnapshotName, Source};
 use crate::observer::Observer;
@@ -109,6 +109,18 @@ pub async fn clone_snapshot(
     provision(cluster, Provision { source: Some((volume, snapshot)), ..new.into() }).await
 }
 
+/// Creates a clone of a volume as it was at a second that a point of its history has.
+pub(super) async fn clone_as_of(
+    cluster: &Cluster,
+    new: NewVolume,
+    source: &Volume,
+    second: Second,
+) -> Result<Volume, Failure> {
+    checks::volume_name(&new.name)?;
+    let source = Some((source.id, SnapshotId(0)));
+    provision(cluster, Provision { source, as_of: Some(second.0), ..new.into() }).await
+}
+
 /// Takes a snapshot that goes away with the clone.
 async fn clone_volume(
     cluster: &Cluster,
@@ -152,6 +164,15 @@ async fn provision(cluster: &Cluster, new: Provision) -> Result<Volume, Failure>
 
 impl From<NewVolume> for Provision {
     fn from(NewVolume { name, size, settings }: NewVolume) -> Self {
-        Self { name, size, settings, spec: None, source: None, tenancy: None, key: None }
+        Self {
+            name,
+            size,
+            settings,
+            spec: None,
+            source: None,
+            tenancy: None,
+            key: None,
+            as_of: None,
+        }
     }
 }

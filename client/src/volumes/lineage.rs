@@ -16,6 +16,9 @@ pub fn parent(volume: &Volume, volumes: &[Volume]) -> Option<String> {
         return Some(format!("volume {}, snapshot {}", parent.volume, parent.snapshot));
     };
     let snapshot = found.snapshots.iter().find(|snapshot| snapshot.id == parent.snapshot);
+    if snapshot.is_some_and(|it| it.point().is_some()) {
+        return Some(format!("{}@(history)", found.name));
+    }
     let snapshot = snapshot.map_or_else(|| parent.snapshot.to_string(), |it| it.name.clone());
     Some(format!("{}@{snapshot}", found.name))
 }
@@ -35,8 +38,13 @@ pub fn clones<'a>(volume: &Volume, volumes: &'a [Volume]) -> Vec<&'a str> {
 
 /// The snapshots of a clone that share data with its parent.
 pub fn sharing_snapshots(clone: &Volume) -> impl Iterator<Item = SnapshotName> {
-    let sharing = clone.snapshots.iter().filter(|snapshot| snapshot.needs_parent);
+    let sharing = clone.listed_snapshots().filter(|snapshot| snapshot.needs_parent);
     sharing.map(|it| SnapshotName { volume: clone.name.clone(), snapshot: it.name.clone() })
+}
+
+/// Whether the history of a clone has times at which it shared data with its parent.
+pub(super) fn history_shares(clone: &Volume) -> bool {
+    clone.points().any(|it| it.needs_parent)
 }
 
 /// The commands after which no clone needs a snapshot.
@@ -51,7 +59,12 @@ pub(crate) fn steps_to_release(
         let by_head = clone.parent.is_some_and(|parent| parent.needed_by_head);
         let flatten = by_head.then(|| format!("'torusctl volume flatten {}'", clone.name));
         let delete = |name| format!("'torusctl snapshot delete {name}'");
-        flatten.into_iter().chain(sharing_snapshots(clone).map(delete))
+        let off = history_shares(clone)
+            .then(|| format!("'torusctl volume set {} --history off'", clone.name));
+        // A point that has expired stays for its own clones.
+        let kept = clone.snapshots.iter().filter(|it| it.needs_parent && it.point().is_some());
+        let heirs = kept.flat_map(|point| steps_to_release(clone, point, volumes));
+        flatten.into_iter().chain(sharing_snapshots(clone).map(delete)).chain(off).chain(heirs)
     });
     steps.collect()
 }

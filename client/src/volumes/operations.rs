@@ -7,15 +7,16 @@ use std::time::Duration;
 use futures::future::{BoxFuture, LocalBoxFuture, try_join};
 use torus_backup::DayStart;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Ring, Snapshot, SnapshotId, Volume, VolumeSetting};
+use torus_metadata::{Activity, Command, Ring, Snapshot, SnapshotId, Volume, VolumeSetting};
 
 use super::changes::{self, Evicted};
 use super::creation::{self, NewVolume};
 use super::layers::Layers;
 use super::settings::{Group, row_of};
 use super::warning::{Warned, Warning};
-use super::{deletion, rules, snapshots};
+use super::{deletion, history, rules, snapshots};
 use crate::backups::schedules::{self, Groups, NewSchedule, NewSchedules, Proposal};
+use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
 use crate::name::Source;
@@ -44,6 +45,8 @@ pub enum Origin<'a> {
     Clone(&'a Source),
     /// A clone of the snapshot with these IDs.
     Snapshot(VolumeId, SnapshotId),
+    /// A clone of the volume as it was at this second. See [`clone_as_of`].
+    AsOf(&'a Volume, Second),
 }
 
 /// The result of [`create`].
@@ -66,6 +69,7 @@ pub fn create<'a>(
         let (asked, proposal) = (new.clone(), schedules.proposal(cluster).await?);
         let needs_key =
             matches!(origin, Origin::Empty(Layers { encrypt: true, .. }) | Origin::Encrypted(..));
+        let mut of_history = Vec::new();
         let creating = async {
             match origin {
                 Origin::Empty(layers) => creation::create(cluster, new, layers).await,
@@ -75,6 +79,11 @@ pub fn create<'a>(
                 Origin::Clone(source) => creation::clone(cluster, new, source, observer).await,
                 Origin::Snapshot(volume, snapshot) => {
                     creation::clone_snapshot(cluster, new, volume, snapshot).await
+                }
+                Origin::AsOf(source, second) => {
+                    of_history =
+                        history::prepare(cluster, source, second, observer).await?.warnings;
+                    creation::clone_as_of(cluster, new, source, second).await
                 }
             }
         };
@@ -86,7 +95,8 @@ pub fn create<'a>(
             Ok((volume, ring)) => {
                 schedule(cluster, &volume, &proposal).await?;
                 let warnings = check_new(cluster, &volume, &asked.settings, ring).await;
-                Ok(Warned::new(Created { volume, is_new: true, has_changed: true }, warnings))
+                let created = Created { volume, is_new: true, has_changed: true };
+                Ok(Warned::new(created, of_history.into_iter().chain(warnings)))
             }
             Err(failure) if may_exist && excusable.contains(&failure.code()) => {
                 let volume = cluster.volume(&asked.name).await.or(Err(failure))?;
@@ -96,6 +106,36 @@ pub fn create<'a>(
             }
             Err(failure) => Err(failure),
         }
+    })
+}
+
+/// Creates clones [as of a second](Origin::AsOf): all of them, or none. They can be used when their
+/// [replays](history::Ordered::finish) are done.
+pub fn clone_as_of<'a>(
+    cluster: &'a Cluster,
+    creations: Vec<Creation<'a>>,
+    observer: &'a dyn Observer,
+) -> Operation<'a, Vec<Created>> {
+    Box::pin(async move {
+        let mut all = Warned::new(Vec::<Created>::new(), None);
+        for creation in creations {
+            match create(cluster, creation, observer).await {
+                Ok(Warned { value, warnings }) => {
+                    all.value.push(value);
+                    all.warnings.extend(warnings);
+                }
+                Err(failure) => {
+                    for made in all.value.iter().filter(|it| it.is_new) {
+                        // The first error is the one to report.
+                        let _ = cluster
+                            .attempt(Command::DeleteVolume { volume: made.volume.id, force: false })
+                            .await;
+                    }
+                    return Err(failure);
+                }
+            }
+        }
+        Ok(all)
     })
 }
 
@@ -171,6 +211,8 @@ pub struct SettingsChange {
     settings: Vec<VolumeSetting>,
     /// `None` if no warning can follow from the settings.
     known: Option<(Metadata, Statuses)>,
+    /// Only if the settings have a history.
+    activity: Option<Activity>,
 }
 
 impl SettingsChange {
@@ -180,11 +222,16 @@ impl SettingsChange {
     ) -> LocalBoxFuture<'_, Result<Self, Failure>> {
         Box::pin(async move {
             if settings.iter().all(|it| row_of(it).group == Group::Usage) {
-                return Ok(Self { settings, known: None });
+                return Ok(Self { settings, known: None, activity: None });
             }
             let metadata = Metadata::read(cluster).await?;
             let statuses = statuses(&metadata).await;
-            Ok(Self { settings, known: Some((metadata, statuses)) })
+            let activity =
+                match settings.iter().any(|it| matches!(it, VolumeSetting::HistoryMs(1..))) {
+                    true => Some(cluster.activity().await?),
+                    false => None,
+                };
+            Ok(Self { settings, known: Some((metadata, statuses)), activity })
         })
     }
 
@@ -199,7 +246,14 @@ impl SettingsChange {
             let after = changes::change_settings(cluster, before, self.settings.clone()).await?;
             let warnings = match &self.known {
                 Some((metadata, statuses)) => {
+                    let space = self
+                        .activity
+                        .iter()
+                        .map(|it| rules::history_space(&after, it, metadata, statuses));
                     rules::after_change(before, &after, metadata, statuses)
+                        .into_iter()
+                        .chain(space)
+                        .collect()
                 }
                 None => Vec::new(),
             };

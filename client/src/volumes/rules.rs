@@ -2,16 +2,16 @@
 
 use torus_blockstore::Layout;
 use torus_metadata::{
-    Candidates, Classes, Domains, HomePolicy, Ring, Snapshot, Volume, VolumeFormat,
+    Activity, Candidates, Classes, Domains, HomePolicy, Ring, Snapshot, Volume, VolumeFormat,
 };
 
-use super::lineage::{clones_of, sharing_snapshots};
+use super::lineage::{clones_of, history_shares, sharing_snapshots};
 use super::warning::{Warning, WarningCode as Code};
 use crate::Failure;
 use crate::backups::schedules::NewSchedules;
 use crate::metadata::Metadata;
 use crate::peers::probe::Statuses;
-use crate::peers::space::free;
+use crate::peers::space::{free, usable_in};
 use crate::size::Bytes;
 use crate::status::classes::fewer_zones;
 use crate::status::hosts::Hosts;
@@ -99,6 +99,35 @@ pub(super) fn after_change(
         true => warnings,
         false => with_shortage(warnings, after, &metadata.ring),
     }
+}
+
+/// What the history of a volume would take, if it went on writing as in the last hour, or since it began to.
+pub(super) fn history_space(
+    volume: &Volume,
+    activity: &Activity,
+    metadata: &Metadata,
+    statuses: &Statuses,
+) -> Warning {
+    let minutes = activity.last_hour(volume.id).map(|it| it.written_bytes);
+    let minutes: Vec<_> = minutes.skip_while(|bytes| *bytes == 0).collect();
+    let written: u128 = minutes.iter().copied().map(u128::from).sum();
+    let in_period =
+        (written * u128::from(volume.history_ms())).checked_div(minutes.len() as u128 * 60_000);
+    let Some(bytes) = in_period.map(|it| u64::try_from(it).unwrap_or(u64::MAX)) else {
+        let fact = "its history takes as much space as it writes in that time, which was nothing in the last hour";
+        return Warning::new(Code::HistorySpace, fact);
+    };
+    let fact =
+        format!("at its recent rate of writes, its history will take {} per copy", Bytes(bytes));
+    // It gives way when the peers are 80 % full.
+    let layout = volume.layout(&metadata.ring);
+    let room = free(metadata, statuses, &layout)
+        .saturating_sub(usable_in(metadata, &metadata.ring, &layout) / 6);
+    if bytes <= room.saturating_add(volume.history_bytes(metadata.global.block_size)) {
+        return Warning::new(Code::HistorySpace, fact);
+    }
+    let lead = format!("{fact}, and the peers have room for about {};", Bytes(room));
+    Warning::with_hint(Code::MayLackRoom, lead, "add disks, or choose a shorter history")
 }
 
 /// For a volume that is shown: why its settings do not have their full effect.
@@ -316,6 +345,11 @@ pub(super) fn shrunk(before: &Volume, size: u64) -> Option<Warning> {
 /// For a clone that was flattened.
 pub(super) fn snapshots_need_parent(volume: &Volume) -> Option<Warning> {
     let names: Vec<String> = sharing_snapshots(volume).map(|name| name.to_string()).collect();
+    if names.is_empty() && history_shares(volume) {
+        let fact = "its history still shares data with the parent, until that part expires or \
+                    the history is turned off";
+        return Some(Warning::new(Code::SnapshotsNeedParent, fact));
+    }
     let fact = "its snapshots still share data with the parent, which can be deleted after them";
     (!names.is_empty())
         .then(|| Warning::new(Code::SnapshotsNeedParent, format!("{fact}: {}", names.join(", "))))

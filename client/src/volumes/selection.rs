@@ -80,7 +80,8 @@ pub fn groups(volumes: &[Volume], together: bool) -> impl Iterator<Item = Vec<Vo
 /// The snapshots that match a name, with their volumes.
 fn matching<'a>(all: &'a [Volume], name: &SnapshotName) -> Vec<(&'a Volume, &'a Snapshot)> {
     let volumes = all.iter().filter(|volume| means(&name.volume, volume));
-    let snapshots = volumes.flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)));
+    let snapshots =
+        volumes.flat_map(|volume| volume.listed_snapshots().map(move |it| (volume, it)));
     snapshots.filter(|(_, snapshot)| matches(&name.snapshot, &snapshot.name)).collect()
 }
 

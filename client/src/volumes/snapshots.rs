@@ -1,6 +1,7 @@
 //! Finds, takes, protects, restores and deletes snapshots.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -251,7 +252,14 @@ pub(crate) async fn check_deleted(cluster: &Cluster, response: Response) -> Resu
         Err(Refusal::HasClones { volume, snapshot, .. }) => {
             let name = SnapshotName { volume, snapshot };
             let (volume, snapshot) = find(cluster, &name).await?;
-            let steps = steps_to_release(&volume, &snapshot, &cluster.volumes().await?).join(", ");
+            // Users know no points, so all of them count as one.
+            let (name, shared) = match snapshot.point() {
+                Some(_) => (name.volume, &volume.snapshots[..]),
+                None => (name.to_string(), slice::from_ref(&snapshot)),
+            };
+            let volumes = cluster.volumes().await?;
+            let steps = shared.iter().flat_map(|it| steps_to_release(&volume, it, &volumes));
+            let steps = Vec::from_iter(steps).join(", ");
             Err(Failure::new(Code::HasDependents, format!("clones share the data of {name}"))
                 .with_hint(format!("flatten or delete first: {steps}")))
         }

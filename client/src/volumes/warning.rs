@@ -42,12 +42,18 @@ pub enum WarningCode {
     NotFenced,
     /// The volume exists now, but the cluster did not answer the checks for these warnings.
     NotChecked,
+    /// The clock of the volume's client differs from this one, so times of its history are off.
+    ClockDiffers,
+    /// The chart of a history ends at its last point.
+    LastWritesNotShown,
     /// A part of the request has no effect without another one, and was ignored.
     Ignored,
     /// The peers move or copy data in the background.
     DataMoves,
     /// Existing data stays in its class until it is cold.
     DataStays,
+    /// Says what the history would take at the recent rate of writes.
+    HistorySpace,
     /// Says which failures cold data survives with its new erasure code.
     CodeSurvives,
     /// The change does not apply to the data that a clone shares with its parent.
@@ -80,9 +86,12 @@ impl WarningCode {
             | Self::Shrunk
             | Self::NotFenced
             | Self::NotChecked
+            | Self::ClockDiffers
+            | Self::LastWritesNotShown
             | Self::Ignored => Severity::Warning,
             Self::DataMoves
             | Self::DataStays
+            | Self::HistorySpace
             | Self::CodeSurvives
             | Self::ParentKeepsSettings
             | Self::AppliesToClones

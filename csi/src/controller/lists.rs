@@ -61,6 +61,7 @@ impl Controller {
         let first = start(&request, |token| handles.snapshot(token))?;
         let is_meant = |volume: VolumeId, it: &Snapshot| {
             !(it.is_retired || it.is_for_readers() || it.name.starts_with(Snapshot::FOR_CLONE))
+                && it.point().is_none()
                 && first <= Some((volume, it.id))
                 && (request.volume.is_empty() || handles.volume(&request.volume) == Some(volume))
                 && (request.snapshot.is_empty()

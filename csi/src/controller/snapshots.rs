@@ -62,7 +62,7 @@ impl Controller {
         required("snapshot ID", handle)?;
         let (volume, id) = self.handles().await?.snapshot(handle).ok_or_else(missing)?;
         let volume = self.cluster.find_volume(volume).await?.ok_or_else(missing)?;
-        let snapshot = volume.snapshots.iter().find(|it| it.id == id && !it.is_retired).cloned();
+        let snapshot = volume.listed_snapshots().find(|it| it.id == id && !it.is_retired).cloned();
         Ok((volume, snapshot.ok_or_else(missing)?))
     }
 

@@ -99,6 +99,7 @@ fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> 
         | Cause::Stale
         | Cause::Exposed
         | Cause::Preparing
+        | Cause::Replaying
         | Cause::Uncounted => return None,
     })
 }

@@ -5,14 +5,15 @@ use std::fmt::Display;
 use std::num::NonZero;
 
 use torus_metadata::VolumeSetting::{
-    self, BurstMs, BytesPerSecond, Class, ColdAfterMs, ColdClass, ColdCode, Compress, Copies, Home,
-    Iops, Label,
+    self, BurstMs, BytesPerSecond, Class, ColdAfterMs, ColdClass, ColdCode, Compress, Copies,
+    HistoryMs, Home, Iops, Label,
 };
 use torus_metadata::{Classes, HomePolicy, Limits, Volume, VolumeDefaults};
 
 use super::row::{ClusterDefault, Field, Form, Group, Json, Setting};
 use super::values::{
-    boolean, bytes_per_second, copies, home, label, milliseconds, number, optional, or_off, or_word,
+    boolean, bytes_per_second, copies, history, home, label, milliseconds, number, optional,
+    or_off, or_word,
 };
 use crate::clock::span;
 use crate::declare::record;
@@ -221,6 +222,28 @@ table! {
         columns: &[("HOME", |it| shown(&it.home_host()))],
         off: Some(Home(HomePolicy::None)),
     };
+    HistoryMs(ms) => ms.to_string(), Setting {
+        name: "history",
+        group: Group::Storage,
+        form: Form::Value("TIME"),
+        help: "Keep all writes for this long, like 24h, so that the volume can go back to any \
+               second; 'off' deletes them",
+        parse: |text| or_off(text, history).map(HistoryMs),
+        parameter: Some("history"),
+        field: Field {
+            name: "history_ms",
+            json: Json::U64(HistoryMs),
+            help: Some("How far back the volume can be cloned or rewound; 0 deletes its history."),
+        },
+        default: Some(ClusterDefault {
+            help: "How long new volumes keep their history. Existing ones do not change",
+            value_help: Some("Such as 24h, or 'off'"),
+            show: |it| or_word(period(it.history_ms.unwrap_or(0)).as_ref(), "off"),
+        }),
+        line: Some(("History", |it| period(it.history_ms()))),
+        columns: &[("HISTORY", |it| period(it.history_ms()))],
+        off: Some(HistoryMs(0)),
+    };
     Copies(copies) => or_word(copies.as_ref(), "default"), Setting {
         name: "replication",
         group: Group::Copies,
@@ -246,6 +269,10 @@ fn shown(value: &Option<impl Display>) -> Option<String> {
     value.as_ref().map(ToString::to_string)
 }
 
+fn period(ms: u64) -> Option<String> {
+    (ms > 0).then(|| span(ms))
+}
+
 fn home_line(volume: &Volume) -> Option<String> {
     if !volume.follows_client() {
         return shown(&volume.home_host());
@@ -266,6 +293,7 @@ record! {
         compress: bool = volume.is_compressed,
         home: String = volume.home_policy().to_string(),
         home_host: Option<String> = shown(&volume.home_host()),
+        history_ms: Option<NonZero<u64>> = NonZero::new(volume.history_ms()),
         #[serde(flatten)]
         classes: ClassesRecord = classes(&volume.classes),
     }
@@ -275,6 +303,7 @@ record! {
     pub fn defaults(defaults: &VolumeDefaults) -> DefaultsRecord {
         compress: bool = defaults.is_compressed,
         home: String = defaults.home_policy().to_string(),
+        history_ms: Option<NonZero<u64>> = defaults.history_ms.and_then(NonZero::new),
         #[serde(flatten)]
         classes: ClassesRecord = classes(&defaults.classes),
     }
@@ -306,8 +335,10 @@ mod tests {
     use crate::fixtures::volume;
 
     /// For each row, a value that a new volume does not have.
-    const EXAMPLES: [&str; TABLE.len()] =
-        ["2000", "100MiB", "10s", "team=web", "true", "ssd", "hdd", "4+2", "30d", "follow", "3"];
+    const EXAMPLES: [&str; TABLE.len()] = [
+        "2000", "100MiB", "10s", "team=web", "true", "ssd", "hdd", "4+2", "30d", "follow", "24h",
+        "3",
+    ];
 
     const INTRODUCTION: &str = "\
 # Settings of a volume

@@ -51,6 +51,12 @@ pub(super) fn milliseconds(text: &str) -> Result<u64, String> {
     Ok(u64::try_from(duration(text.trim())?.as_millis()).unwrap_or(u64::MAX))
 }
 
+/// A number alone would be seconds, and `--history 24` would delete nearly all of a day's history.
+pub(super) fn history(text: &str) -> Result<u64, String> {
+    let period = milliseconds(text).ok().filter(|_| text.parse::<u64>().is_err());
+    period.ok_or_else(|| "write a time with its unit, like 30m, 24h or 7d, or 'off'".into())
+}
+
 pub(super) fn boolean(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| r#"write "true" or "false""#.into())
 }

@@ -123,7 +123,7 @@ impl<'a> VolumeRow<'a> {
             labels: &volume.labels,
             size: volume.size,
             used: store.metadata.used(volume),
-            snapshots: volume.snapshots.len(),
+            snapshots: volume.listed_snapshots().count(),
             protected: volume.snapshots.iter().find(|it| it.is_protected).map(|it| &*it.name),
             parent: volume.parent.as_ref().map(|it| it.volume.get()),
             mirror: volume.mirror.as_deref(),

@@ -1,0 +1,182 @@
+//! Clones volumes as they were at some second, and rewinds them. A peer replays the log, so that goes on if this program ends.
+
+pub mod chart;
+mod coverage;
+
+use std::slice;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use torus_blockstore::VolumeId;
+use torus_metadata::{Past, Snapshot, SpanLog, Volume, WriterRequestId};
+
+pub use self::coverage::{covered, covered_text};
+use super::opening::{cannot_open, interrupted, options};
+use super::snapshots;
+use super::warning::Warned;
+use crate::clock::Second;
+use crate::cluster::{Cluster, now};
+use crate::observer::Observer;
+use crate::{Code, Failure};
+
+/// How long the program that has a volume in use may take for a point.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(50);
+/// A replay that takes longer may be waiting for peers.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A clone or a rewind that was ordered. Other versions of the daemon may read its JSON.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Ordered {
+    volume: u64,
+    source: u64,
+    /// `None` if it needs no replay.
+    request: Option<u64>,
+}
+
+impl Ordered {
+    /// For a volume that was just [cloned as of a second](super::operations::Origin::AsOf).
+    pub fn of_clone(clone: &Volume) -> Self {
+        let source = clone.parent.map_or(clone.id, |it| it.volume).get();
+        Self { volume: clone.id.get(), source, request: clone.replay().map(|it| it.request.0) }
+    }
+
+    /// Waits until the volume can be used, and returns it.
+    pub async fn finish(
+        &self,
+        cluster: &Cluster,
+        observer: &dyn Observer,
+    ) -> Result<Volume, Failure> {
+        let find = async |id| match VolumeId::new(id) {
+            Some(id) => cluster.find_volume(id).await,
+            None => Ok(None),
+        };
+        let (request, mut began) = (self.request.map(WriterRequestId), Some(now()));
+        let is_replaying = |it: &&Volume| it.replay().is_some_and(|it| Some(it.request) == request);
+        let (stop, mut volume) = (observer.stop()?, find(self.volume).await?);
+        while let Some(Volume { name, .. }) = volume.as_ref().filter(is_replaying) {
+            observer.step_of_peers(format!("replaying the history into {name}"));
+            if began.take_if(|it| it.elapsed() >= PATIENCE).is_some() {
+                observer.warn("This takes long. 'torusctl status' says if it waits for a peer.");
+            }
+            if stop.run_until_cancelled(sleep(POLL)).await.is_none() {
+                return Err(Failure::new(
+                    Code::Interrupted,
+                    "interrupted; the peers go on with the replay",
+                )
+                .with_hint(format!(
+                    "'torusctl volume info {name}' shows it, and how to cancel it"
+                )));
+            }
+            volume = find(self.volume).await?;
+        }
+        let answers = find(self.source).await?.map(|it| it.answers).unwrap_or_default();
+        let is_rewind = self.volume == self.source;
+        match answers.into_iter().find(|it| Some(it.id) == request).map(|it| it.error) {
+            Some(Some(why)) => {
+                let effect = if is_rewind { "rewound" } else { "cloned" };
+                return Err(Failure::failed(format!("the volume was not {effect}: {why}")));
+            }
+            // A clone that fails is deleted.
+            None if is_rewind && volume.is_some() => {
+                return Err(Failure::failed("the result of the rewind is no longer known")
+                    .with_hint("'torusctl events' has it if it has failed"));
+            }
+            _ => {}
+        }
+        volume.ok_or_else(|| Failure::new(Code::Conflict, "the volume was deleted meanwhile"))
+    }
+}
+
+/// Checks that a volume can be cloned as of a second. If no point has the writes up to it yet, this takes one.
+pub(super) async fn prepare(
+    cluster: &Cluster,
+    volume: &Volume,
+    second: Second,
+    observer: &dyn Observer,
+) -> Result<Warned<()>, Failure> {
+    let span = coverage::check(volume, second, Second::now())?;
+    if span.log != SpanLog::Open {
+        return Ok(Warned::new((), coverage::clock_ahead(volume, Second::now())));
+    }
+    let Warned { value: volume, warnings } = take_point(cluster, volume, observer).await?;
+    coverage::check(&volume, second, Second::now()).map(|_| Warned::new((), warnings))
+}
+
+/// Returns the volume with a point that has all its writes.
+async fn take_point(
+    cluster: &Cluster,
+    volume: &Volume,
+    observer: &dyn Observer,
+) -> Result<Warned<Volume>, Failure> {
+    let last = volume.points().next_back().and_then(|it| it.head.clock);
+    if volume.closed_head().is_some_and(|head| head.clock == last) {
+        return Ok(Warned::new(volume.clone(), coverage::clock_ahead(volume, Second::now())));
+    }
+    let (began, created_ms) = (Second::now(), snapshots::unique_ms());
+    let name = format!("{}{created_ms}-{}", Snapshot::POINT, std::process::id());
+    snapshots::take(
+        cluster,
+        slice::from_ref(&volume.name),
+        &name,
+        created_ms,
+        WRITER_TIMEOUT,
+        observer,
+    )
+    .await
+    .map_err(|it| it.context(format!("cannot get the last writes to volume {}", volume.name)))?;
+    let after = cluster.volume(&format!("id:{}", volume.id.get())).await?;
+    let warning = coverage::clock_ahead(&after, Second::now())
+        .or_else(|| coverage::clock_behind(volume, &after, began));
+    Ok(Warned::new(after, warning))
+}
+
+/// Checks that the histories of all these volumes cover a second.
+pub fn check(volumes: &[Volume], second: Second) -> Result<Warned<()>, Failure> {
+    let now = Second::now();
+    volumes.iter().try_for_each(|it| coverage::check(it, second, now).map(drop))?;
+    Ok(Warned::new((), volumes.iter().filter_map(|it| coverage::clock_ahead(it, now))))
+}
+
+/// Orders the rewind of all these volumes, or of none. They must not be in use.
+pub async fn rewind(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    second: Second,
+    observer: &dyn Observer,
+) -> Result<Warned<Vec<Ordered>>, Failure> {
+    let warnings = check(volumes, second)?.warnings;
+    let (connection, stop) = (cluster.connect_for_blocks().await?, observer.stop()?);
+    let targets: Vec<_> = volumes.iter().map(|it| (it.id, Past::Second(second.0))).collect();
+    // A client that has died keeps its journal until the rewind is certain.
+    let options = torus_volume::Options { keeps_writer: true, ..options() };
+    let ordering = Box::pin(torus_volume::rewind(&connection.services, &targets, &options));
+    let request = stop.run_until_cancelled(ordering).await.ok_or_else(interrupted)?;
+    let request = Some(request.map_err(cannot_open)?.0);
+    let ordered = |it: &Volume| Ordered { volume: it.id.get(), source: it.id.get(), request };
+    Ok(Warned::new(volumes.iter().map(ordered).collect(), warnings))
+}
+
+/// What a peer is making of a volume, and how to cancel that.
+pub fn replay_text(volume: &Volume) -> Option<String> {
+    let (replay, name) = (volume.replay()?, &volume.name);
+    let cancel = match volume.points().next_back().filter(|_| replay.source == volume.id) {
+        Some(last) => format!("rewind {name} --to @{}", last.clock().second.saturating_add(1)),
+        None => format!("delete {name} --now"),
+    };
+    Some(format!("to {}; 'torusctl volume {cancel}' cancels it", Second(replay.second)))
+}
+
+/// The second as of which all these volumes have the content from before their last rewind.
+pub fn before_rewind(volumes: &[Volume]) -> Option<Second> {
+    let until = |volume: &Volume| volume.points().rev().find_map(|it| it.point()?.until);
+    volumes.iter().filter_map(until).min().map(Second)
+}
+
+/// The line that says how to undo the last rewind of these volumes, if there was one.
+pub fn undo_text(volumes: &[Volume]) -> String {
+    let names = Vec::from_iter(volumes.iter().map(|it| &*it.name)).join(" ");
+    let line = |before| format!("To undo that: torusctl volume rewind {names} --to '{before}'\n");
+    before_rewind(volumes).map(line).unwrap_or_default()
+}
