@@ -3,6 +3,7 @@
 mod backups;
 mod cluster;
 mod fills;
+mod history;
 mod jobs;
 mod mirrors;
 mod monitoring;
@@ -30,7 +31,8 @@ const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn all() -> &'static [Operation] {
     static ALL: LazyLock<Vec<Operation>> = LazyLock::new(|| {
         let of_cluster = [monitoring::all, cluster::all, peers::all, ring::all, jobs::all];
-        let of_volumes = [volumes::all, trash::all, snapshots::all, repairs::all, schedules::all];
+        let of_volumes =
+            [volumes::all, trash::all, snapshots::all, history::all, repairs::all, schedules::all];
         let of_copies = [stores::all, backups::all, fills::all, mirrors::all];
         let groups = [&of_cluster[..], &of_volumes, &of_copies, &[receivers::all, users::all]];
         groups.concat().into_iter().flat_map(|group| group()).collect()

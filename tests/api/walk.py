@@ -15,12 +15,14 @@ from torus.api.stores import list_stores
 from torus.api.trash import list_trash, purge_volume, undelete_volume
 from torus.api.user import get_user
 from torus.api.volumes import (
+    clone_history,
     clone_volume,
     create_snapshot,
     create_volume,
     delete_snapshot,
     delete_volume,
     flatten_volume,
+    get_history,
     get_schedules,
     get_volume,
     list_snapshots,
@@ -29,6 +31,7 @@ from torus.api.volumes import (
     rename_volume,
     resize_volume,
     restore_snapshot,
+    rewind_volume,
     set_schedules,
     set_volume,
 )
@@ -83,6 +86,22 @@ def volumes_and_snapshots() -> None:
     assert not expect(models.Snapshots, list_snapshots.sync("db", client=client)).snapshots
 
 
+def history() -> None:
+    new = models.VolumeCreation("log", "8MiB", settings=models.Settings(history_ms=60_000))
+    done(create_volume.sync(client=client, body=new))
+    done(create_snapshot.sync("log", client=client, body=models.SnapshotCreation("opened")))
+    time.sleep(1.1)
+    [covered] = expect(models.History, get_history.sync("log", client=client)).covered
+    second = f"@{covered.last_ms // 1000}"
+    done(clone_history.sync("log", client=client, body=models.HistoryCloning("then", second)))
+    assert volume("then").parent == "log@(history)"
+    done(rewind_volume.sync("log", client=client, body=models.Rewinding(second)))
+    assert expect(models.Error, rewind_volume.sync("db", client=client, body=models.Rewinding(second))).hint
+    for name in "then", "log":
+        done(delete_volume.sync(name, client=client, force=True))
+        done(purge_volume.sync(name, client=client))
+
+
 def trash() -> None:
     done(delete_volume.sync("copy", client=client))
     done(undelete_volume.sync("copy", client=client, body=models.Undeletion("back")))
@@ -121,6 +140,6 @@ def cluster() -> None:
 
 
 if __name__ == "__main__":
-    for part in volumes_and_snapshots, trash, backups, cluster:
+    for part in volumes_and_snapshots, history, trash, backups, cluster:
         part()
         print(f"{part.__name__}: ok")

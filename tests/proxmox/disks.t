@@ -45,11 +45,12 @@ subtest disks => sub {
     {
         my @warnings;
         local $SIG{__WARN__} = sub($warning) { push @warnings, $warning };
-        my %options = ('torus-replication' => 2, 'torus-class' => 'ssd', 'torus-home' => 'follow');
+        my %options = ('torus-replication' => 2, 'torus-class' => 'ssd', 'torus-home' => 'follow', 'torus-history' => '1h');
         plugin->alloc_image('pve.2', \%options, 100, 'raw', undef, 4);
         like("@warnings", qr/only 1 host for its 2 copies/);
     }
-    is_deeply([torusctl(qw(volume info pve.2.vm-100-disk-0))->@{qw(replication class home)}], [2, 'ssd', 'follow']);
+    my $info = torusctl(qw(volume info pve.2.vm-100-disk-0));
+    is_deeply([$info->@{qw(replication class home history_ms)}], [2, 'ssd', 'follow', 3_600_000]);
     is_deeply(listed(100), [qw(pve:vm-100-disk-0 pve:vm-100-disk-1)]);
     is_deeply(listed(undef, ['pve:vm-100-disk-1']), ['pve:vm-100-disk-1']);
     is(scalar listed()->@*, 3);

@@ -143,13 +143,13 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume clone disk@mon copy",
         expect![[
-            r#"Volume(Clone(CloneVolume { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", size: None, rounding: Rounding { exact_size: false }, replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+            r#"Volume(Clone(CloneVolume { source: Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), name: "copy", more: [], as_of: None, size: None, rounding: Rounding { exact_size: false }, replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
     check(
         "volume clone disk copy",
         expect![[
-            r#"Volume(Clone(CloneVolume { source: Volume("disk"), name: "copy", size: None, rounding: Rounding { exact_size: false }, replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
+            r#"Volume(Clone(CloneVolume { source: Volume("disk"), name: "copy", more: [], as_of: None, size: None, rounding: Rounding { exact_size: false }, replication: Replication(None), start: Start { settings: Settings([]), schedules: Schedules { snapshots: None, backups: None, time: TimeOfDay { at: None, time_zone: None } }, store: None, existing: IfNotExists { if_not_exists: false } } }))"#
         ]],
     );
     check(

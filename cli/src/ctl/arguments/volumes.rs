@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand, ValueEnum};
-use torus_client::clock::duration;
+use torus_client::clock::{Second, duration};
 use torus_client::name::{SnapshotName, Source};
 use torus_client::size::{Bytes, Rounding};
 use torus_client::transfer::export::Export;
@@ -47,6 +47,16 @@ Examples:
   torusctl volume export disk disk.img
   torusctl volume export disk@monday - | gzip > monday.img.gz
   torusctl volume export disk@tuesday --since monday changes";
+
+const HISTORY_EXAMPLES: &str = "\
+Examples:
+  torusctl volume set db --history 24h
+  torusctl volume history db --from 14:02 --to 14:04
+  torusctl volume clone db --as-of 14:03:07 db-before
+  torusctl volume rewind db wal --to '10 minutes ago'
+
+A time is like 14:03:07, 'yesterday 23:50', '2027-01-02 14:03', 2027-01-02T13:03:07Z,
+'10 minutes ago' or @1798894987. Without a zone, it is in that of this host.";
 
 const SNAPSHOT_EXAMPLES: &str = "\
 Examples:
@@ -144,7 +154,7 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         missing: IfExists,
     },
-    /// Set limits, labels, compression, classes, copies and schedules of volumes, even while they are in use.
+    /// Set limits, labels, compression, classes, copies, history and schedules of volumes, even while they are in use.
     Set(VolumeSettings),
     /// Rename a volume.
     Rename {
@@ -178,8 +188,39 @@ pub(crate) enum VolumeCommand {
         #[arg(long, value_name = "FILE")]
         new_key_file: Option<PathBuf>,
     },
-    /// Create a volume from a snapshot or from a volume in use, at once and without copying.
+    /// Create a volume from a snapshot or from a volume in use, at once and without copying, or as a volume was at any second of its history.
     Clone(CloneVolume),
+    /// Show which times the history of a volume covers, and how much was written and trimmed when.
+    #[command(after_help = HISTORY_EXAMPLES)]
+    History {
+        #[arg(value_name = "VOLUME")]
+        name: String,
+        /// The first second to show [default: the beginning of the history]
+        #[arg(long, value_name = "TIME")]
+        from: Option<Second>,
+        /// The last second to show [default: now]
+        #[arg(long, value_name = "TIME")]
+        to: Option<Second>,
+        /// The time of one row, like 1s or 10m [default: a round one that makes up to 60 rows]
+        #[arg(long, value_name = "LENGTH", value_parser = seconds)]
+        step: Option<Duration>,
+    },
+    /// Take volumes back to a second of their history. They must not be in use. This can be undone.
+    #[command(after_help = HISTORY_EXAMPLES)]
+    Rewind {
+        /// Names, or patterns like 'db-*'.
+        #[arg(
+            value_name = "VOLUME",
+            required_unless_present = "label",
+            default_value_if("label", IsPresent, "*")
+        )]
+        names: Vec<String>,
+        /// They keep what was flushed before this second, and lose what was written from then on.
+        #[arg(long, value_name = "TIME")]
+        to: Second,
+        #[command(flatten)]
+        batch: Batch,
+    },
     /// Copy the data that a clone shares with its parent, so that the parent can be deleted.
     Flatten {
         /// Names, or patterns like 'test-*'.
@@ -263,7 +304,7 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         missing: IfExists,
     },
-    /// Reset volumes to snapshots. Everything written since then is lost.
+    /// Reset volumes to snapshots. Everything written since then is lost, unless they have a history.
     Restore {
         /// Names, or patterns like 'db-*@monday'; one snapshot for each volume.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
@@ -335,6 +376,12 @@ pub(crate) struct CloneVolume {
     pub(crate) source: Source,
     #[arg(value_name = "NEW_NAME")]
     pub(crate) name: String,
+    /// With --as-of: more volumes to clone as of the same second, each followed by its new name.
+    #[arg(value_name = "VOLUME NEW_NAME", requires = "as_of")]
+    pub(crate) more: Vec<String>,
+    /// Clone the volume as it was at this second, like 14:03:07 or '10 minutes ago'; see 'volume history'.
+    #[arg(long, value_name = "TIME")]
+    pub(crate) as_of: Option<Second>,
     /// Make it at least this large, like 20GiB [default: as large as its source]
     #[arg(long)]
     pub(crate) size: Option<Bytes>,

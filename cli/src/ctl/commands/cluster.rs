@@ -137,6 +137,7 @@ mod tests {
             cold-code         off
             cold-after        7days
             home              none
+            history           off
 
             Blocks of peers that are absent for longer than heal-after are copied to others.
         "#]]
@@ -150,7 +151,7 @@ mod tests {
             balance: None,
         };
         let defaults = VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() };
-        expect![[r#"{"balance":true,"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"home":"none","maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"slow_peers":"skip"}"#]]
+        expect![[r#"{"balance":true,"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"history_ms":null,"home":"none","maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"slow_peers":"skip"}"#]]
             .assert_eq(&report(&Metadata { healing: off, defaults, ..metadata(&[]) }).json.to_string());
     }
 

@@ -11,6 +11,7 @@ use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
 use torus_client::records::volumes::VolumeResult;
+use torus_client::volumes::history::undo_text;
 use torus_client::volumes::operations::delete_snapshot;
 use torus_client::volumes::selection;
 use torus_client::volumes::snapshots::{self, Retired, Space, reclaim};
@@ -80,7 +81,10 @@ async fn restore_all(
         let name = SnapshotName { volume: volume.name.clone(), snapshot: snapshot.name.clone() };
         let connection = connection.get_or_try_init(|| cluster.connect_for_blocks()).await?;
         snapshots::restore(cluster, connection, &name, &Progress::idle()).await?;
-        let text = format!("Restored volume {} to {name}.\n", name.volume);
+        let mut text = format!("Restored volume {} to {name}.\n", name.volume);
+        if volume.history.is_some() {
+            text += &undo_text(&[cluster.volume(&name.volume).await?]);
+        }
         Ok(Report::new(
             text,
             VolumeResult::Restored { restored: name.to_string(), size: snapshot.size },

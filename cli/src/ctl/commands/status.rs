@@ -108,12 +108,20 @@ fn layouts(Store { metadata, peers, .. }: &Store) -> String {
 
 fn capacity(store: &Store) -> String {
     let (size, used) = (store.peers.size, store.peers.used);
+    let history = match store.metadata.volumes.iter().filter(|it| it.history.is_some()).count() {
+        0 => String::new(),
+        volumes => format!(
+            "History   about {} per copy, for {}\n",
+            Bytes(store.history_bytes()),
+            count(volumes, "volume")
+        ),
+    };
     format!(
         "Capacity  {}, {} used\n\
          Usable    {} with {} of each block, {} provisioned\n\
          Free      {}\n\
          Volumes   {}, {} in use\n\
-         Copies    {}\n",
+         {history}Copies    {}\n",
         Bytes(size),
         share(used, size),
         Bytes(store.usable()),

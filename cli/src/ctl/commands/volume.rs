@@ -2,6 +2,7 @@
 
 mod convert;
 mod create;
+mod history;
 mod losses;
 mod set;
 mod show;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::{self, Bytes, Rounding};
+use torus_client::volumes::history::chart::Extent;
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
 use torus_client::volumes::{changes, selection};
@@ -69,6 +71,12 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             set_key(cluster, name, new_key_file.as_deref()).await
         }
         VolumeCommand::Clone(clone) => create::clone(cluster, clone).await,
+        VolumeCommand::History { name, from, to, step } => {
+            history::show(cluster, name, Extent { from: *from, to: *to, step: *step }).await
+        }
+        VolumeCommand::Rewind { names, to, batch } => {
+            history::rewind(cluster, names, *to, batch).await
+        }
         VolumeCommand::Flatten { names, batch } => {
             let volumes = batch.volumes(cluster, names).await?;
             batch

@@ -44,7 +44,8 @@ pub(super) async fn run(
         };
         labels.matches(volume) && (patterns.is_empty() || patterns.iter().any(is_named))
     };
-    let all = volumes.iter().flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)));
+    let all =
+        volumes.iter().flat_map(|volume| volume.listed_snapshots().map(move |it| (volume, it)));
     let found = all.filter(|(volume, snapshot)| is_meant(volume, snapshot));
     let mut rows: Vec<_> =
         found.map(|(volume, snapshot)| Row { volume, snapshot, frees: None }).collect();

@@ -5,7 +5,7 @@ mod space;
 use std::cmp::Reverse;
 
 use space::Space;
-use torus_client::clock::{span, utc};
+use torus_client::clock::{Second, span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
 use torus_client::records::volumes::{ListedRecord, VolumeResult, all_listed, shown};
@@ -13,7 +13,8 @@ use torus_client::size::{self, Bytes};
 use torus_client::status::backups::BackupStatus;
 use torus_client::status::causes;
 use torus_client::status::volumes::Verdict;
-use torus_client::text::may_fail;
+use torus_client::text::{count, may_fail};
+use torus_client::volumes::history::{covered_text, replay_text};
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
 use torus_client::volumes::{deletion, losses, rules, settings};
@@ -102,7 +103,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
             Bytes(volume.size).to_string(),
             Bytes(metadata.used(volume)).to_string(),
             volume.copies(&metadata.ring).to_string(),
-            volume.snapshots.len().to_string(),
+            volume.listed_snapshots().count().to_string(),
         ];
         cells.extend(columns.iter().map(|(_, value)| cell(value(volume), "-")));
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
@@ -148,10 +149,23 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
     let sharers: Vec<&str> = volume.sharers.values().map(String::as_str).collect();
     lines.extend((!sharers.is_empty()).then(|| ("Shared by", sharers.join(", "))));
     lines.extend(volume.mirror.clone().map(|mirror| ("Mirror", mirror)));
-    lines.extend(records::feed(volume).map(|feed| ("Feed", feed.to_owned())));
+    let feed = || records::feed(volume).map(|feed| ("Feed", feed.to_owned()));
+    lines.extend(replay_text(volume).map(|text| ("Replaying", text)).or_else(feed));
     lines.extend(
         settings::describe(volume).into_iter().filter_map(|(name, value)| Some((name, value?))),
     );
+    if volume.history.is_some() {
+        let covered = covered_text(volume, Second::now());
+        let more = (covered.len() > 1)
+            .then(|| format!(", and {} before", count(covered.len() - 1, "span")));
+        let bytes = Bytes(volume.history_bytes(metadata.global.block_size));
+        lines.extend(
+            covered
+                .last()
+                .map(|last| ("History covers", format!("{last}{}", more.unwrap_or_default()))),
+        );
+        lines.push(("History takes", format!("about {bytes} per copy")));
+    }
     lines.extend(volume.key.is_some().then(|| ("Encrypted", "yes".to_owned())));
     lines.extend(parent(volume, &metadata.volumes).map(|parent| ("Clone of", parent)));
     let clones = clones(volume, &metadata.volumes);
@@ -163,7 +177,7 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         let own = own.map_or_else(String::new, |own| format!(" ({own} of its own)"));
         snapshot.name.clone() + &own
     };
-    let snapshots: Vec<String> = volume.snapshots.iter().map(snapshot).collect();
+    let snapshots: Vec<String> = volume.listed_snapshots().map(snapshot).collect();
     if !snapshots.is_empty() {
         lines.push(("Snapshots", snapshots.join(", ")));
     }
@@ -213,7 +227,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  healthy  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"home":"none","home_host":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
+        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"history_ms":null,"home":"none","home_host":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
             State:        healthy

@@ -89,6 +89,7 @@ sub plugindata(@) {
 sub properties(@) {
     return {
         'torus-class' => { type => 'string', description => 'The class of the peers that store new disks, like ssd.' },
+        'torus-history' => { type => 'string', description => 'How far back new disks can be rewound, like 24h.' },
         'torus-home' => { type => 'string', description => 'The host that has a copy of new disks, follow or none.' },
         'torus-replication' => { type => 'integer', minimum => 1, description => 'The number of copies of new disks.' },
     };
@@ -159,7 +160,7 @@ sub alloc_image($class, $storage, $config, $vmid, $format, $name, $kibibytes, @)
     die "the name '$name' must begin with vm-$vmid-\n" if index($name, "vm-$vmid-") != 0;
     # QEMU moves a running disk only to one of the same size (blockdev_mirror in qemu-server's QemuServer/BlockJob.pm).
     my @size = (checked("${kibibytes}KiB"), '--exact-size');
-    torusctl(qw(volume create), volume($storage, $name), @size, settings($config, qw(class home replication)));
+    torusctl(qw(volume create), volume($storage, $name), @size, settings($config, qw(class history home replication)));
     return $name;
 }
 
@@ -257,7 +258,8 @@ sub clone_image($class, $config, $storage, $name, $vmid, $snapshot = undef, @) {
     # A template can be resized (resize_vm in qemu-server's API2/Qemu.pm), but its snapshot stays as it was.
     my $template = volume($storage, $name);
     my $bytes = listed(torusctl(qw(volume list), $template), volumes => $template)->{size};
-    torusctl(qw(volume clone --exact-size), "--size=${bytes}B", "$template\@$TEMPLATE", volume($storage, $disk));
+    my @options = ("--size=${bytes}B", '--exact-size', settings($config, 'history'));
+    torusctl(qw(volume clone), @options, "$template\@$TEMPLATE", volume($storage, $disk));
     return join_name((split_name($name))[1], $disk);
 }
 
@@ -308,7 +310,7 @@ sub volume_import($class, $config, $storage, $handle, $name, $format, $snapshot,
     }
     my ($volume, $bytes) = (volume($storage, $disk), PVE::Storage::Plugin::read_common_header($handle));
     my @import = (qw(volume import --format=raw --exact-size --length), checked("${bytes}B"));
-    transfer(input => $handle, @import, settings($config, qw(class home replication)), '-', $volume);
+    transfer(input => $handle, @import, settings($config, qw(class history home replication)), '-', $volume);
     make_template($volume) if $is_template;
     return "$storage:$disk";
 }

@@ -95,6 +95,7 @@ mod tests {
         let space = Space {
             volume: VolumeUsage {
                 cold: 0,
+                history: 0,
                 mapped: 6 << 30,
                 saved: 3 << 30,
                 stored: 4 << 30,
@@ -115,6 +116,6 @@ mod tests {
             Only for snapshots: 7.0 MiB per copy
             Write amplification: 1.23"#]]
         .assert_eq(&lines.collect::<Vec<_>>().join("\n"));
-        expect![[r#"{"amplified":1234,"cold":0,"compression_ratio":2.0,"garbage":1073741824,"in_parents":0,"inodes":12582912,"made_ms":0,"mapped":6442450944,"only_for_snapshots":7340032,"open_log":0,"saved_by_compression":3221225472,"snapshots":[{"name":"mon","own":5242880},{"name":"tue","own":0}],"stored":4294967296,"write_amplification":1.234,"written":1000}"#]].assert_eq(&torus_client::records::to_json(space.record(&disk)).to_string());
+        expect![[r#"{"amplified":1234,"cold":0,"compression_ratio":2.0,"garbage":1073741824,"history":0,"in_parents":0,"inodes":12582912,"made_ms":0,"mapped":6442450944,"only_for_snapshots":7340032,"open_log":0,"saved_by_compression":3221225472,"snapshots":[{"name":"mon","own":5242880},{"name":"tue","own":0}],"stored":4294967296,"write_amplification":1.234,"written":1000}"#]].assert_eq(&torus_client::records::to_json(space.record(&disk)).to_string());
     }
 }

@@ -51,6 +51,7 @@ fn story() -> Vec<Result<WatchItem, Error>> {
         position,
         used_bytes: 0,
         adopted: None,
+        clock: None,
     };
     let written = Volume { head: Some(head), ..locked.clone() };
     let renamed = Volume { name: "other".to_owned(), lock: None, ..written.clone() };
