@@ -11,8 +11,8 @@ use crate::frozen::BOUND;
 use crate::notify::Webhook;
 
 /// Each has clusters of its own, so they can run at the same time.
-pub(super) const ALL: [fn(&Answers); 6] =
-    [volumes, backups, mirrors, peers, membership, users_and_recovery];
+pub(super) const ALL: [fn(&Answers); 7] =
+    [volumes, history, backups, mirrors, peers, membership, users_and_recovery];
 
 fn volumes(answers: &Answers) {
     let mut site = Site::start(answers);
@@ -83,6 +83,21 @@ fn volumes(answers: &Answers) {
     site.record("volume evict disk");
     site.record("volume repair disk");
     site.record("volume acknowledge-loss disk");
+}
+
+fn history(answers: &Answers) {
+    let mut site = Site::start(answers);
+    site.script(
+        "cluster set history 1h
+         volume create disk 8MiB",
+    );
+    let server = site.cluster.serve("disk");
+    server.connect().unwrap().write_through(0, &[1; PAGE]).unwrap();
+    server.stop();
+    crate::history::next_second();
+    site.script("volume history disk");
+    site.record_as("torusctl volume clone --as-of", "volume clone disk then --as-of now");
+    site.script("volume rewind disk --to now");
 }
 
 fn backups(answers: &Answers) {

@@ -53,7 +53,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "limits.iops", "limits.bytes_per_second", "burst_ms", "stores[].bytes_per_second",
         "latency_micros", "last_ms", "copy_ms", "backup_ms", "verified_ms", "verify_every_ms",
         "lock_for_ms", "as_of_ms", "locked_until_ms", "delivered_ms", "last_error_age_ms", "last_success_age_ms",
-        "state_since_ms", "hosts_may_fail",
+        "state_since_ms", "hosts_may_fail", "history_ms",
         "Web page:volumes[].iops", "throughput", "latency",
     ]),
     ("string", &[
@@ -67,7 +67,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "torusctl member status:leader", "volumes[].store", "Web page:volumes[].limits",
         "volumes[].mirror", "deleted_volumes[].mirror", "volume.mirror", "torusctl volume:mirror",
         "cluster_name", "snapshots[].owner", "Snapshot:owner", "receivers[].error",
-        "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason", "state_reason",
+        "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason", "state_reason", "undo",
     ]),
     ("Head", &["volumes[].head", "deleted_volumes[].head", "torusctl volume:head"]),
     ("object", &["torusctl volume info:space", "torusctl volume repair:left"]),
@@ -75,7 +75,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
 
 /// Lists and maps that may be empty: the type of their elements, and how their paths end.
 const ELEMENTS: &[(&str, &[&str])] = &[
-    ("number", &["requests[]", "minutes[]", "maintenance_until_ms.*"]),
+    ("number", &["requests[]", "minutes[]", "maintenance_until_ms.*", "rewinds_ms[]"]),
     (
         "string",
         &[
@@ -92,7 +92,7 @@ const ELEMENTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("array", &["lost_volumes[]", "load[]"]),
-    ("object", &["lost_blocks[]", "paths[]"]),
+    ("object", &["lost_blocks[]", "paths[]", "gaps[]"]),
     ("Backup", BACKUPS),
     ("Default schedule", &["defaults[]"]),
     ("Snapshot", SNAPSHOTS),
