@@ -6,7 +6,7 @@ import { lacksStore, withStores } from './actions/stores.js';
 import { href } from './address.js';
 import { ask, given } from './dialog.js';
 import { element } from './dom.js';
-import { bytes, count, time } from './format.js';
+import { bytes, count, exactDate, time } from './format.js';
 import { isAboutSpace } from './problems.js';
 import { obstacle } from './session.js';
 import { action, withCommands } from './widgets.js';
@@ -239,6 +239,46 @@ export function clone(volume, snapshot) {
   );
 }
 
+/** @type {(name: string, ms?: number) => import('./dialog.js').Field} */
+const moment = (name, ms) => ({
+  name,
+  label: 'Time',
+  value: ms ? exactDate(ms) : '',
+  hint: 'A date and a time with its zone, or like “10 minutes ago”',
+  required: true,
+});
+
+/** @type {(volume: Row, ms?: number) => HTMLElement} */
+export const cloneAsOf = (volume, ms) =>
+  action('Clone', `${volume.name} from its history`, 'clone_history', () =>
+    ask({
+      title: `Clone ${volume.name} as it was`,
+      fields: [name(), moment('as_of', ms)],
+      commands: it => [['volume', 'clone', volume.name, '--as-of', it.as_of, it.name]],
+      changes: it => [['POST', `${path(volume)}/history/clone`, it]],
+      outcome: it => `Done. It is as of ${time(it.as_of_ms)}.`,
+    }),
+  );
+
+/** @type {(volume: Row, ms?: number) => HTMLElement} */
+export const rewind = (volume, ms) =>
+  action(
+    'Rewind',
+    volume.name,
+    'rewind_volume',
+    () =>
+      ask({
+        title: `Rewind ${volume.name}`,
+        note: 'Its history keeps the present content, so another rewind can undo this one.',
+        fields: [moment('to', ms)],
+        commands: it => [['volume', 'rewind', volume.name, '--to', it.to]],
+        changes: it => [['POST', `${path(volume)}/rewind`, it]],
+        outcome: it =>
+          `Done. It is as of ${time(it.to_ms)}. To undo this, rewind to ${exactDate(Date.parse(it.undo))}.`,
+      }),
+    { why: firstReason([volume], inUse) },
+  );
+
 /** @type {(label: string, volume: Row, more: Partial<import('./dialog.js').Action>, why?: string) => HTMLElement} */
 const simple = (label, volume, more, why) =>
   action(
@@ -307,7 +347,9 @@ export function ofSnapshot(volume, snapshot) {
         ask({
           title: `Roll back to ${full}`,
           verb: 'Roll back',
-          note: `Everything written since ${time(snapshot.created_ms)} is lost, unless another snapshot has it.`,
+          note: volume.history_ms
+            ? `Everything written since ${time(snapshot.created_ms)} stays only in its history.`
+            : `Everything written since ${time(snapshot.created_ms)} is lost, unless another snapshot has it.`,
           confirm: () => volume.name,
           commands: () => [['snapshot', 'restore', full]],
           changes: () => [['POST', `${own}/restore`]],

@@ -11,13 +11,37 @@ import { time } from './format.js';
  * @property {(value: number) => string} format
  * @property {Record<string, (point: Row) => number | null>} lines
  * @property {boolean} [isBinary] whether round values are powers of two
+ * @property {(ms: number) => void} [pick] gets the beginning of the step that the user has chosen
+ * @property {number} [picked_ms]
  */
+
+const DAY = 86400;
+const TICK_SECONDS = [
+  1,
+  2,
+  5,
+  10,
+  20,
+  60,
+  120,
+  300,
+  600,
+  1200,
+  3600,
+  7200,
+  14400,
+  28800,
+  DAY,
+  3 * DAY,
+  10 * DAY,
+  30 * DAY,
+];
 
 /** @type {{ms: number, title: string} | null} */
 let cursor = null;
 
 /** @type {(chart: Chart, period: Period) => HTMLElement} */
-export function chart({ title, format, lines, isBinary }, period) {
+export function chart({ title, format, lines, isBinary, pick, picked_ms }, period) {
   const { from_ms, until_ms, step_ms, points, events } = period;
   const share = (/** @type {number} */ ms) => Math.min(100, Math.max(0, (100 * (ms - from_ms)) / (until_ms - from_ms)));
   const middle = (/** @type {Row} */ point) => Math.min(until_ms, point.at_ms + step_ms / 2);
@@ -45,18 +69,28 @@ export function chart({ title, format, lines, isBinary }, period) {
     cursor = ms == null ? null : { ms: Math.min(until_ms, Math.max(from_ms, ms)), title };
     redraw();
   };
+  /** @type {(tag: string, ms?: number) => HTMLElement | false} */
+  const marker = (tag, ms = NaN) =>
+    ms >= from_ms && ms <= until_ms && element(tag, { x1: `${share(ms)}%`, x2: `${share(ms)}%`, y2: '100%' });
+  const timeAt = (/** @type {Row} */ { clientX, currentTarget }) => {
+    const { left, width } = currentTarget.getBoundingClientRect();
+    return from_ms + ((until_ms - from_ms) * (clientX - left)) / width;
+  };
+  const pickStep = (/** @type {number} */ ms) =>
+    pick?.((points.filter(it => it.at_ms <= ms).at(-1) ?? points[0]).at_ms);
   const plot = element(
     'svg.plot',
     {
       role: 'img',
       tabindex: 0,
-      'aria-label': `${title}, up to ${format(top)}. The arrow keys choose a time.`,
-      onpointermove: ({ clientX, currentTarget }) => {
-        const { left, width } = currentTarget.getBoundingClientRect();
-        move(from_ms + ((until_ms - from_ms) * (clientX - left)) / width);
-      },
+      'aria-label': `${title}, up to ${format(top)}. The arrow keys choose a time${pick ? ', and Enter picks it' : ''}.`,
+      onpointermove: event => move(timeAt(event)),
+      onclick: event => pickStep(timeAt(event)),
       onkeydown: ({ key }) =>
-        /^Arrow(Left|Right)/.test(key) && move((cursor?.ms ?? until_ms) + (key === 'ArrowLeft' ? -step_ms : step_ms)),
+        key === 'Enter'
+          ? pickStep(cursor?.ms ?? until_ms)
+          : /^Arrow(Left|Right)/.test(key) &&
+            move((cursor?.ms ?? until_ms) + (key === 'ArrowLeft' ? -step_ms : step_ms)),
       onpointerleave: () => move(null),
       onblur: () => move(null),
     },
@@ -69,7 +103,8 @@ export function chart({ title, format, lines, isBinary }, period) {
     [...events]
       .sort((a, b) => Number(a.severity === 'critical') - Number(b.severity === 'critical'))
       .map(it => element(`circle.${it.severity}`, { cx: `${share(it.at_ms)}%`, cy: '100%', r: 3.5 })),
-    cursor && element('line.cursor', { x1: `${share(cursor.ms)}%`, x2: `${share(cursor.ms)}%`, y2: '100%' }),
+    marker('line.picked', picked_ms),
+    marker('line.cursor', cursor?.ms),
   );
   return element(
     'figure.chart',
@@ -130,15 +165,14 @@ function roundUp(value, isBinary) {
 }
 
 /**
- * Three or four round times in the zone of the browser, with their labels.
+ * Up to three round times in the zone of the browser, with their labels.
  * @type {(period: Period) => [number, string][]}
  */
 function ticks({ from_ms, until_ms }) {
-  const minutes = (until_ms - from_ms) / 60000;
-  const stepMs = 60000 * (minutes <= 60 ? 20 : minutes <= 1440 ? 480 : 14400);
+  const stepMs = 1000 * (TICK_SECONDS.find(it => 3000 * it >= until_ms - from_ms) ?? 120 * DAY);
   const zoneMs = new Date(until_ms).getTimezoneOffset() * 60000;
   const options = /** @type {Intl.DateTimeFormatOptions} */ (
-    minutes > 1440 ? { month: 'short', day: 'numeric' } : { timeStyle: 'short' }
+    stepMs >= 1000 * DAY ? { month: 'short', day: 'numeric' } : { timeStyle: stepMs < 60000 ? 'medium' : 'short' }
   );
   const first = Math.ceil((from_ms - zoneMs) / stepMs) * stepMs + zoneMs;
   const times = Array.from({ length: Math.ceil((until_ms - first) / stepMs) }, (_, at) => first + at * stepMs);

@@ -27,6 +27,12 @@ export const latency = micros => `${Number((micros / 1000).toPrecision(micros < 
 const DATES = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'medium' });
 /** @param {number} ms */
 export const time = ms => (isNaN(new Date(ms).getTime()) ? '' : DATES.format(ms));
+/** @param {number} ms as RFC 3339, in the zone of the browser */
+export function exactDate(ms) {
+  const minutes = -new Date(ms).getTimezoneOffset();
+  const iso = (/** @type {number} */ own) => new Date(own).toISOString();
+  return `${iso(ms + 60000 * minutes).slice(0, 19)}${minutes < 0 ? '-' : '+'}${iso(60000 * Math.abs(minutes)).slice(11, 16)}`;
+}
 /** @type {(number: number, noun: string) => string} */
 export const count = (number, noun) => `${whole(number)} ${noun}${number === 1 ? '' : 's'}`;
 /** @param {Record<string, string>} all */

@@ -1,4 +1,4 @@
-// The snapshots and the backups of a volume, in the order of time.
+// The history, the snapshots and the backups of a volume, in the order of time.
 
 import { ofSnapshot } from './actions.js';
 import { maker, ofBackup } from './actions/backups.js';
@@ -6,6 +6,7 @@ import { choose, here, query } from './address.js';
 import { read } from './api.js';
 import { element } from './dom.js';
 import { bytes, time } from './format.js';
+import { history } from './history.js';
 import { user } from './session.js';
 import { actions, number, table, text, word } from './table.js';
 import { ago, card, commas, faint, logInToSee, unreadable, volumeLink, withNote } from './widgets.js';
@@ -83,6 +84,7 @@ export function timeline(cluster, name, volume, snapshots = []) {
     backups.length > 0 &&
       !measures &&
       element('button', { title, onclick: () => choose({ measure: 'yes' }) }, 'Measure the backups'),
+    volume && history(volume),
     table(
       {
         name: 'timeline',

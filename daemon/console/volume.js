@@ -163,7 +163,7 @@ export function volume(cluster, [name = '']) {
   if (page === undefined) return [heading(title), faint(error?.message ?? 'Reading…')];
   if (!page || !cluster.volumes) return [heading(title), gone(cluster, name)];
   const { info, row } = page;
-  const own = { ...row, encrypted: info.encrypted };
+  const own = { ...row, encrypted: info.encrypted, history_ms: info.history_ms };
   return [
     heading(
       title,

@@ -118,6 +118,30 @@ def snapshot_clone_and_roll_back(it: Console, lab: Lab) -> None:
     assert info(lab, "data")["size"] == 16 << 20
 
 
+def find_a_second_and_go_back_to_it(it: Console, lab: Lab) -> None:
+    lab.ctl("volume", "create", "ledger", "16MiB")
+    it.go("volume/ledger")
+    it.do("Settings of ledger", "volume set ledger --history 1h", history_ms="1h")
+    lab.serve(10830, "ledger")
+    for mebibytes in (1, 8):
+        lab.write(10830, "ledger", mebibytes)
+        time.sleep(2.1)
+    it.button("Refresh").click()
+    it.refuses("Rewind ledger", "is in use by torusblk")
+    chart = it.view.get_by_role("img", name="Changes in each 1 s")
+    expect(chart).to_have_attribute("aria-label", re.compile("up to [48] MiB"))
+    steps = lab.ctl("volume", "history", "ledger")["steps"]
+    second = [own["at_ms"] for own in steps if own["written"]][-1] // 1000 - 1
+    chart.click()
+    it.shows("As it was on")
+    it.go(f"volume/ledger?at={second}")
+    it.do("Clone ledger from its history", "volume clone ledger --as-of 20", name="ledger-before")
+    assert info(lab, "ledger-before")["used"] == 1 << 20
+    lab.stop("nbd10830")
+    it.do("Rewind ledger", "volume rewind ledger --to 20")
+    assert info(lab, "ledger")["used"] == 1 << 20
+
+
 def delete_and_undelete(it: Console, lab: Lab) -> None:
     it.go("volume/orders-db")
     it.refuses("Delete orders-db", "is in use by torusblk")
@@ -402,6 +426,7 @@ JOBS = [
     create_a_volume_and_see_text_as_text,
     change_grow_and_rename_it,
     snapshot_clone_and_roll_back,
+    find_a_second_and_go_back_to_it,
     delete_and_undelete,
     act_on_several_volumes,
     set_schedules,
