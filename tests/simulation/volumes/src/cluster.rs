@@ -36,7 +36,7 @@ use super::network::{FIRST_CLIENT, Host, Network, Process};
 use super::node::{Node, lock};
 use super::oracle::{Clock, History};
 use super::peers::SimPeers;
-use super::{BLOCK_SIZE, Context};
+use super::{BLOCK_SIZE, Context, wall};
 
 /// Process numbers of clients start here, above those of nodes.
 const FIRST_PROCESS: u64 = 1 << 32;
@@ -168,6 +168,7 @@ impl Cluster {
         let mut defaults = VolumeDefaults {
             is_compressed: self.context.swarm.compressed,
             home: self.context.swarm.homes.then_some(HomePolicy::Follow),
+            history_ms: self.context.swarm.histories.map(|it| it.period_ms),
             ..VolumeDefaults::default()
         };
         if self.context.swarm.layout.has_classes() {
@@ -392,7 +393,10 @@ impl Cluster {
             unlock: |_, key| {
                 ready(VolumeKey::new(&key, b"secret").map_err(io::Error::other)).boxed()
             },
-            ..Options::new("clients".to_owned(), || 1)
+            ..Options::new(
+                "clients".to_owned(),
+                if swarm.histories.is_some() { wall::now_ms } else { || 1 },
+            )
         };
         let services = Services { pool, meta: metadata, groups: self.groups.clone(), view };
         Client { process, services, options, peers, _connectors: connectors }
@@ -491,7 +495,7 @@ impl Client {
         restore(self.services.clone(), name, snapshot, self.options.clone()).await
     }
 
-    async fn wait_for_cluster(&self) -> Result<(), OpenError> {
+    pub(crate) async fn wait_for_cluster(&self) -> Result<(), OpenError> {
         let known = self.services.view.wait_for(|known| known.ring.clone());
         match timeout(Duration::from_secs(20), known).await {
             Ok(_) => Ok(()),

@@ -24,6 +24,7 @@ pub(crate) fn draw_aging(seed: u64) -> Aging {
         adoption_pause: Duration::from_millis(*chance.pick(&[0, 30, 1000, 5000])),
         quiet_time: Duration::from_millis(*chance.pick(&[2, 50, 30_000])),
         scatter: 0,
+        point_bytes: *chance.pick(&[256 << 10, 1 << 20, 1 << 30]),
     }
 }
 

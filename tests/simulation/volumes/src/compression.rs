@@ -46,7 +46,10 @@ pub(crate) async fn check_count(
             }
         }
     }
-    let (live, all) = (usage.stored - usage.garbage, lengths.values().sum::<u64>());
+    let (live, all) = (
+        (usage.stored - usage.garbage).saturating_sub(usage.history),
+        lengths.values().sum::<u64>(),
+    );
     match live <= all {
         true => Ok(()),
         false => Err(format!("{} counts {live} live bytes in blocks of {all}", volume.name)),

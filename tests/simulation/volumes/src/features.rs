@@ -66,6 +66,7 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
         "the backup store has lost a label",
         "the backup store was rolled back",
         "the backup store was unmounted",
+        "the peers have made a clone from a history",
         "the write of a dead client was dropped",
     ],
     complete_seeds: 200,

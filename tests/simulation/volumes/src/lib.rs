@@ -32,6 +32,7 @@ mod features;
 mod full;
 mod groups;
 mod hardware;
+mod history;
 mod homes;
 mod hosts;
 mod idle;
@@ -49,6 +50,7 @@ mod run;
 mod snapshots;
 mod swarm;
 mod upkeep;
+mod wall;
 mod workload;
 
 use std::sync::OnceLock;

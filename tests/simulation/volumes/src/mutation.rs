@@ -106,6 +106,12 @@ pub enum Mutation {
     HomeWithoutRing,
     /// M62: a window does not record the home.
     WindowWithoutHome,
+    /// M63: a block of the log that a history keeps is deleted when its last page is overwritten.
+    KeptBlockFreed,
+    /// M64: blocks of that log are compacted.
+    KeptBlockCompacted,
+    /// M65: a recovery writes the end of the log again without its times.
+    TailWithoutTimes,
 }
 
 impl Mutation {
@@ -144,6 +150,9 @@ impl Mutation {
             Self::StaleFrameCopied => Some(torus_volume::InjectedBug::StaleFrame),
             Self::CompressionUncounted => Some(torus_volume::InjectedBug::SavedBytes),
             Self::PastTrusted => Some(torus_volume::InjectedBug::WentBack),
+            Self::KeptBlockFreed => Some(torus_volume::InjectedBug::KeptBlock),
+            Self::KeptBlockCompacted => Some(torus_volume::InjectedBug::KeptOwner),
+            Self::TailWithoutTimes => Some(torus_volume::InjectedBug::TailTimes),
             _ => None,
         }
     }
@@ -192,6 +201,9 @@ impl PlantedBug for Mutation {
         Self::PastTrusted,
         Self::HomeWithoutRing,
         Self::WindowWithoutHome,
+        Self::KeptBlockFreed,
+        Self::KeptBlockCompacted,
+        Self::TailWithoutTimes,
     ];
 
     fn name(self) -> &'static str {
@@ -237,6 +249,9 @@ impl PlantedBug for Mutation {
             Self::PastTrusted => "M60",
             Self::HomeWithoutRing => "M61",
             Self::WindowWithoutHome => "M62",
+            Self::KeptBlockFreed => "M63",
+            Self::KeptBlockCompacted => "M64",
+            Self::TailWithoutTimes => "M65",
         }
     }
 
@@ -266,6 +281,9 @@ impl PlantedBug for Mutation {
                 | Self::PastTrusted
                 | Self::HomeWithoutRing
                 | Self::WindowWithoutHome
+                | Self::KeptBlockFreed
+                | Self::KeptBlockCompacted
+                | Self::TailWithoutTimes
         );
         !is_in_product || cfg!(feature = "planted")
     }
@@ -289,6 +307,9 @@ impl PlantedBug for Mutation {
             | Self::ReleaseInAnyRing => swarm.codes,
             Self::PastTrusted => swarm.pasts,
             Self::HomeWithoutRing | Self::WindowWithoutHome => swarm.homes,
+            Self::KeptBlockFreed | Self::KeptBlockCompacted | Self::TailWithoutTimes => {
+                swarm.histories.is_some()
+            }
             _ => true,
         }
     }

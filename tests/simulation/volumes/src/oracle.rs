@@ -11,6 +11,7 @@
 //! a mix.
 
 mod snapshot;
+mod times;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,6 +24,7 @@ use torus_blockstore::Epoch;
 use super::network::Process;
 use super::node::lock;
 pub(crate) use snapshot::Snapshot;
+use times::Attempt;
 
 /// Size of a sector, the unit of the recorded values, in bytes.
 pub(crate) const SECTOR: u64 = 512;
@@ -41,6 +43,7 @@ struct Effect {
     value: u64,
     /// When it was sent, on the logical clock.
     issued: u64,
+    issued_at: Instant,
     /// It was refused and has no effect.
     is_void: bool,
 }
@@ -57,6 +60,9 @@ pub(crate) struct Generation {
     /// The sectors after these effects.
     now: Vec<u64>,
     flushed: usize,
+    /// When that number has grown, and to what.
+    flushes: Vec<(Instant, usize)>,
+    began: Instant,
     /// How many effects the next generation found, if that is certain.
     kept: Option<usize>,
     /// Another generation has started since.
@@ -108,6 +114,7 @@ pub(crate) struct History {
     generations: Mutex<Vec<Arc<Mutex<Generation>>>>,
     snapshots: Mutex<Vec<Snapshot>>,
     restores: Mutex<Restores>,
+    attempts: Mutex<Vec<Attempt>>,
     deletion: Mutex<Deletion>,
     /// A group snapshot of the volume is being taken.
     pub(crate) is_in_group: AtomicBool,
@@ -147,6 +154,7 @@ impl History {
             generations: Mutex::new(vec![origin]),
             snapshots,
             restores,
+            attempts: Mutex::default(),
             deletion,
             is_in_group: AtomicBool::default(),
             maintained: AtomicU64::default(),
@@ -218,6 +226,8 @@ impl History {
     pub(crate) fn restoring(&self, snapshot: &Snapshot) {
         self.end_last();
         lock(&self.restores).snapshots.push(snapshot.clone());
+        let after = lock(&self.generations).len() - 1;
+        lock(&self.attempts).push(Attempt { after, at: Instant::now(), to: snapshot.clone() });
     }
 
     /// The restore succeeded.
@@ -270,6 +280,7 @@ impl History {
         let base = vec![0; index(self.sectors)];
         *lock(&self.generations) = vec![Generation::new(0, base, Arc::clone(&self.next_value))];
         *lock(&self.restores) = Restores::default();
+        lock(&self.attempts).clear();
         lock(&self.snapshots).clear();
         let mut deletion = lock(&self.deletion);
         deletion.is_deleting = false;
@@ -338,6 +349,8 @@ impl Generation {
             accepted_at: Vec::new(),
             now,
             flushed: 0,
+            flushes: Vec::new(),
+            began: Instant::now(),
             kept: None,
             is_over: false,
             origin: Origin::Former,
@@ -363,10 +376,17 @@ impl Generation {
     pub(crate) fn issue(&mut self, first: u64, end: u64, value: u64) -> Span {
         let start = self.effects.len();
         let issued = self.clock.fetch_add(1, Ordering::Relaxed);
-        let mut at = first;
+        let (mut at, issued_at) = (first, Instant::now());
         while at < end {
             let next = (at / PAGE_SECTORS * PAGE_SECTORS + PAGE_SECTORS).min(end);
-            self.effects.push(Effect { first: at, end: next, value, issued, is_void: false });
+            self.effects.push(Effect {
+                first: at,
+                end: next,
+                value,
+                issued,
+                issued_at,
+                is_void: false,
+            });
             at = next;
         }
         Span { first: start, end: self.effects.len() }
@@ -407,6 +427,7 @@ impl Generation {
     /// found them.
     pub(crate) fn flushed(&mut self, count: usize) -> Result<(), String> {
         self.flushed = self.flushed.max(count);
+        self.flushes.push((Instant::now(), self.flushed));
         match self.kept {
             Some(kept) if kept < count => Err(format!(
                 "generation {} was told that {count} effects are durable, but the next one found only {kept}",

@@ -28,7 +28,7 @@ pub(crate) fn event(origin: Origin) -> Option<&'static str> {
 }
 
 /// Whether the metadata may have received the restore command, or may still receive it.
-fn is_open(error: &OpenError) -> bool {
+pub(crate) fn is_open(error: &OpenError) -> bool {
     matches!(error, OpenError::Metadata(MetadataError::Unavailable { .. }))
 }
 

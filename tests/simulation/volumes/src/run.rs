@@ -18,6 +18,7 @@ use super::compaction;
 use super::deletions;
 use super::full;
 use super::groups;
+use super::history;
 use super::idle;
 use super::lost_metadata;
 use super::mutation::Mutation;
@@ -58,6 +59,7 @@ pub(super) fn simulate_as<F: Future<Output = u64>>(
         .expect("a runtime on this thread");
     let context = runtime.block_on(async {
         let started = Instant::now();
+        super::wall::start();
         Arc::new(Context {
             seed,
             swarm,
@@ -121,6 +123,12 @@ async fn run(context: Arc<Context>) -> u64 {
     if swarm.codes {
         tasks.push(AbortOnDropHandle::new(tokio::spawn(codes::change(Arc::clone(&cluster)))));
     }
+    if let Some(histories) = swarm.histories {
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(history::run(
+            Arc::clone(&cluster),
+            histories,
+        ))));
+    }
     let mut left = swarm.unsafe_ms;
     while left > 0 && !context.trace.has_failed() {
         let part = left.min(500);
@@ -151,6 +159,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
     super::homes::settle(cluster).await?;
     classes::settle(cluster).await?;
     deletions::wait_for_deletions(cluster).await?;
+    history::settle(cluster).await?;
     for volume in cluster.tracked() {
         if cluster.present(&volume).await.is_none() {
             continue;

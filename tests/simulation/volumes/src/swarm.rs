@@ -9,10 +9,13 @@ use torus_simulation::Chance;
 use torus_volume::Aging;
 
 use super::compaction::draw_aging;
+use super::history::Histories;
 use super::hosts::Layout;
 
-/// Seeds from here on have erasure codes, unless their other settings rule that out.
-const CODED_SEEDS: u64 = 1_000_000_000;
+/// These seeds have erasure codes, unless their other settings rule that out.
+const CODED_SEEDS: Range<u64> = 1_000_000_000..2_000_000_000;
+/// These seeds have histories, unless they only fill the cluster.
+const HISTORY_SEEDS: Range<u64> = 2_000_000_000..3_000_000_000;
 
 /// The settings of one run.
 #[derive(Clone, Debug)]
@@ -93,6 +96,7 @@ pub(crate) struct Swarm {
     pub(crate) removals: bool,
     /// A second program maintains the volumes.
     pub(crate) upkeep: bool,
+    pub(crate) histories: Option<Histories>,
 }
 
 impl Swarm {
@@ -155,6 +159,7 @@ impl Swarm {
             homes: off,
             removals: off,
             upkeep: off,
+            histories: None,
         }
     }
 
@@ -166,12 +171,15 @@ impl Swarm {
         if swarm.replication > 1 && !swarm.loses_writes() && chance.percent(40) {
             swarm.layout = Layout::draw(&chance, swarm.replication);
         }
-        let chance = Chance::new(seed, "classes");
-        if !swarm.loses_writes() && !swarm.is_crammed && (chance.percent(25) || seed >= CODED_SEEDS)
-        {
+        let (chance, is_coded) = (Chance::new(seed, "classes"), CODED_SEEDS.contains(&seed));
+        if !swarm.loses_writes() && !swarm.is_crammed && (chance.percent(25) || is_coded) {
             swarm.layout = Layout::draw(&chance, swarm.replication).with_classes(&chance);
-            swarm.codes = swarm.replication > 1 && (chance.percent(70) || seed >= CODED_SEEDS);
-            swarm.homes = seed < CODED_SEEDS && chance.percent(50);
+            swarm.codes = swarm.replication > 1 && (chance.percent(70) || is_coded);
+            swarm.homes = !is_coded && chance.percent(50);
+        }
+        let chance = Chance::new(seed, "histories");
+        if !swarm.is_crammed && (chance.percent(20) || HISTORY_SEEDS.contains(&seed)) {
+            swarm.histories = Some(Histories::draw(&chance));
         }
         swarm.nodes = swarm.layout.nodes().unwrap_or(swarm.nodes);
         swarm

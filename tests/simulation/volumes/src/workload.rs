@@ -47,6 +47,9 @@ impl User {
                 self.create_again(&client).await;
             }
             match self.chance.within(0..100) {
+                0..20 if self.cluster.context.swarm.histories.is_some() => {
+                    self.rewind(&client).await;
+                }
                 0..30 => self.restore(&client).await,
                 30..40 if self.cluster.context.swarm.deletions => self.delete(&client).await,
                 _ => self.use_volume(client).await,

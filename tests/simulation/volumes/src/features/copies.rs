@@ -236,7 +236,7 @@ impl Tenant<'_> {
         self.world.sites[1].delete(&self.name).await?;
         // An interrupted removal leaves them protected.
         let volume = self.volume().await?;
-        for snapshot in volume.snapshots.iter().map(|it| it.id) {
+        for snapshot in volume.listed_snapshots().map(|it| it.id) {
             self.site
                 .execute(Command::ProtectSnapshot {
                     volume: volume.id,

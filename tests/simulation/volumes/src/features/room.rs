@@ -2,7 +2,7 @@
 //!
 //! A volume fills unequal stores until it is refused for good, and a second one may take what is left of the cold class. Half
 //! of the first is trimmed, in ranges smaller than a block, and its snapshot is deleted. Then it
-//! must take writes again, also after a crash, and overwrites must never get stuck. No data becomes cold by its age.
+//! must take writes again, also after a crash, and overwrites must never get stuck. No data becomes cold by its age. In some seeds, histories must give way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use super::{Checked, line, persist, require};
 use crate::BLOCK_SIZE;
 use crate::Context;
 use crate::cluster::{Client, Cluster, volume_name};
+use crate::history::Histories;
 use crate::hosts::Layout;
 use crate::node::{End, Node};
 use crate::run::simulate_as;
@@ -70,6 +71,10 @@ fn simulate(seed: u64, bug: Option<RoomBug>, is_verbose: bool) -> Report {
         codes: true,
         volumes: 2,
         homes: chance.percent(30),
+        histories: Some(Chance::new(seed, "histories"))
+            .filter(|it| it.percent(40))
+            .as_ref()
+            .map(Histories::draw),
         delay_ms: 0..2,
         ttl_ms: 5000,
         window_blocks: *chance.pick(&[16, 128]),

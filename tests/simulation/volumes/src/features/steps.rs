@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use torus_blockstore::{BlockStore, VolumeId};
-use torus_metadata::{Command, Queries, Snapshot, VolumeSetting};
+use torus_metadata::{Command, Queries, Snapshot, SpanLog, VolumeSetting};
 
 use super::history::{Content, History};
 use super::site::take_snapshot;
-use super::tenant::{Retired, Session, Tenant, read_once};
+use super::tenant::{REQUEST_TIMEOUT, Retired, Session, Tenant, read_once};
 use super::{Checked, FeatureBug, PAGES, line, persist, require};
+use crate::history::clone_as_of;
+use crate::wall;
 
 impl Tenant<'_> {
     pub(super) async fn step(&mut self) -> Checked {
@@ -29,6 +31,7 @@ impl Tenant<'_> {
             11 if is_store_safe => self.fill_a_copy().await,
             12..=14 if is_store_safe => self.use_mirror().await,
             15 => self.close().await,
+            16..=18 if self.world.context.swarm.histories.is_some() => self.clone_past(host).await,
             _ => {
                 let [one, other] = [self.some_page(), self.some_page()];
                 self.write(host, one.min(other)..one.max(other) + 1).await
@@ -165,7 +168,7 @@ impl Tenant<'_> {
     /// Any snapshot of the volume, also a new one, with its checked content. `None` after a fault, or if it has expired.
     async fn some_snapshot(&self) -> Checked<Option<(Snapshot, Content)>> {
         let volume = self.volume().await?;
-        if volume.snapshots.is_empty() || self.chance.percent(20) {
+        if volume.listed_snapshots().next().is_none() || self.chance.percent(20) {
             let (admin, name) =
                 (self.site.cluster.maintainer(self.host(0)), format!("own-{}", self.unique()));
             let _ = timeout(
@@ -175,7 +178,7 @@ impl Tenant<'_> {
             .await;
         }
         let mut snapshots = self.volume().await?.snapshots;
-        snapshots.retain(|it| !it.is_retired);
+        snapshots.retain(|it| !it.is_retired && it.point().is_none());
         let Some(snapshot) = (!snapshots.is_empty()).then(|| self.chance.pick(&snapshots).clone())
         else {
             return Ok(None);
@@ -213,6 +216,34 @@ impl Tenant<'_> {
         .await?;
         self.trashed.push((volume, content));
         Ok(())
+    }
+
+    /// Overwrites a page, and lets the peers clone the volume as it was before that.
+    async fn clone_past(&mut self, host: usize) -> Checked {
+        self.verify(host).await?;
+        let (content, second, at) =
+            (self.history.newest(), wall::now_ms() / 1000 + 1, self.some_page());
+        sleep(Duration::from_secs(1)).await;
+        self.write(host, at..at + 1).await?;
+        let (admin, point) = (self.site.cluster.maintainer(self.host(0)), Snapshot::POINT);
+        // The point may also come by itself.
+        let _ =
+            timeout(REQUEST_TIMEOUT, take_snapshot(&admin, &self.volume().await?, point, 0)).await;
+        let (volume, name) = (self.volume().await?, format!("past-{}", self.unique()));
+        if volume.span_at(second).is_none_or(|it| it.log == SpanLog::Open) {
+            return Ok(());
+        }
+        self.site.execute(clone_as_of(&volume, second, &name)).await?;
+        let found = persist("a replay", async || match self.site.volume(&name).await {
+            Ok(_) => read_once(self.site, self.host(0), &name).await.map(Some),
+            Err(_) => Ok(None),
+        });
+        let Some(found) = found.await? else {
+            return require(self.world.context.swarm.full, format!("{name} could not be made"));
+        };
+        require(found == content, format!("{name} has {found:?}, not {content:?}"))?;
+        self.note("the peers have made a clone from a history");
+        self.site.delete(&name).await
     }
 
     async fn rewrite(&self, name: &str, content: &Content) -> Checked {

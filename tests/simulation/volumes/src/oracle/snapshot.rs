@@ -1,6 +1,7 @@
 //! Checks the content of a snapshot: the volume at one moment between the request and the answer,
 //! and never anything else later.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use super::super::node::lock;
@@ -10,22 +11,42 @@ use super::Generation;
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub(crate) name: String,
-    generation: Arc<Mutex<Generation>>,
-    /// The least and the most effects of that generation that it has.
-    from: usize,
-    to: usize,
+    /// It is one of these. Only a second of a history has several.
+    pub(super) prefixes: Vec<Prefixes>,
     /// The content found by the first reader, which must never change.
     content: Arc<Mutex<Option<Vec<u64>>>>,
+}
+
+/// The contents after some of the first effects of a generation.
+#[derive(Clone)]
+pub(super) struct Prefixes {
+    generation: Arc<Mutex<Generation>>,
+    /// From the least to the most effects.
+    counts: Range<usize>,
+}
+
+impl Prefixes {
+    pub(super) fn new(generation: &Arc<Mutex<Generation>>, counts: Range<usize>) -> Self {
+        Self { generation: Arc::clone(generation), counts }
+    }
 }
 
 impl Snapshot {
     pub(crate) fn new(name: String, generation: &Arc<Mutex<Generation>>, from: usize) -> Self {
         let to = lock(generation).effects.len();
-        Self { name, generation: Arc::clone(generation), from, to, content: Arc::default() }
+        Self::one_of(name, vec![Prefixes::new(generation, from..to)])
+    }
+
+    pub(super) fn one_of(name: String, prefixes: Vec<Prefixes>) -> Self {
+        Self { name, prefixes, content: Arc::default() }
+    }
+
+    fn generation(&self) -> &Arc<Mutex<Generation>> {
+        &self.prefixes[0].generation
     }
 
     pub(super) fn is_of(&self, generation: &Arc<Mutex<Generation>>) -> bool {
-        Arc::ptr_eq(&self.generation, generation)
+        Arc::ptr_eq(self.generation(), generation)
     }
 
     pub(crate) fn content(&self) -> Option<Vec<u64>> {
@@ -36,7 +57,9 @@ impl Snapshot {
     pub(crate) fn can_have(&self, found: &[u64]) -> bool {
         match &*lock(&self.content) {
             Some(content) => content == found,
-            None => lock(&self.generation).had(self.from..self.to, found),
+            None => {
+                self.prefixes.iter().any(|it| lock(&it.generation).had(it.counts.clone(), found))
+            }
         }
     }
 
@@ -45,13 +68,13 @@ impl Snapshot {
     pub(crate) fn misses_cause_of(&self, other: &Self) -> Option<bool> {
         let ((_, most), (least, _)) = (self.counts()?, other.counts()?);
         let Some(last) = least.checked_sub(1) else { return Some(false) };
-        let sent = lock(&other.generation).effects[last].issued;
-        Some(lock(&self.generation).accepted_before(sent) > most)
+        let sent = lock(other.generation()).effects[last].issued;
+        Some(lock(self.generation()).accepted_before(sent) > most)
     }
 
     fn counts(&self) -> Option<(usize, usize)> {
         let content = self.content()?;
-        lock(&self.generation).counts(self.from..self.to, &content)
+        lock(self.generation()).counts(self.prefixes[0].counts.clone(), &content)
     }
 
     /// Checks the content that a reader found.
