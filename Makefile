@@ -16,7 +16,7 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-kubernetes-suite test-kubernetes-nfs test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-selftest \
+	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-history simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
 
 build:
@@ -91,6 +91,10 @@ ifndef SHORT
 	@tests/kernel/run -- tests/kernel/scratch
 	@tests/kernel/run --timeout 600 -- tests/kernel/continuing
 endif
+
+test-history: build
+	@tests/setup test-kernel bench-disaster
+	@tests/kernel/run --timeout 5400 -- tests/kernel/history $(CLONES)
 
 test-low-memory: build
 	@tests/setup root test-kernel
@@ -185,7 +189,7 @@ BENCH_SETUP = bench
 bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
 bench-api bench-notify: BENCH_SETUP = test
 bench-sick: BENCH_SETUP = test root $(if $(WITH_CEPH),bench bench-ceph)
-bench-growth: BENCH_SETUP = demo bench
+bench-growth bench-history: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
 bench-codes: BENCH_SETUP = $@ $(if $(WITH_CEPH),bench bench-ceph)
@@ -243,6 +247,11 @@ simulate simulate-metadata simulate-features simulate-states simulate-sick simul
 simulate-codes:
 	@tests/setup build
 	$(call RUN,simulate) --from $$((1000000000 + $(FROM))) --minutes $(or $(MINUTES),1000000)
+
+# The seeds from 2000000000 on have histories.
+simulate-history:
+	@tests/setup build
+	$(call RUN,simulate) --from $$((2000000000 + $(FROM))) $(if $(MINUTES),--minutes $(MINUTES),--seeds 10000)
 
 simulate-selftest:
 	@tests/setup build

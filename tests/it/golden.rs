@@ -32,6 +32,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("states", Part::States),
     ("homes", Part::Homes),
     ("intent-log", Part::Homes),
+    ("history", Part::History),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -60,6 +61,7 @@ enum Part {
     Job,
     States,
     Homes,
+    History,
 }
 
 type Check = fn(&Archive);
@@ -82,6 +84,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::Job, check_job),
     (Part::States, check_states),
     (Part::Homes, check_homes),
+    (Part::History, check_history),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -276,6 +279,13 @@ fn check_homes(archive: &Archive) {
         if info.stdout.contains("torusblk") { Err(info) } else { Ok(()) }
     });
     archive.holds("local", &lines("first", WHOLE));
+}
+
+fn check_history(archive: &Archive) {
+    archive.holds("journal", &lines("first", WHOLE));
+    archive.says("volume history journal", "512.0 KiB");
+    archive.ctl(&format!("volume clone journal then --as-of {}", archive.read("as-of"))).success();
+    archive.holds("then", &lines("second", WHOLE));
 }
 
 fn golden() -> PathBuf {

@@ -42,6 +42,7 @@ mod guests;
 mod handover;
 mod harness;
 mod healing;
+mod history;
 mod homes;
 mod hosts;
 mod incremental;

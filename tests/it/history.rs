@@ -1,0 +1,249 @@
+//! Volumes with a history can be cloned as they were at any second, and rewound.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use serde_json::Value;
+use torus_tests::{Cluster, ClusterOptions, NbdClient, wait_until};
+
+use crate::monitoring::single;
+use crate::refused::{FAILURE, USAGE, assert_refused};
+
+const BOUND: Duration = Duration::from_secs(120);
+const MIB: usize = 1 << 20;
+
+fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
+}
+
+/// Waits until a second begins, and returns it as users type it.
+pub(crate) fn next_second() -> String {
+    let next = now() + 1;
+    wait_until("a second begins", BOUND, || if now() >= next { Ok(()) } else { Err(next) });
+    format!("@{next}")
+}
+
+/// Fills the first mebibytes with a letter, and flushes them.
+#[track_caller]
+fn write(client: &mut NbdClient, mebibytes: usize, letter: &str) {
+    for at in 0..mebibytes {
+        client.write((at * MIB) as u64, letter.repeat(MIB).as_bytes()).unwrap();
+    }
+    client.flush().unwrap();
+}
+
+/// Waits until the writer has taken the first point.
+#[track_caller]
+fn wait_for_history(cluster: &Cluster, volume: &str) {
+    wait_until("the history begins", BOUND, || {
+        let history = cluster.ctl_json(&["volume", "history", volume]);
+        if history["covered"][0].is_null() { Err(history) } else { Ok(()) }
+    });
+}
+
+#[track_caller]
+fn assert_was(cluster: &Cluster, second: &str, mebibytes: usize, letter: &str) {
+    cluster.ctl_line(&format!("volume clone db --as-of {second} then")).success();
+    cluster.assert_filled("then", mebibytes, letter);
+    cluster.ctl_line("volume delete then --now").success();
+}
+
+fn total(history: &Value, field: &str) -> u64 {
+    history["steps"].as_array().unwrap().iter().map(|it| it[field].as_u64().unwrap()).sum()
+}
+
+#[test]
+fn each_second_is_kept_across_failovers_resizes_and_rewinds() {
+    let mut cluster = Cluster::start(&ClusterOptions::default());
+    cluster.ctl_line("volume create db 4MiB --history 1h --compress").success();
+    let mut server = cluster.serve("db");
+    wait_for_history(&cluster, "db");
+    let mut client = server.connect().unwrap();
+    let mut states = Vec::new();
+    for letter in ["a", "b"] {
+        write(&mut client, 4, letter);
+        states.push((next_second(), 4, letter));
+    }
+    assert_was(&cluster, &states[1].0, 4, "b");
+    write(&mut client, 4, "c");
+    states.push((next_second(), 4, "c"));
+    server.kill9();
+    cluster.kill9(2);
+    cluster.use_other_host();
+    let server = wait_until("the lock expires", BOUND, || cluster.try_serve("db"));
+    cluster.ctl_line("volume resize db 6MiB").success();
+    let mut client = server.connect().unwrap();
+    write(&mut client, 6, "d");
+    states.push((next_second(), 6, "d"));
+    client.trim(0, 6 << 20).unwrap();
+    write(&mut client, 6, "e");
+    let rewind = format!("volume rewind db --to {}", states[0].0);
+    assert_refused(&cluster.ctl_line(&rewind), FAILURE, "in use");
+    next_second();
+    let history = cluster.ctl_json(&["volume", "history", "db"]);
+    assert_eq!([total(&history, "written"), total(&history, "trimmed")], [24 << 20, 6 << 20]);
+    drop(client);
+    server.stop();
+
+    let rewound = cluster.ctl_json(&Vec::from_iter(rewind.split(' ')));
+    cluster.assert_filled("db", 4, "a");
+    for (second, mebibytes, letter) in &states {
+        assert_was(&cluster, second, *mebibytes, letter);
+    }
+    cluster.ctl(&["volume", "rewind", "db", "--to", rewound["undo"].as_str().unwrap()]).success();
+    cluster.assert_filled("db", 6, "e");
+    assert!(cluster.snapshots("db").is_empty());
+    assert!(cluster.ctl_line("audit").stdout.contains("rewind volume db to 20"));
+}
+
+#[test]
+fn several_volumes_go_back_together_or_not_at_all() {
+    let mut cluster = single();
+    cluster.ctl_line("cluster set history 1h").success();
+    for name in ["db", "wal"] {
+        cluster.create_volume(name, "1MiB");
+    }
+    cluster.ctl_line("volume create plain 1MiB --history off").success();
+    let server = cluster.serve_all(&["db", "wal"]);
+    let mut seconds = Vec::new();
+    for letter in ["a", "b"] {
+        for name in ["db", "wal"] {
+            write(&mut server.connect_to(name).unwrap(), 1, letter);
+        }
+        seconds.push(next_second());
+    }
+    let clone = format!("volume clone --as-of {} db db2", seconds[0]);
+    assert_refused(&cluster.ctl_line(&format!("{clone} plain x")), FAILURE, "has no history");
+    cluster.ctl_line(&format!("{clone} wal wal2")).success();
+    server.stop();
+    let rewind = format!("volume rewind --to {} db wal", seconds[0]);
+    assert_refused(&cluster.ctl_line(&format!("{rewind} plain")), FAILURE, "has no history");
+    cluster.assert_filled("db", 1, "b");
+    cluster.ctl_line(&rewind).success();
+    for name in ["db", "wal", "db2", "wal2"] {
+        cluster.assert_filled(name, 1, "a");
+    }
+    for (time, code, why) in [
+        ("2020-01-01T00:00:00Z", FAILURE, "the first covered time is"),
+        ("2999-01-01T00:00:00Z", USAGE, "in the future"),
+        ("teatime", USAGE, "10 minutes ago"),
+    ] {
+        assert_refused(&cluster.ctl(&["volume", "rewind", "db", "--to", time]), code, why);
+    }
+}
+
+#[test]
+fn an_encrypted_volume_goes_back_without_its_key() {
+    let mut cluster = single();
+    let key = cluster.folder().join("key").display().to_string();
+    fs::write(&key, "a long passphrase").unwrap();
+    cluster
+        .ctl_line(&format!("volume create db 2MiB --history 1h --encrypt --key-file {key}"))
+        .success();
+    let port = torus_tests::free_port();
+    let listen = format!("127.0.0.1:{port}");
+    let mut server = cluster.torusblk(&["nbdserve", "db", "--listen", &listen, "--key-file", &key]);
+    let mut client = wait_until("it is served", BOUND, || NbdClient::connect(port, "db"));
+    write(&mut client, 2, "a");
+    let second = next_second();
+    write(&mut client, 2, "b");
+    drop(client);
+    assert_eq!(server.stop(BOUND), 0);
+    cluster.ctl_line(&format!("volume clone db --as-of {second} then")).success();
+    cluster.ctl_line(&format!("volume rewind db --to {second}")).success();
+    for name in ["then", "db"] {
+        let found = cluster.ctl_line(&format!("volume export {name} - --key-file {key}"));
+        assert!(found.success().stdout == "a".repeat(2 * MIB), "{name} has other content");
+    }
+}
+
+#[test]
+fn a_writer_cannot_shorten_the_history_or_rewind() {
+    let cluster = single();
+    cluster.fill("db", 1, "a");
+    cluster.ctl_line("volume set db --history 1h").success();
+    for (name, rights) in [("host", "--volume db"), ("ann", "--role operator")] {
+        let file = cluster.folder().join(name).display().to_string();
+        cluster.ctl_line(&format!("client create {name} {rights} -o {file}")).success();
+        let as_user = |line: &str| cluster.ctl_line(&format!("--credentials {file} {line}"));
+        as_user("volume export db -").success();
+        cluster.ctl_line(&format!("snapshot create db@{name}")).success();
+        let rewind = format!("volume rewind db --to {}", next_second());
+        for line in ["volume set db --history off", "volume set db --history 10s", &rewind] {
+            assert_refused(&as_user(line), FAILURE, "may not do this");
+        }
+    }
+    assert_eq!(cluster.info("db")["history_ms"], 3_600_000);
+}
+
+#[test]
+fn the_restore_of_a_snapshot_can_be_undone_and_off_frees_the_space() {
+    let mut cluster = single();
+    cluster.fill("db", 4, "a");
+    cluster.snapshot(&["db@first"]);
+    cluster.ctl_line("volume set db --history 1h").success();
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    for letter in ["b", "c", "d", "e", "f", "g"] {
+        write(&mut client, 4, letter);
+    }
+    drop(client);
+    server.stop();
+    let (second, space) = (next_second(), cluster.info("db")["space"]["history"].as_u64());
+    assert!(space.is_some_and(|it| (22 << 20..28 << 20).contains(&it)), "{space:?}");
+    let restored = cluster.ctl_line("snapshot restore db@first").success();
+    assert!(restored.stdout.contains("To undo that: torusctl volume rewind db"), "{restored}");
+    cluster.assert_filled("db", 4, "a");
+    cluster.ctl_line(&format!("volume rewind db --to {second}")).success();
+    cluster.ctl_line("snapshot delete db@first").success();
+    cluster.ctl_line("volume set db --history off").success();
+    wait_until("the space is free", BOUND, || match cluster.used(0) {
+        used if used < 8 << 20 => Ok(()),
+        used => Err(used),
+    });
+    cluster.assert_filled("db", 4, "g");
+}
+
+#[test]
+fn overwriting_again_and_again_fails_no_write_and_keeps_the_last_good_state() {
+    let mut cluster = single();
+    cluster.ctl_line("volume create db 16MiB").success();
+    cluster.ctl_line("volume create quiet 1MiB --history 1h").success();
+    let server = cluster.serve_all(&["db", "quiet"]);
+    write(&mut server.connect_to("quiet").unwrap(), 1, "q");
+    let mut client = server.connect_to("db").unwrap();
+    write(&mut client, 16, "a");
+    cluster.ctl_line("volume set db --history 1h").success();
+    wait_for_history(&cluster, "db");
+    next_second();
+    // Four times the size of the disk.
+    for _ in 0..32 {
+        write(&mut client, 16, "x");
+    }
+    let status = cluster.ctl_line("status").stdout;
+    assert!(status.contains("the history of db was shortened"), "{status}");
+    let history = cluster.ctl_json(&["volume", "history", "db"]);
+    let first = history["covered"][0]["first_ms"].as_u64().expect("a covered second");
+    assert_was(&cluster, &format!("@{}", first / 1000), 16, "a");
+    assert!(history["gaps"][0]["written"].as_u64() > Some(64 << 20), "{history}");
+}
+
+#[test]
+fn the_log_expires_while_the_volume_is_written() {
+    let mut cluster = single();
+    cluster.ctl_line("volume create db 1MiB --history 10s").success();
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    write(&mut client, 1, "a");
+    let first = next_second();
+    let history = wait_until("the first second expires", BOUND, || {
+        write(&mut client, 1, "b");
+        next_second();
+        let history = cluster.ctl_json(&["volume", "history", "db"]);
+        let begins = history["covered"][0]["first_ms"].as_u64().unwrap() / 1000;
+        if format!("@{begins}") > first { Ok(history) } else { Err(history) }
+    });
+    let covered = |end: &str| history["covered"][0][end].as_u64().unwrap();
+    assert!(covered("last_ms") - covered("first_ms") >= 9000, "{history}");
+    assert_was(&cluster, &format!("@{}", now() - 5), 1, "b");
+}
