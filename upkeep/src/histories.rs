@@ -64,7 +64,7 @@ impl Shortener {
 /// The volumes whose history can be shortened.
 pub(crate) fn with_history(known: &Known) -> impl Iterator<Item = &Volume> {
     let all = known.all.iter().flat_map(|all| all.volumes.values());
-    all.filter(|it| it.trashed.is_none() && it.replay().is_none() && it.points().next().is_some())
+    all.filter(|it| it.trashed.is_none() && it.replay().is_none() && it.history.is_some())
 }
 
 impl Worker for Shortener {
@@ -150,7 +150,10 @@ pub(crate) fn log_steps(volumes: &[&Volume], shortage: Shortage, block_size: u32
     let most = volumes.iter().map(|it| it.history_bytes(block_size)).max().unwrap_or(0);
     let is_spared =
         |it: &Volume| left_of(it).is_none() && it.history_bytes(block_size) < most / SPARED_DIVISOR;
-    let with_log = volumes.iter().copied().filter(|it| it.kept_log().is_some() && !is_spared(it));
+    // A writer keeps its log before it has a point, and on a full cluster it cannot take one.
+    let has_log =
+        |it: &Volume| it.kept_log().is_some() || (it.kept_series().is_some() && it.lock.is_some());
+    let with_log = volumes.iter().copied().filter(|it| has_log(it) && !is_spared(it));
     largest(with_log, shortage, block_size).map(step).collect()
 }
 
