@@ -283,7 +283,7 @@ fn check_homes(archive: &Archive) {
 
 fn check_history(archive: &Archive) {
     archive.holds("journal", &lines("first", WHOLE));
-    archive.says("volume history journal", "512.0 KiB");
+    archive.says("volume history journal", "512 KiB");
     archive.ctl(&format!("volume clone journal then --as-of {}", archive.read("as-of"))).success();
     archive.holds("then", &lines("second", WHOLE));
 }

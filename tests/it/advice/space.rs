@@ -159,3 +159,16 @@ fn a_host_that_fills_up_gives_up_a_following_volume() {
     cluster.snapshot(&["db@counted"]);
     follow_command(cluster, "home-lacks-room", "volume set db --home none");
 }
+
+#[test]
+fn a_history_that_was_shortened_gets_more_room() {
+    let cluster = &mut start(&[1], 1);
+    cluster.torusctl("volume create db 4MiB --history 1h").success();
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    (0..20).for_each(|byte| client.write_through(0, &vec![byte; 4 << 20]).unwrap());
+    follow(cluster, "history-shortened", "add disks, and run", |cluster, message| {
+        add_disk(cluster, 1, &[]);
+        cluster.torusctl(command(message, "volume set")).success();
+    });
+}
