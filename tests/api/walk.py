@@ -93,7 +93,7 @@ def history() -> None:
     time.sleep(1.1)
     [covered] = expect(models.History, get_history.sync("log", client=client)).covered
     second = f"@{covered.last_ms // 1000}"
-    done(clone_history.sync("log", client=client, body=models.HistoryCloning("then", second)))
+    done(clone_history.sync("log", client=client, body=models.HistoryCloning(name="then", as_of=second)))
     assert volume("then").parent == "log@(history)"
     done(rewind_volume.sync("log", client=client, body=models.Rewinding(second)))
     assert expect(models.Error, rewind_volume.sync("db", client=client, body=models.Rewinding(second))).hint
