@@ -90,8 +90,11 @@ def history() -> None:
     new = models.VolumeCreation("log", "8MiB", settings=models.Settings(history_ms=60_000))
     done(create_volume.sync(client=client, body=new))
     done(create_snapshot.sync("log", client=client, body=models.SnapshotCreation("opened")))
-    time.sleep(1.1)
-    [covered] = expect(models.History, get_history.sync("log", client=client)).covered
+    deadline = time.monotonic() + 30
+    while not (spans := expect(models.History, get_history.sync("log", client=client)).covered):
+        assert time.monotonic() < deadline, "the history covers no second"
+        time.sleep(0.2)
+    [covered] = spans
     second = f"@{covered.last_ms // 1000}"
     done(clone_history.sync("log", client=client, body=models.HistoryCloning(name="then", as_of=second)))
     assert volume("then").parent == "log@(history)"
