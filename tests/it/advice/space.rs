@@ -110,7 +110,10 @@ fn a_disk_is_added_before_the_space_runs_out() {
 
 #[test]
 fn the_weights_of_unequal_hosts_are_corrected() {
-    let cluster = &mut start(&[1], 1);
+    // With few blocks, chance alone could make the small store nearly full, or no fuller than the others.
+    let init = &["--block-size", "64KiB"];
+    let cluster =
+        &mut start_with(&[1], &ClusterOptions { replication: 1, init, ..Default::default() });
     cluster.torusctl("cluster set balance off").success();
     cluster.set_size("256MiB");
     (2..=4).for_each(|host| add_disk(cluster, host, &[]));
@@ -120,7 +123,10 @@ fn the_weights_of_unequal_hosts_are_corrected() {
     cluster.torusctl("ring balance --dry-run").success();
     follow_command(cluster, "ring-unbalanced", "ring balance");
     let small = cluster.ctl_json(&["ring", "get"])["members"][0].take();
-    assert!(small["weight"] == 128 && small["corrected_weight"].as_u64().unwrap() < 100, "{small}");
+    assert!(
+        small["weight"] == 1024 && small["corrected_weight"].as_u64().unwrap() < 800,
+        "{small}"
+    );
 }
 
 #[test]
