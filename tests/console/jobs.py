@@ -118,20 +118,25 @@ def snapshot_clone_and_roll_back(it: Console, lab: Lab) -> None:
     assert info(lab, "data")["size"] == 16 << 20
 
 
+def next_second() -> int:
+    second = int(time.time()) + 1
+    wait_for("a second begins", lambda: time.time() >= second)
+    return second
+
+
 def find_a_second_and_go_back_to_it(it: Console, lab: Lab) -> None:
     lab.ctl("volume", "create", "ledger", "16MiB")
     it.go("volume/ledger")
     it.do("Settings of ledger", "volume set ledger --history 1h", history_ms="1h")
     lab.serve(10830, "ledger")
-    for mebibytes in (1, 8):
-        lab.write(10830, "ledger", mebibytes)
-        time.sleep(2.1)
+    lab.write(10830, "ledger", 1)
+    second = next_second()
+    lab.write(10830, "ledger", 8)
+    next_second()
     it.button("Refresh").click()
     it.refuses("Rewind ledger", "is in use by torusblk")
     chart = it.view.get_by_role("img", name="Changes in each 1 s")
     expect(chart).to_have_attribute("aria-label", re.compile("up to [48] MiB"))
-    steps = lab.ctl("volume", "history", "ledger")["steps"]
-    second = [own["at_ms"] for own in steps if own["written"]][-1] // 1000 - 1
     chart.click()
     it.shows("As it was on")
     it.go(f"volume/ledger?at={second}")

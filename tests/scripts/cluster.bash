@@ -40,4 +40,6 @@ joined() {
 form() { # REPLICATION
   torusctl init --replication "$1"
   wait_for 20 joined
+  # `init` does not wait for a daemon that is slow to join.
+  wait_for 20 torusctl peer add "$(address 1)" "$(address 2)" "$(address 3)"
 }

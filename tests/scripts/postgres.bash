@@ -1,0 +1,12 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # processes.bash sets `folder`.
+# Runs the PostgreSQL in PGDATA for the script that sources this, after processes.bash.
+
+PATH=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1):$PATH
+export PGHOST=/tmp PGUSER=postgres
+# Its user may have no right to the current folder.
+cd / || exit
+
+quietly() { "$@" >>"$folder/commands.log" 2>&1; }
+as_postgres() { quietly setpriv --reuid postgres --regid postgres --clear-groups "$@"; }
+start_database() { as_postgres pg_ctl start -t 300 -o "-k $PGHOST -h '' ${1:-}"; } # [OPTIONS]
