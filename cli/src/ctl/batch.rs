@@ -1,14 +1,36 @@
 //! Runs a command for several volumes or snapshots.
 
 use std::fmt::Display;
+use std::ops::Deref;
 
 use clap::Args;
+use clap::builder::ArgPredicate::IsPresent;
 use torus_client::cluster::Cluster;
 use torus_client::volumes::selection::{self, is_pattern};
 use torus_client::{Code, Failure};
 use torus_metadata::{Snapshot, Volume};
 
 use crate::report::Report;
+
+/// The volumes of a command that has a [`Batch`]. Labels alone choose from all.
+#[derive(Debug, Args)]
+pub(crate) struct Names {
+    /// Names, or patterns like 'db-*'.
+    #[arg(
+        value_name = "VOLUME",
+        required_unless_present = "label",
+        default_value_if("label", IsPresent, "*")
+    )]
+    names: Vec<String>,
+}
+
+impl Deref for Names {
+    type Target = [String];
+
+    fn deref(&self) -> &[String] {
+        &self.names
+    }
+}
 
 /// The options of commands that take patterns.
 #[derive(Debug, Args)]

@@ -1,12 +1,11 @@
 //! The arguments of the commands for schedules, backups and mirrors.
 
-use crate::ctl::batch::Batch;
+use crate::ctl::batch::{Batch, Names};
 use crate::ctl::repeat::{IfExists, IfNotExists};
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand};
 use torus_backup::Schedule;
 use torus_client::Failure;
@@ -50,13 +49,8 @@ pub(crate) enum BackupCommand {
     Store(StoreCommand),
     /// Back up volumes now, even while they are in use.
     Create {
-        /// Names, or patterns like 'db-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         #[command(flatten)]
         target: Destination,
         /// Send all data, and share nothing with earlier backups.
@@ -134,13 +128,8 @@ pub(crate) enum BackupCommand {
     },
     /// Stop the running backups of volumes, or else their restores or imports.
     Cancel {
-        /// Names, or patterns like 'db-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         /// Give up the data that a restore or an import has not copied yet. Reading it will fail.
         #[arg(long)]
         force: bool,
@@ -279,13 +268,8 @@ pub(crate) struct Destination {
 pub(crate) enum MirrorCommand {
     /// Send the changes of volumes to a second cluster. Their copies show the same moment.
     Add {
-        /// Names, or patterns like 'db-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         /// The store that the second cluster reads [default: the only one]
         #[arg(long, alias = "store", value_name = "STORE")]
         to: Option<String>,

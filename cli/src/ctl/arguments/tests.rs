@@ -114,7 +114,7 @@ fn volumes_are_listed_shown_and_deleted() {
     check(
         "volume delete disk",
         expect![[
-            r#"Volume(Delete { names: ["disk"], force: false, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#
+            r#"Volume(Delete { names: Names { names: ["disk"] }, force: false, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#
         ]],
     );
 }
@@ -130,7 +130,7 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume delete disk --force",
         expect![[
-            r#"Volume(Delete { names: ["disk"], force: true, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#
+            r#"Volume(Delete { names: Names { names: ["disk"] }, force: true, now: false, when_unused: false, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false }, missing: IfExists { if_exists: false } })"#
         ]],
     );
     check("volume rename disk old", expect![[r#"Volume(Rename { name: "disk", to: "old" })"#]]);
@@ -155,7 +155,7 @@ fn commands_on_volumes_are_understood() {
     check(
         "volume flatten copy",
         expect![[
-            r#"Volume(Flatten { names: ["copy"], batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#
+            r#"Volume(Flatten { names: Names { names: ["copy"] }, batch: Batch { labels: LabelFilter { label: [] }, dry_run: false } })"#
         ]],
     );
     check(

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Subcommand, ValueEnum};
 use torus_client::clock::{Second, duration};
 use torus_client::name::{SnapshotName, Source};
@@ -15,7 +14,7 @@ use torus_client::volumes::settings::{Replication, Settings};
 
 use super::backups::Schedules;
 use super::monitoring::VolumeSettings;
-use crate::ctl::batch::{Batch, LabelFilter};
+use crate::ctl::batch::{Batch, LabelFilter, Names};
 use crate::ctl::repeat::{IfExists, IfNotExists};
 
 const VOLUME_EXAMPLES: &str = "\
@@ -85,13 +84,8 @@ pub(crate) enum VolumeCommand {
     /// Delete volumes. They can be brought back for a week, unless their space is needed.
     #[command(alias = "rm")]
     Delete {
-        /// Names, or patterns like 'test-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         /// Delete their snapshots too, even if they are being read. Fails if one has clones or is protected.
         #[arg(long)]
         force: bool,
@@ -124,13 +118,8 @@ pub(crate) enum VolumeCommand {
     },
     /// Bring back deleted volumes with their snapshots.
     Undelete {
-        /// Names, or patterns like 'test-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         /// Give it another name.
         #[arg(long = "as", value_name = "NEW_NAME")]
         to: Option<String>,
@@ -142,13 +131,8 @@ pub(crate) enum VolumeCommand {
     },
     /// Delete the data of deleted volumes for good.
     Purge {
-        /// Names, or patterns like 'test-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         #[command(flatten)]
         batch: Batch,
         #[command(flatten)]
@@ -208,13 +192,8 @@ pub(crate) enum VolumeCommand {
     /// Take volumes back to a second of their history. They must not be in use. This can be undone.
     #[command(after_help = HISTORY_EXAMPLES)]
     Rewind {
-        /// Names, or patterns like 'db-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         /// They keep what was flushed before this second, and lose what was written from then on.
         #[arg(long, value_name = "TIME")]
         to: Second,
@@ -223,13 +202,8 @@ pub(crate) enum VolumeCommand {
     },
     /// Copy the data that a clone shares with its parent, so that the parent can be deleted.
     Flatten {
-        /// Names, or patterns like 'test-*'.
-        #[arg(
-            value_name = "VOLUME",
-            required_unless_present = "label",
-            default_value_if("label", IsPresent, "*")
-        )]
-        names: Vec<String>,
+        #[command(flatten)]
+        names: Names,
         #[command(flatten)]
         batch: Batch,
     },
