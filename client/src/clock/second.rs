@@ -107,28 +107,45 @@ fn of_calendar(text: &str, now: Second, local: Option<&TimeZone>) -> Result<Time
     };
     // A number alone might be an hour, a minute or a span.
     let (hour, rest) = time.trim().split_once(':').ok_or(FORMS)?;
-    let iso = format!("{date}T{hour:0>2}:{}", rest.replace(' ', "").replace("utc", "z"));
+    let (rest, abbreviation) = match rest.split_at(rest.trim_end_matches(char::is_alphabetic).len())
+    {
+        (rest, "z" | "utc" | "gmt") => (format!("{rest}z"), ""),
+        (rest, abbreviation) => (rest.to_owned(), abbreviation),
+    };
+    let iso = format!("{date}T{hour:0>2}:{}", rest.replace(' ', ""));
     let pieces = Pieces::parse(&iso).ok().filter(|it| it.time_zone_annotation().is_none());
     let pieces = pieces.ok_or(FORMS)?;
     let time = pieces.date().to_datetime(pieces.time().ok_or(FORMS)?);
-    let in_zone =
-        || Ok::<_, String>(local.ok_or_else(no_zone)?.to_ambiguous_timestamp(time).offset());
     let offset = match pieces.to_numeric_offset() {
-        Some(offset) => offset,
-        None => match in_zone()? {
-            AmbiguousOffset::Unambiguous { offset } => offset,
-            AmbiguousOffset::Fold { before, after } => {
-                let [first, second] = [before, after].map(|offset| with_offset(time, offset));
-                return Err(format!(
-                    "clocks showed this time twice; write '{first}' or '{second}'"
-                ));
-            }
-            AmbiguousOffset::Gap { .. } => {
-                return Err("clocks skipped this time when they were put forward".to_owned());
-            }
-        },
+        Some(offset) if abbreviation.is_empty() => offset,
+        Some(_) => return Err(FORMS.to_owned()),
+        None => offset_in(local.ok_or_else(no_zone)?, time, abbreviation)?,
     };
     offset.to_timestamp(time).or(Err(FORMS.to_owned()))
+}
+
+/// Logs name their zone by an abbreviation, like `CET`. Many zones share one, so only those of this zone are known.
+fn offset_in(zone: &TimeZone, time: DateTime, abbreviation: &str) -> Result<Offset, String> {
+    let mut offsets = match zone.to_ambiguous_timestamp(time).offset() {
+        AmbiguousOffset::Unambiguous { offset } => vec![offset],
+        AmbiguousOffset::Fold { before, after } => vec![before, after],
+        AmbiguousOffset::Gap { .. } => {
+            return Err("clocks skipped this time when they were put forward".to_owned());
+        }
+    };
+    let is_named = |at| zone.to_offset_info(at).abbreviation().eq_ignore_ascii_case(abbreviation);
+    offsets.retain(|it| abbreviation.is_empty() || it.to_timestamp(time).is_ok_and(is_named));
+    match offsets[..] {
+        [offset] => Ok(offset),
+        [first, second] => {
+            let [first, second] = [first, second].map(|offset| with_offset(time, offset));
+            Err(format!("clocks showed this time twice; write '{first}' or '{second}'"))
+        }
+        _ => Err(format!(
+            "{} is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'",
+            abbreviation.to_uppercase()
+        )),
+    }
 }
 
 #[cfg(test)]
@@ -149,23 +166,29 @@ mod tests {
     fn all_forms_name_the_same_second() {
         let forms = "14:03:07| Today 14:03:07 |13:03:07Z|13:03:07 UTC|2027-01-02 14:03:07|\
                      2027-01-02T14:03:07.9+01:00|2027-01-02 08:03:07 -05:00|2027-01-02t13:03:07z|\
-                     2027-01-02 14:03:07 +0100|6 minutes 53 seconds ago|413s ago|@1798894987|@1798894987.5";
+                     2027-01-02 14:03:07 +0100|2027-01-02 14:03:07.123 CET|13:03:07 GMT|\
+                     6 minutes 53 seconds ago|413s ago|@1798894987|@1798894987.5";
         for text in forms.split('|') {
             assert_eq!(in_berlin(text).as_deref(), Ok("2027-01-02T13:03:07Z"), "{text}");
         }
         assert_eq!(in_berlin("yesterday 9:05").unwrap(), "2027-01-01T08:05:00Z");
+        assert_eq!(in_berlin("2026-10-25 02:30 CEST").unwrap(), "2026-10-25T00:30:00Z");
         assert_eq!(in_berlin("now").unwrap(), "2027-01-02T13:10:00Z");
     }
 
     #[test]
     fn what_could_mean_several_seconds_is_refused() {
-        let errors = ["2026-10-25 02:30", "2026-03-29 02:30", "2027-01-02"].map(in_berlin);
+        let errors =
+            ["2026-10-25 02:30", "2026-03-29 02:30", "2027-01-02", "14:03 CEST", "2:03 pm"]
+                .map(in_berlin);
         expect![[r#"
             clocks showed this time twice; write '2026-10-25 02:30:00 +02:00' or '2026-10-25 02:30:00 +01:00'
             clocks skipped this time when they were put forward
-            add a time of day, like 14:03"#]]
+            add a time of day, like 14:03
+            CEST is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'
+            PM is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'"#]]
         .assert_eq(&errors.map(Result::unwrap_err).join("\n"));
-        let others = "|14|10m|10 ago|25:00|2:03 pm|14:03 CET|@-1|@|1960-01-01 00:00|99 years ago|\
+        let others = "|14|10m|10 ago|25:00|2:03 +01:00 pm|@-1|@|1960-01-01 00:00|99 years ago|\
                       \u{fc}\u{fc}- :|@1798872473000";
         for text in others.split('|') {
             assert_eq!(in_berlin(text).as_deref().map_err(|it| &**it), Err(FORMS), "{text}");
