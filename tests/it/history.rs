@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
-use torus_tests::{Cluster, ClusterOptions, NbdClient, wait_until};
+use torus_tests::{Cluster, ClusterOptions, NbdClient, binary, run, tool, wait_until};
 
 use crate::monitoring::single;
 use crate::refused::{FAILURE, USAGE, assert_refused};
@@ -114,6 +114,7 @@ fn several_volumes_go_back_together_or_not_at_all() {
     }
     let clone = format!("volume clone --as-of {} db db2", seconds[0]);
     assert_refused(&cluster.ctl_line(&format!("{clone} plain x")), FAILURE, "has no history");
+    assert_refused(&cluster.ctl_line(&format!("{clone} wal db2")), USAGE, "two clones are named");
     cluster.ctl_line(&format!("{clone} wal wal2")).success();
     server.stop();
     let rewind = format!("volume rewind --to {} db wal", seconds[0]);
@@ -206,7 +207,16 @@ fn the_restore_of_a_snapshot_can_be_undone_and_off_frees_the_space() {
 
 #[test]
 fn overwriting_again_and_again_fails_no_write_and_keeps_the_last_good_state() {
-    let mut cluster = single();
+    check_overwriting(single());
+}
+
+#[test]
+fn peers_that_fill_up_together_keep_the_last_good_state() {
+    check_overwriting(Cluster::start(&ClusterOptions { size: "128MiB", ..Default::default() }));
+}
+
+#[track_caller]
+fn check_overwriting(mut cluster: Cluster) {
     cluster.ctl_line("volume create db 16MiB").success();
     cluster.ctl_line("volume create quiet 1MiB --history 1h").success();
     let server = cluster.serve_all(&["db", "quiet"]);
@@ -226,6 +236,7 @@ fn overwriting_again_and_again_fails_no_write_and_keeps_the_last_good_state() {
     let first = history["covered"][0]["first_ms"].as_u64().expect("a covered second");
     assert_was(&cluster, &format!("@{}", first / 1000), 16, "a");
     assert!(history["gaps"][0]["written"].as_u64() > Some(64 << 20), "{history}");
+    assert_eq!(cluster.ctl_json(&["volume", "set", "db", "--history", "1h"])["changed"], true);
 }
 
 #[test]
@@ -246,4 +257,105 @@ fn the_log_expires_while_the_volume_is_written() {
     let covered = |end: &str| history["covered"][0][end].as_u64().unwrap();
     assert!(covered("last_ms") - covered("first_ms") >= 9000, "{history}");
     assert_was(&cluster, &format!("@{}", now() - 5), 1, "b");
+}
+
+/// Creates `db` with a history, and fills it with `a` and then with `b`. Returns a second between the two.
+#[track_caller]
+fn write_twice(cluster: &mut Cluster) -> String {
+    cluster.ctl_line("volume create db 1MiB --history 1h").success();
+    let server = cluster.serve("db");
+    wait_for_history(cluster, "db");
+    write(&mut server.connect().unwrap(), 1, "a");
+    let second = next_second();
+    write(&mut server.connect().unwrap(), 1, "b");
+    server.stop();
+    second
+}
+
+#[test]
+fn a_replay_says_why_it_waits_and_outlives_its_command() {
+    let mut cluster = single();
+    let second = write_twice(&mut cluster);
+    cluster.pause_worker("replays");
+    let mut rewind = cluster.ctl_begin(&["volume", "rewind", "db", "--to", &second]);
+    wait_until("it warns", BOUND, || match rewind.log() {
+        log if log.contains("the worker replays is paused") => Ok(()),
+        log => Err(log),
+    });
+    rewind.interrupt();
+    assert_ne!(rewind.wait(BOUND), 0);
+    assert!(rewind.log().contains("the peers go on with the replay"), "{}", rewind.log());
+    assert!(cluster.ctl_line("volume info db").stdout.contains("' cancels it"));
+    let since = cluster.ctl_json(&["volume", "history", "db", "--from", &second, "--step", "1s"]);
+    assert_eq!(total(&since, "written"), 1 << 20, "{since}");
+    cluster.run_worker("replays");
+    cluster.assert_filled("db", 1, "a");
+}
+
+#[test]
+fn a_rewind_can_be_undone_at_once_after_a_clock_was_ahead() {
+    for offset in ["+10m", "+20d"] {
+        let options = ClusterOptions { daemons: 1, replication: 1, ..Default::default() };
+        let mut cluster = Cluster::start(&ClusterOptions { has_clocks: true, ..options });
+        let second = write_twice(&mut cluster);
+        cluster.set_clock(None, offset);
+        let server = cluster.serve("db");
+        write(&mut server.connect().unwrap(), 1, "c");
+        server.stop();
+        cluster.set_clock(None, "+0");
+        next_second();
+        let rewound = cluster.ctl_json(&["volume", "rewind", "db", "--to", &second]);
+        cluster.assert_filled("db", 1, "a");
+        // A writer corrects a time that is still far ahead.
+        let server = cluster.serve("db");
+        write(&mut server.connect().unwrap(), 1, "d");
+        server.stop();
+        cluster
+            .ctl(&["volume", "rewind", "db", "--to", rewound["undo"].as_str().unwrap()])
+            .success();
+        cluster.assert_filled("db", 1, "c");
+    }
+}
+
+#[test]
+fn a_misspelt_time_zone_is_not_taken_for_utc() {
+    let torusctl = binary("torusctl").display().to_string();
+    let line = ["TZ=Europe/Berlim", &torusctl, "volume", "rewind", "db", "--to", "14:03"];
+    assert_refused(&run(&tool("env"), line, BOUND), USAGE, "TZ names no known time zone");
+}
+
+#[test]
+fn the_hint_of_a_refused_deletion_releases_clones_of_clones() {
+    let mut cluster = single();
+    let second = write_twice(&mut cluster);
+    cluster.ctl_line(&format!("volume clone db --as-of {second} child")).success();
+    let server = cluster.serve("child");
+    wait_for_history(&cluster, "child");
+    server.stop();
+    let clone = format!("volume clone child --as-of {} grandchild --history off", next_second());
+    cluster.ctl_line(&clone).success();
+    let hint = cluster.ctl_line("volume delete db").stderr;
+    let steps = Vec::from_iter(hint.split('\'').filter_map(|it| it.strip_prefix("torusctl ")));
+    assert!(steps.contains(&"volume flatten grandchild"), "{hint}");
+    steps.iter().for_each(|step| _ = cluster.ctl_line(step).success());
+    wait_until("db can be deleted", BOUND, || match cluster.ctl_line("volume delete db --now") {
+        deleted if deleted.code == 0 => Ok(()),
+        refused => Err(refused),
+    });
+    ["child", "grandchild"].iter().for_each(|name| cluster.assert_filled(name, 1, "a"));
+}
+
+#[test]
+fn the_history_of_a_flattened_clone_lets_go_of_its_parent() {
+    let mut cluster = single();
+    cluster.fill("parent", 1, "a");
+    cluster.ctl_line("volume clone parent db --history 10s").success();
+    let _server = cluster.serve("db");
+    wait_for_history(&cluster, "db");
+    cluster.ctl_line("volume flatten db").success();
+    wait_until("the older points expire", BOUND, || {
+        let deleted = cluster.ctl_line("volume delete parent --now");
+        if deleted.code == 0 { Ok(()) } else { Err(deleted) }
+    });
+    assert_was(&cluster, &format!("@{}", now() - 2), 1, "a");
 }

@@ -3,6 +3,7 @@
 //! From 80 % on they give up their log, oldest first, and keep their points. From 90 % on they give up the points too,
 //! newest first. So a client that overwrites its volume again and again pushes out its own states before the last good one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(crate) struct Shortener {
 type Left = (VolumeId, Option<SnapshotId>, usize);
 
 fn left_of(volume: &Volume) -> Option<Left> {
-    let log_from = volume.history.as_ref().filter(|it| it.shortened_at_ms.is_some())?.log_from;
+    let log_from = volume.history.as_ref().filter(|_| volume.is_history_shortened())?.log_from;
     Some((volume.id, log_from, log_from.map_or_else(|| volume.points().count(), |_| 0)))
 }
 
@@ -62,9 +63,22 @@ impl Shortener {
 }
 
 /// The volumes whose history can be shortened.
-pub(crate) fn with_history(known: &Known) -> impl Iterator<Item = &Volume> {
+fn with_history(known: &Known) -> impl Iterator<Item = &Volume> {
     let all = known.all.iter().flat_map(|all| all.volumes.values());
     all.filter(|it| it.trashed.is_none() && it.replay().is_none() && it.history.is_some())
+}
+
+/// A volume, and the bytes of its history as of the last checkpoint.
+type Measured<'a> = (&'a Volume, u64);
+
+/// The histories that can free space in a store with blocks of these volumes.
+pub(crate) fn stored_histories<'a>(
+    known: &'a Known,
+    stored: &BTreeSet<VolumeId>,
+    usage: Usage,
+) -> Vec<Measured<'a>> {
+    let here = with_history(known).filter(|it| stored.contains(&it.id));
+    here.map(|it| (it, it.history_bytes(usage.geometry.block_size))).collect()
 }
 
 impl Worker for Shortener {
@@ -94,14 +108,16 @@ impl Worker for Shortener {
         let stored = stored_volumes(&**self.keeper.store());
         let steps = {
             let known = self.view.read();
-            let here = Vec::from_iter(with_history(&known).filter(|it| stored.contains(&it.id)));
-            let logs = log_steps(&here, shortage, usage.geometry.block_size);
+            let here = stored_histories(&known, &stored, usage);
             // What was given up before, and the trash, may be enough.
-            let has_trash = known.all.iter().any(|all| next_to_purge(all, &stored).is_some());
-            let spares_points = shortage == Shortage::Mild
-                || !(self.has_waited(usage, POINTS_TIME_WHEN_FULL) || run.is_requested())
-                || (has_trash && !usage.is_full());
-            if logs.is_empty() && !spares_points { point_steps(&here, usage) } else { logs }
+            let has_trash = || known.all.iter().any(|all| next_to_purge(all, &stored).is_some());
+            let needs_points = || {
+                shortage == Shortage::Severe
+                    && (self.has_waited(usage, POINTS_TIME_WHEN_FULL) || run.is_requested())
+                    && (usage.is_full() || !has_trash())
+            };
+            let logs = log_steps(&here, shortage);
+            if logs.is_empty() && needs_points() { point_steps(&here, usage) } else { logs }
         };
         if !steps.is_empty() {
             self.last = Some((Instant::now(), usage.used_blocks));
@@ -119,22 +135,19 @@ impl Worker for Shortener {
 
 /// The volumes whose histories are at least half as large as the largest.
 fn largest<'a>(
-    volumes: impl Iterator<Item = &'a Volume>,
+    volumes: impl Iterator<Item = Measured<'a>> + Clone,
     shortage: Shortage,
-    block_size: u32,
 ) -> impl Iterator<Item = &'a Volume> {
-    // The size is that of the last checkpoint, so a volume in use may keep more.
-    let may_free = |(volume, bytes): &(&Volume, u64)| {
+    let most = volumes.clone().map(|(_, bytes)| bytes).max().unwrap_or(0);
+    // A volume in use may have written more since its checkpoint.
+    let may_free = move |(volume, bytes): &Measured<'_>| {
         *bytes > 0 || (shortage == Shortage::Severe && volume.lock.is_some())
     };
-    let sized =
-        Vec::from_iter(volumes.map(|it| (it, it.history_bytes(block_size))).filter(may_free));
-    let most = sized.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
-    sized.into_iter().filter(move |(_, bytes)| *bytes >= most / 2).map(|(volume, _)| volume)
+    volumes.filter(may_free).filter(move |(_, bytes)| *bytes >= most / 2).map(|(volume, _)| volume)
 }
 
 /// Each gives up the older half of a log, or all of it if the shortage is severe.
-pub(crate) fn log_steps(volumes: &[&Volume], shortage: Shortage, block_size: u32) -> Vec<Command> {
+pub(crate) fn log_steps(volumes: &[Measured<'_>], shortage: Shortage) -> Vec<Command> {
     let step = |volume: &Volume| {
         let mut kept = volume.spans();
         kept.retain(|it| matches!(it.log, SpanLog::Until(_) | SpanLog::Open));
@@ -147,23 +160,23 @@ pub(crate) fn log_steps(volumes: &[&Volume], shortage: Shortage, block_size: u32
         Command::ShortenHistory(volume.id, shortening)
     };
     // The log of a quiet neighbour would not save the points of the largest history.
-    let most = volumes.iter().map(|it| it.history_bytes(block_size)).max().unwrap_or(0);
+    let most = volumes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     let is_spared =
-        |it: &Volume| left_of(it).is_none() && it.history_bytes(block_size) < most / SPARED_DIVISOR;
+        |it: &Volume, bytes| !it.is_history_shortened() && bytes < most / SPARED_DIVISOR;
     // A writer keeps its log before it has a point, and on a full cluster it cannot take one.
     let has_log =
         |it: &Volume| it.kept_log().is_some() || (it.kept_series().is_some() && it.lock.is_some());
-    let with_log = volumes.iter().copied().filter(|it| has_log(it) && !is_spared(it));
-    largest(with_log, shortage, block_size).map(step).collect()
+    let with_log =
+        volumes.iter().copied().filter(|(it, bytes)| has_log(it) && !is_spared(it, *bytes));
+    largest(with_log, shortage).map(step).collect()
 }
 
 /// Each gives up the newer half of the points, or all but the oldest if writes are waiting. That one goes by itself.
-fn point_steps(volumes: &[&Volume], usage: Usage) -> Vec<Command> {
+fn point_steps(volumes: &[Measured<'_>], usage: Usage) -> Vec<Command> {
     let step = |volume: &Volume| {
         let half = volume.points().count() / 2;
         let first = volume.points().nth(if usage.is_full() { half.min(1) } else { half })?;
         Some(Command::ShortenHistory(volume.id, Shortening::PointsFrom(first.id)))
     };
-    let all = volumes.iter().copied();
-    largest(all, Shortage::Severe, usage.geometry.block_size).filter_map(step).collect()
+    largest(volumes.iter().copied(), Shortage::Severe).filter_map(step).collect()
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use torus_base::{Backoff, Run, Setback, Worker};
 use torus_metadata::{Command, Incident, Known, Volume};
-use torus_volume::{Services, replay};
+use torus_volume::{REPLAY_WORKER, Services, replay};
 
 use crate::volumes::{VolumeHost, subject};
 
@@ -23,7 +23,7 @@ fn replayed(known: &Known) -> impl Iterator<Item = &Volume> {
 
 impl Worker for Replayer {
     fn name(&self) -> &'static str {
-        "replays"
+        REPLAY_WORKER
     }
 
     async fn wait(&mut self) {

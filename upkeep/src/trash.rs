@@ -10,7 +10,7 @@ use torus_blockstore::VolumeId;
 use torus_distributor::Keeper;
 use torus_metadata::{AuditEntry, Command, Error, Refusal, SnapshotId, View, Volume};
 
-use crate::histories::{log_steps, with_history};
+use crate::histories::{log_steps, stored_histories};
 use crate::shortage::{Shortage, kept_for_trash, next_to_purge, stored_volumes};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -100,8 +100,8 @@ impl Worker for Purger {
         let stored = stored_volumes(&**self.keeper.store());
         let has_logs = {
             let known = self.view.read();
-            let here = Vec::from_iter(with_history(&known).filter(|it| stored.contains(&it.id)));
-            !log_steps(&here, Shortage::Mild, keeper.usage().geometry.block_size).is_empty()
+            !log_steps(&stored_histories(&known, &stored, keeper.usage()), Shortage::Mild)
+                .is_empty()
         };
         if has_logs && Shortage::of(keeper.usage()) == Some(Shortage::Mild) {
             self.swept_at = Instant::now() + SWEEP_TIME;

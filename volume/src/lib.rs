@@ -67,7 +67,7 @@ pub use compaction::{Compactor, Fetch, Repair, Surveys, recover_forwardings};
 pub use error::{Error, OpenError};
 pub use extent::StoredRun;
 pub use groups::Groups;
-pub use history::{Traffic, replay, traffic};
+pub use history::{REPLAY_WORKER, Timeline, Traffic, replay, traffic};
 pub use journal::{HolderId, JournalDirectory};
 pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, protect, unprotect};
 pub use losses::Losses;

@@ -236,7 +236,7 @@ record! {
         rewound: Vec<String> = volumes.iter().map(|it| it.name.clone()).collect(),
         to_ms: u64 = second.ms(),
         to: String = utc(second.ms()),
-        /// A rewind to this time undoes this one.
+        /// A rewind to this time undoes this one. Null if the volumes need different times, as a clock was ahead.
         undo: Option<String> = history::before_rewind(volumes).map(|it| utc(it.ms())),
     }
 }

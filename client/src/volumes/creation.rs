@@ -3,9 +3,6 @@
 //! A volume with settings is created with them in one command. One without is created by an older command, which
 //! members of all versions know, and which a client with a quota may send.
 
-use std::slice;
-use std::time::Duration;
-
 use torus_blockstore::VolumeId;
 use torus_metadata::{
     Command, FeatureLevel, Provision, Refusal, Snapshot, SnapshotId, Volume, VolumeSetting,
@@ -18,12 +15,9 @@ use super::snapshots;
 use crate::advice::refused;
 use crate::clock::Second;
 use crate::cluster::Cluster;
-use crate::name::{SnapshotName, Source};
+use crate::name::Source;
 use crate::observer::Observer;
 use crate::{Failure, checks, volume_key};
-
-/// How long the program that has a volume in use may take for the snapshot of a clone.
-const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A volume or a clone that is to be created.
 #[derive(Clone, Debug, Default)]
@@ -132,19 +126,9 @@ async fn clone_volume(
     if cluster.volume(&new.name).await.is_ok() {
         return Err(refused(&Refusal::VolumeExists { name: new.name }));
     }
-    let volume = cluster.volume(volume).await?.name;
-    let created_ms = snapshots::unique_ms();
-    let snapshot = format!("{}{created_ms}-{}", Snapshot::FOR_CLONE, std::process::id());
-    snapshots::take(
-        cluster,
-        slice::from_ref(&volume),
-        &snapshot,
-        created_ms,
-        WRITER_TIMEOUT,
-        observer,
-    )
-    .await?;
-    let (volume, snapshot) = snapshots::find(cluster, &SnapshotName { volume, snapshot }).await?;
+    let volume = cluster.volume(volume).await?;
+    let name = snapshots::take_own(cluster, &volume, Snapshot::FOR_CLONE, observer).await?;
+    let (volume, snapshot) = snapshots::find(cluster, &name).await?;
     let cloned =
         provision(cluster, Provision { source: Some((volume.id, snapshot.id)), ..new.into() })
             .await;

@@ -3,13 +3,14 @@
 pub mod chart;
 mod coverage;
 
-use std::slice;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+use torus_base::Backoff;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Past, Snapshot, SpanLog, Volume, WriterRequestId};
+use torus_metadata::{Past, Replay, Snapshot, SpanLog, Volume};
+use torus_volume::REPLAY_WORKER;
 
 pub use self::coverage::{covered, covered_text};
 use super::opening::{cannot_open, interrupted, options};
@@ -18,11 +19,10 @@ use super::warning::Warned;
 use crate::clock::Second;
 use crate::cluster::{Cluster, now};
 use crate::observer::Observer;
+use crate::status::problems::workers::await_worker;
 use crate::{Code, Failure};
 
-/// How long the program that has a volume in use may take for a point.
-const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(50);
+const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
 /// A replay that takes longer may be waiting for peers.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -48,32 +48,12 @@ impl Ordered {
         cluster: &Cluster,
         observer: &dyn Observer,
     ) -> Result<Volume, Failure> {
-        let find = async |id| match VolumeId::new(id) {
-            Some(id) => cluster.find_volume(id).await,
-            None => Ok(None),
-        };
-        let (request, mut began) = (self.request.map(WriterRequestId), Some(now()));
-        let is_replaying = |it: &&Volume| it.replay().is_some_and(|it| Some(it.request) == request);
-        let (stop, mut volume) = (observer.stop()?, find(self.volume).await?);
-        while let Some(Volume { name, .. }) = volume.as_ref().filter(is_replaying) {
-            observer.step_of_peers(format!("replaying the history into {name}"));
-            if began.take_if(|it| it.elapsed() >= PATIENCE).is_some() {
-                observer.warn("This takes long. 'torusctl status' says if it waits for a peer.");
-            }
-            if stop.run_until_cancelled(sleep(POLL)).await.is_none() {
-                return Err(Failure::new(
-                    Code::Interrupted,
-                    "interrupted; the peers go on with the replay",
-                )
-                .with_hint(format!(
-                    "'torusctl volume info {name}' shows it, and how to cancel it"
-                )));
-            }
-            volume = find(self.volume).await?;
-        }
-        let answers = find(self.source).await?.map(|it| it.answers).unwrap_or_default();
+        let replayed = self.await_replay(cluster, observer);
+        let volume = await_worker(REPLAY_WORKER, cluster, observer, replayed).await?;
         let is_rewind = self.volume == self.source;
-        match answers.into_iter().find(|it| Some(it.id) == request).map(|it| it.error) {
+        let source = if is_rewind { volume.clone() } else { find(cluster, self.source).await? };
+        let answers = source.map(|it| it.answers).unwrap_or_default();
+        match answers.into_iter().find(|it| Some(it.id.0) == self.request).map(|it| it.error) {
             Some(Some(why)) => {
                 let effect = if is_rewind { "rewound" } else { "cloned" };
                 return Err(Failure::failed(format!("the volume was not {effect}: {why}")));
@@ -86,6 +66,37 @@ impl Ordered {
             _ => {}
         }
         volume.ok_or_else(|| Failure::new(Code::Conflict, "the volume was deleted meanwhile"))
+    }
+
+    async fn await_replay(
+        &self,
+        cluster: &Cluster,
+        observer: &dyn Observer,
+    ) -> Result<Option<Volume>, Failure> {
+        let (stop, mut poll, mut began) = (observer.stop()?, POLL, Some(now()));
+        let is_ours = |it: Replay| Some(it.request.0) == self.request;
+        loop {
+            let name = match find(cluster, self.volume).await? {
+                Some(volume) if volume.replay().is_some_and(is_ours) => volume.name,
+                done => return Ok(done),
+            };
+            observer.step_of_peers(format!("replaying the history into {name}"));
+            if began.take_if(|it| it.elapsed() >= PATIENCE).is_some() {
+                observer.warn("This takes long. 'torusctl status' says if it waits for a peer.");
+            }
+            if stop.run_until_cancelled(sleep(poll.pause())).await.is_none() {
+                let hint = format!("'torusctl volume info {name}' shows it, and how to cancel it");
+                let what = "interrupted; the peers go on with the replay";
+                return Err(Failure::new(Code::Interrupted, what).with_hint(hint));
+            }
+        }
+    }
+}
+
+async fn find(cluster: &Cluster, id: u64) -> Result<Option<Volume>, Failure> {
+    match VolumeId::new(id) {
+        Some(id) => cluster.find_volume(id).await,
+        None => Ok(None),
     }
 }
 
@@ -110,22 +121,14 @@ async fn take_point(
     volume: &Volume,
     observer: &dyn Observer,
 ) -> Result<Warned<Volume>, Failure> {
-    let last = volume.points().next_back().and_then(|it| it.head.clock);
+    let last = volume.last_point().and_then(|it| it.head.clock);
     if volume.closed_head().is_some_and(|head| head.clock == last) {
         return Ok(Warned::new(volume.clone(), coverage::clock_ahead(volume, Second::now())));
     }
-    let (began, created_ms) = (Second::now(), snapshots::unique_ms());
-    let name = format!("{}{created_ms}-{}", Snapshot::POINT, std::process::id());
-    snapshots::take(
-        cluster,
-        slice::from_ref(&volume.name),
-        &name,
-        created_ms,
-        WRITER_TIMEOUT,
-        observer,
-    )
-    .await
-    .map_err(|it| it.context(format!("cannot get the last writes to volume {}", volume.name)))?;
+    let began = Second::now();
+    snapshots::take_own(cluster, volume, Snapshot::POINT, observer).await.map_err(|it| {
+        it.context(format!("cannot get the last writes to volume {}", volume.name))
+    })?;
     let after = cluster.volume(&format!("id:{}", volume.id.get())).await?;
     let warning = coverage::clock_ahead(&after, Second::now())
         .or_else(|| coverage::clock_behind(volume, &after, began));
@@ -161,22 +164,32 @@ pub async fn rewind(
 /// What a peer is making of a volume, and how to cancel that.
 pub fn replay_text(volume: &Volume) -> Option<String> {
     let (replay, name) = (volume.replay()?, &volume.name);
-    let cancel = match volume.points().next_back().filter(|_| replay.source == volume.id) {
+    let cancel = match volume.last_point().filter(|_| replay.source == volume.id) {
         Some(last) => format!("rewind {name} --to @{}", last.clock().second.saturating_add(1)),
         None => format!("delete {name} --now"),
     };
     Some(format!("to {}; 'torusctl volume {cancel}' cancels it", Second(replay.second)))
 }
 
-/// The second as of which all these volumes have the content from before their last rewind.
+/// A second as of which all these volumes have the content from before their last rewind. There is none if the clock of
+/// one was ahead.
 pub fn before_rewind(volumes: &[Volume]) -> Option<Second> {
-    let until = |volume: &Volume| volume.points().rev().find_map(|it| it.point()?.until);
-    volumes.iter().filter_map(until).min().map(Second)
+    let seconds = |volume: &Volume| {
+        let (point, until) = volume.points().rev().find_map(|it| Some((it, it.point()?.until?)))?;
+        Some((point.clock().second.saturating_add(1), until))
+    };
+    let (first, last) =
+        volumes.iter().filter_map(seconds).reduce(|a, b| (a.0.max(b.0), a.1.min(b.1)))?;
+    // The last one is by the clock of the peer that has replayed the log.
+    (first <= last).then(|| Second(Second::now().0.clamp(first, last)))
 }
 
-/// The line that says how to undo the last rewind of these volumes, if there was one.
+/// The lines that say how to undo the last rewind of these volumes, if there was one.
 pub fn undo_text(volumes: &[Volume]) -> String {
-    let names = Vec::from_iter(volumes.iter().map(|it| &*it.name)).join(" ");
-    let line = |before| format!("To undo that: torusctl volume rewind {names} --to '{before}'\n");
-    before_rewind(volumes).map(line).unwrap_or_default()
+    let line = |volumes: &[Volume]| {
+        let names = Vec::from_iter(volumes.iter().map(|it| &*it.name)).join(" ");
+        let before = before_rewind(volumes)?;
+        Some(format!("To undo that: torusctl volume rewind {names} --to '{before}'\n"))
+    };
+    line(volumes).unwrap_or_else(|| volumes.chunks(1).filter_map(line).collect())
 }

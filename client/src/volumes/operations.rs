@@ -2,6 +2,7 @@
 //!
 //! They are boxed, so that they are compiled once.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, LocalBoxFuture, try_join};
@@ -19,7 +20,7 @@ use crate::backups::schedules::{self, Groups, NewSchedule, NewSchedules, Proposa
 use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
-use crate::name::Source;
+use crate::name::{Source, shown};
 use crate::observer::Observer;
 use crate::peers::probe::{Statuses, statuses};
 use crate::size::{Bytes, Rounding};
@@ -117,6 +118,10 @@ pub fn clone_as_of<'a>(
     observer: &'a dyn Observer,
 ) -> Operation<'a, Vec<Created>> {
     Box::pin(async move {
+        let mut names = BTreeSet::new();
+        if let Some(twice) = creations.iter().map(|it| &it.new.name).find(|it| !names.insert(*it)) {
+            return Err(Failure::usage(format!("two clones are named {}", shown(twice))));
+        }
         let mut all = Warned::new(Vec::<Created>::new(), None);
         for creation in creations {
             match create(cluster, creation, observer).await {

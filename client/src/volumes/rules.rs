@@ -119,7 +119,7 @@ pub(super) fn history_space(
     };
     let fact =
         format!("at its recent rate of writes, its history will take {} per copy", Bytes(bytes));
-    // It gives way when the peers are 80 % full.
+    // It gives way when the peers are 80 % full. With a reserve of 5 %, a sixth of their usable space is free then.
     let layout = volume.layout(&metadata.ring);
     let room = free(metadata, statuses, &layout)
         .saturating_sub(usable_in(metadata, &metadata.ring, &layout) / 6);

@@ -99,7 +99,9 @@ pub fn removing_word(row: &Setting) -> Option<String> {
 
 /// Whether any setting differs.
 pub fn differ(one: &Volume, other: &Volume) -> bool {
-    one.block_spec != other.block_spec || json!(record(one)) != json!(record(other))
+    one.block_spec != other.block_spec
+        || one.is_history_shortened() != other.is_history_shortened()
+        || json!(record(one)) != json!(record(other))
 }
 
 const fn count<T>(cells: &[Option<T>]) -> usize {

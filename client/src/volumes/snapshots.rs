@@ -20,6 +20,8 @@ use crate::name::{SnapshotName, shown};
 use crate::observer::Observer;
 use crate::{Code, Failure, checks};
 
+/// How long the program that has a volume in use may take for the snapshot of a clone, or for a point.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait until space is reclaimed.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -60,7 +62,7 @@ pub async fn create(
 }
 
 /// The time, but never the same twice in this process. A command that fails knows its own snapshots by it, and deletes them.
-pub(super) fn unique_ms() -> u64 {
+fn unique_ms() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let now = now_ms();
     // Far ahead, it is from a clock that has been corrected.
@@ -80,6 +82,20 @@ pub async fn take(
 ) -> Result<(), Failure> {
     let task = Task::Snapshot { name: name.to_owned(), created_ms };
     perform(cluster, volumes, &task, limit, &observer.stop()?).await
+}
+
+/// Takes a snapshot for a command's own use. Returns its name, which begins with `prefix`.
+pub(super) async fn take_own(
+    cluster: &Cluster,
+    volume: &Volume,
+    prefix: &str,
+    observer: &dyn Observer,
+) -> Result<SnapshotName, Failure> {
+    let (created_ms, volume) = (unique_ms(), volume.name.clone());
+    let snapshot = format!("{prefix}{created_ms}-{}", std::process::id());
+    take(cluster, slice::from_ref(&volume), &snapshot, created_ms, WRITER_TIMEOUT, observer)
+        .await?;
+    Ok(SnapshotName { volume, snapshot })
 }
 
 /// Checks the names; returns the name that all the snapshots get.

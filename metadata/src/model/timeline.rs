@@ -2,7 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Clock, Feed, History, LogPosition, Point, Replay, Snapshot, SnapshotOwner, Volume};
+use super::{
+    Clock, Feed, Head, History, LogPosition, Point, Replay, Snapshot, SnapshotOwner, Volume,
+};
 
 /// A point with the seconds that are made of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +40,15 @@ impl Span<'_> {
     }
 }
 
+impl Clock {
+    /// Whether its time came from a wrong clock: it is far ahead of `now`, and `now` is not before a second that the leader's
+    /// clock has passed. So whoever sets a clock back cannot make new writes hide old ones.
+    pub fn is_wrong(self, now: u64, leader_second: Option<u64>) -> bool {
+        const FAR_SECONDS: u64 = 3600;
+        leader_second.is_some_and(|it| it <= now) && now.saturating_add(FAR_SECONDS) < self.second
+    }
+}
+
 impl Snapshot {
     /// How the name of a point begins. A snapshot that is requested under such a name becomes one. No user can choose it.
     pub const POINT: &str = ".history-";
@@ -65,6 +76,15 @@ impl Volume {
     /// The points of its history, oldest first.
     pub fn points(&self) -> impl DoubleEndedIterator<Item = &Snapshot> + Clone {
         self.snapshots.iter().filter(|it| it.point().is_some() && !it.is_retired)
+    }
+
+    pub fn last_point(&self) -> Option<&Snapshot> {
+        self.points().next_back()
+    }
+
+    /// Whether its history has given way for want of space, within the last period.
+    pub fn is_history_shortened(&self) -> bool {
+        self.history.as_ref().is_some_and(|it| it.shortened_at_ms.is_some())
     }
 
     /// Its history, unless peers are feeding the volume. What they store is not in a log.
@@ -106,6 +126,14 @@ impl Volume {
         self.points().zip(ends).map(span).collect()
     }
 
+    /// The same, each with the checkpoint at which it ends: the next point, or the head. During a rewind, the head is
+    /// an old one, and the last span is left out.
+    pub fn spans_with_ends(&self) -> Vec<(Span<'_>, &Head)> {
+        let head = self.head.as_ref().filter(|_| self.replay().is_none());
+        let ends = self.points().skip(1).map(|it| &it.head).chain(head);
+        self.spans().into_iter().zip(ends).collect()
+    }
+
     /// What the volume as of this second is made of. After a clock has been corrected, the later of two spans counts.
     pub fn span_at(&self, second: u64) -> Option<Span<'_>> {
         let spans = self.spans().into_iter().filter(|it| it.seconds().contains(&second));
@@ -132,10 +160,8 @@ impl Volume {
 
     /// About how many bytes of one copy its history keeps beside the present data, as of the newest checkpoint.
     pub fn history_bytes(&self, block_size: u32) -> u64 {
-        let kept = |span: &Span<'_>| {
+        let kept = |(span, end): (Span<'_>, &Head)| {
             let base = &span.base.head;
-            let next = self.points().find(|it| it.id > span.base.id);
-            let end = next.map(|it| &it.head).or(self.head.as_ref())?;
             let (from, to) = (base.clock?, end.clock?);
             let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
             // Data that is added to the volume replaces none, and data that is trimmed needs no log.
@@ -154,6 +180,6 @@ impl Volume {
                 }
             }
         };
-        self.spans().iter().filter_map(kept).fold(0, u64::saturating_add)
+        self.spans_with_ends().into_iter().filter_map(kept).fold(0, u64::saturating_add)
     }
 }

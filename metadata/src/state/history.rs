@@ -67,7 +67,8 @@ impl State {
     ) -> Option<Command> {
         let histories = self.volumes.values().filter_map(|it| it.history.as_ref());
         let elapsed_ms = u64::try_from(uncounted.as_millis()).unwrap_or(u64::MAX);
-        let step_ms = histories.map(|it| it.step_ms()).min();
+        // A new one gets the leader's time at once, as no wrong clock is corrected without it.
+        let step_ms = histories.map(|it| it.counted_at.map_or(0, |_| it.step_ms())).min();
         if step_ms.is_some_and(|step_ms| elapsed_ms < step_ms && self.due_histories().is_empty()) {
             return None;
         }
@@ -154,7 +155,7 @@ impl Volume {
                 && (it.head.clock, it.lineage) == (head.clock, self.lineage)
                 && (it.size, it.needs_parent) == (size, needs_parent)
         };
-        let same = self.points().next_back().filter(is_head).map(|it| it.id);
+        let same = self.last_point().filter(is_head).map(|it| it.id);
         let id = same.unwrap_or_else(|| {
             let name = format!("{}{}", Snapshot::POINT, self.last_snapshot_id.0 + 1);
             let created_ms = head.clock.map_or(0, |it| it.second.saturating_mul(1000));
@@ -172,7 +173,7 @@ impl Volume {
 
     /// The newest point counts as taken now. It has shown the present content until now.
     pub(super) fn renew_last_point(&mut self, until: Option<u64>) {
-        let (last, history) = (self.points().next_back().map(|it| it.id), self.history.as_ref());
+        let (last, history) = (self.last_point().map(|it| it.id), self.history.as_ref());
         let age_ms = history.map_or(0, |it| it.age_ms);
         if let Some(last) = self.snapshots.iter_mut().find(|it| Some(it.id) == last) {
             let until = until.or(last.point().and_then(|it| it.until));
@@ -226,7 +227,7 @@ impl Volume {
             let time_ms = history.period_ms + history.step_ms();
             it.point().is_some_and(|it| history.has_passed(time_ms, it.age_ms))
         };
-        let last = self.points().next_back().filter(|_| history.log_from.is_none());
+        let last = self.last_point().filter(|_| history.log_from.is_none());
         let pairs = self.points().zip(self.points().skip(1).chain(last));
         pairs.take_while(|(_, next)| is_old(next)).last().map(|(point, _)| point.id)
     }
@@ -234,7 +235,7 @@ impl Volume {
     /// A closed volume has no writer that could take the point with which its last writes expire.
     fn lacks_point(&self) -> bool {
         let lacks = || {
-            let (history, last) = (self.history.as_ref()?, self.points().next_back()?);
+            let (history, last) = (self.history.as_ref()?, self.last_point()?);
             let is_written = self.closed_head()?.clock?.blocks > last.clock().blocks;
             Some(is_written && history.has_passed(history.spacing_ms(), last.point()?.age_ms))
         };

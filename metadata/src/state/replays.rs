@@ -12,7 +12,7 @@ use super::feeds::fence;
 use super::floor::Floor;
 use super::{Change, State, requests};
 use crate::model::{
-    Clock, Event, Feed, Outcome, Past, Refusal, Replay, SnapshotId, SpanLog, Volume,
+    Clock, Event, Feed, History, Outcome, Past, Refusal, Replay, SnapshotId, SpanLog, Volume,
     WriterRequestId,
 };
 
@@ -63,6 +63,7 @@ impl State {
         now: u64,
     ) -> Result<Volume, Refusal> {
         let mut volume = self.volume_of_epoch(id, epoch)?.clone();
+        let past = volume.before_rewind(past).map_or(past, Past::Snapshot);
         match volume.replay().filter(|it| it.source == id) {
             // The way out of a rewind that waits for peers. Its first point is still the last one.
             Some(Replay { request, .. }) => {
@@ -102,7 +103,7 @@ impl State {
                 fence(&mut volume, self.floor);
             }
             Err(_) if source == id => {
-                let last = volume.points().next_back().ok_or(Refusal::NOT_COVERED)?.id;
+                let last = volume.last_point().ok_or(Refusal::NOT_COVERED)?.id;
                 volume.go_back(last, self.floor)?;
             }
             Err(_) => {}
@@ -134,24 +135,34 @@ impl State {
 const REPLACED: &str = "another rewind has replaced this one";
 
 impl Volume {
+    /// The point, if this second undoes a rewind. The next point may correct the time, and hide that second.
+    fn before_rewind(&self, past: Past) -> Option<SnapshotId> {
+        let Past::Second(second) = past else { return None };
+        let span = self.span_at(second)?;
+        matches!(span.log, SpanLog::EmptyUntil(_)).then_some(span.base.id)
+    }
+
     /// Takes the point before a rewind.
     fn keep_present(&mut self, now: u64) -> Result<(), Refusal> {
-        let series = self.active_history().ok_or(Refusal::NO_HISTORY)?.series;
+        let &History { series, counted_at, .. } =
+            self.active_history().ok_or(Refusal::NO_HISTORY)?;
         if let Some(owner) = self.user() {
             return Err(Refusal::InUse { name: self.name.clone(), owner: owner.to_owned() });
         }
         if self.points().count() >= POINTS_LIMIT {
             return Err(Refusal::REWIND_LIMIT);
         }
-        self.closed_head().ok_or(Refusal::HeadOrder)?;
-        // Nobody has opened it since the history began.
-        if let Some(head) =
-            self.head.as_mut().filter(|it| it.clock.is_none_or(|it| it.series != series))
-        {
-            let former = head.clock.unwrap_or_default();
-            let second = former.second.max(now.saturating_sub(1));
-            head.clock = Some(Clock { series, second, ..former });
-        }
+        let former = self.closed_head().ok_or(Refusal::HeadOrder)?.clock.unwrap_or_default();
+        let second = if former.is_wrong(now, counted_at) {
+            // Its next writer would put the time back too, and so hide the second that undoes the rewind.
+            now.saturating_sub(1)
+        } else if former.series == series {
+            former.second
+        } else {
+            // Nobody has opened it since the history began.
+            former.second.max(now.saturating_sub(1))
+        };
+        self.head.iter_mut().for_each(|head| head.clock = Some(Clock { series, second, ..former }));
         self.add_point(self.size).map(drop)
     }
 
@@ -168,7 +179,7 @@ impl Volume {
 
     /// Takes the point after a rewind. The clock goes on from the one before.
     fn end_rewind(&mut self, now: u64) -> Result<(), Refusal> {
-        let before = self.points().next_back().ok_or(Refusal::NOT_COVERED)?.clock();
+        let before = self.last_point().ok_or(Refusal::NOT_COVERED)?.clock();
         let second = now.max(before.second.saturating_add(1));
         self.renew_last_point(Some(second));
         self.head.iter_mut().for_each(|head| head.clock = Some(Clock { second, ..before }));

@@ -19,6 +19,8 @@ use crate::cluster::Cluster;
 use crate::record::{ExtentKind, Header, PAGE, StoredPage};
 use crate::{Builder, Error, OpenError, Options, Services};
 
+/// The name of the worker that carries out replays.
+pub const REPLAY_WORKER: &str = "replays";
 /// Bytes of log that are read ahead.
 const READ_AHEAD: u32 = 4 << 20;
 /// Pages that are put in order before they are stored.

@@ -5,14 +5,38 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use torus_blockstore::{BlockRef, ByteRange, PoolError};
-use torus_metadata::Snapshot;
+use torus_metadata::{Clock, Snapshot};
 
-use super::Traffic;
 use crate::Error;
 use crate::cluster::Cluster;
 use crate::record::{ClockRecord, Header, UNIT, decode_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 use crate::writer::try_read_whole;
+
+/// Bytes that clients have written to a volume, and that they have trimmed or zeroed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    pub written: u64,
+    pub trimmed: u64,
+}
+
+impl Traffic {
+    pub(super) fn until(Clock { written, trimmed, .. }: Clock) -> Self {
+        Self { written, trimmed }
+    }
+
+    pub(super) fn since(self, earlier: Self) -> Self {
+        Self {
+            written: self.written.saturating_sub(earlier.written),
+            trimmed: self.trimmed.saturating_sub(earlier.trimmed),
+        }
+    }
+
+    pub(super) fn add(&mut self, more: Self) {
+        self.written = self.written.saturating_add(more.written);
+        self.trimmed = self.trimmed.saturating_add(more.trimmed);
+    }
+}
 
 pub(super) struct Segment<'a> {
     cluster: &'a Cluster,
@@ -74,7 +98,7 @@ impl<'a> Segment<'a> {
             next = Some(self.start(count).await?);
         }
         let traffic = |it: ClockRecord| Traffic { written: it.written, trimmed: it.trimmed };
-        Ok(next.map_or(Traffic::until(self.end), traffic))
+        Ok(next.map_or(Traffic::until(self.end.clock()), traffic))
     }
 
     /// The records and the bytes of a block. One that no peer has may be moving between two of them.

@@ -12,9 +12,6 @@ use crate::moment::KeptLog;
 use crate::record::Stamp;
 use crate::request::{NewSnapshot, Requester};
 
-/// A time of the log that is so many seconds ahead came from a wrong clock.
-const WRONG_SECONDS: u64 = 3600;
-
 #[derive(Default)]
 pub(super) struct Keeping {
     /// While the log is kept: its series, and from where on until the metadata has the first point.
@@ -25,20 +22,22 @@ pub(super) struct Keeping {
     spacing_ms: u64,
     /// A second that the leader's clock has passed.
     leader_second: Option<u64>,
-    is_taking: bool,
-    /// After a failure, the next attempt waits for a tick.
-    has_failed: bool,
+    taking: Taking,
+}
+
+/// The attempt to take a point.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Taking {
+    #[default]
+    Idle,
+    Running,
+    /// The next one waits for a tick.
+    Failed,
 }
 
 impl Keeping {
     pub(super) fn keeps_log(&self) -> bool {
         self.series.is_some()
-    }
-
-    /// Whether the log has a time that is far ahead of `now`, while the leader does not contradict `now`. A client that
-    /// sets its clock back cannot make new writes hide old ones in this way.
-    fn is_ahead(&self, clock: Clock, now: u64) -> bool {
-        self.leader_second.is_some_and(|it| it <= now) && now + WRONG_SECONDS < clock.second
     }
 }
 
@@ -56,7 +55,7 @@ impl Writer {
             keeping.pointed_blocks = None;
         }
         (keeping.spacing_ms, keeping.leader_second) = (history.spacing_ms(), history.counted_at);
-        if let Some(last) = volume.points().next_back().filter(|_| history.log_from.is_some())
+        if let Some(last) = volume.last_point().filter(|_| history.log_from.is_some())
             && keeping.pointed_blocks < Some(last.clock().blocks)
         {
             keeping.pointed_blocks = Some(last.clock().blocks);
@@ -65,7 +64,7 @@ impl Writer {
         }
         let from = keeping.series.map(|(_, first)| volume.kept_log().unwrap_or(first));
         // After a time without a clock, it goes on from the last point that is left.
-        let last = volume.points().next_back().map(Snapshot::clock).unwrap_or_default();
+        let last = volume.last_point().map(Snapshot::clock).unwrap_or_default();
         let clock = Clock { second: last.second.max(now), ..last };
         let time = self.log.time.get_or_insert(Timekeeper { clock, size: volume.size });
         time.clock.series = series.unwrap_or(0);
@@ -91,7 +90,9 @@ impl Writer {
 
     pub(super) fn tick_history(&mut self) {
         self.history.since_point_ms += TICK.as_millis() as u64;
-        self.history.has_failed = false;
+        if self.history.taking == Taking::Failed {
+            self.history.taking = Taking::Idle;
+        }
         // Otherwise, parts that have only dead blocks would stay in the table for ever.
         if self.history.keeps_log() {
             self.map.request_table();
@@ -101,8 +102,7 @@ impl Writer {
 
     /// Takes a point if one is due.
     pub(super) fn continue_history(&mut self) {
-        let Keeping { series: Some(_), is_taking: false, has_failed: false, .. } = self.history
-        else {
+        let Keeping { series: Some(_), taking: Taking::Idle, .. } = self.history else {
             return;
         };
         let Some(Timekeeper { clock, .. }) = self.log.time.filter(|_| self.closing.is_none())
@@ -115,17 +115,17 @@ impl Writer {
             let is_late = self.history.since_point_ms >= self.history.spacing_ms;
             bytes >= self.options.aging.point_bytes || (bytes > 0 && is_late)
         });
-        if is_due || self.history.is_ahead(clock, self.now()) {
+        if is_due || clock.is_wrong(self.now(), self.history.leader_second) {
             let (reply, taken) = tokio::sync::oneshot::channel();
             let (name, requester) = (Snapshot::POINT.to_owned(), Requester::Handle(reply));
             self.snapshot(NewSnapshot { name, created_ms: 0, requester, is_of_group: false });
-            self.history.is_taking = true;
+            self.history.taking = Taking::Running;
             self.start(taken, |taken| Event::PointTaken(taken.unwrap_or(Err(Error::Closed))));
         }
     }
 
     pub(super) fn point_taken(&mut self, taken: Result<SnapshotId, Error>) {
-        (self.history.is_taking, self.history.since_point_ms) = (false, 0);
+        (self.history.taking, self.history.since_point_ms) = (Taking::Idle, 0);
         let clock = self.checkpoints.head.clock;
         match taken {
             Ok(_) if clock.map(|it| it.series) == self.history.series.map(|(it, _)| it) => {
@@ -134,8 +134,8 @@ impl Writer {
             Ok(_) => {}
             Err(error) => {
                 tracing::debug!(volume = %self.cluster.identity.volume, %error, "cannot take a point");
-                (self.history.has_failed, self.history.since_point_ms) =
-                    (true, self.history.spacing_ms);
+                (self.history.taking, self.history.since_point_ms) =
+                    (Taking::Failed, self.history.spacing_ms);
             }
         }
     }
@@ -144,7 +144,9 @@ impl Writer {
     pub(super) fn has_head_right_clock(&self) -> bool {
         self.history.series.is_none_or(|(series, _)| {
             let clock = self.checkpoints.head.clock;
-            clock.is_some_and(|it| it.series == series && !self.history.is_ahead(it, self.now()))
+            clock.is_some_and(|it| {
+                it.series == series && !it.is_wrong(self.now(), self.history.leader_second)
+            })
         })
     }
 
@@ -152,7 +154,7 @@ impl Writer {
     pub(super) fn clock_of_checkpoint(&mut self, is_point: bool) -> Option<Clock> {
         let now = self.now();
         let clock = &mut self.log.time.as_mut()?.clock;
-        if now > clock.second || (is_point && self.history.is_ahead(*clock, now)) {
+        if now > clock.second || (is_point && clock.is_wrong(now, self.history.leader_second)) {
             clock.second = now;
         }
         Some(*clock)

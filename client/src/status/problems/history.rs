@@ -7,9 +7,7 @@ use super::{Problem, ProblemCode};
 use crate::clock::span;
 
 pub(super) fn of_histories(volumes: &[Volume]) -> Option<Problem> {
-    let is_shortened =
-        |it: &&Volume| it.history.as_ref().is_some_and(|it| it.shortened_at_ms.is_some());
-    let shortened: Vec<_> = volumes.iter().filter(is_shortened).collect();
+    let shortened: Vec<_> = volumes.iter().filter(|it| it.is_history_shortened()).collect();
     let (first, names) = (shortened.first()?, names(shortened.iter().copied()));
     let problem = ProblemCode::HistoryShortened.problem(format!(
         "the history of {names} was shortened, as a peer was short of space: if the writes in \

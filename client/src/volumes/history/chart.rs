@@ -1,12 +1,13 @@
 //! What was written to a volume when, so that users can find the second to go back to.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
-use torus_metadata::{Head, Span, SpanLog, Volume};
-use torus_volume::{Traffic, traffic};
+use torus_metadata::Volume;
+use torus_volume::{Timeline, Traffic, traffic};
 
 use super::{coverage, covered, take_point};
 use crate::clock::Second;
@@ -95,53 +96,31 @@ pub async fn read(
     };
     let counted =
         timeout(TIMEOUT, traffic(&connection.services, &volume, &seconds, &options())).await;
-    let steps = seconds.iter().zip(counted.map_err(late)??);
-    let gaps = gaps(&volume);
+    let Timeline { steps, gaps } = counted.map_err(late)??;
+    let step_at =
+        |(at, Traffic { written, trimmed })| Step { at_ms: Second(at).ms(), written, trimmed };
+    let gap = |(seconds, Traffic { written, trimmed }): (RangeInclusive<u64>, _)| {
+        let [first_ms, last_ms] = [seconds.start(), seconds.end()].map(|it| Second(*it).ms());
+        Gap { first_ms, last_ms, written, trimmed }
+    };
     let chart = Chart {
         name: volume.name.clone(),
         history_ms: volume.history_ms(),
         history_bytes: volume.history_bytes(connection.services.pool.block_size()),
-        shortened: volume.history.as_ref().is_some_and(|it| it.shortened_at_ms.is_some()),
+        shortened: volume.is_history_shortened(),
         covered: covered(&volume, now)
             .iter()
             .map(|it| Covered { first_ms: it.start().ms(), last_ms: it.end().ms() })
             .collect(),
         step_ms: step * 1000,
-        steps: steps
-            .map(|(at, it)| step_without(&gaps, Second(*at).ms(), step * 1000, it))
-            .collect(),
-        gaps,
+        steps: seconds.into_iter().zip(steps).map(step_at).collect(),
+        gaps: gaps.into_iter().map(gap).collect(),
         rewinds_ms: volume
             .points()
             .filter_map(|it| Some(Second(it.point()?.until?).ms()))
             .collect(),
     };
     Ok(Warned::new((volume, chart), warnings))
-}
-
-fn gaps(volume: &Volume) -> Vec<Gap> {
-    let ends = volume.points().skip(1).map(|it| &it.head).chain(&volume.head);
-    let gap = |(span, end): (Span<'_>, &Head)| {
-        let (from, to) = (span.base.clock(), end.clock.filter(|_| span.log == SpanLog::GivenUp)?);
-        Some(Gap {
-            first_ms: Second(from.second).ms(),
-            last_ms: Second(to.second).ms(),
-            written: to.written.saturating_sub(from.written),
-            trimmed: to.trimmed.saturating_sub(from.trimmed),
-        })
-    };
-    let all = volume.spans().into_iter().zip(ends).filter_map(gap);
-    all.filter(|it| it.written > 0 || it.trimmed > 0).collect()
-}
-
-/// [`traffic`] counts a gap for its last second.
-fn step_without(gaps: &[Gap], at_ms: u64, step_ms: u64, all: Traffic) -> Step {
-    let ending = gaps.iter().filter(|it| (at_ms..at_ms + step_ms).contains(&it.last_ms));
-    let Traffic { written, trimmed } = ending.fold(all, |rest, gap| Traffic {
-        written: rest.written.saturating_sub(gap.written),
-        trimmed: rest.trimmed.saturating_sub(gap.trimmed),
-    });
-    Step { at_ms, written, trimmed }
 }
 
 /// Only a point shows the log. A volume whose client has died is not recovered for a mere look.
@@ -151,7 +130,7 @@ async fn with_last_writes(
     seconds: &[u64],
     observer: &dyn Observer,
 ) -> Warned<Volume> {
-    let last = volume.points().next_back().map(|it| it.clock().second);
+    let last = volume.last_point().map(|it| it.clock().second);
     if volume.kept_log().is_none() || seconds.last().copied() <= last {
         let warning = coverage::clock_ahead(&volume, Second::now());
         return Warned::new(volume, warning);

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use torus_metadata::{Feed, Span, Volume};
+use torus_metadata::{Feed, Span, SpanLog, Volume};
 
 use crate::clock::{Second, span};
 use crate::volumes::warning::{Warning, WarningCode};
@@ -51,7 +51,13 @@ pub(super) fn check(volume: &Volume, second: Second, now: Second) -> Result<Span
     if volume.history.is_none() {
         return Err(no_history(volume));
     }
-    if let Some(span) = volume.span_at(second.0).filter(|_| second <= now) {
+    // The second that undoes or cancels a rewind is by the clock of the volume, which may be ahead.
+    let is_settled = |it: &Span<'_>| match it.log {
+        SpanLog::EmptyUntil(_) => true,
+        SpanLog::Open if volume.replay().is_some() => second.0 - 1 == it.base.clock().second,
+        _ => false,
+    };
+    if let Some(span) = volume.span_at(second.0).filter(|it| second <= now || is_settled(it)) {
         return Ok(span);
     }
     let covered = covered(volume, now);

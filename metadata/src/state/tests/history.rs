@@ -214,3 +214,20 @@ fn the_undoing_of_a_rewind_keeps_a_resize_without_writes() {
     it.rewind(200, 300).unwrap();
     assert_eq!(it.volume().size, 8192);
 }
+
+#[test]
+fn a_rewind_corrects_a_time_that_is_far_ahead_unless_the_leader_contradicts() {
+    const FAR: u64 = 1_000_000;
+    for (now, until) in [(NOW, NOW), (NOW - 1, FAR + 1)] {
+        let mut it = Writer::with_points(&[100]);
+        it.shorten(Shortening::WholeLog);
+        it.age(1);
+        it.point(FAR).unwrap();
+        it.apply(parse("unlock 1 1")).unwrap();
+        let present = it.content();
+        it.rewind(100, now).unwrap();
+        assert_eq!(it.volume().points().find_map(|it| it.point()?.until), Some(until));
+        it.rewind(until, now + 1).unwrap();
+        assert_eq!(it.content(), present);
+    }
+}

@@ -170,7 +170,7 @@ pub(crate) fn clone_as_of(volume: &Volume, second: u64, name: &str) -> Command {
 async fn check_clone(cluster: &Cluster, tracked: &Tracked, chance: &Chance) -> Result<(), String> {
     let trace = &cluster.context.trace;
     let Some(volume) = cluster.present(tracked).await else { return Ok(()) };
-    let last = volume.points().next_back().map_or(0, |it| it.clock().second);
+    let last = volume.last_point().map_or(0, |it| it.clock().second);
     let Some((second, expected)) = draw(cluster, (tracked, &volume), last, chance)
         .filter(|(second, _)| volume.span_at(*second).is_some_and(|it| it.log != SpanLog::Open))
     else {
