@@ -82,6 +82,12 @@ impl Volume {
         self.points().next_back()
     }
 
+    /// Then another point is due, as those that need the parent expire only when a later one follows.
+    pub fn is_flattened_since_point(&self) -> bool {
+        self.last_point().is_some_and(|it| it.needs_parent)
+            && self.parent.is_some_and(|it| !it.needed_by_head)
+    }
+
     /// Whether its history has given way for want of space, within the last period.
     pub fn is_history_shortened(&self) -> bool {
         self.history.as_ref().is_some_and(|it| it.shortened_at_ms.is_some())

@@ -67,10 +67,6 @@ impl State {
         if request.is_none() && !was_needed {
             return Change::nothing();
         }
-        // The points that need the parent expire only when a later one follows.
-        if volume.check_point().is_ok() {
-            volume.add_point(volume.size)?;
-        }
         release_parent(volume);
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }

@@ -144,7 +144,8 @@ impl Volume {
         if continues { Ok(()) } else { Err(Refusal::HeadOrder) }
     }
 
-    /// Makes the head a point, unless it is one. It must have a clock.
+    /// Makes the head a point, unless it is one. It must have a clock. While the volume is open, only its writer may ask for
+    /// this: it deletes the maps that it does not know to be needed.
     pub(super) fn add_point(&mut self, size: u64) -> Result<SnapshotId, Refusal> {
         let (Some(head), Some(history)) = (self.head.clone(), self.history.clone()) else {
             return Err(Refusal::NoCheckpoint);
@@ -237,7 +238,8 @@ impl Volume {
         let lacks = || {
             let (history, last) = (self.history.as_ref()?, self.last_point()?);
             let is_written = self.closed_head()?.clock?.blocks > last.clock().blocks;
-            Some(is_written && history.has_passed(history.spacing_ms(), last.point()?.age_ms))
+            let is_late = history.has_passed(history.spacing_ms(), last.point()?.age_ms);
+            Some((is_written && is_late) || self.is_flattened_since_point())
         };
         lacks() == Some(true) && self.check_point().is_ok()
     }

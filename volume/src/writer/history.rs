@@ -63,8 +63,11 @@ impl Writer {
                 history.age_ms.saturating_sub(last.point().map_or(0, |it| it.age_ms));
         }
         let from = keeping.series.map(|(_, first)| volume.kept_log().unwrap_or(first));
-        // After a time without a clock, it goes on from the last point that is left.
         let last = volume.last_point().map(Snapshot::clock).unwrap_or_default();
+        if volume.is_flattened_since_point() || last.is_wrong(now, history.counted_at) {
+            keeping.pointed_blocks = None;
+        }
+        // After a time without a clock, it goes on from the last point that is left.
         let clock = Clock { second: last.second.max(now), ..last };
         let time = self.log.time.get_or_insert(Timekeeper { clock, size: volume.size });
         time.clock.series = series.unwrap_or(0);
