@@ -23,6 +23,8 @@ use crate::{Builder, Error, OpenError, Options, Services};
 pub const REPLAY_WORKER: &str = "replays";
 /// Bytes of log that are read ahead.
 const READ_AHEAD: u32 = 4 << 20;
+/// Blocks whose first record is read ahead.
+const STARTS_AHEAD: usize = 32;
 /// Pages that are put in order before they are stored.
 const SORTED_PAGES: usize = 8192;
 /// Requests to peers wait without end. A step gives up after this time, so that the peer can say why.
@@ -78,15 +80,18 @@ async fn build(
     let (base, end) = base.zip(end).ok_or(Error::HistoryGone)?;
     let mut builder = in_time(Builder::open(services, volume.id, epoch, options)).await?;
     let cluster = Cluster::new(services, &source, Epoch(0), options, None);
-    let mut segment = in_time(Segment::open(&cluster, base, end)).await?;
-    let count = in_time(segment.blocks_before(order.second)).await?;
+    let segment = in_time(Segment::open(&cluster, base, end)).await?;
+    let count = blocks_before(&segment, order.second).await?;
     let ahead = READ_AHEAD.div_ceil(cluster.identity.block_size) as usize;
     let mut blocks = stream::iter((0..count).rev()).map(|at| segment.read(at)).buffered(ahead);
     let (mut newest, mut size) = (Newest::default(), None);
     while let Some((mut headers, bytes)) = in_time(blocks.try_next()).await? {
         let is_later =
             |it: &Header| it.clock.as_ref().is_some_and(|it| it.stamp.second >= order.second);
-        headers.truncate(headers.iter().position(is_later).unwrap_or(headers.len()));
+        // Only the newest block has writes that are left out.
+        if size.is_none() {
+            headers.truncate(headers.iter().position(is_later).unwrap_or(headers.len()));
+        }
         size = size.or(headers.iter().rev().find_map(|it| Some(it.clock.as_ref()?.stamp.size)));
         for header in headers.iter().rev() {
             newest.add(header, &bytes).ok_or(Error::Damaged { block: header.place.block })?;
@@ -98,6 +103,18 @@ async fn build(
     in_time(newest.store(&mut builder)).await?;
     in_time(builder.commit()).await?;
     Ok(size.unwrap_or(base.size))
+}
+
+/// How many blocks there are up to the last one that begins before this second. A bisection could miss it: the time goes
+/// back within a segment if a writer has corrected it, and has then failed to take its point.
+async fn blocks_before(segment: &Segment<'_>, second: u64) -> Result<usize, OpenError> {
+    let mut count = segment.len();
+    let mut starts =
+        stream::iter((0..count).rev()).map(|at| segment.start(at)).buffered(STARTS_AHEAD);
+    while in_time(starts.try_next()).await?.is_some_and(|it| it.stamp.second >= second) {
+        count -= 1;
+    }
+    Ok(count)
 }
 
 async fn in_time<T, E: Into<OpenError>>(

@@ -68,12 +68,16 @@ impl<'a> Segment<'a> {
         Ok(Self { cluster, end, blocks, starts: BTreeMap::new(), searched: None })
     }
 
-    /// How many blocks begin before this second.
-    pub(super) async fn blocks_before(&mut self, second: u64) -> Result<usize, Error> {
+    pub(super) fn len(&self) -> usize {
+        self.blocks.len()
+    }
+
+    /// How many blocks begin before this second, unless the time goes back among them.
+    async fn bisect(&mut self, second: u64) -> Result<usize, Error> {
         let (mut low, mut high) = (0, self.blocks.len());
         while low < high {
             let middle = low.midpoint(high);
-            if self.start(middle).await?.stamp.second < second {
+            if self.cached_start(middle).await?.stamp.second < second {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -84,7 +88,7 @@ impl<'a> Segment<'a> {
 
     /// The totals of the log up to this second.
     pub(super) async fn traffic_before(&mut self, second: u64) -> Result<Traffic, Error> {
-        let (count, mut next) = (self.blocks_before(second).await?, None);
+        let (count, mut next) = (self.bisect(second).await?, None);
         if let Some(last) = count.checked_sub(1) {
             if self.searched.as_ref().is_none_or(|(at, _)| *at != last) {
                 let (headers, _) = self.read(last).await?;
@@ -95,7 +99,7 @@ impl<'a> Segment<'a> {
             next = clocks.find(|it| it.stamp.second >= second).copied();
         }
         if next.is_none() && count < self.blocks.len() {
-            next = Some(self.start(count).await?);
+            next = Some(self.cached_start(count).await?);
         }
         let traffic = |it: ClockRecord| Traffic { written: it.written, trimmed: it.trimmed };
         Ok(next.map_or(Traffic::until(self.end.clock()), traffic))
@@ -115,10 +119,15 @@ impl<'a> Segment<'a> {
         }
     }
 
-    async fn start(&mut self, at: usize) -> Result<ClockRecord, Error> {
-        if let Some(known) = self.starts.get(&at) {
-            return Ok(*known);
+    async fn cached_start(&mut self, at: usize) -> Result<ClockRecord, Error> {
+        if !self.starts.contains_key(&at) {
+            self.starts.insert(at, self.start(at).await?);
         }
+        Ok(self.starts[&at])
+    }
+
+    /// The first record of a block.
+    pub(super) async fn start(&self, at: usize) -> Result<ClockRecord, Error> {
         let (block, range) = (self.blocks[at].0, ByteRange { offset: 0, length: UNIT });
         let first = self.cluster.pool.read(block, vec![range], Vec::new()).await;
         let header = match first.ok().and_then(|(_, bytes)| decode_header(&bytes, block, 0).ok()) {
@@ -126,8 +135,6 @@ impl<'a> Segment<'a> {
             // That tries all copies.
             None => self.read(at).await?.0.into_iter().next(),
         };
-        let start = *header.and_then(|it| it.clock).ok_or(Error::HistoryGap)?;
-        self.starts.insert(at, start);
-        Ok(start)
+        Ok(*header.and_then(|it| it.clock).ok_or(Error::HistoryGap)?)
     }
 }

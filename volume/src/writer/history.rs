@@ -153,7 +153,7 @@ impl Writer {
         })
     }
 
-    /// The clock for a checkpoint that begins now. Only a point can put the time back, so it never goes back between two.
+    /// The clock for a checkpoint that begins now. Only that of a point can put the time back, so it never goes back within a block.
     pub(super) fn clock_of_checkpoint(&mut self, is_point: bool) -> Option<Clock> {
         let now = self.now();
         let clock = &mut self.log.time.as_mut()?.clock;

@@ -83,7 +83,13 @@ impl Snapshot {
         let mut content = lock(&self.content);
         if !is_right {
             let before = if content.is_some() { "what it was" } else { "any moment of it" };
-            return Err(format!("snapshot {:?} is not {before}", self.name));
+            let counts = |it: &Prefixes| {
+                let generation = lock(&it.generation);
+                let all = generation.counts(0..generation.effects.len(), &found);
+                format!("it fits {all:?} effects, and must fit {:?}", it.counts)
+            };
+            let counts = Vec::from_iter(self.prefixes.iter().map(counts)).join("; or ");
+            return Err(format!("snapshot {:?} is not {before}: {counts}", self.name));
         }
         *content = Some(found);
         Ok(())
