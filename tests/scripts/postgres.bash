@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # processes.bash sets `folder`.
-# Runs the PostgreSQL in PGDATA for the script that sources this, after processes.bash.
+# Runs the PostgreSQL in PGDATA for the script that sources this, after processes.bash. It may set `database_options`.
 
 PATH=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1):$PATH
 export PGHOST=/tmp PGUSER=postgres
@@ -9,4 +9,4 @@ cd / || exit
 
 quietly() { "$@" >>"$folder/commands.log" 2>&1; }
 as_postgres() { quietly setpriv --reuid postgres --regid postgres --clear-groups "$@"; }
-start_database() { as_postgres pg_ctl start -t 300 -o "-k $PGHOST -h '' ${1:-}"; } # [OPTIONS]
+start_database() { as_postgres pg_ctl start -t 300 -o "-k $PGHOST -h '' ${database_options:-}"; }
