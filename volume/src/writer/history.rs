@@ -22,6 +22,8 @@ pub(super) struct Keeping {
     spacing_ms: u64,
     /// A second that the leader's clock has passed.
     leader_second: Option<u64>,
+    /// One is due however little was written.
+    owes_point: bool,
     taking: Taking,
 }
 
@@ -64,9 +66,8 @@ impl Writer {
         }
         let from = keeping.series.map(|(_, first)| volume.kept_log().unwrap_or(first));
         let last = volume.last_point().map(Snapshot::clock).unwrap_or_default();
-        if volume.is_flattened_since_point() || last.is_wrong(now, history.counted_at) {
-            keeping.pointed_blocks = None;
-        }
+        keeping.owes_point |=
+            volume.is_flattened_since_point() || last.is_wrong(now, history.counted_at);
         // After a time without a clock, it goes on from the last point that is left.
         let clock = Clock { second: last.second.max(now), ..last };
         let time = self.log.time.get_or_insert(Timekeeper { clock, size: volume.size });
@@ -118,11 +119,14 @@ impl Writer {
             let is_late = self.history.since_point_ms >= self.history.spacing_ms;
             bytes >= self.options.aging.point_bytes || (bytes > 0 && is_late)
         });
-        if is_due || clock.is_wrong(self.now(), self.history.leader_second) {
+        if is_due
+            || self.history.owes_point
+            || clock.is_wrong(self.now(), self.history.leader_second)
+        {
             let (reply, taken) = tokio::sync::oneshot::channel();
             let (name, requester) = (Snapshot::POINT.to_owned(), Requester::Handle(reply));
             self.snapshot(NewSnapshot { name, created_ms: 0, requester, is_of_group: false });
-            self.history.taking = Taking::Running;
+            (self.history.taking, self.history.owes_point) = (Taking::Running, false);
             self.start(taken, |taken| Event::PointTaken(taken.unwrap_or(Err(Error::Closed))));
         }
     }
@@ -137,8 +141,7 @@ impl Writer {
             Ok(_) => {}
             Err(error) => {
                 tracing::debug!(volume = %self.cluster.identity.volume, %error, "cannot take a point");
-                (self.history.taking, self.history.since_point_ms) =
-                    (Taking::Failed, self.history.spacing_ms);
+                (self.history.taking, self.history.owes_point) = (Taking::Failed, true);
             }
         }
     }
