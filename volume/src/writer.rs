@@ -325,6 +325,7 @@ impl Writer {
             self.accept_waiting();
             self.continue_flushes();
             self.extend_windows();
+            self.repeat_window_check();
             self.continue_shrink();
             self.continue_flatten();
             self.join_group();

@@ -58,6 +58,8 @@ pub(super) struct Windows {
     protection: Protection,
     next: Next,
     pub(super) is_checking_past: bool,
+    /// A check has found more peers while the log could not move.
+    is_check_due: bool,
 }
 
 /// The window that is being committed.
@@ -80,6 +82,7 @@ impl Windows {
             protection: first.protection,
             next: Next::None,
             is_checking_past: false,
+            is_check_due: false,
         }
     }
 
@@ -201,12 +204,21 @@ impl Writer {
 
     /// A new block could have this protection.
     pub(super) fn peers_counted(&mut self, Protection { spread, .. }: Protection) {
-        if spread > self.windows.protection.spread
-            && self.can_leave_window()
-            && !is_planted(InjectedBug::ReturnedPeer)
-        {
+        if spread <= self.windows.protection.spread || is_planted(InjectedBug::ReturnedPeer) {
+            return;
+        }
+        self.windows.is_check_due = !self.can_leave_window();
+        if !self.windows.is_check_due {
             tracing::info!(volume = %self.cluster.identity.volume, ?spread, "peers have returned; using them again");
             self.leave_window(BTreeSet::new());
+        }
+    }
+
+    /// It must not wait for the next tick, as each one may begin a checkpoint.
+    pub(super) fn repeat_window_check(&mut self) {
+        if self.windows.is_check_due && self.can_leave_window() {
+            self.windows.is_check_due = false;
+            self.check_window();
         }
     }
 
