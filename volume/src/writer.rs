@@ -325,7 +325,7 @@ impl Writer {
             self.accept_waiting();
             self.continue_flushes();
             self.extend_windows();
-            self.repeat_window_check();
+            self.check_window();
             self.continue_shrink();
             self.continue_flatten();
             self.join_group();
@@ -349,7 +349,7 @@ impl Writer {
         });
         self.checkpoints.tick(self.map.table.has_dead() || has_loss == Some(true));
         self.checkpoints.is_due |= self.admission.space.cools_early && self.admission.is_waiting();
-        self.check_window();
+        self.windows.is_check_due = true;
         if let Some(metering) = &self.metering {
             metering.note_complaints(self.cluster.pool.complaints(self.cluster.identity.volume));
         }

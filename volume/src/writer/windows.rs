@@ -58,8 +58,8 @@ pub(super) struct Windows {
     protection: Protection,
     next: Next,
     pub(super) is_checking_past: bool,
-    /// A check has found more peers while the log could not move.
-    is_check_due: bool,
+    /// A check waits until the log can move, not for the next tick, as each one may begin a checkpoint.
+    pub(super) is_check_due: bool,
 }
 
 /// The window that is being committed.
@@ -160,11 +160,12 @@ impl Writer {
         self.leave_window(lost.into_iter().collect());
     }
 
-    /// Leaves the window if it is not right any more.
+    /// Leaves the window if a check is due, and finds that it is not right any more.
     pub(super) fn check_window(&mut self) {
-        if !self.can_leave_window() {
+        if !self.windows.is_check_due || !self.can_leave_window() {
             return;
         }
+        self.windows.is_check_due = false;
         let ring = self.cluster.pool.ring();
         if ring != self.windows.ring {
             tracing::info!(volume = %self.cluster.identity.volume, ring, "following a new ring");
@@ -211,14 +212,6 @@ impl Writer {
         if !self.windows.is_check_due {
             tracing::info!(volume = %self.cluster.identity.volume, ?spread, "peers have returned; using them again");
             self.leave_window(BTreeSet::new());
-        }
-    }
-
-    /// It must not wait for the next tick, as each one may begin a checkpoint.
-    pub(super) fn repeat_window_check(&mut self) {
-        if self.windows.is_check_due && self.can_leave_window() {
-            self.windows.is_check_due = false;
-            self.check_window();
         }
     }
 
