@@ -84,25 +84,29 @@ async fn build(
     let count = blocks_before(&segment, order.second).await?;
     let ahead = READ_AHEAD.div_ceil(cluster.identity.block_size) as usize;
     let mut blocks = stream::iter((0..count).rev()).map(|at| segment.read(at)).buffered(ahead);
-    let (mut newest, mut size) = (Newest::default(), None);
-    while let Some((mut headers, bytes)) = in_time(blocks.try_next()).await? {
-        let is_later =
-            |it: &Header| it.clock.as_ref().is_some_and(|it| it.stamp.second >= order.second);
-        // Only the newest block has writes that are left out.
-        if size.is_none() {
-            headers.truncate(headers.iter().position(is_later).unwrap_or(headers.len()));
-        }
-        size = size.or(headers.iter().rev().find_map(|it| Some(it.clock.as_ref()?.stamp.size)));
+    let (mut newest, mut block) = (Newest::default(), in_time(blocks.try_next()).await?);
+    // Only the newest block has writes that are left out.
+    let size = block.as_mut().and_then(|(headers, _)| cut_at(headers, order.second));
+    while let Some((headers, bytes)) = block {
         for header in headers.iter().rev() {
             newest.add(header, &bytes).ok_or(Error::Damaged { block: header.place.block })?;
         }
         if newest.pages.len() + newest.zeroed.len() >= SORTED_PAGES {
             in_time(newest.store(&mut builder)).await?;
         }
+        block = in_time(blocks.try_next()).await?;
     }
     in_time(newest.store(&mut builder)).await?;
     in_time(builder.commit()).await?;
     Ok(size.unwrap_or(base.size))
+}
+
+/// Drops the records from this second on. Returns the size that the volume had at the last one that stays.
+fn cut_at(headers: &mut Vec<Header>, second: u64) -> Option<u64> {
+    let stamp = |header: &Header| Some(header.clock.as_ref()?.stamp);
+    let is_earlier = |header: &&Header| stamp(header).is_none_or(|it| it.second < second);
+    headers.truncate(headers.iter().take_while(is_earlier).count());
+    headers.iter().rev().find_map(stamp).map(|it| it.size)
 }
 
 /// How many blocks there are up to the last one that begins before this second. A bisection could miss it: the time goes

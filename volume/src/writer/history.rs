@@ -16,13 +16,13 @@ use crate::request::{NewSnapshot, Requester};
 pub(super) struct Keeping {
     /// While the log is kept: its series, and from where on until the metadata has the first point.
     series: Option<(u64, LogPosition)>,
-    /// How many blocks the log had at the last point of this series.
+    /// How many blocks the log had at the last point of this series, whoever took it. Until there is one, one is due.
     pointed_blocks: Option<u64>,
     since_point_ms: u64,
     spacing_ms: u64,
     /// A second that the leader's clock has passed.
     leader_second: Option<u64>,
-    /// One is due however little was written.
+    /// The writer must take a point, however little was written and whatever points the metadata has.
     owes_point: bool,
     taking: Taking,
 }
@@ -66,8 +66,7 @@ impl Writer {
         }
         let from = keeping.series.map(|(_, first)| volume.kept_log().unwrap_or(first));
         let last = volume.last_point().map(Snapshot::clock).unwrap_or_default();
-        keeping.owes_point |=
-            volume.is_flattened_since_point() || last.is_wrong(now, history.counted_at);
+        self.history.owes_point |= volume.is_flattened_since_point() || self.is_wrong(last);
         // After a time without a clock, it goes on from the last point that is left.
         let clock = Clock { second: last.second.max(now), ..last };
         let time = self.log.time.get_or_insert(Timekeeper { clock, size: volume.size });
@@ -90,6 +89,10 @@ impl Writer {
 
     fn now(&self) -> u64 {
         (self.options.wall_clock)() / 1000
+    }
+
+    fn is_wrong(&self, clock: Clock) -> bool {
+        clock.is_wrong(self.now(), self.history.leader_second)
     }
 
     pub(super) fn tick_history(&mut self) {
@@ -119,10 +122,7 @@ impl Writer {
             let is_late = self.history.since_point_ms >= self.history.spacing_ms;
             bytes >= self.options.aging.point_bytes || (bytes > 0 && is_late)
         });
-        if is_due
-            || self.history.owes_point
-            || clock.is_wrong(self.now(), self.history.leader_second)
-        {
+        if is_due || self.history.owes_point || self.is_wrong(clock) {
             let (reply, taken) = tokio::sync::oneshot::channel();
             let (name, requester) = (Snapshot::POINT.to_owned(), Requester::Handle(reply));
             self.snapshot(NewSnapshot { name, created_ms: 0, requester, is_of_group: false });
@@ -149,18 +149,15 @@ impl Writer {
     /// Whether the head could become a point as it is.
     pub(super) fn has_head_right_clock(&self) -> bool {
         self.history.series.is_none_or(|(series, _)| {
-            let clock = self.checkpoints.head.clock;
-            clock.is_some_and(|it| {
-                it.series == series && !it.is_wrong(self.now(), self.history.leader_second)
-            })
+            self.checkpoints.head.clock.is_some_and(|it| it.series == series && !self.is_wrong(it))
         })
     }
 
     /// The clock for a checkpoint that begins now. Only that of a point can put the time back, so it never goes back within a block.
     pub(super) fn clock_of_checkpoint(&mut self, is_point: bool) -> Option<Clock> {
-        let now = self.now();
+        let (now, is_wrong) = (self.now(), self.is_wrong(self.log.time?.clock));
         let clock = &mut self.log.time.as_mut()?.clock;
-        if now > clock.second || (is_point && clock.is_wrong(now, self.history.leader_second)) {
+        if now > clock.second || (is_point && is_wrong) {
             clock.second = now;
         }
         Some(*clock)
