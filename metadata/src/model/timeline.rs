@@ -11,6 +11,9 @@ use super::{
 pub struct Span<'a> {
     pub base: &'a Snapshot,
     pub log: SpanLog<'a>,
+    /// The checkpoint at which it ends: the next point, or the head. During a rewind, the head is an old one, and the last
+    /// span has no end.
+    pub end: Option<&'a Head>,
 }
 
 /// The writes that follow a point.
@@ -26,6 +29,11 @@ pub enum SpanLog<'a> {
 }
 
 impl Span<'_> {
+    /// Whether going back to it undoes a rewind.
+    pub fn ends_with_rewind(&self) -> bool {
+        matches!(self.log, SpanLog::EmptyUntil(_))
+    }
+
     /// The seconds that can be made of it. A point may have writes of its own second, so it stands for that only if
     /// nothing more exact is left.
     fn seconds(&self) -> RangeInclusive<u64> {
@@ -120,24 +128,18 @@ impl Volume {
     /// Its history, oldest part first.
     pub fn spans(&self) -> Vec<Span<'_>> {
         let log_from = self.history.as_ref().and_then(|it| it.log_from);
-        let ends = self.points().skip(1).map(SpanLog::Until).chain([SpanLog::Open]);
-        let span = |(base, log)| {
+        let head = self.head.as_ref().filter(|_| self.replay().is_none());
+        let mut later = self.points().skip(1);
+        let span = |base| {
+            let next = later.next();
             let log = match Snapshot::point(base).and_then(|it| it.until) {
                 Some(second) => SpanLog::EmptyUntil(second),
-                None if log_from.is_some_and(|first| first <= base.id) => log,
-                None => SpanLog::GivenUp,
+                None if log_from.is_none_or(|first| base.id < first) => SpanLog::GivenUp,
+                None => next.map_or(SpanLog::Open, SpanLog::Until),
             };
-            Span { base, log }
+            Span { base, log, end: next.map(|it| &it.head).or(head) }
         };
-        self.points().zip(ends).map(span).collect()
-    }
-
-    /// The same, each with the checkpoint at which it ends: the next point, or the head. During a rewind, the head is
-    /// an old one, and the last span is left out.
-    pub fn spans_with_ends(&self) -> Vec<(Span<'_>, &Head)> {
-        let head = self.head.as_ref().filter(|_| self.replay().is_none());
-        let ends = self.points().skip(1).map(|it| &it.head).chain(head);
-        self.spans().into_iter().zip(ends).collect()
+        self.points().map(span).collect()
     }
 
     /// What the volume as of this second is made of. After a clock has been corrected, the later of two spans counts.
@@ -166,8 +168,8 @@ impl Volume {
 
     /// About how many bytes of one copy its history keeps beside the present data, as of the newest checkpoint.
     pub fn history_bytes(&self, block_size: u32) -> u64 {
-        let kept = |(span, end): (Span<'_>, &Head)| {
-            let base = &span.base.head;
+        let kept = |span: Span<'_>| {
+            let (base, end) = (&span.base.head, span.end?);
             let (from, to) = (base.clock?, end.clock?);
             let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
             // Data that is added to the volume replaces none, and data that is trimmed needs no log.
@@ -186,6 +188,6 @@ impl Volume {
                 }
             }
         };
-        self.spans_with_ends().into_iter().filter_map(kept).fold(0, u64::saturating_add)
+        self.spans().into_iter().filter_map(kept).fold(0, u64::saturating_add)
     }
 }

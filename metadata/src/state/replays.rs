@@ -12,7 +12,7 @@ use super::feeds::fence;
 use super::floor::Floor;
 use super::{Change, State, requests};
 use crate::model::{
-    Clock, Event, Feed, History, Outcome, Past, Refusal, Replay, SnapshotId, SpanLog, Volume,
+    Clock, Event, Feed, History, Outcome, Past, Refusal, Replay, SnapshotId, Span, SpanLog, Volume,
     WriterRequestId,
 };
 
@@ -63,7 +63,7 @@ impl State {
         now: u64,
     ) -> Result<Volume, Refusal> {
         let mut volume = self.volume_of_epoch(id, epoch)?.clone();
-        let past = volume.before_rewind(past).map_or(past, Past::Snapshot);
+        let past = volume.undoing_point(past).map_or(past, Past::Snapshot);
         match volume.replay().filter(|it| it.source == id) {
             // The way out of a rewind that waits for peers. Its first point is still the last one.
             Some(Replay { request, .. }) => {
@@ -136,10 +136,9 @@ const REPLACED: &str = "another rewind has replaced this one";
 
 impl Volume {
     /// The point, if this second undoes a rewind. The next point may correct the time, and hide that second.
-    fn before_rewind(&self, past: Past) -> Option<SnapshotId> {
+    fn undoing_point(&self, past: Past) -> Option<SnapshotId> {
         let Past::Second(second) = past else { return None };
-        let span = self.span_at(second)?;
-        matches!(span.log, SpanLog::EmptyUntil(_)).then_some(span.base.id)
+        self.span_at(second).filter(Span::ends_with_rewind).map(|it| it.base.id)
     }
 
     /// Takes the point before a rewind.

@@ -35,8 +35,8 @@ pub fn traffic<'a>(
         let mut steps = vec![Traffic::default(); seconds.len().saturating_sub(1)];
         // Writes with a time that was far ahead count for the second in which it was corrected.
         let (mut gaps, mut last) = (Vec::new(), u64::MAX);
-        for (Span { base, log }, end) in volume.spans_with_ends().into_iter().rev() {
-            let Some(clock) = end.clock else { continue };
+        for Span { base, log, end } in volume.spans().into_iter().rev() {
+            let Some(clock) = end.and_then(|it| it.clock) else { continue };
             let [from, to] = [base.clock(), clock].map(Traffic::until);
             last = last.min(clock.second);
             let first = last.min(base.clock().second);

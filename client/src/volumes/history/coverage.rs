@@ -53,9 +53,8 @@ pub(super) fn check(volume: &Volume, second: Second, now: Second) -> Result<Span
     }
     // The second that undoes or cancels a rewind is by the clock of the volume, which may be ahead.
     let is_settled = |it: &Span<'_>| match it.log {
-        SpanLog::EmptyUntil(_) => true,
         SpanLog::Open if volume.replay().is_some() => second.0 - 1 == it.base.clock().second,
-        _ => false,
+        _ => it.ends_with_rewind(),
     };
     if let Some(span) = volume.span_at(second.0).filter(|it| second <= now || is_settled(it)) {
         return Ok(span);
