@@ -1,5 +1,6 @@
 //! Names of volumes and snapshots on the command line: `disk`, `disk@monday`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -42,6 +43,12 @@ impl Source {
             Self::Snapshot(name) => &name.volume,
         }
     }
+}
+
+/// The first name that is given twice, ready for a message.
+pub(crate) fn repeated<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    names.find(|name| !seen.insert(*name)).map(|name| shown(name))
 }
 
 impl FromStr for SnapshotName {

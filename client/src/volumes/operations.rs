@@ -2,7 +2,6 @@
 //!
 //! They are boxed, so that they are compiled once.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, LocalBoxFuture, try_join};
@@ -20,7 +19,7 @@ use crate::backups::schedules::{self, Groups, NewSchedule, NewSchedules, Proposa
 use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
-use crate::name::{Source, shown};
+use crate::name::{Source, repeated};
 use crate::observer::Observer;
 use crate::peers::probe::{Statuses, statuses};
 use crate::size::{Bytes, Rounding};
@@ -118,9 +117,8 @@ pub fn clone_as_of<'a>(
     observer: &'a dyn Observer,
 ) -> Operation<'a, Vec<Created>> {
     Box::pin(async move {
-        let mut names = BTreeSet::new();
-        if let Some(twice) = creations.iter().map(|it| &it.new.name).find(|it| !names.insert(*it)) {
-            return Err(Failure::usage(format!("two clones are named {}", shown(twice))));
+        if let Some(twice) = repeated(creations.iter().map(|it| &it.new.name)) {
+            return Err(Failure::usage(format!("two clones are named {twice}")));
         }
         let mut all = Warned::new(Vec::<Created>::new(), None);
         for creation in creations {

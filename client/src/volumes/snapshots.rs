@@ -1,6 +1,5 @@
 //! Finds, takes, protects, restores and deletes snapshots.
 
-use std::collections::BTreeSet;
 use std::slice;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::advice::refused;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
 use crate::connection::Connection;
-use crate::name::{SnapshotName, shown};
+use crate::name::{SnapshotName, repeated, shown};
 use crate::observer::Observer;
 use crate::{Code, Failure, checks};
 
@@ -108,9 +107,8 @@ fn check(names: &[SnapshotName]) -> Result<&str, Failure> {
             shown(&other.snapshot)
         )));
     }
-    let mut volumes = BTreeSet::new();
-    if let Some(twice) = names.iter().find(|name| !volumes.insert(&name.volume)) {
-        return Err(Failure::usage(format!("volume {} is named twice", shown(&twice.volume))));
+    if let Some(twice) = repeated(names.iter().map(|name| &name.volume)) {
+        return Err(Failure::usage(format!("volume {twice} is named twice")));
     }
     checks::snapshot_name(&first.snapshot).map(|()| &*first.snapshot)
 }
