@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use torus_metadata::{
-    Command, Error, Past, Provision, Refusal, Shortening, Snapshot as Point, SnapshotId, SpanLog,
-    Task, Volume, VolumeSetting,
+    Command, Error, Past, Provision, Shortening, Snapshot as Point, SnapshotId, SpanLog, Task,
+    Volume, VolumeSetting,
 };
 use torus_simulation::Chance;
 use torus_volume::{OpenError, replay, rewind};
@@ -177,12 +177,13 @@ async fn check_clone(cluster: &Cluster, tracked: &Tracked, chance: &Chance) -> R
         return Ok(());
     };
     let name = format!("{}-{}", expected.name, trace.now_ms());
-    match cluster.execute(clone_as_of(&volume, second, &name)).await {
-        // Like any new volume, it is refused if peers have left that its layout needs.
-        Err(Error::Refused(Refusal::ClassTooSmall { .. } | Refusal::CodeTooWide { .. })) => {
-            return Ok(());
-        }
-        cloned => _ = cloned.map_err(|it| chain(&it))?,
+    if let Err(error) = cluster.execute(clone_as_of(&volume, second, &name)).await {
+        // Like any new volume, it is refused if peers have left that the layout of its source needs.
+        let ring = cluster.present_ring().await.ok_or("there is no ring")?;
+        return match (error, ring.check_classes(&volume.classes, volume.copies(&ring), None)) {
+            (Error::Refused(refusal), Err(shortage)) if refusal == shortage => Ok(()),
+            (error, _) => Err(chain(&error)),
+        };
     }
     while cluster.volumes().await.get(&name).is_some_and(|it| it.replay().is_some()) {
         sleep(Duration::from_millis(100)).await;
