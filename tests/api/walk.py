@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Callable
 from typing import TypeVar
 
 from torus import AuthenticatedClient, models
@@ -46,14 +47,25 @@ def expect(kind: type[T], answer: object) -> T:
     return answer
 
 
+def wait_for(what: str, find: Callable[[], T]) -> T:
+    deadline = time.monotonic() + 120
+    while not (found := find()):
+        assert time.monotonic() < deadline, f"waited in vain for {what}"
+        time.sleep(0.2)
+    return found
+
+
+def has_succeeded(started: models.Job) -> bool:
+    job = expect(models.Job, get_job.sync(started.id, client=client))
+    assert job.error is None, job
+    return job.state == models.JobState.SUCCEEDED
+
+
 def done(answer: object) -> None:
     """Waits until a change has succeeded."""
-    deadline = time.monotonic() + 120
-    while isinstance(answer, models.Job) and answer.state != models.JobState.SUCCEEDED:
-        assert answer.error is None and time.monotonic() < deadline, answer
-        time.sleep(0.2)
-        answer = get_job.sync(answer.id, client=client)
     assert not isinstance(answer, models.Error), answer
+    if isinstance(answer, models.Job):
+        wait_for(f"the end of {answer}", lambda: has_succeeded(answer))
 
 
 def volume(name: str) -> models.ListedRecord:
@@ -90,11 +102,7 @@ def history() -> None:
     new = models.VolumeCreation("log", "8MiB", settings=models.Settings(history_ms=60_000))
     done(create_volume.sync(client=client, body=new))
     done(create_snapshot.sync("log", client=client, body=models.SnapshotCreation("opened")))
-    deadline = time.monotonic() + 30
-    while not (spans := expect(models.History, get_history.sync("log", client=client)).covered):
-        assert time.monotonic() < deadline, "the history covers no second"
-        time.sleep(0.2)
-    [covered] = spans
+    [covered] = wait_for("a history", lambda: expect(models.History, get_history.sync("log", client=client)).covered)
     second = f"@{covered.last_ms // 1000}"
     done(clone_history.sync("log", client=client, body=models.HistoryCloning(name="then", as_of=second)))
     assert volume("then").parent == "log@(history)"
