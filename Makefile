@@ -261,7 +261,6 @@ simulate-metadata-selftest:
 	@tests/setup build
 	$(call RUN,simulate-metadata,--features torus-simulate-metadata/planted) --mutate all
 
-RUNS ?= 10000000
 FUZZED = $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
 # The targets share MINUTES. For libFuzzer, a time of 0 is no limit.
@@ -269,7 +268,7 @@ fuzz:
 	@tests/setup build
 	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
 	for target in $(FUZZED); do \
-		cargo fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -runs=$(RUNS) -rss_limit_mb=512 \
+		cargo fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -runs=$(or $(RUNS),10000000) -rss_limit_mb=512 \
 			-max_total_time=$$(($(or $(MINUTES),0) * 60 / $(words $(FUZZED)))) || exit; \
 	done
 
