@@ -233,7 +233,13 @@ impl Tenant<'_> {
         if volume.span_at(second).is_none_or(|it| it.log == SpanLog::Open) {
             return Ok(());
         }
-        self.site.execute(clone_as_of(&volume, second, &name)).await?;
+        let cloned = self.site.execute(clone_as_of(&volume, second, &name)).await;
+        // The history may have expired or given way. A point without its log may have writes of its own second.
+        let may_have_write = match self.volume().await?.span_at(second) {
+            None if cloned.is_err() => return Ok(()),
+            span => span.is_none_or(|it| it.log == SpanLog::GivenUp),
+        };
+        cloned?;
         let found = persist("a replay", async || match self.site.volume(&name).await {
             Ok(_) => read_once(self.site, self.host(0), &name).await.map(Some),
             Err(_) => Ok(None),
@@ -241,7 +247,8 @@ impl Tenant<'_> {
         let Some(found) = found.await? else {
             return require(self.world.context.swarm.full, format!("{name} could not be made"));
         };
-        require(found == content, format!("{name} has {found:?}, not {content:?}"))?;
+        let is_right = found == content || (may_have_write && found == self.history.newest());
+        require(is_right, format!("{name} has {found:?}, not {content:?}"))?;
         self.note("the peers have made a clone from a history");
         self.site.delete(&name).await
     }
