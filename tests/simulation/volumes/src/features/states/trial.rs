@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use tokio::time::{sleep, timeout};
-use torus_blockstore::VolumeId;
+use tokio::time::{Instant, sleep, timeout};
+use torus_blockstore::{Space, VolumeId};
 use torus_health::{Cause, Verdict};
 use torus_metadata::{Command, Gap, SnapshotId, Volume, VolumeState};
 use torus_volume::{Error, PAGE, Volume as Open, page_ranges};
@@ -22,7 +22,8 @@ pub(super) const PAGES: u64 = 48;
 pub(super) const SIZE: u64 = PAGES * PAGE as u64;
 /// Longer than reads look for a block that no peer has.
 const PATIENCE: Duration = Duration::from_secs(14);
-/// A write is refused ten seconds after the peers have last gained space, which early cooling can take a few steps to do.
+/// How long a write may wait after the peers have last had more room than before. It is refused after ten seconds, but what
+/// comes back of the space that its own writer has taken counts too, and early cooling takes a few steps.
 const WRITE_PATIENCE: Duration = Duration::from_secs(30);
 /// How often the trial looks at the free space while its write is pending. A write that waits for nothing is done sooner.
 const LOOK: Duration = Duration::from_millis(100);
@@ -284,24 +285,35 @@ impl Court {
         }
         let open = in_time(client.open(&subject.name)).await?;
         self.read(subject, volume, None, &open).await?;
-        let mut success = Outcome::Works;
-        let written = timeout(WRITE_PATIENCE, async {
-            let mut write = pin!(subject.rewrite(&open, self.some_pages(2)));
-            loop {
-                if let Ok(written) = timeout(LOOK, &mut write).await {
-                    break written;
-                }
-                if client.services.pool.space(volume.id).free == 0 {
-                    success = Outcome::WaitsForSpace;
-                }
-            }
-        })
-        .await;
+        let outcome =
+            self.try_write(subject, &open, || client.services.pool.space(volume.id)).await;
         in_time(open.close()).await?;
-        match written.map_err(|_| "a write waits")? {
-            Err(Error::NoSpace) => Ok(Outcome::NoSpace),
-            written => written.map(|()| success).map_err(line),
+        outcome
+    }
+
+    async fn try_write(
+        &self,
+        subject: &Subject,
+        open: &Open,
+        space: impl Fn() -> Space,
+    ) -> Checked<Outcome> {
+        let mut write = pin!(subject.rewrite(open, self.some_pages(2)));
+        let (mut success, mut most_room, mut gained_at) = (Outcome::Works, 0, Instant::now());
+        while gained_at.elapsed() < WRITE_PATIENCE {
+            match timeout(LOOK, &mut write).await {
+                Ok(Err(Error::NoSpace)) => return Ok(Outcome::NoSpace),
+                Ok(written) => return written.map(|()| success).map_err(line),
+                Err(_) => {}
+            }
+            let Space { free, for_log, .. } = space();
+            if free == 0 {
+                success = Outcome::WaitsForSpace;
+            }
+            if for_log > most_room {
+                (most_room, gained_at) = (for_log, Instant::now());
+            }
         }
+        Err("a write waits".to_owned())
     }
 
     /// All pages must be right that are not said to be lost, and one of the others must fail.
