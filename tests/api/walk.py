@@ -47,8 +47,8 @@ def expect(kind: type[T], answer: object) -> T:
     return answer
 
 
-def wait_for(what: str, find: Callable[[], T]) -> T:
-    deadline = time.monotonic() + 120
+def wait_for(what: str, seconds: int, find: Callable[[], T]) -> T:
+    deadline = time.monotonic() + seconds
     while not (found := find()):
         assert time.monotonic() < deadline, f"waited in vain for {what}"
         time.sleep(0.2)
@@ -65,7 +65,7 @@ def done(answer: object) -> None:
     """Waits until a change has succeeded."""
     assert not isinstance(answer, models.Error), answer
     if isinstance(answer, models.Job):
-        wait_for(f"the end of {answer}", lambda: has_succeeded(answer))
+        wait_for(f"the end of {answer}", 120, lambda: has_succeeded(answer))
 
 
 def volume(name: str) -> models.ListedRecord:
@@ -102,7 +102,7 @@ def history() -> None:
     new = models.VolumeCreation("log", "8MiB", settings=models.Settings(history_ms=60_000))
     done(create_volume.sync(client=client, body=new))
     done(create_snapshot.sync("log", client=client, body=models.SnapshotCreation("opened")))
-    [covered] = wait_for("a history", lambda: expect(models.History, get_history.sync("log", client=client)).covered)
+    [covered] = wait_for("a second", 30, lambda: expect(models.History, get_history.sync("log", client=client)).covered)
     second = f"@{covered.last_ms // 1000}"
     done(clone_history.sync("log", client=client, body=models.HistoryCloning(name="then", as_of=second)))
     assert volume("then").parent == "log@(history)"
