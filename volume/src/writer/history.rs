@@ -66,7 +66,8 @@ impl Writer {
         }
         let from = keeping.series.map(|(_, first)| volume.kept_log().unwrap_or(first));
         let last = volume.last_point().map(Snapshot::clock).unwrap_or_default();
-        self.history.owes_point |= volume.is_flattened_since_point() || self.is_wrong(last);
+        keeping.owes_point |=
+            volume.is_flattened_since_point() || last.is_wrong(now, keeping.leader_second);
         // After a time without a clock, it goes on from the last point that is left.
         let clock = Clock { second: last.second.max(now), ..last };
         let time = self.log.time.get_or_insert(Timekeeper { clock, size: volume.size });
@@ -155,9 +156,9 @@ impl Writer {
 
     /// The clock for a checkpoint that begins now. Only that of a point can put the time back, so it never goes back within a block.
     pub(super) fn clock_of_checkpoint(&mut self, is_point: bool) -> Option<Clock> {
-        let (now, is_wrong) = (self.now(), self.is_wrong(self.log.time?.clock));
+        let now = self.now();
         let clock = &mut self.log.time.as_mut()?.clock;
-        if now > clock.second || (is_point && is_wrong) {
+        if now > clock.second || (is_point && clock.is_wrong(now, self.history.leader_second)) {
             clock.second = now;
         }
         Some(*clock)
