@@ -61,6 +61,6 @@ impl Replayer {
             services.meta.execute(Command::RecordIncident(incident)).await?;
         }
         // The next run must not find the same order.
-        Ok(services.view.catch_up().await.map(drop)?)
+        Ok(self.0.view().catch_up().await?)
     }
 }
