@@ -72,7 +72,8 @@ pub const SIMULATION: Simulation<Mutation> = Simulation {
     simulate,
     isolation: Isolation::Thread,
     expected_events: events::EXPECTED,
-    complete_seeds: 400,
+    // The rarest events occur in one seed of about 140, and a batch may begin at any seed.
+    complete_seeds: 2000,
 };
 
 /// More requests than any run needs that makes progress.
