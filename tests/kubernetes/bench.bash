@@ -32,7 +32,7 @@ end() {
   if ((status)); then
     kubectl get pods,pvc --all-namespaces -o wide >&2 || true
     kubectl get events --all-namespaces --field-selector type=Warning 2>&1 | tail -n 20 >&2 || true
-    tail -n 15 "$K8S_STATE"/node*/log/torus_*/*/*.log >&2 || true
+    tail -n 15 "$K8S_STATE"/control/kube-{scheduler,controller-manager}.log "$K8S_STATE"/node*/log/torus_*/*/*.log >&2 || true
   fi
   for name in "${!pids[@]}"; do [[ $name != guest* ]] || kill "${pids[$name]}" || true; done
   cluster down || true
