@@ -100,6 +100,10 @@ async fn find(cluster: &Cluster, id: u64) -> Result<Option<Volume>, Failure> {
     }
 }
 
+async fn reread(cluster: &Cluster, volume: &Volume) -> Result<Volume, Failure> {
+    cluster.volume(&format!("id:{}", volume.id.get())).await
+}
+
 /// Checks that a volume can be cloned as of a second. If no point has the writes up to it yet, this takes one.
 pub(super) async fn prepare(
     cluster: &Cluster,
@@ -129,7 +133,7 @@ async fn take_point(
     snapshots::take_own(cluster, volume, Snapshot::POINT, observer).await.map_err(|it| {
         it.context(format!("cannot get the last writes to volume {}", volume.name))
     })?;
-    let after = cluster.volume(&format!("id:{}", volume.id.get())).await?;
+    let after = reread(cluster, volume).await?;
     let warning = coverage::clock_ahead(&after, Second::now())
         .or_else(|| coverage::clock_behind(volume, &after, began));
     Ok(Warned::new(after, warning))

@@ -12,7 +12,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rangemap::RangeSet;
 use tokio::time::timeout;
 use torus_blockstore::{Epoch, PoolError};
-use torus_metadata::{Command, Queries, Refusal, Replay, Transaction, Volume, VolumeEdit};
+use torus_metadata::{
+    Command, Queries, Refusal, Replay, Snapshot, Transaction, Volume, VolumeEdit,
+};
 
 use super::segment::Segment;
 use crate::cluster::Cluster;
@@ -44,7 +46,12 @@ pub fn replay<'a>(
         let volumes = vec![(volume.id, VolumeEdit::Fence(volume.epoch))];
         services.meta.execute(Command::Transact(Transaction { volumes, records: vec![] })).await?;
         let epoch = Epoch(volume.epoch.0 + 1);
-        let result = match build(services, (volume, epoch), order, options).await {
+        let built = match build(services, (volume, epoch), order, options).await {
+            // The blocks of a log that has given way meanwhile only seem to be lost.
+            Err(error) => find_log(services, order).await.and(Err(error)),
+            built => built,
+        };
+        let result = match built {
             Ok(size) => Ok(size),
             Err(OpenError::Recover(error)) if is_hopeless(&error) => Err(torus_base::chain(&error)),
             Err(error) => return Err(error),
@@ -66,6 +73,18 @@ fn is_hopeless(error: &Error) -> bool {
     }
 }
 
+/// The source, and the two points, if it still has the log between them.
+async fn find_log(
+    services: &Services,
+    order: Replay,
+) -> Result<(Volume, [Snapshot; 2]), OpenError> {
+    let (_, source) = services.meta.volume_by_id(order.source).await?.ok_or(Error::HistoryGone)?;
+    let [base, end] =
+        [order.base, order.end].map(|id| source.snapshots.iter().find(|it| it.id == id).cloned());
+    let base = base.filter(|it| source.kept_log().is_some_and(|from| from <= it.head.position));
+    Ok((source, base.zip(end).ok_or(Error::HistoryGone)?.into()))
+}
+
 /// Returns the size that the source had.
 async fn build(
     services: &Services,
@@ -73,14 +92,10 @@ async fn build(
     order: Replay,
     options: &Options,
 ) -> Result<u64, OpenError> {
-    let (_, source) = services.meta.volume_by_id(order.source).await?.ok_or(Error::HistoryGone)?;
-    let [base, end] =
-        [order.base, order.end].map(|id| source.snapshots.iter().find(|it| it.id == id));
-    let base = base.filter(|it| source.kept_log().is_some_and(|from| from <= it.head.position));
-    let (base, end) = base.zip(end).ok_or(Error::HistoryGone)?;
+    let (source, [base, end]) = find_log(services, order).await?;
     let mut builder = in_time(Builder::open(services, volume.id, epoch, options)).await?;
     let cluster = Cluster::new(services, &source, Epoch(0), options, None);
-    let segment = in_time(Segment::open(&cluster, base, end)).await?;
+    let segment = in_time(Segment::open(&cluster, &base, &end)).await?;
     let count = blocks_before(&segment, order.second).await?;
     let ahead = READ_AHEAD.div_ceil(cluster.identity.block_size) as usize;
     let mut blocks = stream::iter((0..count).rev()).map(|at| segment.read(at)).buffered(ahead);

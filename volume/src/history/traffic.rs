@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use futures::future::BoxFuture;
 use torus_blockstore::Epoch;
-use torus_metadata::{Span, SpanLog, Volume};
+use torus_metadata::{Clock, Snapshot, Span, SpanLog, Volume};
 
 use super::segment::{Segment, Traffic};
 use crate::cluster::Cluster;
@@ -22,7 +22,8 @@ pub struct Timeline {
 /// `seconds` must ascend.
 ///
 /// # Errors
-/// A block of the log cannot be read.
+/// [`Error::HistoryGone`] if `volume` is out of date: a part of its history has expired, was thinned out or has given
+/// way before it was read. Others if a block of the log cannot be read.
 pub fn traffic<'a>(
     services: &'a Services,
     volume: &'a Volume,
@@ -33,12 +34,10 @@ pub fn traffic<'a>(
         let cluster = Cluster::new(services, volume, Epoch(0), options, None);
         let _followed = cluster.follow().await?;
         let mut steps = vec![Traffic::default(); seconds.len().saturating_sub(1)];
-        // Writes with a time that was far ahead count for the second in which it was corrected.
-        let (mut gaps, mut last) = (Vec::new(), u64::MAX);
-        for Span { base, log, end } in volume.spans().into_iter().rev() {
-            let Some(clock) = end.and_then(|it| it.clock) else { continue };
+        let mut gaps = Vec::new();
+        // The oldest come first, to stay ahead of their expiry.
+        for (Span { base, log, .. }, clock, last) in ended_spans(volume) {
             let [from, to] = [base.clock(), clock].map(Traffic::until);
-            last = last.min(clock.second);
             let first = last.min(base.clock().second);
             match log {
                 SpanLog::Until(end) => {
@@ -46,10 +45,7 @@ pub fn traffic<'a>(
                         [first, last].map(|own| seconds.partition_point(|it| *it <= own));
                     let mut totals = vec![from; before];
                     if before < through {
-                        let mut segment = Segment::open(&cluster, base, end).await?;
-                        for second in &seconds[before..through] {
-                            totals.push(segment.traffic_before(*second).await?);
-                        }
+                        totals.extend(read(&cluster, base, end, &seconds[before..through]).await?);
                     }
                     totals.resize(seconds.len(), to);
                     for (step, pair) in steps.iter_mut().zip(totals.windows(2)) {
@@ -60,7 +56,48 @@ pub fn traffic<'a>(
                 SpanLog::EmptyUntil(_) | SpanLog::Open => {}
             }
         }
-        let gaps = gaps.into_iter().rev().filter(|(_, it)| *it != Traffic::default()).collect();
+        gaps.retain(|(_, it)| *it != Traffic::default());
         Ok(Timeline { steps, gaps })
     })
+}
+
+/// Each span with the clock at its end, and its last second. Writes with a time that was far ahead count for the second
+/// in which it was corrected.
+fn ended_spans(volume: &Volume) -> impl Iterator<Item = (Span<'_>, Clock, u64)> {
+    let mut last = u64::MAX;
+    let newest_first = volume.spans().into_iter().rev().filter_map(|span| {
+        let clock = span.end?.clock?;
+        last = last.min(clock.second);
+        Some((span, clock, last))
+    });
+    Vec::from_iter(newest_first).into_iter().rev()
+}
+
+/// The totals of the log up to each of these seconds. Nothing keeps a segment for this reader, so it stops when the
+/// history no longer has it. Its blocks would seem to be lost.
+async fn read(
+    cluster: &Cluster,
+    base: &Snapshot,
+    end: &Snapshot,
+    seconds: &[u64],
+) -> Result<Vec<Traffic>, Error> {
+    let totals = async {
+        let (mut segment, mut totals) = (Segment::open(cluster, base, end).await?, Vec::new());
+        for second in seconds {
+            totals.push(segment.traffic_before(*second).await?);
+        }
+        Ok(totals)
+    };
+    let is_this = |span: &Span<'_>| {
+        span.base.id == base.id && matches!(span.log, SpanLog::Until(it) if it.id == end.id)
+    };
+    let gone = cluster.view.wait_for(|known| {
+        let is_kept = known.volume(cluster.identity.volume, |it| it.spans().iter().any(is_this));
+        (is_kept != Some(true)).then_some(())
+    });
+    tokio::select! {
+        biased;
+        totals = totals => totals,
+        () = gone => Err(Error::HistoryGone),
+    }
 }

@@ -26,6 +26,7 @@ mod aging;
 mod compression;
 mod continuing;
 mod groups;
+mod history;
 mod returns;
 mod snapshots;
 mod space;

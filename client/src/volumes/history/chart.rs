@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use torus_metadata::Volume;
-use torus_volume::{Timeline, Traffic, traffic};
+use torus_volume::{Error, Timeline, Traffic, traffic};
 
-use super::{coverage, covered, take_point};
+use super::{coverage, covered, reread, take_point};
 use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
@@ -84,19 +84,28 @@ pub async fn read(
     extent: Extent,
     observer: &dyn Observer,
 ) -> Result<Warned<(Volume, Chart)>, Failure> {
-    volume.history.as_ref().ok_or_else(|| coverage::no_history(&volume))?;
-    let (now, first) = (Second::now(), volume.points().map(|it| Second(it.clock().second)).min());
-    let (step, seconds) = extent.borders(first, now)?;
-    let Warned { value: volume, warnings } =
+    let now = Second::now();
+    let borders = |volume: &Volume| {
+        volume.history.as_ref().ok_or_else(|| coverage::no_history(volume))?;
+        extent.borders(volume.points().map(|it| Second(it.clock().second)).min(), now)
+    };
+    let (_, seconds) = borders(&volume)?;
+    let Warned { value: mut volume, warnings } =
         with_last_writes(cluster, volume, &seconds, observer).await;
     let connection = cluster.connect_for_blocks().await?;
     let late = |_| {
         Failure::new(Code::Unavailable, "the peers that store its history do not answer")
             .with_hint("see 'torusctl status'")
     };
-    let counted =
-        timeout(TIMEOUT, traffic(&connection.services, &volume, &seconds, &options())).await;
-    let Timeline { steps, gaps } = counted.map_err(late)??;
+    let deadline = Instant::now() + TIMEOUT;
+    let (step, seconds, Timeline { steps, gaps }) = loop {
+        let ((step, seconds), options) = (borders(&volume)?, options());
+        let counting = traffic(&connection.services, &volume, &seconds, &options);
+        match timeout_at(deadline, counting).await.map_err(late)? {
+            Err(Error::HistoryGone) => volume = reread(cluster, &volume).await?,
+            counted => break (step, seconds, counted?),
+        }
+    };
     let step_at =
         |(at, Traffic { written, trimmed })| Step { at_ms: Second(at).ms(), written, trimmed };
     let gap = |(seconds, Traffic { written, trimmed }): (RangeInclusive<u64>, _)| {
@@ -108,7 +117,7 @@ pub async fn read(
         history_ms: volume.history_ms(),
         history_bytes: volume.history_bytes(connection.services.pool.block_size()),
         shortened: volume.is_history_shortened(),
-        covered: covered(&volume, now)
+        covered: covered(&volume, Second::now())
             .iter()
             .map(|it| Covered { first_ms: it.start().ms(), last_ms: it.end().ms() })
             .collect(),

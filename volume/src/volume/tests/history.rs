@@ -1,0 +1,83 @@
+//! Tests readers of a history that changes under them.
+
+use std::cell::Cell;
+
+use torus_metadata::{Provision, Shortening, Snapshot, SnapshotId, VolumeSetting};
+
+use super::*;
+use crate::{Traffic, replay, traffic};
+
+const SIZE: u64 = SECTORS * SECTOR;
+
+thread_local!(static SECOND: Cell<u64> = const { Cell::new(100) });
+
+fn options() -> Options {
+    Options { wall_clock: || SECOND.get() * 1000, ..World::options() }
+}
+
+/// The volume is open. It was overwritten in each of the seconds 101 to 104, and has points after 100, 102 and 104.
+fn with_history() -> (World, Volume) {
+    let mut world = World::new(3, 2);
+    let settings = vec![VolumeSetting::HistoryMs(3_600_000)];
+    world.execute(Command::ChangeVolume { volume: world.metadata("v").id, settings });
+    let services = world.services();
+    let volume = world.client().block_on(open(services, "v", options())).unwrap();
+    world.run(async {
+        for second in 100..=104 {
+            SECOND.set(second);
+            if second > 100 {
+                volume.write(0, pattern(second, SECTORS), true).await.unwrap();
+            }
+            if second % 2 == 0 {
+                volume.snapshot(&format!("{}{second}", Snapshot::POINT), 0).await.unwrap();
+            }
+        }
+    });
+    // The readers are slower than the writer's sweep.
+    world.pool.read_delay = Some(Duration::from_secs(10));
+    (world, volume)
+}
+
+/// Gives up and frees the log before the last but one point, soon after `read` has begun.
+fn give_way_during<T>(world: &World, volume: &Volume, read: impl Future<Output = T>) -> T {
+    let before = world.metadata("v");
+    let shortening = Shortening::LogBefore(before.points().nth_back(1).unwrap().id);
+    let give_way = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        world.execute(Command::ShortenHistory(before.id, shortening));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        volume.reclaim().await.unwrap();
+    };
+    world.run(futures::future::join(read, give_way)).0
+}
+
+#[test]
+fn a_count_asks_for_the_newer_volume_if_the_log_goes_under_it() {
+    let (world, volume) = with_history();
+    let (services, seconds) = (world.services(), [101, 102, 103, 104, 105]);
+    let count = async |of: Metadata| traffic(&services, &of, &seconds, &options()).await;
+    let overtaken = give_way_during(&world, &volume, count(world.metadata("v")));
+    assert!(matches!(overtaken, Err(Error::HistoryGone)), "{overtaken:?}");
+
+    let timeline = world.run(count(world.metadata("v"))).unwrap();
+    assert_eq!(Vec::from_iter(timeline.steps.iter().map(|it| it.written)), [0, 0, SIZE, SIZE]);
+    assert_eq!(timeline.gaps, [(100..=102, Traffic { written: 2 * SIZE, trimmed: 0 })]);
+}
+
+#[test]
+fn a_replay_does_not_report_a_log_that_has_given_way_as_lost() {
+    let (world, volume) = with_history();
+    world.execute(Command::Provision(Box::new(Provision {
+        name: "then".to_owned(),
+        size: 0,
+        spec: None,
+        source: Some((world.metadata("v").id, SnapshotId(0))),
+        settings: Vec::new(),
+        tenancy: None,
+        key: None,
+        as_of: Some(102),
+    })));
+    let (services, clone) = (world.services(), world.metadata("then"));
+    let failure = give_way_during(&world, &volume, replay(&services, &clone, &options())).unwrap();
+    assert_eq!(failure, Some(Error::HistoryGone.to_string()));
+}
