@@ -22,6 +22,7 @@ pub enum Limit {
 /// The results of many runs.
 #[derive(Debug, Default)]
 pub struct Batch {
+    pub first_seed: u64,
     pub runs: u64,
     pub events: u64,
     pub simulated: Duration,
@@ -55,7 +56,7 @@ impl<M: PlantedBug> Simulation<M> {
             .then_some(seed)
         };
         let is_useful = |seed: &u64| mutation.is_none_or(|bug| bug.can_show_in(*seed));
-        let mut batch = Batch::default();
+        let mut batch = Batch { first_seed: first, ..Batch::default() };
         thread::scope(|scope| {
             let (sender, reports) = mpsc::channel();
             let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -80,7 +81,7 @@ impl<M: PlantedBug> Simulation<M> {
 
     /// The expected events that never occurred in `batch`.
     pub fn missing_events(&self, batch: &Batch) -> Vec<&'static str> {
-        let expected = self.expected_events.iter().copied();
+        let expected = (self.expected_events)(batch.first_seed).into_iter();
         expected.filter(|event| !batch.counters.contains_key(*event)).collect()
     }
 

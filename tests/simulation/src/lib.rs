@@ -25,8 +25,8 @@ pub struct Simulation<M> {
     /// Runs a seed, perhaps with a planted bug. With `is_verbose`, every event is printed.
     pub simulate: fn(seed: u64, mutation: Option<M>, is_verbose: bool) -> Report,
     pub isolation: Isolation,
-    /// Events that must occur in some run of a batch.
-    pub expected_events: &'static [&'static str],
+    /// Events that must occur in some run of a batch that begins with this seed.
+    pub expected_events: fn(first_seed: u64) -> Vec<&'static str>,
     /// A batch of fewer seeds may miss some of them.
     pub complete_seeds: u64,
 }

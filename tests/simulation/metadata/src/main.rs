@@ -40,7 +40,7 @@ const SIMULATION: Simulation<Mutation> = Simulation {
     program: "simulate-metadata",
     simulate: run::simulate,
     isolation: Isolation::Process,
-    expected_events: events::EXPECTED,
+    expected_events: |_| events::EXPECTED.to_vec(),
     complete_seeds: 40,
 };
 

@@ -1,6 +1,15 @@
 //! The events that must occur in some run of a batch. Otherwise the batch tested less than it should.
 
-pub(crate) const EXPECTED: &[&str] = &[
+use crate::swarm::CODED_SEEDS;
+
+pub(crate) fn expected(first_seed: u64) -> Vec<&'static str> {
+    let others = if CODED_SEEDS.contains(&first_seed) { &[] } else { UNLESS_CODED };
+    [ALWAYS, others].concat()
+}
+
+const UNLESS_CODED: &[&str] = &["the home of a volume was changed", "all hosts went back in time"];
+
+const ALWAYS: &[&str] = &[
     "a flush was answered",
     "a checkpoint was stored",
     "short blocks were packed",

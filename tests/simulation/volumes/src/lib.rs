@@ -71,7 +71,7 @@ pub const SIMULATION: Simulation<Mutation> = Simulation {
     program: "simulate",
     simulate,
     isolation: Isolation::Thread,
-    expected_events: events::EXPECTED,
+    expected_events: events::expected,
     // The rarest events occur in one seed of about 140, and a batch may begin at any seed.
     complete_seeds: 2000,
 };

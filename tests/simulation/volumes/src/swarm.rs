@@ -13,7 +13,7 @@ use super::history::Histories;
 use super::hosts::Layout;
 
 /// These seeds have erasure codes, unless their other settings rule that out.
-const CODED_SEEDS: Range<u64> = 1_000_000_000..2_000_000_000;
+pub(crate) const CODED_SEEDS: Range<u64> = 1_000_000_000..2_000_000_000;
 /// These seeds have histories, unless they only fill the cluster.
 const HISTORY_SEEDS: Range<u64> = 2_000_000_000..3_000_000_000;
 

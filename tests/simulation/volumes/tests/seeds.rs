@@ -28,10 +28,6 @@ fn no_seed_finds_a_violation() {
     assert!(failed.is_empty(), "repeat with simulate --seed SEED:\n{}", failed.join("\n"));
     let missing = SIMULATION.missing_events(&batch);
     assert!(missing.is_empty(), "these never happened: {missing:?}");
-    // Not every batch can expect these: the seeds of `make simulate-codes` rule them out.
-    for event in ["the home of a volume was changed", "all hosts went back in time"] {
-        assert!(batch.counters.contains_key(event), "this never happened: {event}");
-    }
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub const ROOM: Simulation<RoomBug> = Simulation {
     program: "simulate-room",
     simulate,
     isolation: Isolation::Thread,
-    expected_events: &["a cluster was full of cold data", "a full cluster lost power"],
+    expected_events: |_| vec!["a cluster was full of cold data", "a full cluster lost power"],
     complete_seeds: 12,
 };
 

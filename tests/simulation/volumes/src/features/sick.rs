@@ -32,12 +32,9 @@ pub const SICK: Simulation<SickBug> = Simulation {
     program: "simulate-sick",
     simulate,
     isolation: Isolation::Thread,
-    expected_events: &[
-        "a disk was named",
-        "a link was named",
-        "load blamed nobody",
-        "a stall ended",
-    ],
+    expected_events: |_| {
+        vec!["a disk was named", "a link was named", "load blamed nobody", "a stall ended"]
+    },
     complete_seeds: 40,
 };
 

@@ -43,19 +43,21 @@ pub const STATES: Simulation<StateBug> = Simulation {
     program: "simulate-states",
     simulate,
     isolation: Isolation::Thread,
-    expected_events: &[
-        "a client was stalled",
-        "a log was cut",
-        "a map was lost",
-        "a repair has fetched data",
-        "a repair has left a loss",
-        "damaged",
-        "degraded",
-        "full",
-        "healthy",
-        "two hosts could be spared",
-        "unavailable",
-    ],
+    expected_events: |_| {
+        vec![
+            "a client was stalled",
+            "a log was cut",
+            "a map was lost",
+            "a repair has fetched data",
+            "a repair has left a loss",
+            "damaged",
+            "degraded",
+            "full",
+            "healthy",
+            "two hosts could be spared",
+            "unavailable",
+        ]
+    },
     complete_seeds: 200,
 };
 
