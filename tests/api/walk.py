@@ -102,7 +102,9 @@ def history() -> None:
     new = models.VolumeCreation("log", "8MiB", settings=models.Settings(history_ms=60_000))
     done(create_volume.sync(client=client, body=new))
     done(create_snapshot.sync("log", client=client, body=models.SnapshotCreation("opened")))
-    [covered] = wait_for("a second", 30, lambda: expect(models.History, get_history.sync("log", client=client)).covered)
+    [covered] = wait_for(
+        "the history to begin", 30, lambda: expect(models.History, get_history.sync("log", client=client)).covered
+    )
     second = f"@{covered.last_ms // 1000}"
     done(clone_history.sync("log", client=client, body=models.HistoryCloning(name="then", as_of=second)))
     assert volume("then").parent == "log@(history)"
