@@ -3,12 +3,13 @@
 //!
 //! On a peer, every block takes the space of a full one. So blocks are counted, not their lengths.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use torus_blockstore::{BlockRef, Epoch};
-use torus_metadata::{Head, Snapshot, SnapshotId, Volume, Window};
+use torus_metadata::{Head, Queries, Snapshot, SnapshotId, Volume, Window};
 
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{INodeStore, LoadError};
@@ -76,11 +77,41 @@ pub struct SnapshotUsage {
     pub own: BTreeMap<SnapshotId, u64>,
 }
 
+type Count<T> = for<'a> fn(&'a Services, &'a Volume) -> BoxFuture<'a, Result<T, LoadError>>;
+
+/// Counts again with newer metadata if a map is freed before it is read, as after a checkpoint or when a point expires.
+async fn recounting<T>(
+    services: &Services,
+    volume: &Volume,
+    count: Count<T>,
+) -> Result<T, LoadError> {
+    /// Data that is really lost must not keep it counting a busy volume.
+    const RECOUNTS: usize = 5;
+    let mut volume = Cow::Borrowed(volume);
+    for _ in 0..RECOUNTS {
+        let error = match count(services, &volume).await {
+            Err(error) if error.is_loss() => error,
+            counted => return counted,
+        };
+        let has_other_maps =
+            |it: &Volume| (&it.head, &it.snapshots) != (&volume.head, &volume.snapshots);
+        match services.meta.volume_by_id(volume.id).await {
+            Ok(Some((_, newer))) if has_other_maps(&newer) => volume = Cow::Owned(newer),
+            _ => return Err(error),
+        }
+    }
+    count(services, &volume).await
+}
+
 /// The space that `volume` uses as of its newest checkpoint; all 0 without a checkpoint.
 ///
 /// # Errors
 /// The checkpoint cannot be read.
 pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<VolumeUsage, LoadError> {
+    recounting(services, volume, |services, it| Box::pin(count_volume(services, it))).await
+}
+
+async fn count_volume(services: &Services, volume: &Volume) -> Result<VolumeUsage, LoadError> {
     let Some(head) = &volume.head else { return Ok(VolumeUsage::default()) };
     let root = INodeStore { pool: Arc::clone(&services.pool) }.root(head).await?;
     let (totals, page, made_ms) = (root.totals, u64::from(PAGE), root.made_ms);
@@ -228,57 +259,57 @@ pub fn snapshot_usage<'a>(
     volume: &'a Volume,
 ) -> BoxFuture<'a, Result<SnapshotUsage, LoadError>> {
     // An `async fn` would be compiled again in the crate of each caller.
-    Box::pin(async move {
-        let Some(head) =
-            volume.head.as_ref().filter(|_| volume.listed_snapshots().next().is_some())
-        else {
-            return Ok(SnapshotUsage::default());
+    Box::pin(recounting(services, volume, |services, it| Box::pin(count_snapshots(services, it))))
+}
+
+async fn count_snapshots(services: &Services, volume: &Volume) -> Result<SnapshotUsage, LoadError> {
+    let Some(head) = volume.head.as_ref().filter(|_| volume.listed_snapshots().next().is_some())
+    else {
+        return Ok(SnapshotUsage::default());
+    };
+    let inodes = INodeStore { pool: Arc::clone(&services.pool) };
+    let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
+    // What the history needs is not freed with any snapshot.
+    let points = volume.snapshots.iter().filter(|it| it.point().is_some()).map(|it| &it.head);
+    let (kept, mut read) = (KeptLog::of(volume), BTreeSet::new());
+    for map in [head].into_iter().chain(points).map(Head::inode_ref).collect::<Vec<_>>() {
+        let found = |block| _ = needed.insert(block);
+        inodes.blocks_and_log(map, kept, |part| read.insert(part), found).await?;
+    }
+    let of_head = needed.len();
+    let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
+    for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.listed_snapshots()) {
+        // After the second time, the blocks of a part are known to be shared.
+        let is_wanted = |part| {
+            snapshot.keeps_data()
+                && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2
         };
-        let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-        let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
-        // What the history needs is not freed with any snapshot.
-        let points = volume.snapshots.iter().filter(|it| it.point().is_some()).map(|it| &it.head);
-        let (kept, mut read) = (KeptLog::of(volume), BTreeSet::new());
-        for map in [head].into_iter().chain(points).map(Head::inode_ref).collect::<Vec<_>>() {
-            let found = |block| _ = needed.insert(block);
-            inodes.blocks_and_log(map, kept, |part| read.insert(part), found).await?;
-        }
-        let of_head = needed.len();
-        let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
-        for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.listed_snapshots()) {
-            // After the second time, the blocks of a part are known to be shared.
-            let is_wanted = |part| {
-                snapshot.keeps_data()
-                    && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2
-            };
-            let mut first = BlockBits::default();
-            let found = |block| {
-                _ = if needed.insert(block) { first.insert(block) } else { shared.insert(block) }
-            };
-            inodes.blocks(head.inode_ref(), volume.id, is_wanted, found).await?;
-            firsts.push((*id, first));
-        }
+        let mut first = BlockBits::default();
         let found = |block| {
-            if !needed.insert(block) {
-                shared.insert(block);
-            }
+            _ = if needed.insert(block) { first.insert(block) } else { shared.insert(block) }
         };
-        let sources = inodes.forwarded(volume.id, &volume.compaction.forwardings, found).await?;
-        let block_size = u64::from(services.pool.block_size());
-        let totals =
-            compacted_totals(services, volume, head, inodes.root(head).await?.totals).await?;
-        let of_head = of_head
-            .saturating_sub(totals.own_blocks - data_blocks(volume, head, &totals, block_size));
-        let all = (needed.iter().filter(|it| !sources.contains(*it)).count() as u64)
-            .saturating_sub(of_head);
-        let own = |first: BlockBits| {
-            first.iter().filter(|it| !shared.contains(*it) && !sources.contains(*it)).count() as u64
-                * block_size
-        };
-        Ok(SnapshotUsage {
-            all: all * block_size,
-            own: firsts.into_iter().map(|(id, first)| (id, own(first))).collect(),
-        })
+        inodes.blocks(head.inode_ref(), volume.id, is_wanted, found).await?;
+        firsts.push((*id, first));
+    }
+    let found = |block| {
+        if !needed.insert(block) {
+            shared.insert(block);
+        }
+    };
+    let sources = inodes.forwarded(volume.id, &volume.compaction.forwardings, found).await?;
+    let block_size = u64::from(services.pool.block_size());
+    let totals = compacted_totals(services, volume, head, inodes.root(head).await?.totals).await?;
+    let of_head =
+        of_head.saturating_sub(totals.own_blocks - data_blocks(volume, head, &totals, block_size));
+    let all =
+        (needed.iter().filter(|it| !sources.contains(*it)).count() as u64).saturating_sub(of_head);
+    let own = |first: BlockBits| {
+        first.iter().filter(|it| !shared.contains(*it) && !sources.contains(*it)).count() as u64
+            * block_size
+    };
+    Ok(SnapshotUsage {
+        all: all * block_size,
+        own: firsts.into_iter().map(|(id, first)| (id, own(first))).collect(),
     })
 }
 

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use torus_metadata::{Provision, Shortening, Snapshot, SnapshotId, VolumeSetting};
 
 use super::*;
-use crate::{Traffic, replay, traffic};
+use crate::{Traffic, replay, snapshot_usage, traffic, volume_usage};
 
 const SIZE: u64 = SECTORS * SECTOR;
 
@@ -80,4 +80,27 @@ fn a_replay_does_not_report_a_log_that_has_given_way_as_lost() {
     let (services, clone) = (world.services(), world.metadata("then"));
     let failure = give_way_during(&world, &volume, replay(&services, &clone, &options())).unwrap();
     assert_eq!(failure, Some(Error::HistoryGone.to_string()));
+}
+
+#[test]
+fn space_is_counted_again_if_a_map_has_gone() {
+    let (world, volume) = with_history();
+    let (services, unsnapped) = (world.services(), world.metadata("v"));
+    world.run(async {
+        volume.write(0, pattern(1, SECTORS), true).await.unwrap();
+        volume.snapshot("one", 0).await.unwrap();
+    });
+    let before = world.metadata("v");
+    let middle = before.points().nth_back(1).unwrap().id;
+    world.execute(Command::ShortenHistory(before.id, Shortening::PointsFrom(middle)));
+    world.run(async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        volume.reclaim().await.unwrap();
+        assert!(crate::needed_blocks(&services, &unsnapped).await.is_err(), "its maps are freed");
+        let now = world.metadata("v");
+        let expected = volume_usage(&services, &now).await.unwrap();
+        assert_eq!(volume_usage(&services, &unsnapped).await.unwrap(), expected);
+        let expected = snapshot_usage(&services, &now).await.unwrap();
+        assert_eq!(snapshot_usage(&services, &before).await.unwrap(), expected);
+    });
 }
