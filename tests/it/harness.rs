@@ -67,3 +67,14 @@ fn a_panic_in_a_log_fails_the_test() {
     assert_eq!(process.wait(BOUND), 0);
     drop(folder);
 }
+
+#[test]
+fn a_restarted_process_shows_only_its_own_output() {
+    let folder = tempfile::tempdir().unwrap();
+    for word in ["first", "second"] {
+        let mut command = Command::new(tool("echo"));
+        let mut process = Process::start("echo", command.arg(word), &folder.path().join("log"));
+        assert_eq!(process.wait(BOUND), 0);
+        assert_eq!(process.log(), format!("{word}\n"));
+    }
+}

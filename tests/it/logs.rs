@@ -30,8 +30,8 @@ fn a_log_in_json_changes_its_level_and_leaves_out_repeats() {
         cluster.ctl_line("peer log-level 1 info").success();
     }
     let log = wait_for_line(r#""times":16}"#, || cluster.said(0));
-    let lines = log.lines().skip_while(|line| !line.starts_with('{'));
-    let lines: Vec<Value> = lines.map(|line| serde_json::from_str(line).expect(line)).collect();
+    let lines: Vec<Value> =
+        log.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
     assert_eq!(lines.iter().filter(|line| line["filter"] == "info").count(), 9, "{log}");
 
     let server = cluster.serve("disk");

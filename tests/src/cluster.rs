@@ -326,7 +326,7 @@ impl Cluster {
         ended
     }
 
-    /// The log of a running daemon.
+    /// The log of a running daemon, since its last start.
     pub fn said(&mut self, index: usize) -> String {
         self.daemon(index).log()
     }

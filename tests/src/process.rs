@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -30,6 +30,8 @@ pub struct Process {
     name: String,
     child: Child,
     log: PathBuf,
+    /// Where its output begins in the log. That of earlier processes comes first.
+    log_start: u64,
     /// The log, which is searched for panics at the end, even if its folder is gone. `None`: they are expected.
     checked_log: Option<File>,
 }
@@ -48,6 +50,7 @@ impl Process {
     #[track_caller]
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).expect("a log to write to");
+        let log_start = file.metadata().expect("our own log").len();
         command
             .stdin(Stdio::null())
             .stdout(file.try_clone().expect("a second handle"))
@@ -55,7 +58,7 @@ impl Process {
         let child = prepare(command).spawn();
         let child = child.unwrap_or_else(|err| panic!("cannot start {command:?}: {err}"));
         let checked_log = Some(File::open(log).expect("our own log"));
-        Self { name: name.to_owned(), child, log: log.to_owned(), checked_log }
+        Self { name: name.to_owned(), child, log: log.to_owned(), log_start, checked_log }
     }
 
     /// A panic of this process does not fail the test.
@@ -69,7 +72,11 @@ impl Process {
 
     /// Its output so far.
     pub fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        let read = |mut log: File| {
+            log.seek(SeekFrom::Start(self.log_start))?;
+            io::read_to_string(log)
+        };
+        File::open(&self.log).and_then(read).unwrap_or_default()
     }
 
     /// Its exit status, if it has ended.
