@@ -79,7 +79,7 @@ pub struct SnapshotUsage {
 
 type Count<T> = for<'a> fn(&'a Services, &'a Volume) -> BoxFuture<'a, Result<T, LoadError>>;
 
-/// Counts again with newer metadata if a map is freed before it is read, as after a checkpoint or when a point expires.
+/// Counts again with newer metadata if a map is freed before it is read, as by a checkpoint, compaction or expiry.
 async fn recounting<T>(
     services: &Services,
     volume: &Volume,
@@ -93,10 +93,8 @@ async fn recounting<T>(
             Err(error) if error.is_loss() => error,
             counted => return counted,
         };
-        let has_other_maps =
-            |it: &Volume| (&it.head, &it.snapshots) != (&volume.head, &volume.snapshots);
         match services.meta.volume_by_id(volume.id).await {
-            Ok(Some((_, newer))) if has_other_maps(&newer) => volume = Cow::Owned(newer),
+            Ok(Some((_, newer))) if newer != *volume => volume = Cow::Owned(newer),
             _ => return Err(error),
         }
     }
