@@ -115,6 +115,11 @@ pub fn shown(name: &str) -> String {
     }
 }
 
+/// A name like `id:42`, which no other volume ever gets.
+pub fn by_id(volume: &torus_metadata::Volume) -> String {
+    format!("id:{}", volume.id.get())
+}
+
 /// The volume that a text like `id:42` stands for. No name has a colon.
 pub fn id_in(text: &str) -> Option<torus_blockstore::VolumeId> {
     torus_blockstore::VolumeId::new(text.strip_prefix("id:")?.parse().ok()?)

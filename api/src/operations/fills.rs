@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use torus_backup::Manifest;
 use torus_client::backups::{self, Fill, jobs};
+use torus_client::name::by_id;
 use torus_client::size::Rounding;
 use torus_client::transfer::Format;
 use torus_client::transfer::import::{Import, live};
@@ -16,7 +17,6 @@ use torus_metadata::Privilege::VolumeAdmin;
 
 use super::backups::{BackupList, OfBackup, chosen};
 use super::stores::{OfStore, rate};
-use super::volumes::by_id;
 use crate::call::Call;
 use crate::input::{Empty, Name, Size, inputs};
 use crate::operation::{Operation, post};

@@ -3,12 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use torus_client::metadata::{Daemon, Metadata};
+use torus_client::name::by_id;
 use torus_client::records::peers::{LostBlock, ScrubRound, scrub_round};
 use torus_client::volumes::losses::{self, Repaired};
 use torus_client::{Failure, scrub};
 use torus_metadata::Privilege::{Operator, VolumeOperator};
 
-use super::volumes::{OfVolume, VolumeChange, by_id};
+use super::volumes::{OfVolume, VolumeChange};
 use crate::call::Call;
 use crate::input::{Empty, Name, Peers, inputs};
 use crate::operation::{Operation, get, post};

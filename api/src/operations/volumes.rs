@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use torus_client::metadata::Metadata;
-use torus_client::name::{SnapshotName, Source};
+use torus_client::name::{SnapshotName, Source, by_id};
 use torus_client::records::VolumeRecord;
 use torus_client::records::volumes::{ListedRecord, all_listed, shown};
 use torus_client::size::Rounding;
@@ -278,11 +278,6 @@ async fn evict(call: &Call, path: OfVolume, _: Empty) -> Result<VolumeChange, Fa
     let (volume, ring) = (path.find(call).await?, call.cluster.ring().await?);
     let Warned { value: was_open, warnings } = operations::evict(&call.cluster, &volume).await?;
     Ok(VolumeChange::new(was_open, volume, &ring, warnings))
-}
-
-/// A name that no other volume gets while a task runs.
-pub(super) fn by_id(volume: &Volume) -> String {
-    format!("id:{}", volume.id.get())
 }
 
 #[derive(Serialize, Deserialize)]

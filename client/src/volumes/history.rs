@@ -18,6 +18,7 @@ use super::snapshots;
 use super::warning::Warned;
 use crate::clock::Second;
 use crate::cluster::{Cluster, now};
+use crate::name::by_id;
 use crate::observer::Observer;
 use crate::status::problems::workers::await_worker;
 use crate::{Code, Failure};
@@ -101,7 +102,7 @@ async fn find(cluster: &Cluster, id: u64) -> Result<Option<Volume>, Failure> {
 }
 
 async fn reread(cluster: &Cluster, volume: &Volume) -> Result<Volume, Failure> {
-    cluster.volume(&format!("id:{}", volume.id.get())).await
+    cluster.volume(&by_id(volume)).await
 }
 
 /// Checks that a volume can be cloned as of a second. If no point has the writes up to it yet, this takes one.
