@@ -14,7 +14,7 @@ pub(crate) fn http_port(cluster: &mut Cluster, index: usize) -> u16 {
     wait_until("the log names the page", BOUND, || {
         let log = cluster.said(index);
         let port = log
-            .rsplit_once("url=http://127.0.0.1:")
+            .split_once("url=http://127.0.0.1:")
             .and_then(|(_, rest)| rest.split('/').next()?.parse().ok());
         port.ok_or(log)
     })
