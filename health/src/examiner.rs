@@ -207,6 +207,10 @@ impl Examiner {
             if !self.refresh(family).await? {
                 return Ok(None);
             }
+            // Nothing is to come from a fill that was cancelled meanwhile, and only the peers know how far it got.
+            if family.volume().is_incomplete && !before.volume().is_incomplete {
+                return self.count(roll, family).await;
+            }
             if before.content() != family.content() {
                 (needs, log) = self.needs(roll, family).await?;
                 is_cut &= before.volume().head == family.volume().head;

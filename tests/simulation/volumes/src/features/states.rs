@@ -5,6 +5,8 @@
 mod bugs;
 mod faults;
 mod repair;
+#[cfg(test)]
+mod tests;
 mod trial;
 
 use std::cell::RefCell;

@@ -1,0 +1,46 @@
+//! Orders of events that are too rare for the seeds to find.
+
+use torus_metadata::Feed;
+use torus_volume::PAGE;
+
+use super::*;
+
+#[test]
+fn a_census_that_overlaps_the_cancellation_of_an_import_finds_what_is_missing() {
+    let swarm = Swarm { volumes: 0, ..Swarm::quiet(3, 3) };
+    let report = simulate_as(1, swarm, None, false, async |context| {
+        if let Err(what) = LocalSet::new().run_until(cancel_during_census(&context)).await {
+            context.trace.violation(what);
+        }
+        context.trace.now_ms()
+    });
+    torus_backup::simulate(None);
+    assert_eq!(report.violation, None);
+}
+
+async fn cancel_during_census(context: &Arc<Context>) -> Checked {
+    let (outside, url, size) = (Outside::new(context), "http://images/db".to_owned(), trial::SIZE);
+    outside.add_image(&url, vec![1; size.try_into().map_err(line)?].into());
+    torus_backup::simulate(Some(Rc::new(outside::Access(outside))));
+    let site = Site::start(context, 0).await?;
+    let (name, rate) = ("db".to_owned(), PAGE.into());
+    let import = Order::Import { url, name, size, spec: None, rate, compress: None };
+    let is_filling = |it: Volume| matches!(it.feed, Some(Feed::Filling { .. }));
+    site.order_until("the import", &import, async || site.volume("db").await.is_ok()).await?;
+    persist("the map", async || require(is_filling(site.volume("db").await?), "it is not ready"))
+        .await?;
+
+    let program = site.cluster.client(0);
+    let (peers, meta) = (Arc::new(program.peers.clone()), Arc::clone(&program.services.meta));
+    let view = View::new(Arc::clone(&meta), Scope::All);
+    view.start();
+    let examiner = Examiner::new(peers, meta, view, BLOCK_SIZE, program.options.clone());
+    let (roll, volume) = (examiner.call_roll().await.map_err(line)?, site.volume("db").await?.id);
+    let mut family = examiner.family(volume).ok_or("it is gone")?;
+    require(is_filling(family.volume().clone()), "the import has ended")?;
+
+    site.order(&Order::Cancel { volume, force: true }).await?;
+    let count = examiner.count(&roll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
+    require(family.volume().is_incomplete, "the census has not seen the cancellation")?;
+    require(!count.lost.is_empty(), "the census finds all blocks")
+}
