@@ -1,10 +1,11 @@
-// Lets User-Mode Linux 6.1 run on processors whose register state is larger than it expects.
+// Corrects how User-Mode Linux 6.1 traces the processes of its guest. This library is preloaded.
+//
+// They must end with the guest's kernel. Without a tracer, their system calls would act on the host.
 //
 // It stores 2,696 bytes of a process's extended registers, which is enough for AVX-512. The host's
-// kernel only accepts the complete state, which is 11,008 bytes on a processor with AMX. Without
-// this library, every process of the guest would die at its first context switch there. The
-// library is preloaded and adds the missing bytes as zeros. That is the correct state of a process
-// that never uses AMX, and no process of the guest can.
+// kernel only accepts the complete state, which is 11,008 bytes on a processor with AMX. So every
+// process of the guest would die at its first context switch there. This adds the missing bytes as
+// zeros. That is the correct state of a process that never uses AMX, and no process of the guest can.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -13,6 +14,9 @@
 #include <string.h>
 #include <sys/ptrace.h>
 #include <sys/uio.h>
+
+// After sys/ptrace.h, whose names it turns into macros.
+#include <asm/ptrace-abi.h>
 
 typedef long ptrace_function(enum __ptrace_request, ...);
 
@@ -30,6 +34,7 @@ long ptrace(enum __ptrace_request request, ...) {
   void *data = va_arg(arguments, void *);
   va_end(arguments);
 
+  if (request == PTRACE_OLDSETOPTIONS) data = (void *)((long)data | PTRACE_O_EXITKILL);
   if (request != PTRACE_SETREGSET || kind != (void *)NT_X86_XSTATE)
     return host(request, process, kind, data);
 
