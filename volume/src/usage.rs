@@ -93,8 +93,12 @@ async fn recounting<T>(
             Err(error) if error.is_loss() => error,
             counted => return counted,
         };
+        let has_other_maps = |it: &Volume| {
+            (&it.head, &it.snapshots, it.content_version())
+                != (&volume.head, &volume.snapshots, volume.content_version())
+        };
         match services.meta.volume_by_id(volume.id).await {
-            Ok(Some((_, newer))) if newer != *volume => volume = Cow::Owned(newer),
+            Ok(Some((_, newer))) if has_other_maps(&newer) => volume = Cow::Owned(newer),
             _ => return Err(error),
         }
     }
