@@ -104,8 +104,20 @@ fn simulate(seed: u64, bug: Option<FeatureBug>, is_verbose: bool) -> Report {
         is_crammed: false,
         ..drawn
     };
-    let report = simulate_as(seed, swarm, None, is_verbose, async |context| {
+    check(seed, swarm, is_verbose, async |context| {
         bug.map(|bug| context.feature_bug.set(bug));
+        run(context).await
+    })
+}
+
+/// Simulates `run`, which may spawn local tasks and set up a backup store, and reports its error as a violation.
+fn check(
+    seed: u64,
+    swarm: Swarm,
+    is_verbose: bool,
+    run: impl AsyncFnOnce(&Arc<Context>) -> Checked,
+) -> Report {
+    let report = simulate_as(seed, swarm, None, is_verbose, async |context| {
         if let Err(what) = LocalSet::new().run_until(run(&context)).await {
             context.trace.violation(what);
         }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use torus_blockstore::{BlockStore, ErasureCode, VolumeId};
 use torus_distributor::Balancer;
@@ -17,14 +16,13 @@ use torus_simulation::{Chance, Isolation, PlantedBug, Report, Simulation};
 use torus_volume::{Aging, Error, Volume};
 
 use super::site::Site;
-use super::{Checked, line, persist, require};
+use super::{Checked, check, line, persist, require};
 use crate::BLOCK_SIZE;
 use crate::Context;
 use crate::cluster::{Client, Cluster, volume_name};
 use crate::history::Histories;
 use crate::hosts::Layout;
 use crate::node::{End, Node};
-use crate::run::simulate_as;
 use crate::swarm::Swarm;
 
 /// This simulation, for batches and the command line.
@@ -82,12 +80,8 @@ fn simulate(seed: u64, bug: Option<RoomBug>, is_verbose: bool) -> Report {
         aging: Aging { compacted_blocks_min: 1, ..Aging::default() },
         ..Swarm::quiet(nodes, 3)
     };
-    simulate_as(seed, swarm, None, is_verbose, async |context| {
-        let run = timeout(Duration::from_secs(7200), run(&context, chance, bug));
-        if let Err(what) = LocalSet::new().run_until(run).await.map_err(line).flatten() {
-            context.trace.violation(what);
-        }
-        context.trace.now_ms()
+    check(seed, swarm, is_verbose, async |context| {
+        timeout(Duration::from_secs(7200), run(context, chance, bug)).await.map_err(line)?
     })
 }
 

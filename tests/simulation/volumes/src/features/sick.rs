@@ -18,13 +18,12 @@ use torus_metadata::{Command, Healing, Meter, Queries, SlowPeers};
 use torus_simulation::{Chance, Isolation, PlantedBug, Report, Simulation};
 
 use self::guest::{Guest, PAGES};
-use super::{Checked, line, persist, require};
+use super::{Checked, check, line, persist, require};
 use crate::Context;
 use crate::cluster::{Client, Cluster, volume_name};
 use crate::hardware::Slowness;
 use crate::hosts::node_of;
 use crate::node::{End, Node};
-use crate::run::simulate_as;
 use crate::swarm::Swarm;
 
 /// This simulation, for batches and the command line.
@@ -94,12 +93,8 @@ fn simulate(seed: u64, bug: Option<SickBug>, is_verbose: bool) -> Report {
         buffer_bytes: 2 << 20,
         ..Swarm::quiet(*chance.pick(&[3, 3, 4, 6]), *chance.pick(&[2, 3, 3]))
     };
-    simulate_as(seed, swarm, None, is_verbose, async |context| {
-        let ended = timeout(Duration::from_secs(900), run(&context, chance, bug)).await;
-        if let Err(what) = ended.map_err(line).flatten() {
-            context.trace.violation(what);
-        }
-        context.trace.now_ms()
+    check(seed, swarm, is_verbose, async |context| {
+        timeout(Duration::from_secs(900), run(context, chance, bug)).await.map_err(line)?
     })
 }
 

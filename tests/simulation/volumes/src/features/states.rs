@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 use torus_backup::{Job, Order, Secret, StoreSettings};
 use torus_base::Workers;
@@ -30,13 +30,12 @@ pub use self::bugs::StateBug;
 use self::trial::Subject;
 use super::outside::{self, Outside};
 use super::site::Site;
-use super::{Checked, STORE, line, persist, require};
+use super::{Checked, STORE, check, line, persist, require};
 use crate::classes::COLD_AFTER_MS;
 use crate::cluster::{Client, Cluster, KEY};
 use crate::compaction::draw_aging;
 use crate::hosts::Layout;
 use crate::metadata::VIEW_LAG_MAX_MS;
-use crate::run::simulate_as;
 use crate::swarm::Swarm;
 use crate::{BLOCK_SIZE, Context};
 
@@ -96,14 +95,7 @@ fn simulate(seed: u64, bug: Option<StateBug>, is_verbose: bool) -> Report {
         layout: layout.clone(),
         ..Swarm::quiet(layout.nodes().unwrap_or_default(), 3)
     };
-    let report = simulate_as(seed, swarm, None, is_verbose, async |context| {
-        if let Err(what) = LocalSet::new().run_until(run(&context, chance, bug)).await {
-            context.trace.violation(what);
-        }
-        context.trace.now_ms()
-    });
-    torus_backup::simulate(None);
-    report
+    check(seed, swarm, is_verbose, async |context| run(context, chance, bug).await)
 }
 
 async fn run(context: &Arc<Context>, chance: Chance, bug: Option<StateBug>) -> Checked {

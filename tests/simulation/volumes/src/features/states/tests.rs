@@ -8,14 +8,7 @@ use super::*;
 #[test]
 fn a_census_that_overlaps_the_cancellation_of_an_import_finds_what_is_missing() {
     let swarm = Swarm { volumes: 0, ..Swarm::quiet(3, 3) };
-    let report = simulate_as(1, swarm, None, false, async |context| {
-        if let Err(what) = LocalSet::new().run_until(cancel_during_census(&context)).await {
-            context.trace.violation(what);
-        }
-        context.trace.now_ms()
-    });
-    torus_backup::simulate(None);
-    assert_eq!(report.violation, None);
+    assert_eq!(check(1, swarm, false, cancel_during_census).violation, None);
 }
 
 async fn cancel_during_census(context: &Arc<Context>) -> Checked {
