@@ -32,6 +32,8 @@ end() {
   if ((status)); then
     kubectl get pods,pvc --all-namespaces -o wide >&2 || true
     kubectl get events --all-namespaces --field-selector type=Warning 2>&1 | tail -n 20 >&2 || true
+    # The logs of the pods on guests are not on this host.
+    for name in $(kubectl get pods -o name); do { echo "---- $name" && kubectl logs "$name" --all-containers --tail 30; } >&2 || true; done
     tail -n 15 "$K8S_STATE"/control/kube-{scheduler,controller-manager}.log "$K8S_STATE"/node*/log/torus_*/*/*.log >&2 || true
   fi
   for name in "${!pids[@]}"; do [[ $name != guest* ]] || kill "${pids[$name]}" || true; done
