@@ -20,15 +20,33 @@ pub(crate) struct Slowness {
     pub(crate) per_kibibyte: Duration,
 }
 
-/// For each host, with the time until which its link is busy for each pair of hosts.
 #[derive(Default)]
-pub(crate) struct Hardware(Mutex<BTreeMap<Host, (Slowness, Flows)>>);
+pub(crate) struct Hardware(Mutex<BTreeMap<Host, (Slowness, Link)>>);
 
-type Flows = BTreeMap<(Host, Host), Instant>;
+/// The link of a host. Connections share it evenly, and it is never idle while one of them has data.
+#[derive(Default)]
+struct Link {
+    /// Until when it is busy for each pair of hosts.
+    flows: BTreeMap<(Host, Host), Instant>,
+    /// When it will have carried all that was sent.
+    drained: Option<Instant>,
+}
+
+impl Link {
+    /// How long a message takes that would take `alone` on an idle link.
+    fn carry(&mut self, flow: (Host, Host), alone: Duration, now: Instant) -> Duration {
+        self.flows.retain(|_, until| now < *until);
+        let drained = *self.drained.insert(self.drained.unwrap_or(now).max(now) + alone);
+        let others = self.flows.keys().filter(|it| **it != flow).map(|_| alone).sum::<Duration>();
+        let until = self.flows.entry(flow).or_insert(now);
+        *until = drained.min(*until + alone + others);
+        *until - now
+    }
+}
 
 impl Hardware {
     pub(crate) fn set(&self, host: Host, slowness: Slowness) {
-        self.0.lock().expect("no panic").insert(host, (slowness, Flows::new()));
+        self.0.lock().expect("no panic").insert(host, (slowness, Link::default()));
     }
 
     pub(crate) async fn use_disk(&self, host: Host, is_read: bool) {
@@ -39,16 +57,13 @@ impl Hardware {
         }
     }
 
-    /// How long the links at both ends take for a message from one host to the other. Connections share a link evenly.
+    /// How long the links at both ends take for a message from one host to the other.
     pub(crate) fn carry(&self, (one, other): (Host, Host), bytes: usize) -> Duration {
         let (mut hosts, now) = (self.0.lock().expect("no panic"), Instant::now());
         let time = |host| {
-            let (it, flows) = hosts.get_mut(&host)?;
-            flows.retain(|_, until| now < *until);
-            let sharing = 1 + flows.keys().filter(|flow| **flow != (one, other)).count();
-            let busy_until = flows.entry((one, other)).or_insert(now);
-            *busy_until += it.per_kibibyte * u32::try_from((sharing * bytes) >> 10).ok()?;
-            Some(*busy_until - now + it.distance)
+            let (it, link) = hosts.get_mut(&host)?;
+            let alone = it.per_kibibyte * u32::try_from(bytes >> 10).ok()?;
+            Some(link.carry((one, other), alone, now) + it.distance)
         };
         [one, other].into_iter().filter_map(time).sum()
     }
@@ -67,5 +82,19 @@ pub(crate) fn response_bytes(response: &Response) -> usize {
     match response {
         Response::Data(data) | Response::Fetched(Some((_, data))) => data.len(),
         _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flow_gets_its_share_of_a_link_and_then_all_of_it() {
+        let (mut link, now, second) = (Link::default(), Instant::now(), Duration::from_secs(1));
+        let mut send = |to, seconds| link.carry((Host(0), Host(to)), second * seconds, now);
+        assert_eq!(send(1, 10), 10 * second);
+        assert_eq!(send(2, 1), 2 * second, "it does not wait for the other flow");
+        assert_eq!(send(2, 29), 40 * second, "it is alone after 20 s");
     }
 }
