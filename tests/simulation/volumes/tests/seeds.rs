@@ -62,6 +62,14 @@ fn the_features_are_safe_together() {
     assert_eq!(failures, []);
 }
 
+/// A replay never ends here if its peer waits for another view than the one that it reads.
+#[test]
+fn rare_seeds_of_the_features_pass() {
+    for seed in [329_080_061, 329_080_167] {
+        assert_eq!((FEATURES.simulate)(seed, None, false).violation, None, "{seed}");
+    }
+}
+
 #[test]
 fn a_seed_of_the_features_always_gives_the_same_run() {
     let hash = || (FEATURES.simulate)(3, None, false).hash;
