@@ -18,7 +18,6 @@ use super::snapshots;
 use super::warning::Warned;
 use crate::clock::Second;
 use crate::cluster::{Cluster, now};
-use crate::name::by_id;
 use crate::observer::Observer;
 use crate::status::problems::workers::await_worker;
 use crate::{Code, Failure};
@@ -102,7 +101,9 @@ async fn find(cluster: &Cluster, id: u64) -> Result<Option<Volume>, Failure> {
 }
 
 async fn reread(cluster: &Cluster, volume: &Volume) -> Result<Volume, Failure> {
-    cluster.volume(&by_id(volume)).await
+    let gone =
+        || Failure::new(Code::NotFound, format!("volume {} was deleted meanwhile", volume.name));
+    cluster.find_volume(volume.id).await?.ok_or_else(gone)
 }
 
 /// Checks that a volume can be cloned as of a second. If no point has the writes up to it yet, this takes one.

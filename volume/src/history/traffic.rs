@@ -23,7 +23,7 @@ pub struct Timeline {
 ///
 /// # Errors
 /// [`Error::HistoryGone`] if `volume` is out of date: a part of its history has expired, was thinned out or has given
-/// way before it was read. Others if a block of the log cannot be read.
+/// way before it was read. [`Error::Refused`] if it was purged. Others if a block of the log cannot be read.
 pub fn traffic<'a>(
     services: &'a Services,
     volume: &'a Volume,
@@ -95,9 +95,14 @@ async fn read(
         let is_kept = known.volume(cluster.identity.volume, |it| it.spans().iter().any(is_this));
         (is_kept != Some(true)).then_some(())
     });
-    tokio::select! {
+    let totals = tokio::select! {
         biased;
         totals = totals => totals,
-        () = gone => Err(Error::HistoryGone),
+        () = gone => return Err(Error::HistoryGone),
+    };
+    if totals.is_err() {
+        // The view keeps the last state of a purged volume, so only a query finds that it has gone.
+        cluster.follow().await?;
     }
+    totals
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
-use torus_metadata::Volume;
+use torus_metadata::{Refusal, Volume};
 use torus_volume::{Error, Timeline, Traffic, traffic};
 
 use super::{coverage, covered, reread, take_point};
@@ -94,15 +94,19 @@ pub async fn read(
         with_last_writes(cluster, volume, &seconds, observer).await;
     let connection = cluster.connect_for_blocks().await?;
     let late = |_| {
-        Failure::new(Code::Unavailable, "the peers that store its history do not answer")
-            .with_hint("see 'torusctl status'")
+        let why = format!("the history could not be read within {} s", TIMEOUT.as_secs());
+        Failure::new(Code::Unavailable, why).with_hint(
+            "choose a shorter span, or see whether 'torusctl status' names slow or missing peers",
+        )
     };
     let deadline = Instant::now() + TIMEOUT;
     let (step, seconds, Timeline { steps, gaps }) = loop {
         let ((step, seconds), options) = (borders(&volume)?, options());
         let counting = traffic(&connection.services, &volume, &seconds, &options);
         match timeout_at(deadline, counting).await.map_err(late)? {
-            Err(Error::HistoryGone) => volume = reread(cluster, &volume).await?,
+            Err(Error::HistoryGone | Error::Refused(Refusal::NoSuchVolumeId { .. })) => {
+                volume = reread(cluster, &volume).await?;
+            }
             counted => break (step, seconds, counted?),
         }
     };

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use torus_metadata::{Provision, Shortening, Snapshot, SnapshotId, VolumeSetting};
+use torus_metadata::{Provision, Refusal, Shortening, Snapshot, SnapshotId, VolumeSetting};
 
 use super::*;
 use crate::{Traffic, replay, snapshot_usage, traffic, volume_usage};
@@ -62,6 +62,21 @@ fn a_count_asks_for_the_newer_volume_if_the_log_goes_under_it() {
     let timeline = world.run(count(world.metadata("v"))).unwrap();
     assert_eq!(Vec::from_iter(timeline.steps.iter().map(|it| it.written)), [0, 0, SIZE, SIZE]);
     assert_eq!(timeline.gaps, [(100..=102, Traffic { written: 2 * SIZE, trimmed: 0 })]);
+}
+
+#[test]
+fn a_count_does_not_report_the_log_of_a_purged_volume_as_lost() {
+    let (world, volume) = with_history();
+    world.run(volume.close()).unwrap();
+    let (services, before, options) = (world.services(), world.metadata("v"), options());
+    let purge = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        world.execute(Command::DeleteVolume { volume: before.id, force: true });
+        world.pool.drop_volume(before.id);
+    };
+    let count = traffic(&services, &before, &[101, 102, 103], &options);
+    let (count, ()) = world.run(futures::future::join(count, purge));
+    assert!(matches!(count, Err(Error::Refused(Refusal::NoSuchVolumeId { .. }))), "{count:?}");
 }
 
 #[test]
