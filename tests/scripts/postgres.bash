@@ -10,3 +10,11 @@ cd / || exit
 quietly() { "$@" >>"$folder/commands.log" 2>&1; }
 as_postgres() { quietly setpriv --reuid postgres --regid postgres --clear-groups "$@"; }
 start_database() { as_postgres pg_ctl start -t 300 -o "-k $PGHOST -h '' ${database_options:-}"; }
+
+# pg_ctl waits only until the PID file is gone (wait_for_postmaster_stop in pg_ctl.c). The server keeps its file system busy until it exits.
+stop_database() {
+  local pid
+  read -r pid <"$PGDATA/postmaster.pid"
+  as_postgres pg_ctl stop -m immediate
+  wait_for 60 test ! -e "/proc/$pid"
+}
