@@ -314,8 +314,10 @@ def reboot_a_host(it: Console, lab: Lab) -> None:
     lab.kill("node-2.")
     it.step("Wait until its disks are back")
     it.page.reload()
-    for disk in (0, 1):
-        lab.daemon(2, disk, *scene.DAEMON)
+    lab.daemon(2, 0, *scene.DAEMON)
+    # The writers take this disk back within five seconds, and then have all their copies without the other one.
+    time.sleep(6)
+    lab.daemon(2, 1, *scene.DAEMON)
     it.step("End the maintenance")
     it.do("End maintenance on node-2", "cluster maintenance off --host node-2")
     it.shows("All steps are done")

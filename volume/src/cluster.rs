@@ -23,7 +23,7 @@ use torus_metadata::{
 };
 
 use self::past::LastCheckpoint;
-pub(crate) use self::windows::WindowPlan;
+pub(crate) use self::windows::{Reach, WindowPlan};
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::forwarding::Forwardings;
 use crate::groups::Groups;
@@ -260,15 +260,6 @@ impl Cluster {
         placement.excluded.sort_unstable();
         placement.excluded.dedup();
         placement
-    }
-
-    /// The protection that a new window would give.
-    pub(crate) async fn possible_protection(self) -> Protection {
-        let volume = self.identity.volume;
-        let Ok(placement) = self.pool.current_placement(volume).await else {
-            return Protection::default();
-        };
-        self.pool.protection(volume, placement).await.unwrap_or_default()
     }
 
     /// Whether copies on these peers are enough for an acknowledged write. `false` if that is not known.

@@ -16,13 +16,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use torus_blockstore::{
-    Append, BlockIndex, BlockKind, BlockRef, Epoch, INodeIndex, Payload, PeerId, Protection, Seal,
-    VolumeId, joined_crc,
+    Append, BlockIndex, BlockKind, BlockRef, Epoch, INodeIndex, Payload, PeerId, Seal, VolumeId,
+    joined_crc,
 };
 
 use self::encode::Encoded;
 pub(crate) use self::encode::encode;
 pub(crate) use self::timekeeper::Timekeeper;
+use crate::cluster::Reach;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::map::Map;
@@ -86,7 +87,7 @@ pub(crate) struct WindowBlocks {
     /// The version of the ring that placed them.
     pub(crate) ring: u64,
     pub(crate) peers: Vec<Vec<PeerId>>,
-    pub(crate) protection: Protection,
+    pub(crate) reach: Reach,
 }
 
 impl WindowBlocks {

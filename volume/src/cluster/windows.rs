@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::{OptionFuture, join};
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement, Spread};
 use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
 
 use super::Cluster;
@@ -21,7 +21,45 @@ pub(crate) struct WindowPlan {
     pub(crate) avoid: BTreeSet<PeerId>,
 }
 
+/// The peers that a window leaves out, and how far the others spread its blocks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reach {
+    excluded: BTreeSet<PeerId>,
+    spread: Spread,
+}
+
+impl Reach {
+    fn of(placement: &Placement, spread: Spread) -> Self {
+        Self { excluded: placement.excluded.iter().copied().collect(), spread }
+    }
+
+    pub(crate) fn has_all_peers(&self) -> bool {
+        self.excluded.is_empty()
+    }
+
+    /// Makes this the least of both.
+    pub(crate) fn narrow(&mut self, other: &Self) {
+        self.excluded.extend(&other.excluded);
+        self.spread = self.spread.min(other.spread);
+    }
+
+    /// Swapping one peer for another is no gain, so nearly full peers cannot keep a log moving by taking turns.
+    pub(crate) fn exceeds(&self, other: &Self) -> bool {
+        let has_more_peers =
+            self.excluded.len() < other.excluded.len() && self.excluded.is_subset(&other.excluded);
+        has_more_peers || self.spread > other.spread
+    }
+}
+
 impl Cluster {
+    /// That of a new window; `None` if none can be placed now.
+    pub(crate) async fn possible_reach(self) -> Option<Reach> {
+        let volume = self.identity.volume;
+        let placement = self.pool.current_placement(volume).await.ok()?;
+        let protection = self.pool.protection(volume, placement.clone()).await.ok()?;
+        Some(Reach::of(&placement, protection.spread))
+    }
+
     /// Stores the blocks with their full number of copies, or moves the head past all windows. Then
     /// commits the next window. `sealed`: the block before them.
     pub(crate) async fn move_log(
@@ -67,11 +105,12 @@ impl Cluster {
             let placement = self.place(None, &plan.avoid).await;
             let ring = placement.ring;
             if let Some((peers, protection)) = self.enough_peers_of(&blocks, &placement).await {
+                let reach = Reach::of(&placement, protection.spread);
                 let moved = OptionFuture::from(head.take().map(|head| self.commit_head(head)));
                 let (is_committed, moved) = join(self.commit_window(&plan, placement), moved).await;
                 moved.transpose()?;
                 if is_committed? {
-                    return Ok(WindowBlocks { first: plan.first, ring, peers, protection });
+                    return Ok(WindowBlocks { first: plan.first, ring, peers, reach });
                 }
             }
             plan.avoid.clear();
@@ -103,5 +142,23 @@ impl Cluster {
             }
             Err(error) => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reach_exceeds_another_with_more_peers_or_a_wider_spread() {
+        let reach = |excluded: &[u128], hosts| Reach {
+            excluded: excluded.iter().map(|it| PeerId::decode(it.to_be_bytes())).collect(),
+            spread: Spread { hosts, zones: 0, copies: 3 },
+        };
+        let window = reach(&[1, 2], 2);
+        assert!(reach(&[2], 2).exceeds(&window));
+        assert!(reach(&[3, 4], 3).exceeds(&window));
+        assert!(!reach(&[3], 2).exceeds(&window));
+        assert!(!window.exceeds(&window));
     }
 }

@@ -9,15 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::VolumeId;
-use torus_blockstore::{
-    BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, Protection, ReplicationError,
-};
+use torus_blockstore::{BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, ReplicationError};
 use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequest, WriterRequestId};
 
 use super::Writer;
 use super::copies::{Frames, Original};
 use crate::adoption::NextRuns;
 use crate::checkpoint::LoadError;
+use crate::cluster::Reach;
 use crate::forwarding::Moves;
 use crate::log::WindowBlocks;
 use crate::map::ObjectName;
@@ -44,8 +43,8 @@ pub(super) enum Event {
     /// The peers have answered an append.
     Appended(Sent, Result<(), ReplicationError>),
     Sealed(BlockIndex, Result<(), ReplicationError>),
-    /// A new block could have this many copies.
-    PeersCounted(Protection),
+    /// What a new window could reach.
+    PeersCounted(Option<Reach>),
     /// The highest epoch that the peers of a block have seen, if all have answered.
     FencesRead(Option<Epoch>, Reply<bool>),
     PastChecked(Result<(), Error>),

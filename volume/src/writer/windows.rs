@@ -18,8 +18,8 @@
 //! whether its window is still right, and the log moves in the same way
 //!
 //! - when the ring has changed: a peer that has left it would get blocks, and could not be removed,
-//! - when peers have returned and blocks can have more copies, or copies on more hosts: otherwise the loss of the
-//!   others would make the end of the log unreadable, although a healthy peer is there,
+//! - when peers have returned: otherwise new blocks would be misplaced, and the loss of the others could make the end
+//!   of the log unreadable, although a healthy peer is there,
 //! - when a peer of the open block is down, or was restarted and may have lost the end of the block.
 //!
 //! Without an open block, it checks that the peers still have its last checkpoint.
@@ -27,12 +27,12 @@
 use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
-use torus_blockstore::{BlockIndex, Epoch, PeerId, Protection, ReplicationError};
+use torus_blockstore::{BlockIndex, Epoch, PeerId, ReplicationError};
 use torus_metadata::{Head, LogPosition};
 
 use super::{Event, Writer};
 use crate::Error;
-use crate::cluster::WindowPlan;
+use crate::cluster::{Reach, WindowPlan};
 use crate::log::{BlockContent, Identity, WindowBlocks};
 use crate::planted::{InjectedBug, is_planted};
 use crate::request::Reply;
@@ -54,8 +54,8 @@ pub(super) struct Windows {
     pub(super) end: BlockIndex,
     /// The oldest version of the ring that placed a window since the log last moved.
     ring: u64,
-    /// The least protection that one of these windows gives.
-    protection: Protection,
+    /// What all of these windows reach.
+    reach: Reach,
     next: Next,
     pub(super) is_checking_past: bool,
     /// A check waits until the log can move, not for the next tick, as each one may begin a checkpoint.
@@ -79,7 +79,7 @@ impl Windows {
         Self {
             end: first.end(),
             ring: first.ring,
-            protection: first.protection,
+            reach: first.reach.clone(),
             next: Next::None,
             is_checking_past: false,
             is_check_due: false,
@@ -125,10 +125,10 @@ impl Windows {
                 self.next = Next::Destination;
                 return Some(*next);
             }
-            Next::Destination => (self.ring, self.protection) = (window.ring, window.protection),
+            Next::Destination => (self.ring, self.reach) = (window.ring, window.reach.clone()),
             Next::Extension | Next::None => {
                 self.ring = self.ring.min(window.ring);
-                self.protection = self.protection.min(window.protection);
+                self.reach.narrow(&window.reach);
             }
         }
         None
@@ -171,8 +171,8 @@ impl Writer {
             tracing::info!(volume = %self.cluster.identity.volume, ring, "following a new ring");
             return self.leave_window(BTreeSet::new());
         }
-        if !self.windows.protection.is_complete {
-            self.start(self.cluster.clone().possible_protection(), Event::PeersCounted);
+        if !self.windows.reach.has_all_peers() {
+            self.start(self.cluster.clone().possible_reach(), Event::PeersCounted);
         }
         if let Some(probe) = self.log.probe() {
             self.send(probe);
@@ -203,14 +203,14 @@ impl Writer {
         }
     }
 
-    /// A new block could have this protection.
-    pub(super) fn peers_counted(&mut self, Protection { spread, .. }: Protection) {
-        if spread <= self.windows.protection.spread || is_planted(InjectedBug::ReturnedPeer) {
+    pub(super) fn peers_counted(&mut self, possible: Option<Reach>) {
+        let is_better = possible.is_some_and(|it| it.exceeds(&self.windows.reach));
+        if !is_better || is_planted(InjectedBug::ReturnedPeer) {
             return;
         }
         self.windows.is_check_due = !self.can_leave_window();
         if !self.windows.is_check_due {
-            tracing::info!(volume = %self.cluster.identity.volume, ?spread, "peers have returned; using them again");
+            tracing::info!(volume = %self.cluster.identity.volume, "peers have returned; using them again");
             self.leave_window(BTreeSet::new());
         }
     }

@@ -66,9 +66,6 @@ impl BlockPool for BuggyPool {
             let by_peers = Protection::of_peers(right.spread.copies, wanted);
             match mutation {
                 Mutation::PeersAreEnough => Protection { is_enough: by_peers.is_enough, ..right },
-                Mutation::PeersAreComplete => {
-                    Protection { is_complete: by_peers.is_complete, ..right }
-                }
                 _ => right,
             }
         };

@@ -62,8 +62,6 @@ pub enum Mutation {
     ReturnIgnored,
     /// M26: enough peers answer a flush, whatever their hosts.
     PeersAreEnough,
-    /// M27: a writer that has all copies does not use a host that has returned.
-    PeersAreComplete,
     /// M29: sweeps and compactions take a snapshot after a restore for a descendant of the one before.
     RestoreIgnored,
     /// M30: a writer deletes a target that only a forwarding still needs.
@@ -179,7 +177,6 @@ impl PlantedBug for Mutation {
         Self::CacheOutdated,
         Self::ReturnIgnored,
         Self::PeersAreEnough,
-        Self::PeersAreComplete,
         Self::RestoreIgnored,
         Self::TargetDeleted,
         Self::ForwardingIgnored,
@@ -227,7 +224,6 @@ impl PlantedBug for Mutation {
             Self::CacheOutdated => "M21",
             Self::ReturnIgnored => "M23",
             Self::PeersAreEnough => "M26",
-            Self::PeersAreComplete => "M27",
             Self::RestoreIgnored => "M29",
             Self::TargetDeleted => "M30",
             Self::ForwardingIgnored => "M31",

@@ -63,6 +63,22 @@ fn a_peer_that_returns_is_used_although_nothing_was_written() {
 }
 
 #[test]
+fn a_peer_that_returns_is_used_although_the_others_make_all_copies() {
+    let mut world = World::new(4, 2);
+    (3..=4).for_each(|number| world.pool.set_down(number, true));
+    let volume = world.open();
+    world.run(async { volume.write(0, pattern(7, 8), true).await.unwrap() });
+    for (returned, excluded) in [(3, vec![peer(4)]), (4, vec![])] {
+        world.pool.set_down(returned, false);
+        world.run(async { tokio::time::sleep(NOTICED).await });
+        let windows = world.metadata("v").windows;
+        assert!(windows.iter().all(|it| it.excluded.iter().eq(&excluded)), "{windows:?}");
+        world.run(async { tokio::time::sleep(NOTICED).await });
+        assert_eq!(world.metadata("v").windows, windows, "the log moves only once");
+    }
+}
+
+#[test]
 fn writes_after_an_idle_log_has_moved_are_recovered() {
     let mut pair = Pair::open_on_one();
     pair.world.pool.set_down(2, false);
