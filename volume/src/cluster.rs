@@ -23,7 +23,7 @@ use torus_metadata::{
 };
 
 use self::past::LastCheckpoint;
-pub(crate) use self::windows::{Reach, WindowPlan};
+pub(crate) use self::windows::WindowPlan;
 use crate::checkpoint::{INodeStore, LoadError, ObjectRef, inode_block};
 use crate::forwarding::Forwardings;
 use crate::groups::Groups;

@@ -42,6 +42,7 @@ mod overlay;
 mod places;
 mod planted;
 mod position;
+mod reach;
 mod read;
 mod record;
 mod recovery;

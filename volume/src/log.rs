@@ -23,11 +23,11 @@ use torus_blockstore::{
 use self::encode::Encoded;
 pub(crate) use self::encode::encode;
 pub(crate) use self::timekeeper::Timekeeper;
-use crate::cluster::Reach;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::map::Map;
 use crate::overlay::{Batch, Overlay, Room, Untried};
+use crate::reach::Reach;
 use crate::record::{Place, UNIT, encode_clock};
 
 /// An unsealed block.

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use futures::future::{OptionFuture, join};
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement, Spread};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement};
 use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
 
 use super::Cluster;
 use crate::Error;
 use crate::log::{BlockContent, Identity, WindowBlocks, Witness};
+use crate::reach::Reach;
 use crate::retry::RETRY_DELAY;
 
 /// A window to be committed.
@@ -19,36 +20,6 @@ pub(crate) struct WindowPlan {
     pub(crate) after: Option<(BlockIndex, u32)>,
     /// Failed peers, which are excluded even if the pool considers them healthy.
     pub(crate) avoid: BTreeSet<PeerId>,
-}
-
-/// The peers that a window leaves out, and how far the others spread its blocks.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Reach {
-    excluded: BTreeSet<PeerId>,
-    spread: Spread,
-}
-
-impl Reach {
-    fn of(placement: &Placement, spread: Spread) -> Self {
-        Self { excluded: placement.excluded.iter().copied().collect(), spread }
-    }
-
-    pub(crate) fn has_all_peers(&self) -> bool {
-        self.excluded.is_empty()
-    }
-
-    /// Makes this the least of both.
-    pub(crate) fn narrow(&mut self, other: &Self) {
-        self.excluded.extend(&other.excluded);
-        self.spread = self.spread.min(other.spread);
-    }
-
-    /// Swapping one peer for another is no gain, so nearly full peers cannot keep a log moving by taking turns.
-    pub(crate) fn exceeds(&self, other: &Self) -> bool {
-        let has_more_peers =
-            self.excluded.len() < other.excluded.len() && self.excluded.is_subset(&other.excluded);
-        has_more_peers || self.spread > other.spread
-    }
 }
 
 impl Cluster {
@@ -142,23 +113,5 @@ impl Cluster {
             }
             Err(error) => Err(error),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reach_exceeds_another_with_more_peers_or_a_wider_spread() {
-        let reach = |excluded: &[u128], hosts| Reach {
-            excluded: excluded.iter().map(|it| PeerId::decode(it.to_be_bytes())).collect(),
-            spread: Spread { hosts, zones: 0, copies: 3 },
-        };
-        let window = reach(&[1, 2], 2);
-        assert!(reach(&[2], 2).exceeds(&window));
-        assert!(reach(&[3, 4], 3).exceeds(&window));
-        assert!(!reach(&[3], 2).exceeds(&window));
-        assert!(!window.exceeds(&window));
     }
 }

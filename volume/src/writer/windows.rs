@@ -32,9 +32,10 @@ use torus_metadata::{Head, LogPosition};
 
 use super::{Event, Writer};
 use crate::Error;
-use crate::cluster::{Reach, WindowPlan};
+use crate::cluster::WindowPlan;
 use crate::log::{BlockContent, Identity, WindowBlocks};
 use crate::planted::{InjectedBug, is_planted};
+use crate::reach::Reach;
 use crate::request::Reply;
 
 /// The closed blocks of the log, and the window in which it continues.
