@@ -107,7 +107,6 @@ pub fn log(criterion: &mut Criterion) {
             if log.blocks_left() < 2 {
                 let window = WindowBlocks {
                     first: next,
-                    ring: 1,
                     peers: vec![Vec::new(); 64],
                     ..WindowBlocks::default()
                 };

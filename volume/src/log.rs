@@ -84,8 +84,6 @@ pub(crate) enum PoolOp {
 #[derive(Debug, Default)]
 pub(crate) struct WindowBlocks {
     pub(crate) first: BlockIndex,
-    /// The version of the ring that placed them.
-    pub(crate) ring: u64,
     pub(crate) peers: Vec<Vec<PeerId>>,
     pub(crate) reach: Reach,
 }

@@ -46,6 +46,8 @@ pub enum InjectedBug {
     KeptOwner = 18,
     /// Which times the end of a recovered log had.
     TailTimes = 19,
+    /// Whether a peer has returned that adds no copy and no host.
+    SparePeer = 20,
 }
 
 #[cfg(feature = "planted")]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::{OptionFuture, join};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement};
-use torus_metadata::{Command, Head, LogPosition, Refusal, RingVersion, Window};
+use torus_metadata::{Command, Head, LogPosition, Queries, Refusal, RingVersion, Window};
 
 use super::Cluster;
 use crate::Error;
@@ -23,12 +23,15 @@ pub(crate) struct WindowPlan {
 }
 
 impl Cluster {
-    /// That of a new window; `None` if none can be placed now.
-    pub(crate) async fn possible_reach(self) -> Option<Reach> {
+    /// The reach of a new window, if it exceeds `present` and the metadata answers.
+    pub(crate) async fn wider_reach(self, present: Reach) -> Option<Reach> {
         let volume = self.identity.volume;
         let placement = self.pool.current_placement(volume).await.ok()?;
         let protection = self.pool.protection(volume, placement.clone()).await.ok()?;
-        Some(Reach::of(&placement, protection.spread))
+        let wider =
+            Some(Reach::of(&placement, protection.spread)).filter(|it| it.exceeds(&present))?;
+        // Flushes wait for a move, so none begins while the metadata has no leader.
+        self.view.service().volume_by_id(volume).await.ok().map(|_| wider)
     }
 
     /// Stores the blocks with their full number of copies, or moves the head past all windows. Then
@@ -74,14 +77,13 @@ impl Cluster {
         plan.avoid.retain(|peer| !complaints.contains(&(*peer, Complaint::Slow)));
         loop {
             let placement = self.place(None, &plan.avoid).await;
-            let ring = placement.ring;
             if let Some((peers, protection)) = self.enough_peers_of(&blocks, &placement).await {
                 let reach = Reach::of(&placement, protection.spread);
                 let moved = OptionFuture::from(head.take().map(|head| self.commit_head(head)));
                 let (is_committed, moved) = join(self.commit_window(&plan, placement), moved).await;
                 moved.transpose()?;
                 if is_committed? {
-                    return Ok(WindowBlocks { first: plan.first, ring, peers, reach });
+                    return Ok(WindowBlocks { first: plan.first, peers, reach });
                 }
             }
             plan.avoid.clear();

@@ -27,7 +27,6 @@ impl Harness {
         let mut log = Log::new(identity, None);
         log.add_window(WindowBlocks {
             first: BlockIndex(0),
-            ring: 1,
             peers: vec![Vec::new(); blocks],
             ..WindowBlocks::default()
         });
@@ -209,7 +208,6 @@ fn memory_of(pages: u64, page: impl Fn(u64) -> u64, run: u32) -> f64 {
     let blocks = pages as usize / 64;
     log.add_window(WindowBlocks {
         first: BlockIndex(0),
-        ring: 1,
         peers: vec![Vec::new(); blocks],
         ..WindowBlocks::default()
     });

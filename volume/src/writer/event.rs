@@ -43,7 +43,7 @@ pub(super) enum Event {
     /// The peers have answered an append.
     Appended(Sent, Result<(), ReplicationError>),
     Sealed(BlockIndex, Result<(), ReplicationError>),
-    /// What a new window could reach.
+    /// What a new window could reach, if that is more.
     PeersCounted(Option<Reach>),
     /// The highest epoch that the peers of a block have seen, if all have answered.
     FencesRead(Option<Epoch>, Reply<bool>),

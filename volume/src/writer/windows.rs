@@ -19,7 +19,7 @@
 //!
 //! - when the ring has changed: a peer that has left it would get blocks, and could not be removed,
 //! - when peers have returned: otherwise new blocks would be misplaced, and the loss of the others could make the end
-//!   of the log unreadable, although a healthy peer is there,
+//!   of the log unreadable, although a healthy peer is there ([`Returns`] limits how often),
 //! - when a peer of the open block is down, or was restarted and may have lost the end of the block.
 //!
 //! Without an open block, it checks that the peers still have its last checkpoint.
@@ -27,6 +27,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
+use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, Epoch, PeerId, ReplicationError};
 use torus_metadata::{Head, LogPosition};
 
@@ -35,7 +36,7 @@ use crate::Error;
 use crate::cluster::WindowPlan;
 use crate::log::{BlockContent, Identity, WindowBlocks};
 use crate::planted::{InjectedBug, is_planted};
-use crate::reach::Reach;
+use crate::reach::{Reach, Returns};
 use crate::request::Reply;
 
 /// The closed blocks of the log, and the window in which it continues.
@@ -53,10 +54,9 @@ pub(super) struct Move {
 pub(super) struct Windows {
     /// The index after all committed windows.
     pub(super) end: BlockIndex,
-    /// The oldest version of the ring that placed a window since the log last moved.
-    ring: u64,
-    /// What all of these windows reach.
+    /// What all windows reach since the log last moved.
     reach: Reach,
+    returns: Returns,
     next: Next,
     pub(super) is_checking_past: bool,
     /// A check waits until the log can move, not for the next tick, as each one may begin a checkpoint.
@@ -79,8 +79,8 @@ impl Windows {
     pub(super) fn new(first: &WindowBlocks) -> Self {
         Self {
             end: first.end(),
-            ring: first.ring,
             reach: first.reach.clone(),
+            returns: Returns::default(),
             next: Next::None,
             is_checking_past: false,
             is_check_due: false,
@@ -126,11 +126,8 @@ impl Windows {
                 self.next = Next::Destination;
                 return Some(*next);
             }
-            Next::Destination => (self.ring, self.reach) = (window.ring, window.reach.clone()),
-            Next::Extension | Next::None => {
-                self.ring = self.ring.min(window.ring);
-                self.reach.narrow(&window.reach);
-            }
+            Next::Destination => self.reach = window.reach.clone(),
+            Next::Extension | Next::None => self.reach.narrow(&window.reach),
         }
         None
     }
@@ -168,12 +165,13 @@ impl Writer {
         }
         self.windows.is_check_due = false;
         let ring = self.cluster.pool.ring();
-        if ring != self.windows.ring {
+        if ring != self.windows.reach.ring {
             tracing::info!(volume = %self.cluster.identity.volume, ring, "following a new ring");
             return self.leave_window(BTreeSet::new());
         }
         if !self.windows.reach.has_all_peers() {
-            self.start(self.cluster.clone().possible_reach(), Event::PeersCounted);
+            let wider = self.cluster.clone().wider_reach(self.windows.reach.clone());
+            self.start(wider, Event::PeersCounted);
         }
         if let Some(probe) = self.log.probe() {
             self.send(probe);
@@ -204,13 +202,11 @@ impl Writer {
         }
     }
 
-    pub(super) fn peers_counted(&mut self, possible: Option<Reach>) {
-        let is_better = possible.is_some_and(|it| it.exceeds(&self.windows.reach));
-        if !is_better || is_planted(InjectedBug::ReturnedPeer) {
-            return;
-        }
-        self.windows.is_check_due = !self.can_leave_window();
-        if !self.windows.is_check_due {
+    pub(super) fn peers_counted(&mut self, wider: Option<Reach>) {
+        let Some(wider) = wider.filter(|_| !is_planted(InjectedBug::ReturnedPeer)) else { return };
+        if !self.can_leave_window() {
+            self.windows.is_check_due = true;
+        } else if self.windows.returns.admit(&self.windows.reach, &wider, Instant::now()) {
             tracing::info!(volume = %self.cluster.identity.volume, "peers have returned; using them again");
             self.leave_window(BTreeSet::new());
         }

@@ -79,6 +79,36 @@ fn a_peer_that_returns_is_used_although_the_others_make_all_copies() {
 }
 
 #[test]
+fn the_log_moves_less_and_less_often_onto_a_peer_that_fails_every_write() {
+    let mut world = World::new(3, 2);
+    let volume = world.open();
+    let mut moves = 0;
+    for round in 0..100 {
+        world.pool.set_down(3, true);
+        world.run(async { volume.write(0, pattern(round, SECTORS), true).await.unwrap() });
+        world.pool.set_down(3, false);
+        world.run(async { tokio::time::sleep(Duration::from_secs(6)).await });
+        moves += u32::from(world.metadata("v").windows.last().unwrap().excluded.is_empty());
+    }
+    assert_eq!(moves, 6, "in ten minutes");
+}
+
+#[test]
+fn a_peer_that_returns_does_not_make_flushes_wait_for_the_metadata() {
+    let mut pair = Pair::open_on_one();
+    pair.write(7);
+    pair.world.meta.set_reachable(false);
+    pair.world.pool.set_down(2, false);
+    pair.idle();
+    let write = pair.volume.as_ref().unwrap().write(0, pattern(8, 8), true);
+    let flushed = pair.world.run(async { timeout(Duration::from_secs(1), write).await });
+    flushed.expect("the old window still does").unwrap();
+    pair.world.meta.set_reachable(true);
+    pair.idle();
+    assert_eq!(pair.lose(1), 8);
+}
+
+#[test]
 fn writes_after_an_idle_log_has_moved_are_recovered() {
     let mut pair = Pair::open_on_one();
     pair.world.pool.set_down(2, false);

@@ -11,7 +11,6 @@ use super::*;
 fn check(script: &str, expected: Expect) {
     let window = |end| WindowBlocks {
         first: BlockIndex(end - 8),
-        ring: 1,
         peers: vec![vec![]; 8],
         ..WindowBlocks::default()
     };
