@@ -314,9 +314,11 @@ def reboot_a_host(it: Console, lab: Lab) -> None:
     lab.kill("node-2.")
     it.step("Wait until its disks are back")
     it.page.reload()
+    log = lab.log(f"nbd{scene.NBD}")
+    before = len(log.read_bytes())
     lab.daemon(2, 0, *scene.DAEMON)
-    # The writers take this disk back within five seconds, and then have all their copies without the other one.
-    time.sleep(6)
+    # That writer then has all its copies without the other disk.
+    wait_for("a writer uses the first disk again", lambda: b"peers have returned" in log.read_bytes()[before:])
     lab.daemon(2, 1, *scene.DAEMON)
     it.step("End the maintenance")
     it.do("End maintenance on node-2", "cluster maintenance off --host node-2")

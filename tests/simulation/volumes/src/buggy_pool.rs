@@ -63,10 +63,11 @@ impl BlockPool for BuggyPool {
     fn protection(&self, volume: VolumeId, placement: Placement) -> PoolFuture<Protection> {
         let (mutation, wanted) = (self.mutation, self.replication(volume) as usize);
         let plant = move |right: Protection| {
-            let by_peers = Protection::of_peers(right.spread.copies, wanted);
-            match mutation {
-                Mutation::PeersAreEnough => Protection { is_enough: by_peers.is_enough, ..right },
-                _ => right,
+            let is_enough = Protection::of_peers(right.spread.copies, wanted).is_enough;
+            if mutation == Mutation::PeersAreEnough {
+                Protection { is_enough, ..right }
+            } else {
+                right
             }
         };
         self.inner.protection(volume, placement).map(move |found| found.map(plant)).boxed()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use torus_blockstore::PeerId;
 use torus_simulation::Chance;
 
 use super::check::{are_copies_complete, open_at_last, read_at_last, write_and_flush};
@@ -54,6 +55,7 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
         }
         sleep(Duration::from_secs(1)).await;
     }
+    check_log_settles(cluster, tracked).await?;
     context.trace.sometimes("nodes were restarted under an idle writer");
 
     client.kill();
@@ -67,6 +69,31 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
     context.trace.sometimes("a volume was opened after any node was lost");
     of(&lost).iter().for_each(|node| _ = node.start(&cluster.nodes));
     volume.close().await.map_err(|error| super::chain(&error))
+}
+
+/// With all nodes back, the log of an idle writer uses them all, and then stays where it is.
+async fn check_log_settles(cluster: &Cluster, volume: &Tracked) -> Result<(), String> {
+    // A node without room is rightly left out.
+    if cluster.context.swarm.full {
+        return Ok(());
+    }
+    let newest = async || cluster.present(volume).await?.windows.pop();
+    let (left, began) = (cluster.left(), Instant::now());
+    let is_back = |peer: &PeerId| left.contains(&node_of(*peer));
+    let mut before = newest().await;
+    // An idle writer may still collect garbage for a while, and so begin new windows.
+    while began.elapsed() < COPIES_LIMIT {
+        sleep(NOTICED).await;
+        let now = newest().await;
+        if now == before && now.as_ref().is_some_and(|it| !it.excluded.iter().any(is_back)) {
+            return Ok(());
+        }
+        before = now;
+    }
+    Err(format!(
+        "{}: the log keeps moving, or leaves out a node that is back: {before:?}",
+        volume.name
+    ))
 }
 
 /// With a damaged copy or a store that does not start, the loss of a node would be the second one.

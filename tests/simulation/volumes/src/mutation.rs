@@ -62,6 +62,8 @@ pub enum Mutation {
     ReturnIgnored,
     /// M26: enough peers answer a flush, whatever their hosts.
     PeersAreEnough,
+    /// M27: a writer that has all copies does not use a peer that has returned.
+    SpareIgnored,
     /// M29: sweeps and compactions take a snapshot after a restore for a descendant of the one before.
     RestoreIgnored,
     /// M30: a writer deletes a target that only a forwarding still needs.
@@ -139,6 +141,7 @@ impl Mutation {
             Self::CacheUnchecked => Some(torus_volume::InjectedBug::CachedPage),
             Self::CacheOutdated => Some(torus_volume::InjectedBug::CachedVersion),
             Self::ReturnIgnored => Some(torus_volume::InjectedBug::ReturnedPeer),
+            Self::SpareIgnored => Some(torus_volume::InjectedBug::SparePeer),
             Self::RestoreIgnored => Some(torus_volume::InjectedBug::Lineage),
             Self::TargetDeleted => Some(torus_volume::InjectedBug::ForwardingTarget),
             Self::ForwardingIgnored => Some(torus_volume::InjectedBug::Forwarded),
@@ -177,6 +180,7 @@ impl PlantedBug for Mutation {
         Self::CacheOutdated,
         Self::ReturnIgnored,
         Self::PeersAreEnough,
+        Self::SpareIgnored,
         Self::RestoreIgnored,
         Self::TargetDeleted,
         Self::ForwardingIgnored,
@@ -224,6 +228,7 @@ impl PlantedBug for Mutation {
             Self::CacheOutdated => "M21",
             Self::ReturnIgnored => "M23",
             Self::PeersAreEnough => "M26",
+            Self::SpareIgnored => "M27",
             Self::RestoreIgnored => "M29",
             Self::TargetDeleted => "M30",
             Self::ForwardingIgnored => "M31",
@@ -261,6 +266,7 @@ impl PlantedBug for Mutation {
                 | Self::CacheUnchecked
                 | Self::CacheOutdated
                 | Self::ReturnIgnored
+                | Self::SpareIgnored
                 | Self::RestoreIgnored
                 | Self::TargetDeleted
                 | Self::ForwardingIgnored
