@@ -456,6 +456,24 @@ fn the_last_peer_names_the_way_out() {
 }
 
 #[test]
+fn a_peer_that_was_removed_is_no_remedy_for_too_few_peers() {
+    let Overview { mut group, store: Some(mut store), .. } = crate::fixtures::cluster(3, "a* b!")
+    else {
+        panic!()
+    };
+    group.members.truncate(1);
+    let Metadata { ring, volumes, .. } = &mut store.metadata;
+    let awaited = ring.members.drain(1..).map(|it| it.peer).collect();
+    let census = Census { gap: Some(Gap::Copies), awaited, ..Census::default() };
+    *volumes = vec![volume(1, "db", None)];
+    volumes[0].findings = Some(Box::new(Findings { census, ..Findings::default() }));
+    store.peers = Peers::new(&store.metadata, &group, &up(&[1]));
+    let message = &find(&group, Some(&store))[0].message;
+    assert!(message.starts_with("volume db is unavailable"), "{message}");
+    assert!(message.ends_with("run 'torusctl ring set-replication 1'"), "{message}");
+}
+
+#[test]
 fn each_code_has_a_section_in_the_guide() {
     let guide = include_str!("../../../../docs/troubleshooting.md");
     let headings = guide.lines().filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));

@@ -137,7 +137,12 @@ fn at_home(store: &Store, volume: &Volume) -> String {
 
 fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<'_>]) -> String {
     let awaited: BTreeSet<_> = all.iter().flat_map(|(_, verdict)| &verdict.awaited).collect();
-    let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id));
+    // A peer that has left the ring may have blocks, but takes no writes.
+    let helps = |peer| {
+        !matches!(cause, Cause::TooFewUp { .. })
+            || metadata.ring.members.iter().any(|it| it.peer == peer)
+    };
+    let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id) && helps(peer.id));
     let awaited: Vec<_> = awaited.map(Daemon::from).collect();
     let (name, home) = (&all[0].0.name, at_home(store, all[0].0));
     match cause {
