@@ -20,6 +20,11 @@ impl Folder {
     pub fn path(&self) -> &Path {
         self.0.path()
     }
+
+    /// Leaves it in place when it is dropped.
+    pub fn keep(&mut self) {
+        self.0.disable_cleanup(true);
+    }
 }
 
 impl Drop for Folder {

@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tempfile::TempDir;
 use tokio::runtime::Handle;
 use torus_metadata::{AdminClient, GroupStatus, NodeId};
-use torus_tests::{Process, Stopwatch, binary, free_port, run, tool, wait_until};
+use torus_tests::{Folder, Process, Stopwatch, binary, free_port, run, tool, wait_until};
 
 use super::network::Network;
 
@@ -31,14 +30,14 @@ pub(super) struct Group {
     paused: BTreeSet<usize>,
     // Dropped after the processes that use it.
     pub(super) network: Option<Network>,
-    folder: TempDir,
+    folder: Folder,
 }
 
 impl Group {
     /// Starts five daemons and waits until all are voters.
     #[track_caller]
     pub(super) fn form(handle: Handle, network: Option<Network>) -> Self {
-        let folder = tempfile::Builder::new().prefix("torus-soak-").tempdir().expect("a folder");
+        let folder = Folder::create();
         let address = |host| match &network {
             Some(network) => format!("{}:{PORT}", network.address(host)),
             None => format!("127.0.0.1:{}", free_port()),
@@ -71,7 +70,7 @@ impl Group {
 
     /// Keeps the folder after the run, for analysis.
     pub(super) fn keep(&mut self) -> PathBuf {
-        self.folder.disable_cleanup(true);
+        self.folder.keep();
         self.folder.path().to_owned()
     }
 
