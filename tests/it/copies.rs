@@ -18,6 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde_json::Value;
 use tempfile::TempDir;
 use torus_tests::{Cluster, ClusterOptions, NbdClient, Random, wait_until};
@@ -121,18 +122,12 @@ impl Nas {
         cluster
     }
 
+    /// Swaps the folder and its mount point in one step. A write that is under way may land in the mount point, and stays there.
     pub(crate) fn set_mounted(&self, is_mounted: bool) {
-        let (here, away) = (self.path(), self.0.path().join("away"));
-        if is_mounted {
-            fs::remove_file(&here).unwrap();
-            fs::rename(away, here).unwrap();
-        } else {
-            fs::rename(&here, away).unwrap();
-            // A write that was under way may have made the folder again.
-            wait_until("a file has its place", BOUND, || {
-                fs::write(&here, "").inspect_err(|_| drop(fs::remove_dir_all(&here)))
-            });
-        }
+        let (here, hidden) = (self.path(), self.0.path().join("hidden"));
+        fs::create_dir_all(&hidden).unwrap();
+        renameat2(AT_FDCWD, &here, AT_FDCWD, &hidden, RenameFlags::RENAME_EXCHANGE).unwrap();
+        assert_eq!(here.join("index/torus-store").exists(), is_mounted);
     }
 
     /// The objects with data and their sizes, the largest last.

@@ -151,14 +151,13 @@ fn a_primary_that_returns_is_shut_out_although_the_mirror_was_removed() {
 fn a_primary_is_shut_out_although_the_store_was_away_when_the_mirror_was_removed() {
     let nas = Nas::new();
     let (mut here, there) = mirrored(&nas);
-    let away = nas.0.path().join("away");
     here.kill9_all();
-    fs::rename(nas.path(), &away).unwrap();
+    nas.set_mounted(false);
     json(&there, "mirror promote db --force");
     json(&there, "mirror remove db");
     wait_for_text(&there, "status", "job-failing");
     refused(&there, "mirror add db", "does not know yet");
-    fs::rename(away, nas.path()).unwrap();
+    nas.set_mounted(true);
     here.restart_all();
     here.wait_for_peers(1);
     wait_for_text(&here, "status", "mirror-superseded");
@@ -191,7 +190,7 @@ fn discarded_writes_free_their_space() {
 fn a_mirror_does_not_go_on_in_an_empty_folder() {
     let nas = Nas::new();
     let (here, _there) = mirrored(&nas);
-    fs::rename(nas.path(), nas.0.path().join("away")).unwrap();
+    nas.set_mounted(false);
     wait_for_text(&here, "status", "job-failing");
 }
 
