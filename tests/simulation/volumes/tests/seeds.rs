@@ -127,6 +127,12 @@ fn one_sick_component_holds_nobody_up_and_is_named() {
     }
 }
 
+/// A disk reads slowly, and the writes of 16 volumes explain that in one period of three.
+#[test]
+fn a_slow_disk_is_named_between_bursts_of_writes() {
+    assert_eq!((SICK.simulate)(262_030_558, None, false).violation, None);
+}
+
 #[test]
 fn a_cluster_that_is_full_of_cold_data_takes_writes_again() {
     let batch = ROOM.run_batch(1, Limit::Seeds(20), None, |_| {});
