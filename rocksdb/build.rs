@@ -25,19 +25,17 @@ fn main() -> io::Result<()> {
     let out = PathBuf::from(variable("OUT_DIR"));
     println!("cargo:rustc-link-search=native={}", out.display());
 
-    // For the checksums of its log.
-    let has_sse = variable("CARGO_CFG_TARGET_FEATURE").split(',').any(|it| it == "sse4.2");
     // Another clone of the project that shares the target folder finds the library made.
-    let recipe = format!("{}\nsse4.2: {has_sse}\n{}", sources.display(), include_str!("build.rs"));
+    let recipe = format!("{}\n{}", sources.display(), include_str!("build.rs"));
     let made_by = out.join("recipe");
     if fs::read_to_string(&made_by).is_ok_and(|made| made == recipe) {
         return Ok(());
     }
-    compile(&sources, &out, has_sse)?;
+    compile(&sources, &out)?;
     fs::write(made_by, recipe)
 }
 
-fn compile(sources: &Path, out: &Path, has_sse: bool) -> io::Result<()> {
+fn compile(sources: &Path, out: &Path) -> io::Result<()> {
     let list = fs::read_to_string(sources.join("rocksdb_lib_sources.txt"))?;
     let mut files: Vec<String> = list
         .split_whitespace()
@@ -71,9 +69,6 @@ fn compile(sources: &Path, out: &Path, has_sse: bool) -> io::Result<()> {
         "NDEBUG",
     ] {
         build.define(present, None);
-    }
-    if has_sse {
-        build.flag("-msse4.2");
     }
     build.cpp(true).std("c++20").flag("-include").flag("cstdint").warnings(false);
     // librocksdb-sys tells the linker to take it.
