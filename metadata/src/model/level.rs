@@ -17,6 +17,7 @@
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
 //! |    10 | the time of a tenure, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones; the roles of viewers and of automation; history |
+//! |    11 | synced lengths of open blocks; cuts of logs whose end is in doubt |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -30,7 +31,7 @@ use crate::model::{Classes, FeatureLevel, Refusal, Table, VolumeEdit, VolumeSett
 
 impl FeatureLevel {
     /// The level of this version.
-    pub const OWN: Self = Self(10);
+    pub const OWN: Self = Self(11);
     /// From this level on, snapshots have owners, and the metadata knows who shares a volume.
     pub const OWNERS: Self = Self(9);
     /// From this level on, volumes can have the [new format](super::VolumeFormat::New).

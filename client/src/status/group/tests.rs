@@ -17,7 +17,7 @@ fn a_member_that_does_not_answer_is_no_leader() {
           "applied": 120,
           "cluster": "00000000-0000-0000-0000-000000000007",
           "committed": 120,
-          "feature_level": 10,
+          "feature_level": 11,
           "generation": 1,
           "joint": false,
           "leader": null,
@@ -38,7 +38,7 @@ fn a_member_that_does_not_answer_is_no_leader() {
             {
               "address": "127.0.0.1:40002",
               "applied": 120,
-              "feature_level": 10,
+              "feature_level": 11,
               "id": 2,
               "is_full": false,
               "lag": 1,
@@ -51,7 +51,7 @@ fn a_member_that_does_not_answer_is_no_leader() {
             {
               "address": "127.0.0.1:40003",
               "applied": 120,
-              "feature_level": 10,
+              "feature_level": 11,
               "id": 3,
               "is_full": false,
               "lag": null,
