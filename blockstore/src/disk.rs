@@ -43,6 +43,17 @@ pub trait Disk: Send + Sync + 'static {
     /// Renames a file or directory within its directory. Replaces an existing file.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Gives a file a further name in its directory. Fails if that exists, and with
+    /// [`Unsupported`](io::ErrorKind::Unsupported) if the file system has no hard links.
+    fn link(&self, _file: &Path, _name: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Which file or directory has this name. `None` if there is none, or if the file system cannot tell.
+    fn inode(&self, _: &Path) -> io::Result<Option<Inode>> {
+        Ok(None)
+    }
+
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
@@ -51,6 +62,13 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Free bytes in the file system of `path`.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
+}
+
+/// Identifies a file or directory, whatever its names are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inode {
+    pub device: u64,
+    pub number: u64,
 }
 
 /// The result of [`Disk::lock_dir`].

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::{BlockRef, PeerId, Size};
 
+const DELETED: &str = "it was deleted while the daemon was running";
+const MISSING: &str = "it is missing";
+
 /// Errors of the local block store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -102,7 +105,28 @@ pub enum Error {
 impl Error {
     /// The error for a file that was deleted while it was in use.
     pub(crate) fn deleted(path: PathBuf) -> Self {
-        Self::Damaged { path, what: "it was deleted while the daemon was running" }
+        Self::Damaged { path, what: DELETED }
+    }
+
+    /// The error for a file that a store cannot be opened without.
+    pub(crate) fn missing(path: PathBuf) -> Self {
+        Self::Damaged { path, what: MISSING }
+    }
+
+    /// The file whose loss is the cause, if it is.
+    pub fn lost_file(&self) -> Option<&Path> {
+        match self {
+            Self::Damaged { path, what: DELETED | MISSING } => Some(path),
+            _ => None,
+        }
+    }
+
+    /// What to do about a store that has failed with this error.
+    pub fn remedy(&self) -> &'static str {
+        match self.lost_file() {
+            Some(_) => "put the file back and restart the daemon, or see 'torusctl status'",
+            None => "check the disk, then restart the daemon",
+        }
     }
 
     /// Other threads get only [`Poisoned`](Self::Poisoned), and may report that first.

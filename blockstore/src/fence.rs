@@ -8,7 +8,7 @@
 //! A new epoch rejects older ones as soon as its raise begins. It has no other effect until it is
 //! durable, because a restart could lose it.
 //!
-//! `block/fence-current.log` is a sequence of 32-byte records, integers little-endian. No record
+//! The [file](DataFile::Fences) is a sequence of 32-byte records, integers little-endian. No record
 //! crosses a sector. The first has the form of a [`SmallFile`]. Each further record is a raised
 //! epoch. The highest epoch of a volume counts:
 //!
@@ -21,8 +21,11 @@
 //! |     28 |    4 | crc     | CRC-32 (IEEE) of all before it  |
 //!
 //! Each record is synced before the next is written, so a crash can tear only the last one. It was
-//! not acknowledged and is dropped. Any other invalid record is corruption, and the table is not
-//! opened: with a lost epoch two writers could write at once.
+//! not acknowledged and is dropped. Any other invalid record is corruption.
+//!
+//! With a lost epoch two writers could write at once. So if the file is corrupt or missing, the table is *incomplete*, and
+//! accepts no raises until it has [learnt](FenceTable::learn) the epochs from the metadata. Only then is a file written, so
+//! all this is repeated after a crash.
 //!
 //! After a failed sync the page cache may return a record that is not on the disk, and a later
 //! successful sync does not change that. So the table accepts no raises after a failed sync.
@@ -30,13 +33,14 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::disk::{Disk, DiskFile};
 use crate::field::{self, Field};
-use crate::small_file::{SmallFile, corrected, read_file, replace_file, write_file};
-use crate::{Epoch, Error, PeerIdentity, VolumeId};
+use crate::small_file::{SmallFile, corrected, length_of, read_file, temporary_path, write_file};
+use crate::{DataFile, Epoch, Error, PeerIdentity, VolumeId};
 
 /// The header of the file. Its content is zero.
 const HEADER: SmallFile<[u8; 16]> = SmallFile::new(b"TORUSFNC", 1);
@@ -65,7 +69,9 @@ struct VolumeFence {
 /// The durable part of the table.
 struct Log {
     /// `None` for a table in memory.
-    file: Option<(Box<dyn DiskFile>, PathBuf)>,
+    place: Option<(Arc<dyn Disk>, PathBuf)>,
+    /// `None` also while the table is incomplete.
+    file: Option<Box<dyn DiskFile>>,
     records: u64,
     poisoned: bool,
 }
@@ -79,43 +85,97 @@ pub struct Admission<'a> {
 }
 
 impl FenceTable {
-    /// The file name of the table.
-    pub(crate) const FILE: &str = "fence-current.log";
-
     /// A table that is lost when the process ends.
     pub fn in_memory() -> Self {
-        Self::with(BTreeMap::new(), None, 0)
+        Self::at(None)
     }
 
     /// Opens the table of a data directory. [`Mfile::open`](crate::Mfile::open) creates it.
     pub fn open(identity: &PeerIdentity) -> Result<Self, Error> {
-        let path = identity.block_dir().join(Self::FILE);
-        let disk = &**identity.disk();
-        if !disk.exists(&path).map_err(Error::io("access", &path))? {
-            return Err(Error::Damaged { path, what: "it is missing" });
+        let names = [identity.has(DataFile::Fences)?, identity.has(DataFile::FormerFences)?];
+        let file = if names == [true, false] { DataFile::Fences } else { DataFile::FormerFences };
+        let (disk, path) = (identity.disk(), identity.path(file));
+        let table = Self::at(Some((Arc::clone(disk), path.clone())));
+        let read = match names {
+            [false, false] => Err(Error::missing(path)),
+            // Somebody has put one back, and either may be out of date.
+            [true, true] => Err(Error::Damaged { path, what: "there is a second file of fences" }),
+            _ => read_file(&**disk, &path, LIMIT).and_then(|bytes| decode(&path, &bytes)),
+        };
+        match read {
+            Ok((epochs, _)) => {
+                epochs.into_iter().for_each(|(volume, epoch)| table.learn(volume, epoch));
+                table.store()?;
+            }
+            Err(error @ (Error::Damaged { .. } | Error::Foreign { .. })) => tracing::warn!(
+                %error,
+                "the fences are lost; writers wait until they are restored from the metadata"
+            ),
+            Err(error) => return Err(error),
         }
-        let bytes = read_file(disk, &path, LIMIT)?;
-        let (durable, _) = decode(&path, &bytes)?;
-        replace_file(disk, &path, &encode(&durable))?;
-        let file = disk.open(&path).map_err(Error::io("open", &path))?;
-        let records = durable.len() as u64;
-        Ok(Self::with(durable, Some((file, path)), records))
+        Ok(table)
     }
 
     /// Creates an empty table in `dir`. The caller must sync the directory.
     pub(crate) fn create(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
-        write_file(disk, &dir.join(Self::FILE), &encode(&BTreeMap::new()))
+        write_file(disk, &dir.join(DataFile::FormerFences.name()), &encode(&BTreeMap::new()))
     }
 
-    fn with(
-        durable: BTreeMap<VolumeId, Epoch>,
-        file: Option<(Box<dyn DiskFile>, PathBuf)>,
-        records: u64,
-    ) -> Self {
-        let fence = |newest| VolumeFence { newest, durable: newest, admitted: BTreeMap::new() };
-        let fences = durable.into_iter().map(|(volume, epoch)| (volume, fence(epoch))).collect();
-        let log = Log { file, records, poisoned: false };
-        Self { fences: Mutex::new(fences), admission_ended: Condvar::new(), log: Mutex::new(log) }
+    fn at(place: Option<(Arc<dyn Disk>, PathBuf)>) -> Self {
+        let log = Log { place, file: None, records: 0, poisoned: false };
+        Self { fences: Mutex::default(), admission_ended: Condvar::new(), log: Mutex::new(log) }
+    }
+
+    /// `false` until a table whose file was lost has [learnt](Self::learn) all epochs, and was [stored](Self::store).
+    pub fn is_complete(&self) -> bool {
+        self.log.lock().check_complete().is_ok()
+    }
+
+    /// Gives an incomplete table an epoch that it may have had. It does no I/O.
+    pub fn learn(&self, volume: VolumeId, epoch: Epoch) {
+        let mut fences = self.fences.lock();
+        let fence = fences.entry(volume).or_default();
+        assert!(fence.admitted.is_empty(), "volume {volume} is written to");
+        (fence.newest, fence.durable) = (fence.newest.max(epoch), fence.durable.max(epoch));
+    }
+
+    /// Writes the whole table to a new file. It counts as complete from then on.
+    pub fn store(&self) -> Result<(), Error> {
+        let mut log = self.log()?;
+        let fences = self.fences.lock();
+        let raised = fences.iter().filter(|(_, fence)| fence.durable > Epoch(0));
+        let epochs = raised.map(|(&volume, fence)| (volume, fence.durable)).collect();
+        drop(fences);
+        log.replace(&epochs)
+    }
+
+    /// Gives the file another name in its directory. It keeps its name while it is lost.
+    pub(crate) fn rename(&self, to: PathBuf) -> Result<(), Error> {
+        let log = &mut *self.log.lock();
+        let (Some((disk, path)), Some(_)) = (&mut log.place, &log.file) else { return Ok(()) };
+        if *path == to || !disk.exists(path).map_err(Error::io("access", path))? {
+            return Ok(());
+        }
+        disk.rename(path, &to).map_err(Error::io("rename", path))?;
+        // A crash may undo this, which does no harm.
+        *path = to;
+        Ok(())
+    }
+
+    /// Whether the table is complete, and its file is `name` but was deleted, or cut short as a log cleaner does.
+    pub(crate) fn has_lost(&self, name: &Path) -> Result<bool, Error> {
+        let log = self.log.lock();
+        let (Some((disk, path)), Some(file)) = (&log.place, &log.file) else { return Ok(false) };
+        if path != name {
+            return Ok(false);
+        }
+        if length_of(&**disk, path)?.unwrap_or(0) < (log.records + 1) * LEN as u64 {
+            return Ok(true);
+        }
+        // A record that is written after the cut extends the file with zeros.
+        let mut header = [0; LEN];
+        file.read_at(0, &mut header).map_err(Error::io("read", path))?;
+        Ok(header == [0; LEN] || !file.is_linked().map_err(Error::io("access", path))?)
     }
 
     /// The highest known epoch of a volume, or 0.
@@ -144,7 +204,7 @@ impl FenceTable {
     /// Durably rejects all epochs of `volume` below `epoch`. Returns the highest known epoch: if it
     /// is higher than `epoch`, the caller itself is fenced.
     pub fn raise(&self, volume: VolumeId, epoch: Epoch) -> Result<Epoch, Error> {
-        drop(self.log()?);
+        self.log()?.check_complete()?;
         // The log is not locked here, so that a slow write of this volume does not delay the raises
         // of others.
         let newest = self.reject_older(volume, epoch);
@@ -173,7 +233,7 @@ impl FenceTable {
     /// Locks the log. Fails after a failed sync.
     fn log(&self) -> Result<MutexGuard<'_, Log>, Error> {
         let log = self.log.lock();
-        match &log.file {
+        match &log.place {
             Some((_, path)) if log.poisoned => Err(Error::Poisoned { path: path.clone() }),
             _ => Ok(log),
         }
@@ -199,8 +259,32 @@ impl Drop for Admission<'_> {
 }
 
 impl Log {
+    fn check_complete(&self) -> Result<(), Error> {
+        match (&self.place, &self.file) {
+            (Some((_, path)), None) => {
+                Err(Error::Damaged { path: path.clone(), what: "it is not restored yet" })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Goes on in a new file with these epochs.
+    fn replace(&mut self, epochs: &BTreeMap<VolumeId, Epoch>) -> Result<(), Error> {
+        let Some((disk, path)) = &self.place else { return Ok(()) };
+        let (temporary, dir) = (temporary_path(path), path.parent().unwrap_or(Path::new(".")));
+        disk.remove(&temporary).map_err(Error::io("remove", &temporary))?;
+        write_file(&**disk, &temporary, &encode(epochs))?;
+        let file = disk.open(&temporary).map_err(Error::io("open", &temporary))?;
+        disk.rename(&temporary, path).map_err(Error::io("rename", &temporary))?;
+        (self.file, self.records) = (Some(file), epochs.len() as u64);
+        // After a crash, the name could lead to the old file.
+        let synced = disk.sync_dir(dir);
+        self.poisoned = synced.is_err();
+        synced.map_err(Error::io("sync", dir))
+    }
+
     fn append(&mut self, volume: VolumeId, epoch: Epoch) -> Result<(), Error> {
-        let Some((file, path)) = &self.file else { return Ok(()) };
+        let (Some(file), Some((_, path))) = (&self.file, &self.place) else { return Ok(()) };
         let number = self.records + 1;
         // If this fails, the next record overwrites the partial one.
         file.write_at(number * LEN as u64, &encode_record(volume, epoch, number))

@@ -7,25 +7,30 @@
 //!
 //! The [files](SmallFile) `peer` and `cluster` contain 16 bytes each: a UUID in network order.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{DirLock, Disk};
-use crate::small_file::{SmallFile, replace_file};
+use parking_lot::Mutex;
+
+use crate::data_file::{BLOCK_DIR, Source};
+use crate::disk::{DirLock, Disk, Inode};
+use crate::small_file::{SmallFile, length_of, replace_file};
 use crate::superblock::owner;
-use crate::{Error, PeerId};
+use crate::{DataFile, Error, PeerId};
 
 const PEER: SmallFile<[u8; 16]> = SmallFile::new(b"TORUSPID", 1);
 const CLUSTER: SmallFile<[u8; 16]> = SmallFile::new(b"TORUSCLU", 1);
-
-/// The subdirectory of the data directory that contains the store.
-pub(crate) const BLOCK_DIR: &str = "block";
 
 /// A data directory that this process has locked.
 pub struct PeerIdentity {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     peer: PeerId,
+    /// That of the directory that was locked.
+    inode: Option<Inode>,
+    /// The content of the small files. It is locked while one of them is written.
+    contents: Mutex<BTreeMap<DataFile, Vec<u8>>>,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -37,7 +42,7 @@ impl PeerIdentity {
             DirLock::Held(lock) => lock,
             DirLock::Taken { pid } => return Err(Error::InUse { dir: dir.to_owned(), pid }),
         };
-        let path = dir.join("peer");
+        let path = DataFile::Peer.path(dir);
         let exists = |path: &Path| disk.exists(path).map_err(Error::io("access", path));
         let peer = if exists(&path)? {
             Self::peer_in(&*disk, dir)?
@@ -48,12 +53,14 @@ impl PeerIdentity {
             replace_file(&*disk, &path, &PEER.encode(&peer.encode()))?;
             peer
         };
-        Ok(Self { disk, dir: dir.to_owned(), peer, _lock: lock })
+        let inode = disk.inode(dir).map_err(Error::io("access", dir))?;
+        let contents = Mutex::new([(DataFile::Peer, PEER.encode(&peer.encode()))].into());
+        Ok(Self { disk, dir: dir.to_owned(), peer, inode, contents, _lock: lock })
     }
 
     /// The peer whose data directory this is. It is not locked, so its daemon may be running.
     pub fn peer_in(disk: &dyn Disk, dir: &Path) -> Result<PeerId, Error> {
-        PEER.read(disk, &dir.join("peer")).map(PeerId::decode)
+        PEER.read(disk, &DataFile::Peer.path(dir)).map(PeerId::decode)
     }
 
     /// The ID of the peer.
@@ -66,6 +73,11 @@ impl PeerIdentity {
         &self.dir
     }
 
+    /// The path of one of its files.
+    pub fn path(&self, file: DataFile) -> PathBuf {
+        file.path(&self.dir)
+    }
+
     /// The disk that the data directory is on.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
@@ -73,11 +85,13 @@ impl PeerIdentity {
 
     /// The cluster that the blocks belong to. `None` if the data directory never had blocks.
     pub fn cluster(&self) -> Result<Option<uuid::Uuid>, Error> {
-        let path = self.dir.join("cluster");
-        if !self.disk.exists(&path).map_err(Error::io("access", &path))? {
+        if !self.has(DataFile::Cluster)? {
             return Ok(None);
         }
-        CLUSTER.read(&*self.disk, &path).map(uuid::Uuid::from_bytes).map(Some)
+        CLUSTER
+            .read(&*self.disk, &self.path(DataFile::Cluster))
+            .map(uuid::Uuid::from_bytes)
+            .map(Some)
     }
 
     /// Fails if the blocks belong to another cluster or are missing. Without its blocks the peer
@@ -96,13 +110,15 @@ impl PeerIdentity {
         Ok(())
     }
 
-    /// Fails if the data directory was deleted after it was opened.
+    /// Fails if the data directory was deleted, moved or unmounted after it was opened.
     pub fn check_present(&self) -> Result<(), Error> {
-        let path = self.dir.join("peer");
-        match self.disk.exists(&path).map_err(Error::io("access", &path))? {
-            true => Ok(()),
-            false => Err(Error::deleted(path)),
-        }
+        self.is_in_place()?.then_some(()).ok_or_else(|| Error::deleted(self.dir.clone()))
+    }
+
+    /// Whether its path still leads to the directory that was locked.
+    pub(crate) fn is_in_place(&self) -> Result<bool, Error> {
+        let found = self.disk.inode(&self.dir).map_err(Error::io("access", &self.dir))?;
+        Ok(found == self.inode)
     }
 
     /// Whether the data directory had a store that is now missing.
@@ -114,11 +130,55 @@ impl PeerIdentity {
 
     /// Durably records that the data directory contains blocks of `cluster`.
     pub fn bind_cluster(&self, cluster: uuid::Uuid) -> Result<(), Error> {
+        let bytes = CLUSTER.encode(cluster.as_bytes());
         if self.cluster()? == Some(cluster) {
+            self.remember(DataFile::Cluster, bytes);
             return Ok(());
         }
-        let bytes = CLUSTER.encode(cluster.as_bytes());
-        replace_file(&*self.disk, &self.dir.join("cluster"), &bytes)
+        self.replace(DataFile::Cluster, bytes)
+    }
+
+    /// Keeps what was read from a small file, so that it can be written again.
+    pub fn remember(&self, file: DataFile, content: Vec<u8>) {
+        assert_eq!(file.source(), Source::Memory, "{file:?}");
+        self.contents.lock().insert(file, content);
+    }
+
+    /// Replaces a small file atomically and durably, and [remembers](Self::remember) it.
+    pub fn replace(&self, file: DataFile, content: Vec<u8>) -> Result<(), Error> {
+        self.write_with(file, content, replace_file)
+    }
+
+    /// The same with another way of writing.
+    pub(crate) fn write_with(
+        &self,
+        file: DataFile,
+        content: Vec<u8>,
+        write: impl FnOnce(&dyn Disk, &Path, &[u8]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        assert_eq!(file.source(), Source::Memory, "{file:?}");
+        let mut contents = self.contents.lock();
+        write(&*self.disk, &self.path(file), &content)?;
+        contents.insert(file, content);
+        Ok(())
+    }
+
+    /// Whether a small file is missing or empty. Other content is left alone: an older stamp must stay, as it shows that
+    /// somebody has put back older files.
+    pub(crate) fn has_lost(&self, file: DataFile) -> Result<bool, Error> {
+        let is_known = self.contents.lock().contains_key(&file);
+        Ok(is_known && length_of(&*self.disk, &self.path(file))?.unwrap_or(0) == 0)
+    }
+
+    /// Writes what it remembers of a small file.
+    pub(crate) fn write_again(&self, file: DataFile) -> Result<(), Error> {
+        let contents = self.contents.lock();
+        contents.get(&file).map_or(Ok(()), |it| replace_file(&*self.disk, &self.path(file), it))
+    }
+
+    pub(crate) fn has(&self, file: DataFile) -> Result<bool, Error> {
+        let path = self.path(file);
+        self.disk.exists(&path).map_err(Error::io("access", &path))
     }
 
     pub(crate) fn block_dir(&self) -> PathBuf {

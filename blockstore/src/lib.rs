@@ -5,7 +5,9 @@
 //! returns the bytes that were sealed, unless the disk corrupts them.
 
 mod code;
+mod custodian;
 mod damage;
+mod data_file;
 mod disk;
 mod encoding;
 mod error;
@@ -21,6 +23,7 @@ mod pool;
 mod scrub;
 mod size;
 mod small_file;
+mod spare;
 mod spec;
 mod stamp;
 mod store;
@@ -28,7 +31,9 @@ mod superblock;
 mod temp;
 
 pub use code::{CodeError, ErasureCode, Piece};
-pub use disk::{DirLock, Disk, DiskFile, Mapping, OsDisk};
+pub use custodian::Custodian;
+pub use data_file::DataFile;
+pub use disk::{DirLock, Disk, DiskFile, Inode, Mapping, OsDisk};
 #[cfg(any(test, feature = "sim"))]
 pub use disk::{Fault, SilentWriteFault, SimCounts, SimDisk};
 pub use encoding::uuid_bytes;

@@ -9,7 +9,7 @@
 //! | `block/seal-current.blk` | 16 bytes per slot: state, length and checksum                   |
 //! | `block/piece-current.blk`| 256 bytes per slot, once there are pieces: see [`piece_table`]  |
 //! | `block/superblock`       | block size, capacity and owner of the other files               |
-//! | `block/lost-names`       | empty; exists if an entry of the intent log was ever damaged    |
+//! | `block/lost-names`       | exists if an entry of the intent log was ever damaged           |
 //!
 //! [`slot`] describes the two tables, [`superblock`] the superblock. The tables are read when the store
 //! is opened, and [`sync`] says when they are written. Short blocks can share a slot ([`cells`]).
@@ -427,8 +427,10 @@ impl BlockStore for Mfile {
     }
 
     fn check_files(&self) -> Result<(), Error> {
-        self.pieces.check()?;
-        files::check(&self.identity, self.geometry)
+        let checked = files::check(&self.identity, &*self.data, self.pieces.is_open());
+        // An operator may copy the open file, which must go on fitting the others.
+        self.lock().poisoned |= checked.as_ref().is_err_and(|error| error.lost_file().is_some());
+        checked
     }
 
     fn check_reads(&self) -> Result<(), Error> {

@@ -7,8 +7,8 @@
 //! |     48 |    8 | verified | blocks of this round                                   |
 //! |     56 |    8 | ended    | the end of the last round in ms since 1970, or 0       |
 
-use crate::small_file::{SmallFile, replace_file};
-use crate::{BlockRef, Error, PeerIdentity, ScrubPosition};
+use crate::small_file::SmallFile;
+use crate::{BlockRef, DataFile, Error, PeerIdentity, ScrubPosition};
 
 type Name = [u8; BlockRef::LEN];
 
@@ -17,8 +17,9 @@ const FILE: SmallFile<(Name, Name, [u64; 2])> = SmallFile::new(b"TORUSSCR", 1);
 impl ScrubPosition {
     /// `None` if there is no intact file. Then the scrub begins anew.
     pub(crate) fn load(identity: &PeerIdentity) -> Option<Self> {
-        let read = FILE.read(&**identity.disk(), &identity.dir().join("scrub"));
-        let (start, last, [verified, ended_ms]) = read.ok()?;
+        let content = FILE.read(&**identity.disk(), &identity.path(DataFile::Scrub)).ok()?;
+        identity.remember(DataFile::Scrub, FILE.encode(&content));
+        let (start, last, [verified, ended_ms]) = content;
         let [start, last] = [start, last].map(|name| BlockRef::decode(&name).ok());
         Some(Self { start, last, verified, ended_ms: (ended_ms > 0).then_some(ended_ms) })
     }
@@ -27,7 +28,7 @@ impl ScrubPosition {
         let [start, last] =
             [self.start, self.last].map(|it| it.map_or([0; BlockRef::LEN], |it| it.encode()));
         let bytes = FILE.encode(&(start, last, [self.verified, self.ended_ms.unwrap_or(0)]));
-        replace_file(&**identity.disk(), &identity.dir().join("scrub"), &bytes)
+        identity.replace(DataFile::Scrub, bytes)
     }
 }
 

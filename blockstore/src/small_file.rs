@@ -8,6 +8,7 @@
 //! |     12 |      | content |                                 |
 //! |    end |    4 | crc     | CRC-32 (IEEE) of all before it  |
 
+use std::io::ErrorKind;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
@@ -115,6 +116,14 @@ pub(crate) fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(
     let file = disk.create(path).map_err(Error::io("create", path))?;
     file.write_at(0, bytes).map_err(Error::io("write", path))?;
     file.sync().map_err(Error::io("sync", path))
+}
+
+/// The length of a file. `None` if it does not exist.
+pub(crate) fn length_of(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, Error> {
+    match disk.open(path).and_then(|file| file.length()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        length => length.map(Some).map_err(Error::io("open", path)),
+    }
 }
 
 /// Reads a file of at most `limit` bytes.

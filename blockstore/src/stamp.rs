@@ -4,34 +4,38 @@
 //! It is a `u64` in the [small file](crate::small_file) `block/stamp`.
 
 use crate::small_file::{SmallFile, replace_file};
-use crate::{Error, PeerIdentity};
+use crate::{DataFile, Error, PeerIdentity};
 
 const FILE: SmallFile<u64> = SmallFile::new(b"TORUSSTP", 1);
-const NAME: &str = "stamp";
 
 /// 0 if there is no intact file. That is never too high, so it hides no step back.
 pub(crate) fn load(identity: &PeerIdentity) -> Result<u64, Error> {
-    let (disk, path) = (&**identity.disk(), identity.block_dir().join(NAME));
-    if !disk.exists(&path).map_err(Error::io("access", &path))? {
+    if !identity.has(DataFile::Stamp)? {
         return Ok(0);
     }
-    Ok(FILE.read(disk, &path).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the stamp, so the store counts as one from the past");
-        0
-    }))
+    match FILE.read(&**identity.disk(), &identity.path(DataFile::Stamp)) {
+        Ok(stamp) => {
+            identity.remember(DataFile::Stamp, FILE.encode(&stamp));
+            Ok(stamp)
+        }
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the stamp, so the store counts as one from the past");
+            Ok(0)
+        }
+    }
 }
 
 /// Overwrites the file if possible, which needs no free space. It is less than a sector, so no crash tears it.
 pub(crate) fn save(identity: &PeerIdentity, stamp: u64) -> Result<(), Error> {
-    let (disk, path) = (&**identity.disk(), identity.block_dir().join(NAME));
-    let bytes = FILE.encode(&stamp);
-    match disk.open(&path) {
-        Ok(file) if file.length().is_ok_and(|length| length == bytes.len() as u64) => {
-            file.write_at(0, &bytes).map_err(Error::io("write", &path))?;
-            file.sync().map_err(Error::io("sync", &path))
+    identity.write_with(DataFile::Stamp, FILE.encode(&stamp), |disk, path, bytes| {
+        match disk.open(path) {
+            Ok(file) if file.length().is_ok_and(|length| length == bytes.len() as u64) => {
+                file.write_at(0, bytes).map_err(Error::io("write", path))?;
+                file.sync().map_err(Error::io("sync", path))
+            }
+            _ => replace_file(disk, path, bytes),
         }
-        _ => replace_file(disk, &path, &bytes),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -166,8 +166,8 @@ pub trait BlockStore: Send + Sync + 'static {
         self.sync()
     }
 
-    /// Fails if files of the store were deleted. It still works then, but nothing would be left after a
-    /// restart.
+    /// Fails if files of the store were deleted that cannot be written again. It takes no more changes then, as
+    /// nothing would be left of them after a restart.
     fn check_files(&self) -> Result<(), Error> {
         Ok(())
     }

@@ -14,10 +14,10 @@
 use std::path::Path;
 
 use crate::disk::Disk;
-use crate::small_file::{SmallFile, replace_file};
-use crate::{Error, Geometry, PeerId};
+use crate::small_file::SmallFile;
+use crate::{DataFile, Error, Geometry, PeerId};
 
-pub(crate) const SUPERBLOCK: &str = "superblock";
+pub(crate) const SUPERBLOCK: &str = DataFile::Superblock.name();
 const FILE: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 1);
 const WITH_LOG: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 2);
 
@@ -33,10 +33,6 @@ impl Superblock {
         let Geometry { block_size, capacity_blocks } = self.geometry;
         let file = if self.has_log { WITH_LOG } else { FILE };
         file.encode(&(block_size, capacity_blocks, self.peer.encode()))
-    }
-
-    pub(crate) fn replace(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-        replace_file(disk, path, &self.encode())
     }
 
     pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Self, Error> {

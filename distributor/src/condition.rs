@@ -17,6 +17,8 @@ pub enum Attempt {
     Stamp(u64),
     /// Raises a fence that the store may have forgotten.
     Fence(VolumeId, Epoch),
+    /// Stores the fences, which were lost and have been learnt again.
+    StoreFences,
     StartIntentLog,
     WriteBack,
 }
@@ -72,8 +74,8 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    pub(crate) fn new(stamp: u64) -> Self {
-        Self { stamp: stamp.into(), is_checked: true.into(), promised: Notify::new() }
+    pub(crate) fn new(stamp: u64, is_checked: bool) -> Self {
+        Self { stamp: stamp.into(), is_checked: is_checked.into(), promised: Notify::new() }
     }
 
     pub(crate) fn set_checked(&self, is_checked: bool) {

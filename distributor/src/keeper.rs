@@ -71,7 +71,7 @@ pub enum Due {
 /// Executes requests on the store of a peer.
 pub struct Keeper {
     store: Arc<dyn BlockStore>,
-    fences: Arc<FenceTable>,
+    pub(crate) fences: Arc<FenceTable>,
     /// A put claims its block from its check of the store until it is done.
     claims: Claims,
     deleted: Mutex<Deleted>,
@@ -99,7 +99,7 @@ pub struct Keeper {
 impl Keeper {
     pub fn new(store: Arc<dyn BlockStore>, fences: Arc<FenceTable>) -> Self {
         Self {
-            standing: Standing::new(store.first_stamp()),
+            standing: Standing::new(store.first_stamp(), fences.is_complete()),
             damaged: Mutex::new(damage::saved(&*store)),
             store,
             fences,

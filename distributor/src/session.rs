@@ -18,7 +18,7 @@ use crate::condition::Attempt;
 use crate::disk::watch;
 use crate::intent_log::tend_log;
 use crate::rebalance::scrub_progress;
-use crate::stamp::Stamper;
+use crate::stamp::{Stamper, restore_fences};
 use crate::{Keeper, Refusal as PeerRefusal};
 
 /// A peer that is silent for this long counts as absent.
@@ -71,6 +71,7 @@ async fn attend(
     attempt: &(dyn Fn(Attempt) -> BoxFuture<'static, Result<(), PeerRefusal>> + Sync),
 ) {
     let ttl_ms = u32::try_from(TTL.as_millis()).unwrap_or(u32::MAX);
+    restore_fences(keeper, metadata, attempt).await;
     loop {
         keeper.usability().wait_until(false).await;
         match metadata.execute(Command::OpenPeerSession { peer, ttl_ms }).await {

@@ -103,6 +103,24 @@ impl Stamper<'_> {
     }
 }
 
+/// Gives a store that has lost its fences the epochs of the metadata. No writer has a later one, so every writer that was
+/// fenced stays so. Nothing else was forgotten, so recoveries can rely on the store afterwards.
+pub(crate) async fn restore_fences(
+    keeper: &Keeper,
+    metadata: &dyn MetadataService,
+    attempt: &(dyn Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>> + Sync),
+) {
+    if keeper.fences.is_complete() {
+        return;
+    }
+    for volume in persist(|| metadata.volumes()).await.volumes.values() {
+        keeper.fences.learn(volume.id, volume.epoch);
+    }
+    // The keeper logs each error.
+    until_ok(INTERVAL, || attempt(Attempt::StoreFences), drop).await;
+    tracing::info!("the fences were restored from the metadata");
+}
+
 /// Repeats a step until it succeeds. Others report a disk that fails, and metadata that does not answer.
 async fn persist<T, E: Display, F: Future<Output = Result<T, E>>>(step: impl FnMut() -> F) -> T {
     until_ok(PAUSE, step, |error| tracing::debug!(%error, "cannot keep the stamp of the store"))

@@ -14,7 +14,7 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flo
 use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
 
 use super::direct::Direct;
-use super::{DirLock, Disk, DiskFile, Mapping};
+use super::{DirLock, Disk, DiskFile, Inode, Mapping};
 
 /// The largest page of the page cache, in bytes. Kernels for arm64 can have it (Documentation/arch/arm64/memory.rst).
 const PAGE_MAX: u64 = 64 << 10;
@@ -72,6 +72,24 @@ impl Disk for OsDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
+        fs::hard_link(file, name).map_err(|error| match Errno::from_io_error(&error) {
+            // The file system has no hard links (link(2)).
+            Some(Errno::PERM | Errno::OPNOTSUPP) => {
+                io::Error::new(io::ErrorKind::Unsupported, error)
+            }
+            _ => error,
+        })
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<Option<Inode>> {
+        match fs::metadata(path) {
+            Ok(found) => Ok(Some(Inode { device: found.dev(), number: found.ino() })),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

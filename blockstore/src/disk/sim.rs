@@ -22,7 +22,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
-use super::{DirLock, Disk, DiskFile, Mapping};
+use super::{DirLock, Disk, DiskFile, Inode, Mapping};
 
 mod image;
 
@@ -375,6 +375,18 @@ impl Disk for SimDisk {
         let mut state = self.state();
         state.start_atomic_operation()?;
         state.image.rename(from, to)
+    }
+
+    fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.start_atomic_operation()?;
+        state.image.link(file, name)
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<Option<Inode>> {
+        let state = self.state();
+        state.check_power()?;
+        Ok(state.image.find(path).map(NodeId::inode))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

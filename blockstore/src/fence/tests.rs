@@ -1,6 +1,5 @@
 //! Tests of the fence table: its format, and its behaviour when the disk crashes or fails.
 
-use std::sync::Arc;
 use std::sync::mpsc;
 
 use super::*;
@@ -12,7 +11,7 @@ fn volume(raw: u64) -> VolumeId {
 }
 
 fn path() -> PathBuf {
-    Path::new("/data/block").join(FenceTable::FILE)
+    DataFile::FormerFences.path(Path::new("/data"))
 }
 
 fn identity(disk: &SimDisk) -> Result<Arc<PeerIdentity>, Error> {
@@ -223,17 +222,34 @@ fn a_restart_after_a_failed_sync_does_not_trust_the_cache() {
 }
 
 #[test]
-fn a_corrupt_table_is_not_opened() {
-    let disk = new_disk();
-    let table = open(&disk).unwrap();
-    table.raise(volume(1), Epoch(1)).unwrap();
-    table.raise(volume(2), Epoch(1)).unwrap();
-    drop(table);
-    disk.corrupt(&path(), 40);
-    let refused = open(&disk).err().unwrap().to_string();
-    let expected = "/data/block/fence-current.log is damaged: \
-                    a record before the last has a wrong checksum";
-    assert_eq!(refused, expected);
-    disk.remove(&path()).unwrap();
-    assert!(matches!(open(&disk).err(), Some(Error::Damaged { what: "it is missing", .. })));
+fn a_table_that_was_lost_takes_no_raise_until_all_of_it_is_stored() {
+    let losses: [fn(&SimDisk); 3] = [
+        |disk| disk.corrupt(&path(), 40),
+        |disk| disk.remove(&path()).unwrap(),
+        |disk| crate::small_file::replace_file(disk, &path(), &[]).unwrap(),
+    ];
+    for (lose, operations) in losses.iter().flat_map(|lose| (0..8).map(move |it| (lose, it))) {
+        let disk = new_disk();
+        let table = open(&disk).unwrap();
+        table.raise(volume(1), Epoch(5)).unwrap();
+        table.raise(volume(2), Epoch(6)).unwrap();
+        drop(table);
+        lose(&disk);
+        disk.sync_dir(Path::new("/data/block")).unwrap();
+        let table = open(&disk).unwrap();
+        assert!(!table.is_complete() && !table.has_lost(&path()).unwrap());
+        table.raise(volume(1), Epoch(1)).unwrap_err();
+        table.learn(volume(1), Epoch(5));
+        table.learn(volume(2), Epoch(7));
+        disk.crash_after(operations);
+        let is_stored = table.store().is_ok();
+        assert!(is_stored || operations < 7);
+        for seed in 0..8 {
+            let found = open(&disk.after_crash(seed)).unwrap();
+            match found.is_complete() {
+                true => assert_eq!([1, 2].map(|it| found.newest(volume(it)).0), [5, 7]),
+                false => assert!(!is_stored),
+            }
+        }
+    }
 }

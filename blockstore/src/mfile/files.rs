@@ -15,10 +15,10 @@ use super::tables::{Table, Tables};
 use crate::disk::{Disk, DiskFile};
 use crate::small_file::{temporary_path, write_file};
 use crate::superblock::{SUPERBLOCK, Superblock};
-use crate::{BlockRef, Error, FenceTable, Geometry, MfileOptions, PeerIdentity};
+use crate::{BlockRef, DataFile, Error, FenceTable, Geometry, MfileOptions, PeerIdentity, spare};
 
-const DATA_FILE: &str = "data-current.blk";
-const SEAL_FILE: &str = "seal-current.blk";
+const DATA_FILE: &str = DataFile::Data.name();
+const SEAL_FILE: &str = DataFile::Seals.name();
 
 /// The open files of a store.
 pub(super) struct Files {
@@ -45,7 +45,7 @@ impl Layout {
         let Geometry { block_size, capacity_blocks } = self.geometry;
         [
             (self.dir.join(DATA_FILE), capacity_blocks * u64::from(block_size)),
-            (self.dir.join("map-current.blk"), capacity_blocks * BlockRef::LEN as u64),
+            (self.dir.join(DataFile::Map.name()), capacity_blocks * BlockRef::LEN as u64),
             (self.dir.join(SEAL_FILE), capacity_blocks * SEAL_LEN as u64),
         ]
     }
@@ -63,10 +63,12 @@ pub(super) fn open(identity: &PeerIdentity, options: MfileOptions) -> Result<Fil
     if !disk.exists(&dir).map_err(Error::io("access", &dir))? {
         create(identity, requested)?;
     }
-    let Superblock { geometry: found, has_log, .. } = match read_superblock(identity)? {
-        Some(superblock) => superblock,
-        None => restore_superblock(identity, requested.block_size)?,
-    };
+    let superblock = read_superblock(identity)?;
+    spare::restore_tables(identity)?;
+    let superblock =
+        superblock.map_or_else(|| restore_superblock(identity, requested.block_size), Ok)?;
+    identity.remember(DataFile::Superblock, superblock.encode());
+    let Superblock { geometry: found, has_log, .. } = superblock;
     if found.block_size != requested.block_size {
         return Err(Error::BlockSize {
             dir,
@@ -95,13 +97,21 @@ pub(super) fn resize(
     }
 }
 
-/// Checks that the files of an open store still exist.
-pub(super) fn check(identity: &PeerIdentity, geometry: Geometry) -> Result<(), Error> {
-    let layout = Layout { dir: identity.block_dir(), geometry };
-    let tables = layout.files().map(|(path, _)| path);
-    for path in tables.into_iter().chain([layout.superblock()]) {
-        if !identity.disk().exists(&path).map_err(Error::io("access", &path))? {
-            return Err(Error::deleted(path));
+/// Checks that an open store has lost no file that it cannot get back.
+pub(super) fn check(
+    identity: &PeerIdentity,
+    data: &dyn DiskFile,
+    has_pieces: bool,
+) -> Result<(), Error> {
+    let path = identity.path(DataFile::Data);
+    // Another file may have taken its name.
+    if !data.is_linked().map_err(Error::io("access", &path))? {
+        return Err(Error::deleted(path));
+    }
+    let pieces = has_pieces.then_some(DataFile::Pieces);
+    for file in [DataFile::Data, DataFile::Map, DataFile::Seals].into_iter().chain(pieces) {
+        if !spare::has_any_name(identity, file)? {
+            return Err(Error::deleted(identity.path(file)));
         }
     }
     Ok(())
@@ -177,7 +187,7 @@ fn create(identity: &PeerIdentity, geometry: Geometry) -> Result<(), Error> {
     let fresh = Layout { dir: temporary_path(&dir), geometry };
     // `reserve` has made the data file. An interrupted start may have left the others.
     let [(data, _), (map, _), (seals, _)] = fresh.files();
-    for path in [map, seals, fresh.superblock(), fresh.dir.join(FenceTable::FILE)] {
+    for path in [map, seals, fresh.superblock(), fresh.dir.join(DataFile::FormerFences.name())] {
         disk.remove(&path).map_err(Error::io("remove", &path))?;
     }
     let reserved = match disk.exists(&data).map_err(Error::io("access", &data))? {
@@ -224,7 +234,7 @@ fn grow(identity: &PeerIdentity, found: Geometry, requested: Geometry) -> Result
         allocate(identity, &*file, &path, length)?;
     }
     let superblock = Superblock { geometry: requested, peer: identity.peer(), has_log: false };
-    superblock.replace(disk, &layout.superblock())
+    identity.replace(DataFile::Superblock, superblock.encode())
 }
 
 fn check_space(identity: &PeerIdentity, needed: u64) -> Result<(), Error> {
@@ -292,7 +302,7 @@ fn restore_superblock(identity: &PeerIdentity, block_size: u32) -> Result<Superb
     let data = slot.dir.join(DATA_FILE);
     let has_log = IntentLog::exists(&*open_file(disk, &data, 0)?, &data, geometry)?;
     let superblock = Superblock { geometry, peer: identity.peer(), has_log };
-    superblock.replace(disk, &path)?;
+    identity.replace(DataFile::Superblock, superblock.encode())?;
     Ok(superblock)
 }
 
@@ -314,7 +324,7 @@ fn open_files(disk: &dyn Disk, layout: &Layout, has_log: bool) -> Result<Files, 
 
 fn open_file(disk: &dyn Disk, path: &Path, length: u64) -> Result<Box<dyn DiskFile>, Error> {
     if !disk.exists(path).map_err(Error::io("access", path))? {
-        return Err(Error::Damaged { path: path.to_owned(), what: "it is missing" });
+        return Err(Error::missing(path.to_owned()));
     }
     let file = disk.open(path).map_err(Error::io("open", path))?;
     if file.length().map_err(Error::io("get the length of", path))? < length {

@@ -23,7 +23,7 @@ use super::cells::{ENTRY_LEN, MAX_PIECES};
 use super::slot::{PieceEntry, SlotIndex};
 use crate::disk::{Disk, DiskFile};
 use crate::field::{self, Field};
-use crate::{Error, PeerIdentity};
+use crate::{DataFile, Error, PeerIdentity};
 
 const DIRECTORY_LEN: usize = MAX_PIECES as usize * ENTRY_LEN;
 /// The file grows, and is read at a start, in steps of this many bytes.
@@ -58,8 +58,9 @@ impl PieceTable {
     /// Like the other tables, an existing file is synced and dropped from the cache.
     pub(super) fn open(identity: &PeerIdentity) -> Result<Self, Error> {
         let (disk, dir) = (Arc::clone(identity.disk()), identity.block_dir());
-        let table = Self { disk, path: dir.join("piece-current.blk"), dir, file: Mutex::default() };
-        if table.exists()? {
+        let table =
+            Self { disk, path: identity.path(DataFile::Pieces), dir, file: Mutex::default() };
+        if identity.has(DataFile::Pieces)? {
             let opened = table.disk.open(&table.path).and_then(|file| {
                 let length = file.length()?;
                 file.sync()?;
@@ -72,11 +73,9 @@ impl PieceTable {
         Ok(table)
     }
 
-    /// Fails if the file was deleted while it is open.
-    pub(super) fn check(&self) -> Result<(), Error> {
-        // Status requests call this, and must not wait while the file grows.
-        let is_open = self.file.try_lock().is_some_and(|file| file.is_some());
-        if is_open && !self.exists()? { Err(Error::deleted(self.path.clone())) } else { Ok(()) }
+    /// Whether the store has the file. `false` while that grows: status requests call this, and must not wait.
+    pub(super) fn is_open(&self) -> bool {
+        self.file.try_lock().is_some_and(|file| file.is_some())
     }
 
     /// Writes the empty directory of a slot.
@@ -135,19 +134,14 @@ impl PieceTable {
         Ok(entry)
     }
 
-    fn exists(&self) -> Result<bool, Error> {
-        self.disk.exists(&self.path).map_err(Error::io("access", &self.path))
-    }
-
     /// The file, which must have the directory of this slot.
     fn file(&self, slot: SlotIndex) -> Result<Arc<dyn DiskFile>, Error> {
         match &*self.file.lock() {
             Some((file, length)) if slot.whole().offset(DIRECTORY_LEN) < *length => {
                 Ok(Arc::clone(file))
             }
-            _ => {
-                Err(Error::Damaged { path: self.path.clone(), what: "it is missing or too short" })
-            }
+            Some(_) => Err(Error::Damaged { path: self.path.clone(), what: "it is too short" }),
+            None => Err(Error::missing(self.path.clone())),
         }
     }
 

@@ -24,10 +24,10 @@ use super::tables::clear_directory;
 use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::field::array;
-use crate::small_file::replace_file;
-use crate::{BlockRef, BlockState, Error, Geometry, PeerIdentity};
+use crate::{BlockRef, BlockState, DataFile, Error, Geometry, PeerIdentity};
 
-const LOST_NAMES: &str = "lost-names";
+/// Only the existence of the file counts. It has a text because cleaners delete empty files.
+const LOST_NAMES: &[u8] = b"Some blocks of this store may have lost their names. Keep this file.\n";
 
 /// What the tables say.
 pub(super) struct Content {
@@ -46,8 +46,11 @@ enum Rank {
 
 /// Whether the intent log has ever had a damaged entry.
 pub(super) fn has_lost_names(identity: &PeerIdentity) -> Result<bool, Error> {
-    let path = identity.block_dir().join(LOST_NAMES);
-    identity.disk().exists(&path).map_err(Error::io("access", &path))
+    let exists = identity.has(DataFile::LostNames)?;
+    if exists {
+        identity.remember(DataFile::LostNames, LOST_NAMES.to_vec());
+    }
+    Ok(exists)
 }
 
 /// Stores the entries of the intent log in the tables, and returns the empty log.
@@ -60,7 +63,7 @@ pub(super) fn replay_log(
     let (log, intents) = IntentLog::open(data, path, geometry)?;
     if intents.contains(&None) {
         warn!("an entry of the intent log is damaged, so a block may have lost its name");
-        replace_file(&**identity.disk(), &identity.block_dir().join(LOST_NAMES), &[])?;
+        identity.replace(DataFile::LostNames, LOST_NAMES.to_vec())?;
     }
     let changes =
         intent::replay(&intents, |slot, seal| match checksum(data, geometry, slot, seal.length) {

@@ -16,8 +16,8 @@ use super::changes::Changes;
 use super::commit::CommitResult;
 use super::intent_log::IntentLog;
 use super::tables::Tables;
-use crate::Error;
-use crate::superblock::{SUPERBLOCK, Superblock};
+use crate::superblock::Superblock;
+use crate::{DataFile, Error};
 
 impl Mfile {
     /// Returns after the sync with this number.
@@ -68,8 +68,8 @@ impl Mfile {
         let Self { geometry, identity, data_path, .. } = self;
         let log = IntentLog::create(&*tables.data, data_path, *geometry)?;
         self.or_poison(|| tables.data.sync().map_err(Error::io("sync", data_path)))?;
-        Superblock { geometry: *geometry, peer: identity.peer(), has_log: true }
-            .replace(&**identity.disk(), &identity.block_dir().join(SUPERBLOCK))?;
+        let superblock = Superblock { geometry: *geometry, peer: identity.peer(), has_log: true };
+        identity.replace(DataFile::Superblock, superblock.encode())?;
         self.log.get_or_init(|| log);
         Ok(())
     }

@@ -45,6 +45,7 @@ impl Keeper {
                 self.sync()?;
                 self.store.save_stamp(stamp).map_err(to_refusal)
             }
+            Attempt::StoreFences => self.fences.store().map_err(|error| self.refuse(error)),
             Attempt::Fence(volume, epoch) => {
                 self.fences.raise(volume, epoch).map(drop).map_err(|error| self.refuse(error))
             }

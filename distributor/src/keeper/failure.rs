@@ -12,11 +12,11 @@ impl Keeper {
     }
 
     pub(super) fn fail(&self, error: Error) -> Refusal {
+        let remedy = error.remedy();
         if self.failure.set(error).is_ok() {
             tracing::error!(
                 error = self.failure().map(|error| error as &(dyn std::error::Error + 'static)),
-                "the block store failed, so this peer counts as down: check the disk, then \
-                 restart the daemon"
+                "the block store failed, so this peer counts as down: {remedy}"
             );
             self.failed.cancel();
         }

@@ -1,9 +1,10 @@
 //! A peer that is started again on the same disk, or on an older copy of it.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use torus_blockstore::SimDisk;
+use torus_blockstore::{DataFile, Disk, SimDisk};
 use torus_metadata::{Peer, TempService};
 
 use super::*;
@@ -100,6 +101,25 @@ async fn an_older_copy_is_noticed_and_gets_its_fences_back_and_a_crash_is_not() 
     drop(world.start(&older.after_crash(0)).await);
     assert_eq!(world.findings().await, (true, true), "a restart does not forget it");
     assert_eq!(world.0.ring(None).await.unwrap(), ring, "nor is it another step back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_fences_return_before_a_writer_is_served_and_are_no_step_back() {
+    let (world, disk) = (World::new().await, SimDisk::new(1, 1 << 20));
+    let (first, session) = world.start(&disk).await;
+    world.open_volume(&first).await;
+    world.open_volume(&first).await;
+    drop(session);
+    let disk = disk.after_crash(0);
+    disk.remove(&DataFile::Fences.path(Path::new("/data"))).unwrap();
+    let (store, fences) = store_on(&disk, 4096);
+    let refused = Keeper::new(Arc::new(store), fences).fence(volume(1), Epoch(1));
+    assert_eq!(refused, Err(Refusal::Unchecked));
+
+    let (restored, _session) = world.start(&disk).await;
+    assert_eq!(restored.fence(volume(1), Epoch(1)), Ok(Epoch(2)));
+    assert_eq!(world.findings().await, (false, false));
+    assert_eq!(keeper(&disk.after_crash(0)).fences.newest(volume(1)), Epoch(2));
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,12 +8,19 @@ use std::path::{Component, Path};
 use std::sync::Arc;
 
 use super::{SECTOR, SECTOR_LEN};
+use crate::disk::Inode;
 
 /// Identifies a file or directory independently of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeId(usize);
 
 const ROOT: NodeId = NodeId(0);
+
+impl NodeId {
+    pub(super) fn inode(self) -> Inode {
+        Inode { device: 0, number: self.0 as u64 }
+    }
+}
 
 /// All files and directories that ever existed. Unlinked ones are kept, because a crash may undo
 /// the unlink.
@@ -100,7 +107,10 @@ impl Image {
     fn used_below(&self, id: NodeId) -> u64 {
         match self.node(id) {
             Node::File(file) => file.length,
-            Node::Dir(dir) => dir.live.values().map(|&id| self.used_below(id)).sum(),
+            Node::Dir(dir) => {
+                let distinct: BTreeSet<_> = dir.live.values().collect();
+                distinct.into_iter().map(|&id| self.used_below(id)).sum()
+            }
         }
     }
 
@@ -149,6 +159,16 @@ impl Image {
         let id = self.add(Node::File(File::default()));
         self.dir_mut(dir)?.change(Change::Link(name, id));
         Ok(id)
+    }
+
+    pub(super) fn link(&mut self, file: &Path, name: &Path) -> io::Result<()> {
+        let id = self.find(file).ok_or(io::ErrorKind::NotFound)?;
+        if self.find(name).is_some() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        let (dir, name) = self.parent(name)?;
+        self.dir_mut(dir)?.change(Change::Link(name, id));
+        Ok(())
     }
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {

@@ -90,7 +90,7 @@ fn space_is_reserved_before_the_block_size_is_known() {
 
 #[test]
 fn a_store_whose_files_were_deleted_says_so() {
-    for file in [FILES[0], FILES[1], FILES[2], FILES[4]] {
+    for file in [FILES[0], FILES[1], FILES[2]] {
         let disk = SimDisk::new(1, 1 << 20);
         let store = open_as(&disk, OPTIONS).unwrap();
         store.check_files().unwrap();

@@ -75,8 +75,5 @@ fn a_store_without_its_table_is_refused() {
         Arc::new(identity),
         MfileOptions { block_size: 4096, capacity_bytes: 27 * 4096 },
     );
-    assert_eq!(
-        opened.err().unwrap().to_string(),
-        format!("{TABLE} is damaged: it is missing or too short")
-    );
+    assert_eq!(opened.err().unwrap().to_string(), format!("{TABLE} is damaged: it is missing"));
 }
