@@ -10,7 +10,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, Bytes};
 use memmap2::{MmapMut, MmapOptions};
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
+use rustix::fs::{
+    Advice, FallocateFlags, FlockOperation, IFlags, fadvise, fallocate, flock, ioctl_getflags,
+    ioctl_setflags, statvfs,
+};
 use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
 
 use super::direct::Direct;
@@ -27,6 +30,11 @@ impl OsDisk {
     /// The disk as a shared trait object, which the stores take.
     pub fn shared() -> Arc<dyn Disk> {
         Arc::new(Self)
+    }
+
+    /// Whether a file has the mark with which Btrfs overwrites it in place. Only an empty file can get it.
+    pub fn is_marked_in_place(path: &Path) -> io::Result<bool> {
+        Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::NOCOW))
     }
 }
 
@@ -226,6 +234,10 @@ impl DiskFile for OsFile {
         if length <= present {
             return Ok(());
         }
+        if present == 0 {
+            // Most file systems have no such mark, and need none. The daemon reports those that would.
+            _ = self.mark_in_place();
+        }
         match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, length)) {
             // Some file systems reserve space only for data that is written.
             Err(Errno::OPNOTSUPP) => {
@@ -256,6 +268,16 @@ impl DiskFile for OsFile {
 }
 
 impl OsFile {
+    /// Turns off copy-on-write, with which reserved space lasts only for the first write (btrfs(5), "File attributes").
+    fn mark_in_place(&self) -> io::Result<()> {
+        /// `FS_COMPR_FL` and `FS_NOCOMP_FL`, which the file may have inherited. Btrfs refuses the mark while a file has one
+        /// (`check_fsflags` in `fs/btrfs/ioctl.c`).
+        const COMPRESSION: IFlags = IFlags::COMPRESSED.union(IFlags::from_bits_retain(0x400));
+        let flags = ioctl_getflags(&self.file)?.difference(COMPRESSION);
+        ioctl_setflags(&self.file, flags)?;
+        Ok(ioctl_setflags(&self.file, flags | IFlags::NOCOW)?)
+    }
+
     fn direct(&self) -> Option<&Direct> {
         self.direct.get_or_init(|| Direct::open(&self.file)).as_ref()
     }
