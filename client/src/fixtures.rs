@@ -168,6 +168,7 @@ pub(crate) fn group_status() -> GroupStatus {
         first_contact_age_ms: None,
         certificates: [].into(),
         workers: Default::default(),
+        files: Default::default(),
     }
 }
 

@@ -7,7 +7,7 @@
 use std::fs;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use torus_base::{retry, until_ok};
-use torus_blockstore::PeerIdentity;
+use torus_blockstore::{DataFile, PeerIdentity};
 use torus_client::address::Address;
 use torus_client::clock::{now_ms, utc};
 use torus_client::credentials::request::{self, Answer, Request};
@@ -33,14 +33,12 @@ use torus_metadata::{
 use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
 
-use crate::authorities::{self, Authorities};
+use crate::authorities::Authorities;
 use crate::links::Links;
 use crate::metadata_disk::METADATA_DIR;
 use crate::options::Options;
 use crate::{login, privacy, tickets};
 
-/// The token of the first daemon, in the data directory.
-const TOKEN_FILE: &str = "join-token";
 /// How long the first token is valid after the cluster was initialised.
 const FIRST_TOKEN_MS: u64 = 3_600_000;
 /// How many daemons may join with the first token after that.
@@ -85,7 +83,9 @@ fn plan(situation: Situation) -> Result<CredentialsPlan, &'static str> {
         (true, ..) => Ok(CredentialsPlan::Plain),
         (false, true, None, _) => {
             Err("this data directory has no authority.pem: if its cluster is insecure, start with \
-                 --insecure, else copy the file from another peer")
+                 --insecure, else copy the file from another peer; if no peer has it, write a new key \
+                 there with 'openssl genpkey -algorithm ed25519', start the daemon, and run \
+                 'torusctl credentials recover'")
         }
         (false, true, Some(_), _) => Ok(CredentialsPlan::Keep),
         (false, false, Some(known), Some(token)) if known == token.authority => {
@@ -108,10 +108,10 @@ fn plan(situation: Situation) -> Result<CredentialsPlan, &'static str> {
 /// Gets the credentials of this daemon and secures its connections with them. `None` with `--insecure`.
 pub(crate) async fn establish(
     options: &Options,
-    identity: &PeerIdentity,
+    identity: &Arc<PeerIdentity>,
 ) -> Result<Option<Authorities>, Failure> {
     privacy::close_metadata(identity.dir())?;
-    let path = authorities::file(identity.dir());
+    let path = identity.path(DataFile::Authority);
     let known = match secret_file::read_authorities(&path) {
         Ok(known) => Some(known),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -141,14 +141,14 @@ pub(crate) async fn establish(
             let key = join(&options.join, token).await?;
             let authorities = Authority::from_key_pem(&key)?;
             // Of a cluster that was never created.
-            remove_if_exists(&identity.dir().join(TOKEN_FILE))?;
+            remove_if_exists(&identity.path(DataFile::JoinToken))?;
             secret_file::write(&path, &key)?;
             authorities
         }
         (CredentialsPlan::Found | CredentialsPlan::Keep, _) => {
             let authority = Authority::generate()?;
             let token = JoinToken::generate(authority.fingerprint());
-            secret_file::write(&identity.dir().join(TOKEN_FILE), &format!("{token}\n"))?;
+            secret_file::write(&identity.path(DataFile::JoinToken), &format!("{token}\n"))?;
             secret_file::write(&path, &authority.key_pem())?;
             vec![Arc::new(authority)]
         }
@@ -265,7 +265,7 @@ impl Access {
         member: &Member,
     ) -> Result<Arc<Self>, Failure> {
         let (users, metadata, member) = (member.users(), member.service(), member.state());
-        let path = dir.join(TOKEN_FILE);
+        let path = DataFile::JoinToken.path(dir);
         let is_running = matches!(*member.borrow(), MemberState::Running { .. });
         let first = match secret_file::read(&path) {
             // The cluster knows it, and it may have expired.
@@ -488,7 +488,7 @@ impl Access {
 /// Shows the user how other daemons can join. The token is secret, so it is never logged: only who has
 /// started the daemon in a terminal sees it.
 pub(crate) fn announce(dir: &Path, address: &Address) {
-    let path: PathBuf = dir.join(TOKEN_FILE);
+    let path = DataFile::JoinToken.path(dir);
     let Ok(token) = secret_file::read(&path) else { return };
     if io::stdout().is_terminal() {
         output::announce(&format!(
@@ -547,7 +547,7 @@ mod tests {
         check(
             member,
             expect![
-                "this data directory has no authority.pem: if its cluster is insecure, start with --insecure, else copy the file from another peer"
+                "this data directory has no authority.pem: if its cluster is insecure, start with --insecure, else copy the file from another peer; if no peer has it, write a new key there with 'openssl genpkey -algorithm ed25519', start the daemon, and run 'torusctl credentials recover'"
             ],
         );
         check(Situation { is_insecure: true, ..member }, expect!["Plain"]);

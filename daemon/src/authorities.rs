@@ -4,15 +4,13 @@
 //! while the peers and the users get new ones.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use torus_blockstore::PeerIdentity;
+use torus_blockstore::{DataFile, PeerIdentity};
 use torus_client::Failure;
 use torus_client::credentials::request::Answer;
-use torus_client::credentials::secret_file;
 use torus_dial::{
     Authority, CredentialsError, Identity, Security, TlsServer, peer_tls, secure_process,
 };
@@ -21,12 +19,9 @@ use uuid::Uuid;
 
 use crate::outdated::Outdated;
 
-/// Their keys, in the data directory. The first one signs.
-const FILE: &str = "authority.pem";
-
 pub(crate) struct Authorities {
-    file: PathBuf,
-    peer: Uuid,
+    /// The data directory has their keys. The first one signs.
+    identity: Arc<PeerIdentity>,
     current: RwLock<Current>,
 }
 
@@ -35,11 +30,6 @@ struct Current {
     all: Vec<Arc<Authority>>,
     tls: TlsServer,
     outdated: Outdated,
-}
-
-/// The file with the keys.
-pub(crate) fn file(data_dir: &Path) -> PathBuf {
-    data_dir.join(FILE)
 }
 
 /// Secures the connections that this process makes from now on.
@@ -51,9 +41,14 @@ fn secure(all: Vec<Arc<Authority>>, peer: Uuid) -> Result<Current, CredentialsEr
 
 impl Authorities {
     /// `all` are those in the data directory.
-    pub(crate) fn new(identity: &PeerIdentity, all: Vec<Arc<Authority>>) -> Result<Self, Failure> {
-        let (file, peer) = (file(identity.dir()), identity.peer().0);
-        Ok(Self { file, peer, current: RwLock::new(secure(all, peer)?) })
+    pub(crate) fn new(
+        identity: &Arc<PeerIdentity>,
+        all: Vec<Arc<Authority>>,
+    ) -> Result<Self, Failure> {
+        let current = RwLock::new(secure(all, identity.peer().0)?);
+        let authorities = Self { identity: Arc::clone(identity), current };
+        identity.remember(DataFile::Authority, authorities.keys().into_bytes());
+        Ok(authorities)
     }
 
     fn current(&self) -> RwLockReadGuard<'_, Current> {
@@ -113,8 +108,8 @@ impl Authorities {
         if new == fingerprints(&current.all) {
             return Ok(None);
         }
-        secret_file::write(&self.file, keys)?;
-        *current = secure(all, self.peer)?;
+        self.identity.replace(DataFile::Authority, keys.into())?;
+        *current = secure(all, self.identity.peer().0)?;
         let change = match &new[..] {
             [signer, former @ ..] if !former.is_empty() => {
                 format!(

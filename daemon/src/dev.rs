@@ -121,7 +121,7 @@ fn empty_store(global: &GlobalMetadata, memory: u64) -> Blocks {
     Blocks {
         identity: Identity { cluster, peer: PeerId(Uuid::new_v4()) },
         store: Arc::new(Temp::new(Geometry { block_size, capacity_blocks })),
-        fences: FenceTable::in_memory(),
+        fences: Arc::new(FenceTable::in_memory()),
     }
 }
 

@@ -5,9 +5,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use torus_blockstore::PeerIdentity;
+use torus_blockstore::{DataFile, PeerId, PeerIdentity};
 use torus_client::Failure;
+use torus_metadata::OfflineMember;
 use torus_raft::{RaftNode, RocksStorage};
+use uuid::Uuid;
+
+use crate::options::Options;
 
 /// The part of the data directory that belongs to the member of the metadata group.
 pub(crate) const METADATA_DIR: &str = "metadata";
@@ -25,6 +29,23 @@ pub(crate) fn is_member(identity: &PeerIdentity) -> Result<bool, Failure> {
         "{dir} is empty, but this daemon was in a cluster: mount the disk of its metadata; if that is lost, \
          delete {dir} and start with --join: the daemon becomes a new member and keeps its blocks"
     )))
+}
+
+/// The ID for a data directory that has neither the file `peer` nor a store. It is a new one, unless the metadata knows
+/// the daemon as one that only votes. A peer that had blocks must not return without them.
+pub(crate) async fn peer_without_file(options: &Options) -> PeerId {
+    let dir = options.data_dir.join(METADATA_DIR);
+    let is_lost =
+        options.no_storage && dir.exists() && !DataFile::Peer.path(&options.data_dir).exists();
+    // If the metadata cannot be read, starting the member says why.
+    if is_lost
+        && let Ok(member) = OfflineMember::read(&dir).await
+        && let Some(peer) = member.peer().filter(|peer| peer.size_blocks == 0)
+    {
+        tracing::warn!("the file 'peer' is missing; restoring it from the metadata");
+        return peer.id;
+    }
+    PeerId(Uuid::new_v4())
 }
 
 /// Whether `dir` is an empty folder on the disk of its parent, or a link to nothing. Something else may be

@@ -9,18 +9,18 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use torus_blockstore::{Mfile, OsDisk, PeerId, PeerIdentity};
+use torus_blockstore::{Custodian, Mfile, OsDisk, PeerIdentity};
 use torus_client::Failure;
 use torus_client::address::Address;
 use torus_distributor::{Identity, PathProber};
 use torus_host::threads::runtime;
 use torus_host::{hangup, heap, interrupt, logging, open_files};
 use torus_metadata::{Member, MemberOptions, MemberState};
-use uuid::Uuid;
 
 use crate::access::Access;
 use crate::advice::SharedError;
 use crate::clocks::Clocks;
+use crate::files::Files;
 use crate::listen::Backends;
 use crate::metadata_disk::METADATA_DIR;
 use crate::monitor::Monitor;
@@ -75,8 +75,8 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Result<(), Failure> {
     let stop = interrupt::token()?;
-    let identity = PeerIdentity::open(OsDisk::shared(), &options.data_dir, PeerId(Uuid::new_v4()))?;
-    let identity = Arc::new(identity);
+    let fresh = metadata_disk::peer_without_file(options).await;
+    let identity = Arc::new(PeerIdentity::open(OsDisk::shared(), &options.data_dir, fresh)?);
     let given = own_address(options, metadata_disk::is_member(&identity)?)?;
     let place = Place::find(options, given).await;
     let address = &place.address;
@@ -126,7 +126,10 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
     });
     let peer_options = peer_options(options, &place);
-    let storage_options = StorageOptions { identity: Arc::clone(&identity), size, peer_options };
+    let custodian = Arc::new(Custodian::new(Arc::clone(&identity)));
+    let files = Files::new(Arc::clone(&custodian), Arc::clone(&storage), member.observer());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(member.workers().drive(files)));
+    let storage_options = StorageOptions { custodian, size, peer_options };
     let result = tokio::select! {
         result = run_member(&member, &storage, storage_options, data, &stop, &place) => result,
         failure = deleted(&identity, &member) => Err(failure),
@@ -270,7 +273,7 @@ async fn run_member(
             MemberState::WaitingForInit | MemberState::Joining { .. } => {}
             MemberState::Running { cluster, .. } => {
                 if let Some(options) = options.take() {
-                    let identity = Identity { cluster, peer: options.identity.peer() };
+                    let identity = Identity { cluster, peer: options.custodian.identity().peer() };
                     let prober = PathProber::new(identity, address.as_str(), storage.view.clone());
                     let probing = member.workers().drive(prober);
                     tokio::spawn(stop.clone().run_until_cancelled_owned(probing));

@@ -1,6 +1,7 @@
 //! The daemon's block store. It is opened when the cluster's block size is known. Then it is served to
 //! peers, and rebalanced when the ring changes.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
@@ -8,7 +9,7 @@ use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Workers, chain, until_ok};
 use torus_blockstore::{
-    BlockStore, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions, PeerIdentity,
+    BlockStore, Custodian, Error as StoreError, FenceTable, Geometry, Mfile, MfileOptions,
 };
 use torus_client::Failure;
 use torus_dial::Halves;
@@ -22,10 +23,11 @@ use torus_metadata::{
 use uuid::Uuid;
 
 use crate::registration::{PeerOptions, RETRY, join_ring};
+use crate::reservation;
 
 /// Options for opening the store.
 pub(crate) struct StorageOptions {
-    pub(crate) identity: Arc<PeerIdentity>,
+    pub(crate) custodian: Arc<Custodian>,
     /// Bytes for blocks. `None`: the daemon only votes.
     pub(crate) size: Option<u64>,
     pub(crate) peer_options: PeerOptions,
@@ -35,7 +37,7 @@ pub(crate) struct StorageOptions {
 pub(crate) struct Blocks {
     pub(crate) identity: Identity,
     pub(crate) store: Arc<dyn BlockStore>,
-    pub(crate) fences: FenceTable,
+    pub(crate) fences: Arc<FenceTable>,
 }
 
 /// The store, which may not be open yet.
@@ -54,7 +56,7 @@ pub(crate) enum StoreState {
     Unused,
     Opening,
     Open(Box<Status>),
-    /// Why it failed.
+    /// Why it failed, and what to do.
     Failed(String),
     /// It is used again when the disk works.
     Stalled(Stall),
@@ -94,7 +96,8 @@ impl Storage {
         own_metadata: Arc<dyn MetadataService>,
         data: &Handle,
     ) -> Result<(), Failure> {
-        let StorageOptions { identity, size, peer_options } = options;
+        let StorageOptions { custodian, size, peer_options } = options;
+        let identity = custodian.identity();
         let metadata = self.view.service();
         let Some(size) = size else {
             peer_options.register(metadata, cluster, identity.peer(), 0).await?;
@@ -102,13 +105,13 @@ impl Storage {
         };
         identity.check_cluster(cluster)?;
         let store_identity = Identity { cluster, peer: identity.peer() };
-        match open_blocks(identity, size, store_identity, metadata).await? {
+        match open_blocks(custodian, size, store_identity, metadata).await? {
             Ok(blocks) => self.start(blocks, peer_options, own_metadata, data).await,
             Err(error) if error.is_of_disk() => {
                 tracing::error!(
                     error = &error as &(dyn std::error::Error + 'static),
-                    "cannot open the block store, so this peer counts as down and only votes: check the \
-                     disk, then restart the daemon"
+                    "cannot open the block store, so this peer counts as down and only votes: {}",
+                    error.remedy()
                 );
                 // A store is opened once.
                 let _ = self.open.set(Err(Unopened { identity: store_identity, error }));
@@ -140,7 +143,7 @@ impl Storage {
 
         // The tasks of the data path run on a data thread.
         let entered = data.enter();
-        let server = PeerServer::start(identity, Arc::clone(&store), Arc::new(fences))?;
+        let server = PeerServer::start(identity, Arc::clone(&store), fences)?;
         server.keeper().hold_until_checked();
         server.forward_within(self.view.clone());
         let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
@@ -220,10 +223,26 @@ impl Storage {
         }
     }
 
+    /// The file for lack of which the store has failed. Blocks the thread.
+    pub(crate) fn lost_file(&self) -> Option<&Path> {
+        match self.open.get()? {
+            Ok(open) => {
+                let keeper = open.server.keeper();
+                // This checks the files.
+                drop(keeper.execute(Request::Status));
+                keeper.failure()?.lost_file()
+            }
+            Err(unopened) => unopened.error.lost_file(),
+        }
+    }
+
     pub(crate) fn state(&self) -> StoreState {
+        let failed = |error: &StoreError| {
+            StoreState::Failed(format!("{}; {}", chain(error), error.remedy()))
+        };
         let open = match self.open.get() {
             Some(Ok(open)) => open,
-            Some(Err(unopened)) => return StoreState::Failed(chain(&unopened.error)),
+            Some(Err(unopened)) => return failed(&unopened.error),
             None if self.is_used => return StoreState::Opening,
             None => return StoreState::Unused,
         };
@@ -233,7 +252,7 @@ impl Storage {
         }
         let answer = keeper.execute(Request::Status);
         match (keeper.failure(), answer) {
-            (Some(failure), _) => StoreState::Failed(chain(failure)),
+            (Some(failure), _) => failed(failure),
             (None, Ok((Response::Status(status), _))) => StoreState::Open(Box::new(status)),
             (None, other) => unreachable!("Status answered {other:?}"),
         }
@@ -251,11 +270,12 @@ impl Storage {
 
 /// Opens the store of a data directory. Creates it if it does not exist. The second error is about the store.
 async fn open_blocks(
-    directory: Arc<PeerIdentity>,
+    custodian: Arc<Custodian>,
     size: u64,
     identity: Identity,
     metadata: &Arc<dyn MetadataService>,
 ) -> Result<Result<Blocks, StoreError>, Failure> {
+    let directory = Arc::clone(custodian.identity());
     // An existing store knows its block size, so it can be opened without a quorum.
     let block_size = match Mfile::block_size_of(&directory) {
         Ok(Some(block_size)) => block_size,
@@ -268,8 +288,10 @@ async fn open_blocks(
         let options = MfileOptions { block_size, capacity_bytes };
         let store = Arc::new(Mfile::open(Arc::clone(&directory), options)?);
         // `Mfile::open` creates the directory that the fence table needs.
-        let fences = FenceTable::open(&directory)?;
+        let fences = Arc::new(FenceTable::open(&directory)?);
         directory.bind_cluster(identity.cluster)?;
+        custodian.add_store(Arc::clone(&fences));
+        reservation::warn(&directory);
         Ok(Blocks { identity, store, fences })
     });
     Ok(opened.await?)

@@ -83,6 +83,7 @@ pub use model::{Clock, History, Past, Point, Replay, Shortening, Span, SpanLog};
 pub use planted::{InjectedBug, plant, unplant};
 pub use rpc::admin::{AdminError, GroupStatus, InitOptions, Initialised, Membership, Restored};
 pub use rpc::channel::is_loopback;
+pub use rpc::files::{FileReport, UnwrittenFile};
 pub use rpc::orders::{ReceivedOrder, receive_orders, send_order, send_order_over};
 pub use rpc::workers::{TroubledWorkers, WorkerAction, WorkersReply};
 pub use server::access::{ConnectedUser, Forbidden, Privilege, Users};

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod channel;
+pub(crate) mod files;
 pub(crate) mod link;
 pub(crate) mod orders;
 pub(crate) mod workers;

@@ -2,6 +2,7 @@
 
 mod backups;
 mod daemons;
+mod files;
 mod group;
 mod machines;
 mod network;

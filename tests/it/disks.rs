@@ -21,8 +21,8 @@ const BOUND: Duration = Duration::from_secs(60);
 /// The data file of a store, in its data directory.
 const DATA: &str = "block/data-current.blk";
 
-/// An ext4 file system in a file. Only root can mount it.
-struct ImageDisk {
+/// A file system in a file. Only root can mount it.
+pub(crate) struct ImageDisk {
     image: PathBuf,
     at: PathBuf,
 }
@@ -30,10 +30,15 @@ struct ImageDisk {
 impl ImageDisk {
     #[track_caller]
     fn mount(at: PathBuf, bytes: u64) -> Self {
+        Self::mount_as("ext4", at, bytes)
+    }
+
+    #[track_caller]
+    pub(crate) fn mount_as(kind: &str, at: PathBuf, bytes: u64) -> Self {
         let image = at.with_extension("img");
         fs::create_dir_all(&at).unwrap();
         File::create(&image).unwrap().set_len(bytes).unwrap();
-        run(&tool("mkfs.ext4"), [Path::new("-q"), &image], BOUND).success();
+        run(&tool(&format!("mkfs.{kind}")), [Path::new("-q"), &image], BOUND).success();
         run(&tool("mount"), [Path::new("-o"), Path::new("loop"), &image, &at], BOUND).success();
         Self { image, at }
     }

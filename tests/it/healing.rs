@@ -171,7 +171,7 @@ fn the_blocks_of_a_failed_store_are_copied_while_its_daemon_goes_on() {
     history.flushed_writes(&mut client, &mut Random::seeded(23), 1000).unwrap();
     let failed = (cluster.leader() + 1) % 4;
     wait_for_sessions(&cluster);
-    std::fs::remove_file(cluster.data_dir(failed).join("block/seal-current.blk")).unwrap();
+    std::fs::remove_file(cluster.data_dir(failed).join("block/data-current.blk")).unwrap();
     wait_for_away(&cluster, 1);
     let prefix = history.check(&mut client).unwrap();
     assert_eq!(prefix.last, prefix.issued);

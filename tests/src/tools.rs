@@ -32,7 +32,8 @@ pub fn tool(name: &str) -> PathBuf {
         let package = match name {
             "nbdcopy" | "nbdinfo" => "libnbd-bin",
             "qemu-img" | "qemu-nbd" | "qemu-io" => "qemu-utils",
-            "mkfs.ext4" | "e2fsck" | "debugfs" => "e2fsprogs",
+            "mkfs.ext4" | "e2fsck" | "debugfs" | "chattr" => "e2fsprogs",
+            "mkfs.btrfs" => "btrfs-progs",
             other => other,
         };
         panic!("{name} is missing: install the package {package}, or run tests/setup")

@@ -9,7 +9,8 @@ use serde::Serialize;
 use tokio::time::timeout;
 use torus_dial::expiry::Lifetime;
 use torus_metadata::{
-    AdminClient, AdminError, GroupMember, GroupStatus, TroubledWorkers, host_of, spare_domains,
+    AdminClient, AdminError, FileReport, GroupMember, GroupStatus, TroubledWorkers, host_of,
+    spare_domains,
 };
 
 use crate::Failure;
@@ -89,6 +90,8 @@ pub struct Member {
     pub certificates: BTreeMap<String, Lifetime>,
     #[serde(skip)]
     pub workers: TroubledWorkers,
+    #[serde(skip)]
+    pub files: FileReport,
 }
 
 /// The answer of a daemon that was asked for its place in a group.
@@ -276,6 +279,7 @@ impl Member {
             differs: status.undecided.contains(&member.node),
             certificates: own.map(|own| own.certificates.clone()).unwrap_or_default(),
             workers: own.map(|own| own.workers.clone()).unwrap_or_default(),
+            files: own.map(|own| own.files.clone()).unwrap_or_default(),
         }
     }
 }

@@ -40,6 +40,8 @@ pub enum ProblemCode {
     PeerDown,
     /// The disk of a peer failed, or its files were deleted.
     StoreFailed,
+    /// A daemon cannot write a file again that its data directory has lost.
+    FileLost,
     /// Another daemon listens at the address of a peer.
     AddressTaken,
     /// There are fewer peers than copies of each block should be.
@@ -138,6 +140,8 @@ pub enum ProblemCode {
     PeerUnused,
     /// The volumes can grow larger than the peers have space for.
     Overprovisioned,
+    /// The file system of a store needs new space to overwrite it.
+    SpaceNotReserved,
     /// Some peers fill up much sooner than others, and other weights would help.
     RingUnbalanced,
     /// One small zone limits the usable space.

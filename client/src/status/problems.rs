@@ -6,6 +6,7 @@ mod backups;
 mod classes;
 mod codes;
 mod expiry;
+mod files;
 mod forecast;
 mod group;
 mod history;
@@ -64,6 +65,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
         None => problems.extend(absent::of_members(group)),
     }
     problems.extend(store.iter().flat_map(|store| of_backups(&store.backups)));
+    problems.extend(files::of_files(group));
     problems.extend(workers::of_workers(group));
     problems.extend(expiry::of_all(group, store.map_or(&[], |store| &store.credentials)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));

@@ -124,7 +124,7 @@ async fn livez(State(monitor): State<Arc<Monitor>>) -> Response {
             )
         }
         StoreState::Failed(why) => {
-            format!("the store failed: {why}; check the disk, then restart the daemon\n")
+            format!("the store failed: {why}\n")
         }
     };
     (StatusCode::SERVICE_UNAVAILABLE, problem).into_response()

@@ -237,6 +237,11 @@ fn administrative_messages_round_trip() {
         first_contact_age_ms: Some(9),
         certificates: [(name(), torus_dial::expiry::Lifetime { begin_ms: 15, end_ms: 16 })].into(),
         workers: crate::TroubledWorkers { paused: vec![name()], failing: Vec::new() },
+        files: crate::FileReport {
+            irreplaceable: Some(name()),
+            unwritten: Some(crate::UnwrittenFile { path: name(), error: name() }),
+            copy_on_write: Some(name()),
+        },
     });
 }
 

@@ -203,6 +203,7 @@ impl Admin {
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.0.workers),
+            files: self.0.files.lock().clone(),
         })
     }
 }

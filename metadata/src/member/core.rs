@@ -30,6 +30,7 @@ use crate::model::{
 };
 use crate::planted::{InjectedBug, is_planted};
 use crate::rpc::admin::{Denied, Membership};
+use crate::rpc::files::FileReport;
 use crate::rpc::{Backend, Call, Failure, Freshness, Reply, WatchItems};
 use crate::server::activity::ActivityTracker;
 use crate::server::deadlines::Deadlines;
@@ -67,6 +68,7 @@ pub(super) struct Core {
     pub(super) commits: Mutex<Latency>,
     pub(super) log_filter: watch::Sender<String>,
     pub(super) workers: Workers,
+    pub(super) files: Mutex<FileReport>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -105,6 +107,7 @@ impl Core {
             commits: Mutex::default(),
             log_filter: watch::Sender::default(),
             workers: Workers::default(),
+            files: Mutex::default(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         }

@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::core::Core;
 use crate::model::{Activity, FeatureLevel, Latency};
+use crate::rpc::files::FileReport;
 
 /// Reads the memory of one member.
 #[derive(Clone)]
@@ -29,6 +30,11 @@ impl Observer {
     /// Whether its disk has no room for the entries of the leader.
     pub fn is_exhausted(&self) -> bool {
         self.0.node().is_some_and(|node| node.status().is_exhausted)
+    }
+
+    /// Sets what the status of the member says about the files of its daemon.
+    pub fn report_files(&self, report: FileReport) {
+        *self.0.files.lock() = report;
     }
 
     /// Whether the cluster has removed this daemon.

@@ -13,7 +13,7 @@ use super::machine::Applier;
 use crate::clock::now_ms;
 use crate::machine::Machine;
 use crate::machine::image::Image;
-use crate::model::{FeatureLevel, NodeId};
+use crate::model::{FeatureLevel, NodeId, Peer};
 use crate::rpc::admin::Restored;
 use crate::server::replica::Replica;
 use crate::state::State;
@@ -57,6 +57,11 @@ impl OfflineMember {
     /// The ID of the member.
     pub fn node(&self) -> NodeId {
         NodeId(self.recovered.identity.node)
+    }
+
+    /// The peer that its daemon has registered.
+    pub fn peer(&self) -> Option<&Peer> {
+        self.machine.state.peers.values().find(|peer| peer.node == Some(self.node()))
     }
 
     /// Its address in the group's membership, if it was still a member.

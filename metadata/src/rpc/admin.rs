@@ -11,6 +11,7 @@ use torus_blockstore::BlockSpec;
 use torus_dial::expiry::Lifetime;
 use uuid::Uuid;
 
+use super::files::FileReport;
 use super::workers::TroubledWorkers;
 use crate::model::{FeatureLevel, GlobalMetadata, GroupMember, NodeId, Revision, RingKind};
 
@@ -167,6 +168,9 @@ pub struct GroupStatus {
     #[n(30)]
     #[cbor(default)]
     pub is_exhausted: bool,
+    #[n(31)]
+    #[cbor(default)]
+    pub files: FileReport,
 }
 
 impl GroupStatus {

@@ -4,7 +4,7 @@ use torus_health::{Cause, Verdict};
 use torus_metadata::{Healing, Obstacle, Presence, Volume, deciding_layouts, obstacle};
 
 use super::group::daemon;
-use super::{Problem, ProblemCode};
+use super::{Problem, ProblemCode, files};
 use crate::clock::span;
 use crate::metadata::{Daemon, Metadata, handles};
 use crate::status::group::Group;
@@ -105,7 +105,12 @@ fn of_all(
                     "{name} counts as down until it can store metadata: free some space on its disk"
                 )))
             }
-            _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),
+            _ => match member.and_then(|it| it.files.irreplaceable.as_ref()) {
+                Some(path) if *state == State::Failed => {
+                    Some(files::irreplaceable(&name, &handle, path, may_remove))
+                }
+                _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),
+            },
         };
         let absent = together.iter().filter(|it| is_host || it.daemon == seen.daemon);
         let absent = absent.filter_map(|it| it.daemon.peer()).collect();
