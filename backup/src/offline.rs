@@ -120,7 +120,13 @@ impl OfflineStore {
             return Err(Error::SeveralOrigins { name: "volumes".to_owned() });
         }
         let folders = self.store.expired(choice, keep, &mut answer).await?;
-        if is_trial { Ok(answer) } else { self.remove(folders, answer).await }
+        if is_trial {
+            return Ok(answer);
+        }
+        let mut answer = self.remove(folders, answer).await?;
+        let deleted = async { self.store.delete(self.store.half_written().await?).await };
+        answer.warnings.extend(deleted.await.err().map(|error| not_freed(&error.line())));
+        Ok(answer)
     }
 
     async fn remove(&self, folders: ByFolder, mut answer: Answer) -> Result<Answer> {

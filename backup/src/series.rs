@@ -55,6 +55,13 @@ pub(crate) struct OwnJobs {
     pub(crate) restored: BTreeSet<ObjectId>,
 }
 
+impl OwnJobs {
+    /// Whether the cluster knows that no backup of the series is running.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.open_from > 0
+    }
+}
+
 /// A series in its store.
 #[derive(Clone, Copy)]
 pub(crate) struct Folder<'a> {
@@ -115,7 +122,7 @@ impl Store {
 }
 
 impl Folder<'_> {
-    fn index(self, name: &str) -> String {
+    pub(crate) fn index(self, name: &str) -> String {
         format!("index/{}/{name}", self.name)
     }
 

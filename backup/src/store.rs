@@ -9,6 +9,9 @@
 //! | `mirrors/NAME/SIDE` | what one side of a mirror tells the other: see `mirror` |
 //!
 //! A store must show each finished write in later reads and lists. It needs no locks, no conditional writes, no clock.
+//!
+//! In a folder and on an SSH server, an interrupted write leaves a half-written file beside its object. Below `data/`, that
+//! is garbage like any other once its backup has ended. Elsewhere, a prune deletes it.
 
 pub(crate) mod backend;
 mod connect;
@@ -18,7 +21,11 @@ mod object;
 mod s3;
 mod sftp;
 mod ssh;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,7 +33,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::{Decode, Encode};
 
 pub use self::backend::Backend;
-use self::backend::is_about_this_peer;
+use self::backend::{io_kind, is_about_this_peer, is_half_written, parent};
 pub(crate) use self::label::LABEL;
 use self::object::Codec;
 use crate::error::{Cause, Result};
@@ -124,8 +131,18 @@ impl Store {
     pub(crate) async fn write(&self, name: &str, stored: Bytes) -> Result<()> {
         self.check_writable()?;
         self.check_mounted().await?;
-        self.backend.write(name, stored).await.map_err(self.failed("write to"))?;
+        self.replace(name, stored).await.map_err(self.failed("write to"))?;
         self.check_mounted().await
+    }
+
+    /// A prune cannot know what other clusters are writing, and may delete the half-written file.
+    async fn replace(&self, name: &str, stored: Bytes) -> Result<(), Cause> {
+        match self.backend.write(name, stored.clone()).await {
+            Err(error) if io_kind(&error) == Some(io::ErrorKind::NotFound) => {
+                self.backend.write(name, stored).await
+            }
+            written => written,
+        }
     }
 
     /// A mount point takes writes while its file system is away.
@@ -166,11 +183,21 @@ impl Store {
 
     /// The same, for a folder whose last objects begin with `last`.
     pub(crate) async fn list_up_to(&self, last: &str) -> Result<Vec<String>> {
-        let names = self.list(last.rsplit_once('/').map_or("", |(folder, _)| folder)).await?;
+        let names = self.list(parent(last)).await?;
         match names.iter().any(|name| name.starts_with(last)) {
             true => Ok(names),
             false => Err(Error::IncompleteList { url: self.settings.url.clone() }),
         }
+    }
+
+    /// The half-written objects that are not below `data/`.
+    pub(crate) async fn half_written(&self) -> Result<Vec<String>> {
+        if self.settings.is_s3() {
+            return Ok(Vec::new());
+        }
+        let mut names = [self.list("index").await?, self.list("mirrors").await?].concat();
+        names.retain(|name| is_half_written(name));
+        Ok(names)
     }
 
     pub(crate) async fn lacks_versions(&self) -> bool {
@@ -184,14 +211,19 @@ impl Store {
         if exists { Ok(()) } else { Err(Error::Damaged { name }) }
     }
 
-    /// Objects that do not exist are no error.
+    /// Deletes objects durably. Those that do not exist are no error.
     pub(crate) async fn delete(&self, names: impl IntoIterator<Item = String>) -> Result<()> {
         self.check_deletable()?;
-        let deletions = stream::iter(names).map(async |name| self.backend.remove(&name).await);
-        deletions
-            .buffer_unordered(IN_FLIGHT)
-            .try_collect()
-            .await
-            .map_err(self.failed("delete from"))
+        let names: Vec<_> = names.into_iter().collect();
+        self.remove(&names).await.map_err(self.failed("delete from"))
+    }
+
+    /// It takes one sync for each folder.
+    async fn remove(&self, names: &[String]) -> Result<(), Cause> {
+        let removals = stream::iter(names).map(|name| self.backend.remove(name));
+        removals.buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+        let folders: BTreeSet<_> = names.iter().map(|name| parent(name)).collect();
+        let commits = stream::iter(folders).map(|folder| self.backend.commit_removals(folder));
+        commits.buffer_unordered(IN_FLIGHT).try_collect().await
     }
 }

@@ -100,7 +100,27 @@ impl Agent {
         let Listed { store, mut answer, .. } =
             self.list(&Choice { origin, ..choice.clone() }).await?;
         let folders = store.expired(choice, keep, &mut answer).await?;
-        if is_trial { Ok(answer) } else { self.remove(&store, folders, answer).await }
+        if is_trial {
+            return Ok(answer);
+        }
+        let mut answer = self.remove(&store, folders, answer).await?;
+        let deleted = self.delete_half_written(&store).await;
+        answer.warnings.extend(deleted.err().map(|error| not_freed(&error.line())));
+        Ok(answer)
+    }
+
+    /// Spares the series with a running backup. It lists first, so that a backup that begins later loses nothing either.
+    async fn delete_half_written(&self, store: &Store) -> Result<()> {
+        let mut names = store.half_written().await?;
+        for (folder, series) in self.own_series(store).await? {
+            let index = store.folder(&folder).index("");
+            if names.iter().any(|name| name.starts_with(&index))
+                && !self.own_jobs(&folder, Some(&series.key)).await?.is_idle()
+            {
+                names.retain(|name| !name.starts_with(&index));
+            }
+        }
+        store.delete(names).await
     }
 
     /// Deletes backups, and the garbage of their series.

@@ -9,6 +9,7 @@ use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use reqwest::Url;
+use uuid::Uuid;
 
 use super::object::SIZE_MAX;
 use crate::error::Cause;
@@ -16,15 +17,25 @@ use crate::error::Cause;
 /// Enough for the packs that are in flight on a line of 2 Mbit/s.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Begins the name of a file that is being written to an SSH server.
+pub(super) const PART: &str = "part-";
+
 /// Named objects on a server or in a folder.
 #[async_trait(?Send)]
 pub trait Backend {
     /// `None` if it does not exist.
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause>;
-    /// Adds or replaces an object, durably and in one step.
+    /// Adds or replaces an object, durably and in one step. Fails with [`io::ErrorKind::NotFound`] if its
+    /// half-written file or its folder is deleted meanwhile.
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause>;
+    /// Includes half-written objects, so that they can be removed.
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause>;
+    /// A power cut may undo it until [`commit_removals`](Self::commit_removals) has returned.
     async fn remove(&self, name: &str) -> Result<(), Cause>;
+    /// Makes the removals from a folder durable, and removes the folder if it is empty. Object stores need neither.
+    async fn commit_removals(&self, _folder: &str) -> Result<(), Cause> {
+        Ok(())
+    }
     /// Whether the server says that it keeps no former versions of objects.
     async fn lacks_versions(&self) -> bool {
         false
@@ -75,6 +86,23 @@ pub(super) async fn read_version(
         Err(object_store::Error::NotFound { .. }) => Ok(None),
         found => Ok(Some(found?.bytes().await?)),
     }
+}
+
+/// Whether this is the file of a write that is running or was interrupted. A folder has those as `NAME#1` (see
+/// `LocalFileSystem` of `object_store`), and an SSH server as `part-RANDOM`.
+pub(super) fn is_half_written(name: &str) -> bool {
+    let file = name.rsplit_once('/').map_or(name, |(_, file)| file);
+    let is_numbered = file.rsplit_once('#').is_some_and(|(_, end)| end.parse::<u64>().is_ok());
+    is_numbered || file.strip_prefix(PART).is_some_and(|end| Uuid::try_parse(end).is_ok())
+}
+
+/// The folder of an object or of a folder. It is empty at the top.
+pub(super) fn parent(name: &str) -> &str {
+    name.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+pub(super) fn io_kind(error: &Cause) -> Option<io::ErrorKind> {
+    torus_base::causes(&**error).find_map(|cause| cause.downcast_ref().map(io::Error::kind))
 }
 
 /// Whether a request has failed because this peer's line is slow or its user lacks rights. Its object may be intact then.

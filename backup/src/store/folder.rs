@@ -1,6 +1,9 @@
 //! A store in a folder that all peers have mounted.
+//!
+//! `object_store` reads and writes the files. It neither lists nor deletes half-written ones, and syncs no deletion, so
+//! that is done here.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -8,9 +11,11 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
 use tokio::task::spawn_blocking;
+use walkdir::WalkDir;
 
-use super::backend::Backend;
+use super::backend::{Backend, io_kind};
 use crate::error::Cause;
 
 const GROUP: u32 = 0o070;
@@ -29,18 +34,67 @@ impl Folder {
         let files = files.map_err(
             |_| "the folder must exist on every peer, and the user of torusd must have access",
         )?;
-        Ok(Self { root, files: files.with_fsync(true).with_automatic_cleanup(true) })
+        Ok(Self { root, files: files.with_fsync(true) })
     }
+
+    /// Calls `work` with the root, and the path of an object or a folder.
+    async fn with_path<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: fn(&Path, &Path) -> io::Result<T>,
+    ) -> Result<T, Cause> {
+        // Names come from the store too. `parse` refuses those that leave it.
+        let path = self.root.join(ObjectPath::parse(name)?.as_ref());
+        let root = self.root.clone();
+        let done = spawn_blocking(move || {
+            work(&root, &path).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            })
+        });
+        done.await?.map_err(|error| explain(error.into()))
+    }
+}
+
+/// `None` if the file is gone: any cluster may delete at any time.
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn list(root: &Path, folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in WalkDir::new(folder).min_depth(1).follow_links(true) {
+        let entry = unless_gone(entry.map_err(io::Error::from))?;
+        if let Some(file) = entry.filter(|entry| entry.file_type().is_file()) {
+            let name = file.path().strip_prefix(root).map_err(io::Error::other)?;
+            names.push(name.to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
+
+/// Removes a folder and those above it while they are empty, and syncs the first one that stays.
+fn commit_removals(root: &Path, folder: &Path) -> io::Result<()> {
+    for path in folder.ancestors().take_while(|path| *path != root) {
+        if fs::remove_dir(path).is_err()
+            && let Some(kept) = unless_gone(File::open(path))?
+        {
+            return kept.sync_all();
+        }
+    }
+    File::open(root)?.sync_all()
 }
 
 /// The user of torusd has another number on each host. So if the group of `root` may write to it, that group gets the owner's
 /// rights for an object and its folders. The daemon's umask would give it none.
-fn share(root: &Path, name: &str) -> io::Result<()> {
+fn share(root: &Path, object: &Path) -> io::Result<()> {
     let top = fs::metadata(root)?;
     if top.mode() & GROUP_WRITES == 0 {
         return Ok(());
     }
-    for path in root.join(name).ancestors().take_while(|path| *path != root) {
+    for path in object.ancestors().take_while(|path| *path != root) {
         let found = fs::metadata(path)?;
         let mode = found.mode() | (found.mode() >> 3 & GROUP);
         if mode != found.mode() {
@@ -55,8 +109,7 @@ fn share(root: &Path, name: &str) -> io::Result<()> {
 
 /// Says what to do about a lack of rights.
 fn explain(error: Cause) -> Cause {
-    let kind = torus_base::causes(&*error).find_map(|it| it.downcast_ref().map(io::Error::kind));
-    match kind {
+    match io_kind(&error) {
         Some(kind @ io::ErrorKind::PermissionDenied) => {
             let advice = "the user of torusd may have another UID here than where the store was \
                           written: chown its files, or give a common group the right to write \
@@ -75,20 +128,23 @@ impl Backend for Folder {
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
         self.files.write(name, bytes).await.map_err(explain)?;
-        let (root, name) = (self.root.clone(), name.to_owned());
         // Some file systems have no rights to change. A peer that lacks them says so.
-        if let Err(error) = spawn_blocking(move || share(&root, &name)).await? {
+        if let Err(error) = self.with_path(name, share).await {
             tracing::debug!(%error, "cannot give the group of a store access");
         }
         Ok(())
     }
 
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
-        self.files.names(folder).await.map_err(explain)
+        self.with_path(folder, list).await
     }
 
     async fn remove(&self, name: &str) -> Result<(), Cause> {
-        self.files.remove(name).await.map_err(explain)
+        self.with_path(name, |_, path| unless_gone(fs::remove_file(path)).map(drop)).await
+    }
+
+    async fn commit_removals(&self, folder: &str) -> Result<(), Cause> {
+        self.with_path(folder, commit_removals).await
     }
 }
 
@@ -106,7 +162,7 @@ mod tests {
             for (path, mode) in [(root.path(), of_store), (&paths[0], 0o700), (&paths[1], 0o600)] {
                 fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
             }
-            share(root.path(), "index/a").unwrap();
+            share(root.path(), &paths[1]).unwrap();
             assert_eq!(paths.map(|it| it.metadata().unwrap().mode() & 0o777), expected);
         }
     }

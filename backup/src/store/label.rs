@@ -6,6 +6,7 @@ use torus_metadata::ProtectedKey;
 use torus_volume::{KeyCost, new_key, protect, unprotect};
 
 use super::Store;
+use super::backend::is_half_written;
 use super::object::Codec;
 use crate::error::Result;
 use crate::ids::random;
@@ -46,7 +47,7 @@ impl Store {
         }
         let is_new = store.label().await?.is_none();
         // A new label would replace the only key of the backups that are there.
-        if is_new && !store.list("index").await?.is_empty() {
+        if is_new && !store.list("index").await?.iter().all(|name| is_half_written(name)) {
             return Err(Error::Damaged { name: LABEL.to_owned() });
         }
         if is_new && !settings.is_read_only {
@@ -66,7 +67,7 @@ impl Store {
         if let Err(error) = store.lock_label().await {
             // The next attempt would take it for an existing store. The first error is the one to report.
             for name in [COPY, LABEL].into_iter().filter(|_| is_new) {
-                let _ = store.backend.remove(name).await;
+                let _ = store.remove(&[name.to_owned()]).await;
             }
             return Err(error);
         }
@@ -133,9 +134,8 @@ impl Store {
     }
 
     pub(super) async fn write_label(&self, label: &Label, name: &str) -> Result<()> {
-        let written = async {
-            self.backend.write(name, Codec::new(None).encode(name, &encode(label))?).await
-        };
+        let written =
+            async { self.replace(name, Codec::new(None).encode(name, &encode(label))?).await };
         written.await.map_err(self.failed("write to"))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Plain SFTP can neither sync a file nor replace one in one step. So the server must have two extensions of OpenSSH.
 
+use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,7 +15,7 @@ use russh_sftp::client::error::Error;
 use russh_sftp::extensions::HardlinkExtension;
 use russh_sftp::protocol::{FileAttributes, OpenFlags, Packet, StatusCode};
 
-use super::backend::Backend;
+use super::backend::{Backend, PART, parent};
 use super::object::SIZE_MAX;
 use super::ssh::{RENAME, SharedSession};
 use crate::error::Cause;
@@ -58,10 +59,6 @@ fn unless<T>(code: StatusCode, result: Result<T, Error>) -> Result<Option<T>, Er
         Err(Error::Status(status)) if status.status_code == code => Ok(None),
         other => other.map(Some),
     }
-}
-
-fn parent(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
 impl Sftp {
@@ -164,16 +161,17 @@ impl Backend for Sftp {
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
         let path = self.path(name)?;
-        let temporary = format!("{}/part-{}", parent(&path), random_name());
+        let temporary = format!("{}/{PART}{}", parent(&path), random_name());
         let written = self.replace(&path, &temporary, &bytes).await;
         if let Err(Error::Status(status)) = &written {
             // The first error is the one to report.
             drop(self.session().remove(temporary).await);
-            return Err(format!(
-                "{}; check the free space and the permissions there",
-                status.error_message
-            )
-            .into());
+            let kind = match status.status_code {
+                StatusCode::NoSuchFile => io::ErrorKind::NotFound,
+                _ => io::ErrorKind::Other,
+            };
+            let advice = "check the free space and the permissions there";
+            return Err(io::Error::new(kind, format!("{}; {advice}", status.error_message)).into());
         }
         Ok(written?)
     }
@@ -197,10 +195,20 @@ impl Backend for Sftp {
     }
 
     async fn remove(&self, name: &str) -> Result<(), Cause> {
-        let path = self.path(name)?;
-        unless(StatusCode::NoSuchFile, self.session().remove(&path).await)?;
-        // It fails unless the folder is empty now.
-        drop(self.session().rmdir(parent(&path)).await);
+        unless(StatusCode::NoSuchFile, self.session().remove(self.path(name)?).await)?;
         Ok(())
+    }
+
+    async fn commit_removals(&self, mut folder: &str) -> Result<(), Cause> {
+        // It fails unless the folder is empty now.
+        drop(self.session().rmdir(self.path(folder)?).await);
+        while !folder.is_empty() {
+            let synced = self.sync_folder(&self.path(folder)?).await;
+            if unless(StatusCode::NoSuchFile, synced)?.is_some() {
+                return Ok(());
+            }
+            folder = parent(folder);
+        }
+        Ok(self.sync_folder(&self.root).await?)
     }
 }

@@ -186,3 +186,29 @@ fn a_volume_with_more_copies_than_peers_is_restored_with_fewer() {
     let promoted = small.ctl_line("mirror promote db --force").success();
     assert!(promoted.stdout.contains("volume set db --backups"), "{promoted}");
 }
+
+#[test]
+fn a_prune_deletes_half_written_objects_but_not_those_of_a_running_backup() {
+    let nas = Nas::new();
+    let mut cluster = nas.cluster(1);
+    let model = create_db(&mut cluster, &mut Random::seeded(11));
+    json(&cluster, "backup store set nas --rate 512KiB");
+    json(&cluster, "backup create db --no-wait");
+    let (_, object) =
+        wait_until("the backup has sent something", BOUND, || nas.objects().pop().ok_or("nothing"));
+    let series = object.ancestors().nth(2).and_then(Path::file_name).unwrap();
+    let index = nas.path().join("index");
+    let of_backup = [object.with_file_name("00#1"), index.join(series).join("state#7")];
+    let of_label = index.join("torus-store#1");
+    of_backup.iter().chain([&of_label]).for_each(|path| fs::write(path, "half").unwrap());
+
+    json(&cluster, "backup prune");
+    assert!(manifests(&nas).is_empty(), "the backup is still running");
+    assert!(of_backup.iter().all(|path| path.exists()) && !of_label.exists());
+
+    json(&cluster, "backup wait");
+    json(&cluster, "backup prune");
+    assert!(!of_backup.iter().any(|path| path.exists()));
+    json(&cluster, "backup restore db --as copy");
+    model.check_in(&mut cluster, "copy");
+}
