@@ -146,6 +146,14 @@ impl Qemu {
     }
 }
 
+impl Drop for Qemu {
+    /// At the end of its input, it would wait for a server to flush its writes, and outlive the test.
+    fn drop(&mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+    }
+}
+
 /// Like `torus-vm.service`, but a stop closes the connections.
 fn serve_guests(cluster: &mut Cluster) -> Process {
     serve_guests_with(cluster, "")
