@@ -98,6 +98,8 @@ fn a_host_from_a_snapshot_counts_as_absent_until_the_other_is_given_up() {
     hosts.cluster.kill9(1);
     hosts.cluster.restart(1);
     hosts.cluster.wait_for_peers(3);
+    // Until the host has got the complete blocks back, the refusals name those instead of the last writes.
+    hosts.cluster.wait_for_repair();
     assert_eq!(hosts.wait_for_problem(NOTICE).code, 1);
     let first = hosts.cluster.address(0);
     let stop = hosts.cluster.ctl(&["peer", "ok-to-stop", &first]);
