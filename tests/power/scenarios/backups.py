@@ -1,0 +1,56 @@
+"""Cuts the power of a backup folder after a deletion, and in a backup.
+
+A deleted backup must stay deleted, and a prune must free all that the cuts have left.
+"""
+
+import os
+
+from cluster import Cluster
+from disks import MIB
+from errors import RigError, Violation
+from hosts import NAS
+from trial import Trial
+from waiting import wait_until
+
+# All that a store without backups needs.
+RECORDS = {"torus-store", "torus-store-copy", "state"}
+
+
+def run(trial: Trial) -> None:
+    cluster = trial.set_up(peers=1, store_size=128 * MIB)
+    hosts = cluster.hosts
+    cluster.create("--replication", 1)
+    cluster.import_noise("db", 32 * MIB)
+    cluster.add_backup_store()
+    half_written = 0
+    for _ in trial.rounds():
+        hosts.disks.set_flush_time(NAS, 50)
+        cluster.must("backup", "create", "db", "--full", "--no-wait")
+        wait_until("the backup writes", lambda: any("#" in name for name in _data_files(cluster)), interval=0.01)
+        hosts.cut(hosts.all, flush=trial.dice.randint(2, 8))
+        hosts.disks.set_flush_time(NAS)
+        hosts.boot([NAS], keep_percent=100)
+        half_written += sum("#" in name for name in _data_files(cluster))
+        cluster.boot(hosts.all)
+        cluster.must("backup", "wait")
+        cluster.must("backup", "verify")
+
+        cluster.must("backup", "delete", "db@*")
+        hosts.cut(hosts.all)
+        cluster.boot(hosts.all)
+        if backups := cluster.must("backup", "list")["backups"]:
+            raise Violation(f"the deleted backup {backups[0]['name']} is back")
+        if files := _data_files(cluster):
+            raise Violation(f"the deleted backup has left {files}")
+
+    cluster.must("backup", "prune")
+    hosts.cut(hosts.all)
+    hosts.boot([NAS])
+    if files := [name for _, _, names in os.walk(hosts.path(NAS)) for name in names if name not in RECORDS]:
+        raise Violation(f"a prune has left {files}")
+    if not half_written:
+        raise RigError("no cut has left a half-written object")
+
+
+def _data_files(cluster: Cluster) -> list[str]:
+    return [name for _, _, names in os.walk(cluster.hosts.path(NAS) / "data") for name in names]
