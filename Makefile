@@ -16,7 +16,7 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-history simulate-selftest \
+	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-history simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
 
 build:
@@ -65,6 +65,10 @@ check: lint
 test-quick: build
 	@tests/setup test
 	@tests/scripts/quick
+
+test-repeat: build
+	@tests/setup test
+	@tests/scripts/repeat $(or $(RUNS),5) $(if $(HAS_ROOT),--run-ignored all) $(TESTS)
 
 test-hosts: build
 	@tests/setup test root
@@ -139,6 +143,17 @@ test-upgrade: build
 	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/scripts/upgrade "$$old" $(if $(SHORT),--short)
 ifeq ($(SHORT)$(OLD),)
 	@$(call BUILD_OLD,$(RELEASE_BEFORE)) && tests/scripts/upgrade "$$old"
+endif
+
+POWER_OPTIONS = --from $(FROM) $(if $(SHORT),--short) $(addprefix --scenario ,$(SCENARIO)) $(addprefix --rounds ,$(ROUNDS)) \
+	$(addprefix --file-system ,$(FS))
+
+test-power: build
+	@tests/setup test-power git $(if $(filter btrfs,$(FS)),test-power-btrfs)
+ifeq ($(filter upgrade,$(or $(SCENARIO),upgrade)),)
+	@tests/power/run $(POWER_OPTIONS)
+else
+	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/power/run --old "$$old" $(POWER_OPTIONS)
 endif
 
 # Each release runs these scripts once.

@@ -4,7 +4,7 @@
 . .ci/tools.bash
 exec </dev/null
 # Only tiers.txt may shorten a target.
-unset MAKEFLAGS SHORT SEED SUITES RUNS
+unset MAKEFLAGS SHORT SEED SUITES RUNS SCENARIO ROUNDS
 results=$CARGO_TARGET_DIR/tiers/${tier:?}
 mkdir -p "$results"
 
