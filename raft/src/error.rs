@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use rustix::io::Errno;
+
 use crate::identity::Identity;
 use crate::machine::Unsupported;
 use crate::storage::Cause;
@@ -44,6 +46,9 @@ pub enum Error {
     /// RocksDB refused to open or read the log: it is locked by another process or damaged.
     #[error("cannot open the log in {dir}")]
     Log { dir: PathBuf, source: Cause },
+    /// The folder has belonged to a member, but its log is gone.
+    #[error("the log in {dir} is missing")]
+    LogMissing { dir: PathBuf },
     /// The beginning of the log was purged, and no snapshot contains it. Remove this member and let
     /// it join again under a new ID.
     #[error("log entries up to {purged} were purged, but no snapshot contains all of them")]
@@ -62,6 +67,27 @@ pub enum Error {
     /// The node stopped while it was starting.
     #[error("the node stopped while it was starting")]
     Stopped,
+}
+
+impl Error {
+    /// Whether the folder has lost something that its node had stored. That node must never be started again, as it may
+    /// have forgotten votes and entries. After [`set_aside`](crate::RaftNode::set_aside), the folder can join the group as a new one.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Log { source, .. } => source
+                .downcast_ref::<io::Error>()
+                .is_some_and(|error| error.kind() == io::ErrorKind::InvalidData),
+            Self::SnapshotCorrupt { source: SnapshotError::Read { source }, .. } => {
+                let is_bad_sector = Errno::from_io_error(source) == Some(Errno::IO);
+                is_bad_sector || source.kind() == io::ErrorKind::UnexpectedEof
+            }
+            Self::SnapshotCorrupt { source, .. } => {
+                !matches!(source, SnapshotError::Version { .. })
+            }
+            Self::Foreign { .. } | Self::LogMissing { .. } | Self::SnapshotMissing { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 /// Why a snapshot file was rejected.

@@ -24,6 +24,8 @@ mod metrics;
 mod node;
 mod options;
 mod planted;
+mod roster;
+mod small_file;
 mod snapshot;
 mod space;
 mod status;

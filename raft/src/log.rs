@@ -18,10 +18,8 @@
 //!
 //! One thread writes ([`writer`]). It takes all queued operations, writes them as one batch with
 //! one sync, and completes them in order. The committed ID is written with the next append or
-//! within a second, without a sync, so even a killed process may lose the newest one. Every write is
-//! followed by one of the committed ID, even if that is the same, so that damage at the end of the log
-//! can be told from damage in it ([`wal`]). An append returns at once; its entries are readable in
-//! memory ([`tail`]) at least until they are on disk.
+//! within a second, without a sync, so even a killed process may lose the newest one. An append returns at
+//! once; its entries are readable in memory ([`tail`]) at least until they are on disk.
 
 mod database;
 mod excerpt;
@@ -29,8 +27,6 @@ mod excerpt;
 mod rocks;
 mod store;
 mod tail;
-#[cfg(feature = "rocksdb")]
-mod wal;
 mod writer;
 
 pub use database::Peeked;

@@ -3,15 +3,18 @@
 //! [`recovery`] creates a new group from an old state, [`membership`] changes the group, [`reads`]
 //! batches linearizable reads, [`monitor`] detects a change of leader and a failed disk, and
 //! [`readmission`] takes back members that have lost a part of their log. [`forks`] and [`comparison`]
-//! find members that differ from the majority.
+//! find members that differ from the majority. [`upkeep`] writes deleted files again, and [`damage`] clears a
+//! folder that has lost some for good.
 
 mod comparison;
+mod damage;
 mod forks;
 mod membership;
 mod monitor;
 mod readmission;
 mod reads;
 mod recovery;
+mod upkeep;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,6 +36,7 @@ use crate::log::{Database, LogStore, Origin, Peeked};
 use crate::machine::{Response, StateMachine};
 use crate::metrics::Watcher;
 use crate::options::{Options, engine};
+use crate::roster::Roster;
 use crate::snapshot::SnapshotStore;
 use crate::space::Space;
 use crate::status;
@@ -43,6 +47,7 @@ use comparison::Comparer;
 use monitor::DiskLimits;
 use reads::Reads;
 pub use recovery::{Position, RecoveredState};
+use upkeep::Upkeep;
 
 /// The ID of a group's first node.
 const FIRST_NODE: u64 = 1;
@@ -96,7 +101,13 @@ impl RaftNode {
 
     /// Like [`identity_of`](Self::identity_of), with all that matters before a start.
     pub fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Peeked>, Error> {
-        Database::peek(storage, &log_dir(dir))
+        let found = Database::peek(storage, &log_dir(dir))?;
+        let was_member =
+            || Roster::of(dir).exists() || !SnapshotStore::is_pristine(&snapshot_dir(dir));
+        if found.is_none() && was_member() {
+            return Err(Error::LogMissing { dir: log_dir(dir) });
+        }
+        Ok(found)
     }
 
     /// Creates a group of which this node, node 1, is the only member, in a pristine folder.
@@ -359,12 +370,14 @@ impl RaftNode {
             undecided: watch::Sender::default(),
         };
         let undecided = comparer.undecided.subscribe();
+        let upkeep = Upkeep::new(&options.dir, log.clone(), snapshots.clone());
         let tasks = vec![
             leadership_task,
             failure_task,
             tokio::spawn(readmission::run(raft.clone(), network.clone(), log.clone())),
             tokio::spawn(forks::run(raft.clone(), log.clone(), forks)),
             tokio::spawn(comparer.run(leadership.clone())),
+            tokio::spawn(upkeep.run(raft.clone())),
             log.write_committed_periodically(),
         ];
         Ok(Self {

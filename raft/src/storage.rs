@@ -16,7 +16,7 @@ pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// Opens logs.
 pub trait Storage: fmt::Debug + Send + Sync + 'static {
     /// Opens the log in a folder, creating it if it is missing. A log can be open only once at a
-    /// time.
+    /// time. If it has lost synced batches, the error is an [`io::Error`] of the kind `InvalidData`.
     fn open(&self, dir: &Path) -> Result<Box<dyn Records>, Cause>;
 
     /// Opens a log for reading, even while it is open elsewhere. `None` if there is no log.
@@ -24,6 +24,11 @@ pub trait Storage: fmt::Debug + Send + Sync + 'static {
 
     /// Whether the folder has a log.
     fn exists(&self, dir: &Path) -> bool;
+
+    /// Moves a log that is not open to the folder `to`, which does not exist.
+    fn set_aside(&self, dir: &Path, to: &Path) -> io::Result<()> {
+        std::fs::rename(dir, to)
+    }
 
     /// The free bytes on the disk of a folder.
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
@@ -54,6 +59,16 @@ pub trait Records: Send + Sync {
 
     /// Writes a batch; with `sync`, it and all before it are durable on return.
     fn write(&self, batch: &[Change<'_>], sync: bool) -> io::Result<()>;
+
+    /// Is called once a second. Returns whether all files of the log seem to be there.
+    fn tend(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    /// Writes the whole log to new files, because it has lost some; durable on return.
+    fn rewrite(self: Box<Self>) -> io::Result<Box<dyn Records>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// Entries in order, each with its index.

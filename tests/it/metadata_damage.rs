@@ -35,8 +35,6 @@ fn a_torn_last_record_stops_neither_the_daemon_nor_recover() {
     cluster.kill9(0);
     tear(&cluster.data_dir(0));
     cluster.restart(0);
-    let said = cluster.said(0);
-    assert!(said.contains("dropping the last record of the log"), "{said}");
     cluster.create_volume("second", "16MiB");
 
     cluster.kill9(0);

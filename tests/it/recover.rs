@@ -208,13 +208,14 @@ fn only_the_data_directory_of_a_member_can_be_recovered() {
     cluster.stop(0);
     // A log with a missing part is not accepted as a shorter log.
     let log = cluster.data_dir(0).join("metadata/log");
-    let current = log.join("CURRENT");
-    let kept = fs::read(&current).unwrap();
-    fs::write(&current, b"MANIFEST-999999\n").unwrap();
+    let files = fs::read_dir(log).unwrap().map(|file| file.unwrap().path());
+    let newest = files.filter(|file| file.extension().is_some_and(|it| it == "log")).max().unwrap();
+    let kept = fs::read(&newest).unwrap();
+    fs::write(&newest, &kept[..kept.len() / 2]).unwrap();
     let damaged = recover(&cluster, 0, &["--yes"]);
     assert_eq!(damaged.code, FAILURE, "{damaged}");
     assert!(damaged.stderr.contains("cannot open the log"), "{damaged}");
-    fs::write(&current, kept).unwrap();
+    fs::write(&newest, kept).unwrap();
     recover(&cluster, 0, &["--yes"]).success();
     cluster.restart(0);
     cluster.create_volume("disk", "16MiB");

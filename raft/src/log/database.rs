@@ -138,6 +138,13 @@ impl Database {
         action(guard.as_deref().ok_or_else(|| io::Error::other("the log is closed"))?)
     }
 
+    /// Writes the log to new files. Reads and writes wait meanwhile. After an error the log is closed.
+    pub(super) fn rewrite(&self) -> io::Result<()> {
+        let mut records = self.records.write();
+        *records = records.take().map(Records::rewrite).transpose()?;
+        Ok(())
+    }
+
     /// Closes the files and releases the folder, after the reads in progress.
     pub(crate) fn close(&self) {
         drop(self.records.write().take());

@@ -1,61 +1,56 @@
 //! The log in RocksDB, opened so that a crash loses nothing that was synced.
 //!
 //! Two column families: `raft_log` maps indexes, u64 big-endian, to entries; `raft_meta` maps names
-//! to values.
+//! to values. [`files`] lists what is in the folder. [`check`] tells a torn write from a damaged log when it is opened, and
+//! [`keeper`] looks after the files while it is open.
 
+mod acknowledged;
+mod check;
+mod files;
+mod framing;
+mod keeper;
+mod options;
+#[cfg(test)]
+mod tests;
+
+use std::fs;
 use std::io;
 use std::path::Path;
 
-use torus_rocksdb::{BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB};
-use torus_rocksdb::{
-    DBCompressionType, DBRecoveryMode, Direction, ErrorKind, IteratorMode, WriteBatch, WriteOptions,
-};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use torus_rocksdb::{ColumnFamily, DB, Direction, IteratorMode, WriteBatch, WriteOptions};
 
-use super::wal::{self, Torn};
+use self::keeper::Keeper;
+use self::options::{LOG, META, families, options, unreadable_is_damaged, with_kind};
 use crate::error::DecodeError;
+use crate::small_file::{if_present, sync_parent};
 use crate::storage::{Cause, Change, Entries, Records, Storage};
 
-const LOG: &str = "raft_log";
-const META: &str = "raft_meta";
-/// Size of the block cache, in bytes.
-const CACHE_SIZE: usize = 1 << 20;
+/// A copy is written in batches of about this many bytes.
+const COPY_BATCH_SIZE: usize = 1 << 20;
 
 /// The production storage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RocksStorage;
 
+impl RocksStorage {
+    /// Makes what is left of the damaged log in `dir` readable. It may then lack entries and votes, so its node must never
+    /// be started again.
+    pub(crate) fn salvage(dir: &Path) -> io::Result<()> {
+        check::salvage(dir)
+    }
+}
+
 impl Storage for RocksStorage {
     fn open(&self, dir: &Path) -> Result<Box<dyn Records>, Cause> {
-        // Few reads reach RocksDB: new entries are in memory, and old ones are read once.
-        let cache = Cache::new_lru_cache(CACHE_SIZE);
-        let families =
-            ["default", LOG, META].map(|name| ColumnFamilyDescriptor::new(name, family(&cache)));
-        let mut options = options();
-        if let Some(Torn { file, offset }) = wal::torn(dir)? {
-            let file = file.display();
-            tracing::warn!(%file, offset, "dropping the last record of the log, which a crash damaged");
-            // Reads the log up to the first damage.
-            options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        if let Some(found) = Rocks::read_only(dir)? {
+            found.verify().map_err(unreadable_is_damaged)?;
         }
-        let opened = DB::open_cf_descriptors(&options, dir, families);
-        Ok(Box::new(Rocks(opened.map_err(with_kind)?)))
+        Ok(Box::new(Rocks::writable(dir)?))
     }
 
     fn peek(&self, dir: &Path) -> Result<Option<Box<dyn Records>>, Cause> {
-        if !dir.join("CURRENT").exists() {
-            return Ok(None);
-        }
-        let families = DB::list_cf(&torus_rocksdb::Options::default(), dir)?;
-        if !families.iter().any(|family| family == META) {
-            return Ok(None);
-        }
-        // Without the option that tracks log files, RocksDB crashes if the manifest names one: it records their
-        // removal even when it may only read (`DBImpl::Recover` in db/db_impl/db_impl_open.cc, version 11.8).
-        let mut options = options();
-        // What is read was written first. The end of the log may be torn, or just being written.
-        options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-        let db = DB::open_cf_for_read_only(&options, dir, families, false).map_err(with_kind)?;
-        Ok(Some(Box::new(Rocks(db))))
+        Ok(Rocks::read_only(dir)?.map(|found| Box::new(found) as Box<dyn Records>))
     }
 
     fn exists(&self, dir: &Path) -> bool {
@@ -63,22 +58,67 @@ impl Storage for RocksStorage {
     }
 }
 
-/// The error with the kind of its cause, on which the next step of the user depends. RocksDB names the
-/// cause only in the text (`Status::ToString` in `util/status.cc`).
-fn with_kind(error: torus_rocksdb::Error) -> io::Error {
-    let kind = match error.kind() {
-        ErrorKind::Corruption => io::ErrorKind::InvalidData,
-        ErrorKind::IOError if error.as_ref().contains("No space left on device") => {
-            io::ErrorKind::StorageFull
-        }
-        _ => io::ErrorKind::Other,
-    };
-    io::Error::new(kind, error)
+struct Rocks {
+    db: DB,
+    /// `None` if the log is open only for reading.
+    keeper: Option<Keeper>,
 }
 
-struct Rocks(DB);
-
 impl Rocks {
+    /// `None` if nothing was ever written.
+    fn read_only(dir: &Path) -> io::Result<Option<Self>> {
+        let db = check::open_checked(dir).map_err(unreadable_is_damaged)?;
+        let db = db.filter(|db| db.cf_handle(META).is_some());
+        Ok(db.map(|db| Self { db, keeper: None }))
+    }
+
+    /// The log must have been checked, because RocksDB drops whatever follows damage.
+    fn writable(dir: &Path) -> io::Result<Self> {
+        let keeper = Keeper::new(dir)?;
+        let db = DB::open_cf_descriptors(&options(), dir, families()).map_err(with_kind)?;
+        // RocksDB has moved all that it found to synced tables (`avoid_flush_during_recovery` is off).
+        keeper.acknowledge(&db)?;
+        keeper.tend(&db)?;
+        Ok(Self { db, keeper: Some(keeper) })
+    }
+
+    /// Reads everything. Damage in a table would otherwise stop the node later, and again after every start.
+    fn verify(&self) -> io::Result<()> {
+        for name in [LOG, META] {
+            let mut items = self.db.iterator_cf(self.family(name)?, IteratorMode::Start);
+            items.try_for_each(|item| item.map(drop).map_err(with_kind))?;
+        }
+        Ok(())
+    }
+
+    /// Writes everything to a new log in `dir`; durable on return.
+    fn copy_to(&self, dir: &Path) -> io::Result<()> {
+        fs::create_dir(dir)?;
+        let copy = Self::writable(dir)?;
+        let mut batch = WriteBatch::default();
+        for name in [LOG, META] {
+            for item in self.db.iterator_cf(self.family(name)?, IteratorMode::Start) {
+                let (key, value) = item.map_err(with_kind)?;
+                batch.put_cf(copy.family(name)?, key, value);
+                if batch.size_in_bytes() >= COPY_BATCH_SIZE {
+                    copy.write_batch(std::mem::take(&mut batch), false)?;
+                }
+            }
+        }
+        copy.write_batch(batch, true)
+    }
+
+    fn write_batch(&self, batch: WriteBatch, sync: bool) -> io::Result<()> {
+        let mut options = WriteOptions::default();
+        options.set_sync(sync);
+        self.db.write_opt(batch, &options).map_err(io::Error::other)?;
+        if sync { self.keeper()?.acknowledge(&self.db) } else { Ok(()) }
+    }
+
+    fn keeper(&self) -> io::Result<&Keeper> {
+        self.keeper.as_ref().ok_or_else(|| io::Error::other("the log is open only for reading"))
+    }
+
     fn log(&self) -> io::Result<&ColumnFamily> {
         self.family(LOG)
     }
@@ -88,17 +128,17 @@ impl Rocks {
     }
 
     fn family(&self, name: &str) -> io::Result<&ColumnFamily> {
-        self.0.cf_handle(name).ok_or_else(|| io::Error::other(format!("no column family {name}")))
+        self.db.cf_handle(name).ok_or_else(|| io::Error::other(format!("no column family {name}")))
     }
 }
 
 impl Records for Rocks {
     fn value(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        self.0.get_cf(self.meta()?, name).map_err(io::Error::other)
+        self.db.get_cf(self.meta()?, name).map_err(io::Error::other)
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
-        let items = self.0.iterator_cf(self.meta()?, IteratorMode::Start);
+        let items = self.db.iterator_cf(self.meta()?, IteratorMode::Start);
         items
             .map(|item| {
                 let (key, _) = item.map_err(io::Error::other)?;
@@ -109,11 +149,11 @@ impl Records for Rocks {
 
     fn entries(&self, from: u64) -> io::Result<Entries<'_>> {
         let mode = IteratorMode::From(&from.to_be_bytes(), Direction::Forward);
-        Ok(Box::new(self.0.iterator_cf(self.log()?, mode).map(entry)))
+        Ok(Box::new(self.db.iterator_cf(self.log()?, mode).map(entry)))
     }
 
     fn last_entry(&self) -> io::Result<Option<(u64, Vec<u8>)>> {
-        self.0.iterator_cf(self.log()?, IteratorMode::End).next().map(entry).transpose()
+        self.db.iterator_cf(self.log()?, IteratorMode::End).next().map(entry).transpose()
     }
 
     fn write(&self, changes: &[Change<'_>], sync: bool) -> io::Result<()> {
@@ -129,9 +169,28 @@ impl Records for Rocks {
                 Change::RemoveValue { name } => batch.delete_cf(meta, name),
             }
         }
-        let mut options = WriteOptions::default();
-        options.set_sync(sync);
-        self.0.write_opt(batch, &options).map_err(io::Error::other)
+        self.write_batch(batch, sync)
+    }
+
+    fn tend(&self) -> io::Result<bool> {
+        self.keeper()?.tend(&self.db)
+    }
+
+    fn rewrite(self: Box<Self>) -> io::Result<Box<dyn Records>> {
+        let dir = self.keeper()?.dir.clone();
+        let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
+        let remove = |dir| if_present(fs::remove_dir_all(dir)).map(drop);
+        [&new, &old].into_iter().try_for_each(remove)?;
+        self.copy_to(&new)?;
+        drop(self);
+        // Not every file system can exchange folders. A crash between the two steps leaves no log, which counts as damage.
+        if renameat_with(CWD, &new, CWD, &dir, RenameFlags::EXCHANGE).is_err() {
+            if_present(fs::rename(&dir, &old))?;
+            fs::rename(&new, &dir)?;
+        }
+        sync_parent(&dir)?;
+        [&new, &old].into_iter().try_for_each(remove)?;
+        Ok(Box::new(Self::writable(&dir)?))
     }
 }
 
@@ -149,40 +208,4 @@ fn entry(item: Item) -> io::Result<(u64, Vec<u8>)> {
 /// The key after that of `index`. No log reaches the end of the range.
 fn after(index: u64) -> [u8; 8] {
     index.saturating_add(1).to_be_bytes()
-}
-
-fn options() -> torus_rocksdb::Options {
-    let mut options = torus_rocksdb::Options::default();
-    options.create_if_missing(true);
-    options.create_missing_column_families(true);
-    // The default mode drops everything after a damaged record, even synced entries. This mode fails,
-    // unless the end of the file cuts off the last record.
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // A recycled file would contain old records after the end, which this mode cannot distinguish
-    // from damage.
-    options.set_recycle_log_file_num(0);
-    options.set_track_and_verify_wals_in_manifest(true);
-    options.set_paranoid_checks(true);
-    // The meta family is written rarely. Without a limit, its memtable would keep old log files
-    // from being deleted.
-    options.set_max_total_wal_size(128 << 20);
-    options.set_keep_log_file_num(4);
-    options
-}
-
-fn family(cache: &Cache) -> torus_rocksdb::Options {
-    let mut options = torus_rocksdb::Options::default();
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    options.set_block_based_table_factory(&table);
-    // The memtable stays in memory until it is full. A much smaller one would save little, because
-    // an empty one takes memory too.
-    options.set_write_buffer_size(2 << 20);
-    options.set_max_write_buffer_number(3);
-    // Entries are short-lived, so compressing them does not pay, and a write must not wait for a
-    // compaction.
-    options.set_compression_type(DBCompressionType::None);
-    options.set_level_zero_slowdown_writes_trigger(64);
-    options.set_level_zero_stop_writes_trigger(256);
-    options
 }

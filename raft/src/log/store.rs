@@ -58,9 +58,8 @@ struct Content {
     /// When this process began and finished storing its last vote.
     vote_sync: Option<Range<Instant>>,
     committed: Option<LogId>,
-    /// `committed` has to be written, because it has changed, or because the log must not end with
-    /// the last write. Queueing it at once would cost an extra write and a thread wake-up for each
-    /// entry.
+    /// `committed` has changed since it was written. Queueing it at once would cost an extra write and
+    /// a thread wake-up for each entry.
     committed_is_due: bool,
     /// The node has lost entries that it had confirmed, and this is the end of the log that the
     /// leader had when it noticed.
@@ -170,7 +169,6 @@ impl LogStore {
         change(&mut state.landmarks);
         let excess = state.landmarks.len().saturating_sub(LANDMARKS_MAX);
         state.landmarks.drain(..excess);
-        state.committed_is_due = true;
         let ids = state.landmarks.iter().map(|id| (*id).into()).collect();
         let (value, done) = (proto::Landmarks { ids }.encode_to_vec(), oneshot::channel().0);
         self.0.writer.submit(Op::Put { name: LANDMARKS, value, done })
@@ -211,9 +209,7 @@ impl LogStore {
     async fn put(&self, name: &'static str, value: Vec<u8>) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
         self.0.writer.submit(Op::Put { name, value, done })?;
-        answer.await.map_err(io::Error::other)??;
-        self.0.state.lock().committed_is_due = true;
-        Ok(())
+        answer.await.map_err(io::Error::other)?
     }
 
     /// Queues the committed ID for writing, without a sync, unless an append has already done so.
@@ -236,6 +232,16 @@ impl LogStore {
                 tokio::time::sleep(COMMITTED_INTERVAL).await;
             }
         })
+    }
+
+    /// Looks after the files, and returns whether all seem to be there. Blocks.
+    pub(crate) fn tend(&self) -> io::Result<bool> {
+        self.0.database.with(|open| open.tend())
+    }
+
+    /// Writes the log to new files. Blocks.
+    pub(crate) fn rewrite(&self) -> io::Result<()> {
+        self.0.database.rewrite()
     }
 
     /// Writes what is queued and closes the files.
@@ -468,9 +474,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.tail.append(sized)
         };
         self.write_committed()?;
-        self.0.writer.submit(Op::Append { entries: encoded, sequence, done: callback })?;
-        self.0.state.lock().committed_is_due = true;
-        Ok(())
+        self.0.writer.submit(Op::Append { entries: encoded, sequence, done: callback })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -483,7 +487,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             };
             state.tail.truncate(from);
             state.last = last.max(state.purged);
-            state.committed_is_due = true;
             Op::Truncate { from, last: end, done }
         };
         self.0.writer.submit(op)?;

@@ -53,13 +53,11 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// Whether it must be durable when it completes. A purge and the committed ID may be lost: the
-    /// snapshot file and the other members still have both.
+    /// Whether it must be durable when it completes. Only the committed ID may be lost. No later change
+    /// depends on it, which matters because a crash may keep the start of RocksDB's next write-ahead log
+    /// without the unsynced end of the one before.
     fn needs_sync(&self) -> bool {
-        match self {
-            Self::Append { .. } | Self::Put { .. } | Self::Truncate { .. } => true,
-            Self::Purge { .. } | Self::Committed { .. } => false,
-        }
+        !matches!(self, Self::Committed { .. })
     }
 
     fn size(&self) -> usize {
@@ -97,11 +95,17 @@ pub(crate) struct Health {
 
 impl Health {
     /// Returns the first error, if there was one.
-    fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> io::Result<()> {
         match self.failure.get() {
             None => Ok(()),
             Some((kind, text)) => Err(io::Error::new(*kind, text.clone())),
         }
+    }
+
+    /// From now on, the log accepts no writes.
+    pub(crate) fn fail(&self, error: &io::Error) {
+        tracing::error!(%error, "cannot write the Raft log; it accepts no more writes");
+        self.failure.get_or_init(|| (error.kind(), error.to_string()));
     }
 
     /// How long the current write has taken so far.
@@ -222,8 +226,7 @@ fn write(batch: &[Op], sink: &mut impl Sink, health: &Health) {
     if health.check().is_ok()
         && let Err(err) = sink.write(batch, batch.iter().any(Op::needs_sync))
     {
-        tracing::error!(error = %err, "cannot write the Raft log; it accepts no more writes");
-        health.failure.get_or_init(|| (err.kind(), err.to_string()));
+        health.fail(&err);
     }
 }
 

@@ -69,7 +69,7 @@ impl RaftNode {
         app: impl StateMachine,
     ) -> Result<RecoveredState, Error> {
         let dir = options.dir.clone();
-        if !log_dir(&dir).exists() {
+        if Self::peek(&*options.storage, &dir)?.is_none() {
             return Err(Error::NotInitialized { dir });
         }
         let blocking = Blocking::of(&*options.storage);

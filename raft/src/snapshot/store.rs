@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::file::{self, SnapshotFile, TempFile};
 use crate::config::{LogId, SnapshotMeta};
 use crate::error::{Error, SnapshotError};
 use crate::machine::SnapshotWriter;
+use crate::small_file::{if_present, sync_parent};
 use crate::storage::Blocking;
 
 const COMPLETE: &str = "snapshot";
@@ -33,6 +35,8 @@ pub(crate) struct SnapshotStore {
 struct Current {
     meta: SnapshotMeta,
     path: PathBuf,
+    /// Keeps the content if the file is deleted.
+    file: Arc<File>,
 }
 
 impl SnapshotStore {
@@ -41,10 +45,7 @@ impl SnapshotStore {
     pub(crate) fn open(dir: &Path, group: [u8; 16], blocking: Blocking) -> Result<Self, Error> {
         let io_error = |source| Error::Io { path: dir.to_owned(), source };
         fs::create_dir_all(dir).map_err(io_error)?;
-        if let Some(parent) = dir.parent() {
-            // The folder itself must be durable too.
-            File::open(parent).and_then(|parent| parent.sync_all()).map_err(io_error)?;
-        }
+        sync_parent(dir).map_err(io_error)?;
         let complete = clean_up(dir).map_err(io_error)?;
         let mut current = None;
         if let Some((newest, older)) = complete.split_last() {
@@ -55,7 +56,7 @@ impl SnapshotStore {
             for path in older {
                 fs::remove_file(path).map_err(io_error)?;
             }
-            current = Some(Current { meta, path: newest.clone() });
+            current = Some(Current { meta, path: newest.clone(), file: Arc::new(file) });
         }
         let current = Mutex::new(current);
         let (publishing, temp_count) = (Mutex::default(), AtomicU64::new(0));
@@ -160,9 +161,38 @@ impl SnapshotStore {
         let path = self.dir.join(name(meta));
         fs::rename(&temp.path, &path)?;
         File::open(&self.dir)?.sync_all()?;
-        let older = self.current.lock().replace(Current { meta: meta.clone(), path: path.clone() });
+        let file = Arc::new(File::open(&path)?);
+        let older =
+            self.current.lock().replace(Current { meta: meta.clone(), path: path.clone(), file });
         if let Some(older) = older.filter(|older| older.path != path) {
-            fs::remove_file(older.path)?;
+            if_present(fs::remove_file(older.path))?;
+        }
+        Ok(())
+    }
+
+    /// Whether the folder and the file of the current snapshot are there.
+    pub(crate) fn is_whole(&self) -> bool {
+        let path = self.current.lock().as_ref().map(|current| current.path.clone());
+        path.as_ref().unwrap_or(&self.dir).exists()
+    }
+
+    /// Writes the folder and the file of the current snapshot again; durable on return.
+    pub(crate) fn rewrite(&self) -> io::Result<()> {
+        let _publishing = self.publishing.lock();
+        if !self.dir.exists() {
+            fs::create_dir(&self.dir)?;
+            sync_parent(&self.dir)?;
+        }
+        let lost = self.current.lock().as_ref().map(|it| (it.path.clone(), Arc::clone(&it.file)));
+        let Some((path, lost)) = lost else { return Ok(()) };
+        let (mut copy, temp) = self.create_temp()?;
+        (&*lost).rewind()?;
+        io::copy(&mut &*lost, &mut copy)?;
+        copy.sync_all()?;
+        fs::rename(&temp.path, &path)?;
+        sync_parent(&path)?;
+        if let Some(current) = self.current.lock().as_mut() {
+            current.file = Arc::new(copy);
         }
         Ok(())
     }

@@ -1,0 +1,136 @@
+//! Looks after the files of a log that is open for writing: records what was acknowledged, gives each file a spare name, and
+//! notices files that somebody has deleted or emptied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use torus_rocksdb::DB;
+
+use super::acknowledged::{self, Acknowledged, AcknowledgedFile, ManifestEnd};
+use super::files::{Files, Name};
+use super::framing::intact_len;
+use super::options::with_kind;
+use crate::small_file::{if_present, sync_parent};
+
+pub(super) struct Keeper {
+    pub(super) dir: PathBuf,
+    /// RocksDB has a lock too, but takes it only after the record was replaced.
+    _lock: File,
+    acknowledged: AcknowledgedFile,
+    /// The files that RocksDB needs.
+    seen: Mutex<BTreeMap<Name, Seen>>,
+}
+
+/// What was last seen of a file.
+struct Seen {
+    len: u64,
+    has_spare: bool,
+}
+
+impl Keeper {
+    /// Must come before RocksDB changes anything in `dir`, so that a torn manifest is never without a record.
+    pub(super) fn new(dir: &Path) -> io::Result<Self> {
+        let lock = File::open(dir)?;
+        lock.try_lock()?;
+        let acknowledged = Acknowledged::read(dir)?.unwrap_or_default().store(dir)?;
+        Ok(Self { dir: dir.to_owned(), _lock: lock, acknowledged, seen: Mutex::default() })
+    }
+
+    /// All changes of `db` are synced.
+    pub(super) fn acknowledge(&self, db: &DB) -> io::Result<()> {
+        self.acknowledged.update(|it| it.sequence = db.latest_sequence_number())
+    }
+
+    /// Returns whether all files are there. One may also seem to be missing because RocksDB is just replacing it.
+    pub(super) fn tend(&self, db: &DB) -> io::Result<bool> {
+        let (dir, files) = (&self.dir, Files::list(&self.dir)?);
+        let mut seen = self.seen.lock();
+        let mut is_whole = false;
+        if let Some(needed) = needed(db, &files, seen.keys())? {
+            seen.retain(|name, _| needed.contains(name));
+            for name in files.spares.difference(&needed) {
+                if_present(fs::remove_file(name.spare(dir)))?;
+            }
+            is_whole = dir.join(acknowledged::NAME).exists();
+            for name in needed {
+                let seen = seen.entry(name).or_insert_with(|| Seen::first(dir, name));
+                is_whole &= seen.again(dir, name)?;
+            }
+        }
+        if let Some(number) = files.current {
+            if_present(self.follow_manifest(number))?;
+        }
+        self.acknowledged.sync()?;
+        Ok(is_whole)
+    }
+
+    /// Records the end of the manifest.
+    fn follow_manifest(&self, number: u64) -> io::Result<()> {
+        let (path, known) = (Name::Manifest(number).path(&self.dir), self.acknowledged.get());
+        if known.manifest >= (ManifestEnd { number, len: path.metadata()?.len() }) {
+            return Ok(());
+        }
+        let end = ManifestEnd { number, len: intact_len(&fs::read(&path)?) as u64 };
+        // RocksDB may not have synced what was just read. The second sync also covers new spare names.
+        File::open(&path)?.sync_data()?;
+        sync_parent(&path)?;
+        self.acknowledged.update(|it| it.manifest = end.max(it.manifest))
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        if let Err(error) = self.acknowledged.sync() {
+            tracing::warn!(%error, "cannot record the end of the Raft log");
+        }
+    }
+}
+
+/// The files that `db` needs; `None` if not even their names are known.
+fn needed<'a>(
+    db: &DB,
+    files: &Files,
+    seen: impl Iterator<Item = &'a Name>,
+) -> io::Result<Option<BTreeSet<Name>>> {
+    // RocksDB deletes those before it (`DBImpl::FindObsoleteFiles` in db/db_impl/db_impl_files.cc).
+    let first = db.property_int_value("rocksdb.min-log-number-to-keep").map_err(with_kind)?;
+    let first = first.ok_or_else(|| io::Error::other("RocksDB does not name its first log"))?;
+    let earlier =
+        seen.copied().filter(|name| matches!(name, Name::Wal(number) if *number >= first));
+    let mut needed: BTreeSet<_> = files.wals(first).chain(earlier).collect();
+    let Some(manifest) = files.current.filter(|_| !needed.is_empty()) else { return Ok(None) };
+    needed.insert(Name::Manifest(manifest));
+    // RocksDB puts a slash before each name.
+    let tables = db.live_files().map_err(with_kind)?;
+    needed.extend(tables.iter().filter_map(|it| Name::parse(it.name.trim_start_matches('/'))));
+    Ok(Some(needed))
+}
+
+impl Seen {
+    /// Gives the file its spare name. The log works without that, as some file systems have no hard links.
+    fn first(dir: &Path, name: Name) -> Self {
+        let (path, spare) = (name.path(dir), name.spare(dir));
+        let inode = |path: &Path| path.metadata().map(|found| found.ino());
+        let linked = inode(&path).and_then(|own| match inode(&spare) {
+            Ok(found) if found == own => Ok(()),
+            // Copying the folder may have made it a separate file.
+            Ok(_) => fs::remove_file(&spare).and_then(|()| fs::hard_link(&path, &spare)),
+            Err(_) => fs::hard_link(&path, &spare),
+        });
+        if let Err(error) = &linked {
+            tracing::debug!(%error, "cannot link {}", path.display());
+        }
+        Self { len: 0, has_spare: linked.is_ok() }
+    }
+
+    /// Whether the file is still there under its names, and has not shrunk.
+    fn again(&mut self, dir: &Path, name: Name) -> io::Result<bool> {
+        let Some(found) = if_present(fs::metadata(name.path(dir)))? else { return Ok(false) };
+        self.len = self.len.max(found.len());
+        Ok(found.len() == self.len && (name.spare(dir).exists() || !self.has_spare))
+    }
+}

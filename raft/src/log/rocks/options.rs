@@ -1,0 +1,85 @@
+//! How RocksDB is set up for a Raft log, and what its errors mean.
+
+use std::io::{self, ErrorKind};
+
+use torus_rocksdb::{
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
+};
+
+pub(super) const LOG: &str = "raft_log";
+pub(super) const META: &str = "raft_meta";
+/// Size of the block cache, in bytes.
+const CACHE_SIZE: usize = 1 << 20;
+
+pub(super) fn options() -> Options {
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    // Reads the write-ahead log up to the first damage. `check` finds out whether that is enough.
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    // Without this option, RocksDB crashes if the manifest names a write-ahead log: it records their removal even when it may
+    // only read (`DBImpl::Recover` in db/db_impl/db_impl_open.cc, version 11.8).
+    options.set_track_and_verify_wals_in_manifest(true);
+    options.set_paranoid_checks(true);
+    // All tables stay open, so they can still be copied when their files were deleted.
+    options.set_max_open_files(-1);
+    // The manifest is read after each change.
+    options.set_max_manifest_file_size(1 << 20);
+    // The meta family is written rarely. Without a limit, its memtable would keep old log files
+    // from being deleted.
+    options.set_max_total_wal_size(128 << 20);
+    options.set_keep_log_file_num(4);
+    options
+}
+
+pub(super) fn families() -> [ColumnFamilyDescriptor; 3] {
+    // Few reads reach RocksDB: new entries are in memory, and old ones are read once.
+    let cache = Cache::new_lru_cache(CACHE_SIZE);
+    ["default", LOG, META].map(|name| ColumnFamilyDescriptor::new(name, family(&cache)))
+}
+
+fn family(cache: &Cache) -> Options {
+    let mut options = Options::default();
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(cache);
+    options.set_block_based_table_factory(&table);
+    // The memtable stays in memory until it is full. A much smaller one would save little, because
+    // an empty one takes memory too.
+    options.set_write_buffer_size(2 << 20);
+    options.set_max_write_buffer_number(3);
+    // Entries are short-lived, so compressing them does not pay, and a write must not wait for a
+    // compaction.
+    options.set_compression_type(DBCompressionType::None);
+    options.set_level_zero_slowdown_writes_trigger(64);
+    options.set_level_zero_stop_writes_trigger(256);
+    options
+}
+
+/// The error with the kind of its cause, on which the next step depends. RocksDB names the cause only in the text
+/// (`Status::ToString` in `util/status.cc`).
+pub(super) fn with_kind(error: torus_rocksdb::Error) -> io::Error {
+    let says = |text| error.as_ref().contains(text);
+    let kind = if says("No space left on device") {
+        ErrorKind::StorageFull
+    } else if says("Permission denied") {
+        // A table that cannot be opened is reported as corruption, whatever the cause.
+        ErrorKind::PermissionDenied
+    } else if says("Too many open files") {
+        ErrorKind::Other
+    } else if error.kind() == torus_rocksdb::ErrorKind::Corruption
+        || says("No such file or directory")
+    {
+        ErrorKind::InvalidData
+    } else {
+        ErrorKind::Other
+    };
+    io::Error::new(kind, error)
+}
+
+/// For an error of reading a log: a bad sector has lost its content too. RocksDB passes on only the text of `EIO`.
+pub(super) fn unreadable_is_damaged(error: io::Error) -> io::Error {
+    match error.to_string().contains("Input/output error") {
+        true => io::Error::new(ErrorKind::InvalidData, error),
+        false => error,
+    }
+}

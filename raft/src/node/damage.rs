@@ -1,0 +1,57 @@
+//! The folder of a node that [has lost something](Error::is_damage).
+//!
+//! Nobody knows which votes and entries such a node has forgotten, so it is never started again. Its folder joins the group
+//! under a new ID, which has promised nothing. That needs a majority of the other voters. Without one, what is left can
+//! be salvaged for a [new group](super::recovery).
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::{RaftNode, log_dir, snapshot_dir};
+use crate::error::Error;
+use crate::options::Options;
+use crate::roster::Roster;
+use crate::small_file::{if_present, sync_parent};
+
+impl RaftNode {
+    /// The addresses of the other members when the node of this folder last ran. They are stored apart from its log.
+    pub fn former_members(dir: &Path) -> Result<Vec<String>, Error> {
+        Ok(Roster::of(dir).read().map_err(io_error(dir))?.unwrap_or_default())
+    }
+
+    /// Moves the log and the snapshots of a stopped node to the returned folder, in place of those of an earlier call.
+    /// The folder of `options` can then [join](Self::join) a group. After an interruption it is still damaged.
+    pub fn set_aside(options: &Options) -> Result<PathBuf, Error> {
+        let (dir, storage) = (&options.dir, &options.storage);
+        let kept = dir.join("damaged");
+        let set_aside = || {
+            fs::create_dir_all(&kept)?;
+            // The log is first, because it might be sound without the snapshots.
+            if storage.exists(&log_dir(dir)) {
+                if_present(fs::remove_dir_all(log_dir(&kept)))?;
+                storage.set_aside(&log_dir(dir), &log_dir(&kept))?;
+            }
+            if snapshot_dir(dir).exists() {
+                if_present(fs::remove_dir_all(snapshot_dir(&kept)))?;
+                fs::rename(snapshot_dir(dir), snapshot_dir(&kept))?;
+            }
+            sync_parent(&log_dir(&kept))?;
+            sync_parent(&kept)
+        };
+        set_aside().map_err(io_error(dir))?;
+        Ok(kept)
+    }
+
+    /// Lets [`read_state`](Self::read_state) read what is left of a damaged log. This destroys the evidence of the damage, so
+    /// `dir` must be a copy that no node is started from.
+    #[cfg(feature = "rocksdb")]
+    pub fn salvage(dir: &Path) -> Result<(), Error> {
+        let dir = log_dir(dir);
+        crate::RocksStorage::salvage(&dir).map_err(|error| Error::Log { dir, source: error.into() })
+    }
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    |source| Error::Io { path: path.to_owned(), source }
+}
